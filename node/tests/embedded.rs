@@ -284,7 +284,9 @@ fn with_a_password_file_strangers_are_not_served() {
     assert_eq!(node.metric("smartswitch_embedded_auth_errors_total"), 1.0);
     let mut text = node.connect();
     text.write_all(b"version\r\n").unwrap();
-    assert_eq!(text.read(&mut [0; 16]).unwrap_or(0), 0, "text is answered");
+    let mut reply = [0; 12];
+    text.read_exact(&mut reply).unwrap();
+    assert_eq!(&reply, b"CLIENT_ERROR", "a stranger is told that a login is missing");
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn the_node_logs_in_by_sasl() {
     let address = cluster_tests::loopback::free_address().unwrap();
     let mut memcached = Command::new("memcached");
     memcached.env("SASL_CONF_PATH", &folder);
-    let options = format!("-u nobody -t 1 -U 0 -S -l 127.0.0.1 -p {}", address.port());
+    let options = format!("-u root -t 1 -U 0 -S -l 127.0.0.1 -p {}", address.port());
     let _memcached = Daemon::start_with(memcached, "memcached", &options);
     let address = SocketAddr::from(address);
     wait("memcached", || std::net::TcpStream::connect(address).ok());

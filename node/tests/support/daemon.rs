@@ -25,10 +25,10 @@ impl Daemon {
         Self(process.unwrap_or_else(|error| panic!("{command:?}: {error}; apt-get install {package}")))
     }
 
-    /// A memcached at a free port, with further `options`.
+    /// A memcached at a free port, with further `options`. It keeps the rights of the test, so that it can read the test's files.
     pub fn memcached(options: &str) -> (Self, SocketAddr) {
         let address = free_address().unwrap();
-        let all = format!("-u nobody -t 1 -U 0 -l {} -p {} {options}", address.ip(), address.port());
+        let all = format!("-u root -t 1 -U 0 -l {} -p {} {options}", address.ip(), address.port());
         let memcached = Self::start("memcached", "memcached", &all);
         wait("memcached", || TcpStream::connect(address).ok());
         (memcached, address.into())
@@ -36,7 +36,7 @@ impl Daemon {
 
     /// A memcached at the Unix socket `path`.
     pub fn memcached_at(path: &Path) -> Self {
-        let options = format!("-u nobody -t 1 -a 0777 -s {}", path.display());
+        let options = format!("-u root -t 1 -a 0777 -s {}", path.display());
         let memcached = Self::start("memcached", "memcached", &options);
         wait("memcached", || UnixStream::connect(path).ok());
         memcached
