@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand, ValueHint};
 use tracing_subscriber::EnvFilter;
 
-use content_part::cli::{GetOptions, PathOptions};
+use content_part::cli::{ForgetOptions, GetOptions, PathOptions};
 use hdfs_part::cli::HdfsOptions;
 use memcached_bridge::store::MIN_MEMORY_BYTES;
 use naming_directory_part::cli::DirectoryOptions;
@@ -120,6 +120,8 @@ pub enum Command {
     Import(ImportOptions),
     /// Get a file from the nearest copy.
     Get(GetOptions),
+    /// Remove the copies of a file from the nodes.
+    Forget(ForgetOptions),
     /// List the files of an origin.
     Ls(PathOptions),
     /// Show which nodes have copies of a file, or which memcached server has a key: /mc/POOL/KEY.

@@ -25,6 +25,7 @@ fn main() -> ExitCode {
         Command::Generate(options) => node::generate::generate(&options),
         Command::Directory(options) => naming_directory_part::cli::directory(&options),
         Command::Get(options) => content_part::cli::get(&options),
+        Command::Forget(options) => content_part::cli::forget(&options),
         Command::Ls(options) => content_part::cli::list(&options),
         Command::Where(options) => content_part::cli::whereabouts(&options),
         Command::Hdfs(options) => hdfs_part::cli::hdfs(&options),

@@ -82,10 +82,11 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
         let (channels, declare) = content_part::Channels::new();
         let (views, declare_views) = stream_part::Channels::new();
         let (leases, declare_leases) = memcached_part::Channels::new();
-        let declare = vec![declare, declare_views, declare_leases];
+        let mut declare_all = vec![declare_views, declare_leases];
+        declare_all.extend(content.is_some().then_some(declare));
         let mut directory = None;
         if let Some(config_of_directory) = config.directory {
-            match Directory::open(config_of_directory, &config.node, declare).await {
+            match Directory::open(config_of_directory, &config.node, declare_all).await {
                 Ok(opened) => directory = Some(Arc::new(opened)),
                 Err(error) if file.is_none() => {
                     tracing::warn!(%error, "the node goes on without a directory")

@@ -88,6 +88,13 @@ pub fn with_room(len: usize, appendix: usize) -> BytesMut {
     chunk
 }
 
+/// Makes a chunk to which exactly `len` bytes of data are to be appended.
+pub fn empty(len: usize) -> BytesMut {
+    let mut chunk = BytesMut::with_capacity(HEADER + len);
+    chunk.extend_from_slice(&(len as u32).to_le_bytes());
+    chunk
+}
+
 /// The room for data in a chunk that [`with_room`] made.
 pub fn room(chunk: &mut BytesMut) -> &mut [u8] {
     &mut chunk[HEADER..]

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_store::{Chunk, Tier};
+use fabric_store::{Chunk, Keep, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use naming::{Digest, Name, NameRef, NodeId};
@@ -22,6 +22,8 @@ use crate::publish;
 
 /// Nodes that are asked for a chunk before the origin is.
 const MAX_NODES: usize = 2;
+/// How long a fetch may take in all.
+const DEADLINE: Duration = Duration::from_secs(30);
 /// How long to wait for the origin before copies that are farther away are asked as well.
 const ORIGIN_PATIENCE: Duration = Duration::from_secs(2);
 /// Fetches at a time for each origin. Each holds a chunk in memory. Further ones wait.
@@ -190,9 +192,8 @@ impl Content {
         index: u64,
         origin: &Arc<dyn OriginObject>,
     ) -> Result<Fetched, OriginError> {
-        if let Some(chunk) = self.0.store.in_memory(name.as_name()) {
-            add(&self.0.counts.memory, chunk.bytes.len());
-            return Ok(Fetched { chunk, from: FetchedFrom::Memory });
+        if let Some(fetched) = self.in_memory(name) {
+            return Ok(fetched);
         }
         let (fetch, is_own) = self.begin(name, index, origin);
         let fetched = fetch.await;
@@ -204,6 +205,33 @@ impl Content {
             Err(_) if !origin.is_shared() => self.0.fetch(name, index, &**origin).await,
             fetched => fetched,
         }
+    }
+
+    /// Returns a chunk from this node's memory.
+    pub fn in_memory(&self, name: &Name) -> Option<Fetched> {
+        Some(self.0.found(self.0.store.in_memory(name.as_name())?, Tier::Memory))
+    }
+
+    /// Stores a chunk that the caller has fetched itself. Returns `false`, and drops the chunk, if the directory knows another digest.
+    pub fn keep(&self, name: Name, bytes: Bytes, from: FetchedFrom) -> bool {
+        let (chunk, counts) = (Chunk::of(bytes), &self.0.counts);
+        let (fetched, wrong) = match from {
+            FetchedFrom::Node(_) => (&counts.nodes, &counts.damaged),
+            _ => (&counts.origin, &counts.differing),
+        };
+        add(fetched, chunk.bytes.len());
+        if self.0.directory.copies(name.as_name()).is_some_and(|copies| copies.digest != chunk.digest) {
+            add(wrong, 1);
+            tracing::warn!(%name, ?from, "a chunk differs from its other copies; it is not kept");
+            return false;
+        }
+        self.0.store.put(name, chunk, Keep::Disk);
+        true
+    }
+
+    /// Counts bytes that the caller has sent to another node itself.
+    pub fn count_sent(&self, bytes: usize) {
+        add(&self.0.counts.sent, bytes);
     }
 
     /// Returns a chunk from this node's memory or disk. Asks nobody else for it.
@@ -310,9 +338,8 @@ impl Inner {
         let slots = self.slots(name.as_name().prefix(2));
         let _slot = slots.acquire().await;
         let copies = self.directory.copies(name.as_name());
-        let deadline = origin.deadline();
-        let asked = timeout(deadline, self.ask(name, index, origin, copies.as_ref()));
-        let (bytes, from) = asked.await.map_err(|_| late(deadline))??;
+        let asked = timeout(DEADLINE, self.ask(name, index, origin, copies.as_ref()));
+        let (bytes, from) = asked.await.map_err(|_| late())??;
         let chunk = match (copies, from) {
             // Its digest was compared.
             (Some(copies), Asked::Node(_)) => Chunk { bytes, digest: copies.digest },
@@ -447,8 +474,7 @@ impl Inner {
         origin: &dyn OriginObject,
         first: Chunk,
     ) -> Result<Fetched, OriginError> {
-        let deadline = origin.deadline();
-        let bytes = timeout(deadline, origin.read(index)).await.map_err(|_| late(deadline))??;
+        let bytes = timeout(DEADLINE, origin.read(index)).await.map_err(|_| late())??;
         let chunk = Chunk { digest: Digest::of(&bytes), bytes };
         let known = self.directory.copies(name.as_name()).map(|copies| copies.digest);
         let from = self.count(Asked::Origin, first.bytes.len() + chunk.bytes.len());
@@ -462,8 +488,8 @@ impl Inner {
     }
 }
 
-fn late(deadline: Duration) -> OriginError {
-    OriginError::Unavailable(format!("no copy and no origin answered within {deadline:?}"))
+fn late() -> OriginError {
+    OriginError::Unavailable(format!("no copy and no origin answered within {DEADLINE:?}"))
 }
 
 pub(crate) fn add(counter: &AtomicU64, count: usize) {

@@ -1,8 +1,6 @@
 //! What is outside: the node's store, other nodes, the directory, and origins. [`Content`](crate::Content) knows them only by
 //! these traits, so that tests can lose messages, stop nodes and slow disks down.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use fabric_store::{Chunk, Keep, Stored, Tier};
 use futures_util::future::BoxFuture;
@@ -136,20 +134,6 @@ pub trait OriginObject: Send + Sync {
     fn distance(&self) -> Distance {
         Distance::Far
     }
-
-    /// How long the origin may take for a chunk. An origin that notices a stalled connection itself may allow more.
-    fn deadline(&self) -> Duration {
-        Duration::from_secs(30)
-    }
-
-    /// Waits for bytes of chunk `index` behind the first `from`, while the chunk is still coming. So readers of a slow origin need not wait
-    /// for all of it. Never ends if the origin gives whole chunks only.
-    fn early(&self, _index: u64, _from: usize) -> BoxFuture<'_, Bytes> {
-        Box::pin(std::future::pending())
-    }
-
-    /// Notes that the reader of this object wants chunk `index` now.
-    fn reading(&self, _index: u64) {}
 }
 
 /// How far away an origin is.

@@ -45,6 +45,10 @@ impl Memory {
         self.0.remove(name.as_bytes());
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = Name> {
+        self.0.iter().map(|(name, _)| name)
+    }
+
     pub(crate) fn chunks(&self) -> u64 {
         self.0.len() as u64
     }

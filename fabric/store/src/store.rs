@@ -1,5 +1,6 @@
 //! The store: memory in front of the disk.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,6 +19,8 @@ use crate::{
 
 /// The pause before a question to a disk that is bypassed or busy is asked again.
 const RETRY: Duration = Duration::from_millis(200);
+/// The pause before a disk that is writing is looked at again.
+const POLL: Duration = Duration::from_millis(10);
 
 /// A node's chunks of immutable content. Clones are the same store.
 #[derive(Clone)]
@@ -125,12 +128,31 @@ impl Store {
 
     /// Whether the store certainly does not have a chunk. `false` if the disk is bypassed or does not answer.
     pub async fn lacks(&self, name: NameRef<'_>) -> bool {
+        self.look_up(name).await == Some(false)
+    }
+
+    /// Whether the store certainly has a chunk. Does not read it.
+    pub async fn has(&self, name: NameRef<'_>) -> bool {
+        self.look_up(name).await == Some(true)
+    }
+
+    async fn look_up(&self, name: NameRef<'_>) -> Option<bool> {
         if self.in_memory(name).is_some() {
-            return false;
+            return Some(true);
         }
-        let Some(running) = &self.0.disk else { return true };
+        let Some(running) = &self.0.disk else { return Some(false) };
         let name = name.to_name();
-        running.call(move |disk| disk.has(name.as_name())).await == Some(false)
+        running.call(move |disk| disk.has(name.as_name())).await
+    }
+
+    /// Waits until the disk has taken the chunks that came while it was behind. Does not wait for a disk that is bypassed.
+    pub async fn caught_up(&self) {
+        while self.0.disk.as_ref().is_some_and(|running| running.disk.health.is_well())
+            && !self.0.late.names().is_empty()
+        {
+            tokio::time::sleep(POLL).await;
+            self.0.write_late();
+        }
     }
 
     /// Keeps a chunk. Never waits. If the disk is behind or bypassed, the chunk is counted, and in memory only until the disk has
@@ -157,6 +179,30 @@ impl Store {
         drop(late);
         self.0.removals.fetch_add(1, Ordering::SeqCst);
         self.0.memory.remove(name);
+    }
+
+    /// Removes all chunks whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
+    /// the disk does not answer.
+    pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
+        let waiting = self.0.disk.iter().flat_map(|running| running.disk.queue.names());
+        let mut names: BTreeSet<Name> =
+            self.0.memory.names().chain(waiting).filter(|name| name.as_name().starts_with(prefix)).collect();
+        names.iter().for_each(|name| self.remove(name.as_name()));
+        while let Some(running) = &self.0.disk {
+            let stored = self.try_list(prefix, usize::MAX).await?;
+            if stored.is_empty() {
+                break;
+            }
+            for Stored { name, .. } in stored {
+                // A full queue takes the removal in a later round.
+                if running.disk.queue.get(name.as_name()) != Some(Change::Remove) {
+                    self.remove(name.as_name());
+                }
+                names.insert(name);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Some(names.len() as u64)
     }
 
     /// Returns chunks on disk that are not [marked](Self::mark_published) as published, the oldest first. Waits until
@@ -199,9 +245,14 @@ impl Store {
 
     /// Returns the first chunks on disk whose names begin with `prefix`, in the order of names.
     pub async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Vec<Stored> {
-        let Some(running) = &self.0.disk else { return Vec::new() };
+        self.try_list(prefix, limit).await.unwrap_or_default()
+    }
+
+    /// The same as [`list`](Self::list), but `None` if the disk is bypassed or does not answer.
+    pub async fn try_list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
+        let Some(running) = &self.0.disk else { return Some(Vec::new()) };
         let prefix = prefix.to_name();
-        running.call(move |disk| disk.list(prefix.as_name(), limit)).await.unwrap_or_default()
+        running.call(move |disk| disk.list(prefix.as_name(), limit)).await
     }
 
     /// Whether there was nothing on disk when the store was opened: earlier copies are gone.

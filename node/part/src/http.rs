@@ -2,20 +2,39 @@
 //!
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
+use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use ipnet::IpNet;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
-use crate::{Draining, listen};
+use crate::tls::{Acceptor, Stream};
+use crate::{BoxError, Draining, listen};
+
+/// The first byte that a client of TLS sends.
+const HANDSHAKE: u8 = 22;
+
+/// The client of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    /// Its address.
+    pub address: IpAddr,
+    /// Whether it uses TLS.
+    pub is_encrypted: bool,
+}
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
@@ -47,10 +66,22 @@ impl Server {
     }
 
     /// Serves `router` on `listener` until `draining` turns true and the open requests are answered.
-    pub async fn serve(&self, listener: TcpListener, router: Router, mut draining: Draining) {
+    pub async fn serve(&self, listener: TcpListener, router: Router, draining: Draining) {
+        self.serve_with(listener, || None, |_| TowerToHyperService::new(router), draining).await;
+    }
+
+    /// The same with a `service` for each connection, and with TLS while `tls` returns an acceptor.
+    pub async fn serve_with<S>(
+        &self,
+        listener: TcpListener,
+        tls: impl Fn() -> Option<Arc<Acceptor>>,
+        service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
+        mut draining: Draining,
+    ) where
+        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
+    {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(self.headers);
-        let service = TowerToHyperService::new(router);
         let connections = GracefulShutdown::new();
         loop {
             let (tcp, client) = tokio::select! {
@@ -58,8 +89,20 @@ impl Server {
                 _ = draining.wait_for(|draining| *draining) => break,
             };
             let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
-            let connection = http.serve_connection(TokioIo::new(tcp), service.clone());
-            let connection = connections.watch(connection);
+            let (http, service, tls, watcher, patience) =
+                (http.clone(), service.clone(), tls(), connections.watcher(), self.headers);
+            let connection = async move {
+                let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted };
+                match tokio::time::timeout(patience, greet(tcp, tls)).await?? {
+                    Stream::Plain(tcp) => {
+                        watcher.watch(http.serve_connection(TokioIo::new(tcp), service(peer(false)))).await?
+                    }
+                    Stream::Tls(tls) => {
+                        watcher.watch(http.serve_connection(TokioIo::new(tls), service(peer(true)))).await?
+                    }
+                }
+                Ok::<_, BoxError>(())
+            };
             let server = self.name;
             tokio::spawn(async move {
                 if let Err(error) = connection.await {
@@ -76,6 +119,19 @@ impl Server {
     pub fn metrics(&self, metrics: &mut Metrics) {
         self.admission.metrics(metrics, "smartswitch_http", &[("server", self.name)]);
     }
+}
+
+/// Does the handshake of TLS. Programs on the node's own machine, such as `smartswitch get`, may go without it, unless clients need
+/// certificates: their bytes pass no network.
+async fn greet(tcp: TcpStream, tls: Option<Arc<Acceptor>>) -> std::io::Result<Stream> {
+    // The header of a reply may leave before its body.
+    tcp.set_nodelay(true)?;
+    let Some(tls) = tls else { return Ok(Stream::Plain(tcp)) };
+    let mut first = [HANDSHAKE];
+    if !tls.checks_clients && tcp.peer_addr()?.ip() == tcp.local_addr()?.ip() {
+        tcp.peek(&mut first).await?;
+    }
+    if first == [HANDSHAKE] { tls.accept(tcp).await } else { Ok(Stream::Plain(tcp)) }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! `smartswitch get`, `smartswitch ls` and `smartswitch where`: ask a running node for files.
 
+mod orders;
+
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
@@ -7,24 +9,31 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use axum::http::{HeaderName, HeaderValue, StatusCode};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::{Admin, say};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
 
+pub use orders::{ForgetOptions, forget};
+
 use crate::UNRESERVED;
 use crate::http::{Listed, SOURCES};
 use crate::status::Whereabouts;
 
-/// Characters of a path that stay as they are.
-const ENCODED: &AsciiSet = &UNRESERVED.remove(b'/').remove(b'%');
+/// Characters of a path that stay as they are in a name.
+const NAMED: &AsciiSet = &UNRESERVED.remove(b'/').remove(b'%');
+/// The same for a URL. Registries have `:` and `@` in their paths.
+const ENCODED: &AsciiSet = &NAMED.remove(b':').remove(b'@');
+const PROGRESS: &str = "{bar:30} {bytes}/{total_bytes}  {bytes_per_sec}  {eta}  {msg}";
 
 const GET_EXAMPLES: &str = "\
 Examples:
   smartswitch get models/llama/weights.bin            writes weights.bin here
   smartswitch get models/llama/weights.bin -o /tmp/w
   smartswitch get models/list.txt -o -                writes to standard output
+  smartswitch get models/llama/weights.bin --nodes all   brings it to all nodes, and writes no file
 
 At the end it tells how much came from where: this node's memory or disk, other nodes, or the origin.
 curl and wget read the same files from the address in [content].";
@@ -39,6 +48,12 @@ pub struct GetOptions {
     /// The file to write. Default: the last part of PATH, in this folder. `-` is standard output.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: Option<PathBuf>,
+    /// Bring the file to these nodes, and write no file: `all`, or ids such as 1,2a.
+    #[arg(long, value_name = "NODES", conflicts_with = "output")]
+    pub nodes: Option<String>,
+    /// A header field for an HTTP origin, such as 'Authorization: Bearer TOKEN'. May be given several times.
+    #[arg(short = 'H', long = "header", value_name = "FIELD", value_parser = field)]
+    pub headers: Vec<(HeaderName, String)>,
     #[command(flatten)]
     node: NodeOptions,
 }
@@ -69,14 +84,35 @@ impl NodeOptions {
         let status: Value = Admin::new(&self.admin).get("/api/status", &[])?;
         let listen = status.pointer("/content/listen").and_then(Value::as_str);
         let listen = listen.ok_or("this node has no content: add [content] to its configuration")?;
-        let path = utf8_percent_encode(path.trim_start_matches('/'), ENCODED);
         let mut listen: SocketAddr = listen.parse()?;
         if listen.ip().is_unspecified() {
             // The node listens at all its addresses: one of them is known.
             let admin = self.admin.trim_start_matches("http://").trim_end_matches('/');
             listen.set_ip(admin.parse::<SocketAddr>().map_or(Ipv4Addr::LOCALHOST.into(), |admin| admin.ip()));
         }
-        Ok(format!("http://{listen}/{path}"))
+        Ok(format!("http://{listen}{}", encode(path)))
+    }
+}
+
+/// Returns a path as it stands in a URL.
+fn encode(path: &str) -> String {
+    format!("/{}", utf8_percent_encode(path.trim_start_matches('/'), ENCODED))
+}
+
+fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
+    let (name, value) = text.split_once(':').ok_or("give `NAME: VALUE`")?;
+    HeaderValue::from_str(value)?;
+    Ok((name.parse()?, value.trim().to_owned()))
+}
+
+/// Returns the reason for a refusal: the text of the reply if it is one plain line, else its status.
+pub(crate) fn refusal(status: StatusCode, text: &str) -> String {
+    let text = text.trim();
+    let is_plain = text.starts_with(|first| first != '<' && first != '{') && !text.contains(char::is_control);
+    match status {
+        StatusCode::UNAUTHORIZED => format!("the origin answers {status}: give credentials with --header"),
+        _ if is_plain => text.to_owned(),
+        _ => format!("the origin answers {status}"),
     }
 }
 
@@ -85,14 +121,19 @@ impl NodeOptions {
 /// # Errors
 /// If the node does not give the file, or it cannot be written.
 pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
+    if let Some(nodes) = &options.nodes {
+        return orders::prefetch(options, nodes);
+    }
     let url = options.node.url(&options.path)?;
-    let mut response = answer(&url, ureq::get(&url).header(SOURCES, "1"))?;
+    let request =
+        options.headers.iter().fold(ureq::get(&url), |request, (name, value)| request.header(name, value));
+    let mut response = answer(&url, request.header(SOURCES, "1"))?;
     let length = response.headers().get(SOURCES).and_then(|length| length.to_str().ok()?.parse().ok());
-    let length: u64 =
-        length.ok_or_else(|| format!("{} is a folder: `smartswitch ls` lists it", options.path))?;
+    let length: u64 = length.ok_or_else(|| {
+        format!("{} is a folder: `smartswitch ls` lists it; a page without a length needs curl", options.path)
+    })?;
     let body = response.body_mut().as_reader();
-    let style = "{bar:30} {bytes}/{total_bytes}  {bytes_per_sec}  {eta}  {msg}";
-    let progress = ProgressBar::new(length).with_style(ProgressStyle::with_template(style)?);
+    let progress = ProgressBar::new(length).with_style(ProgressStyle::with_template(PROGRESS)?);
     let name = options.path.rsplit('/').find(|part| !part.is_empty()).unwrap_or("index");
     let output = options.output.as_deref().unwrap_or(Path::new(name));
     let from = if output == Path::new("-") {
@@ -188,7 +229,7 @@ pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
 /// # Errors
 /// If there is no such file.
 pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    let path = utf8_percent_encode(options.path.trim_start_matches('/'), ENCODED).to_string();
+    let path = utf8_percent_encode(options.path.trim_start_matches('/'), NAMED).to_string();
     if path.starts_with("mc/") {
         return server_of_key(options, format!("/{path}"));
     }
@@ -224,10 +265,14 @@ fn answer(
     url: &str,
     request: ureq::RequestBuilder<ureq::typestate::WithoutBody>,
 ) -> Result<ureq::http::Response<ureq::Body>, Box<dyn Error>> {
-    let request = request.config().http_status_as_error(false).build();
+    let request = request
+        .config()
+        .http_status_as_error(false)
+        .redirect_auth_headers(ureq::config::RedirectAuthHeaders::SameHost)
+        .build();
     let mut response = request.call().map_err(|error| format!("no answer from {url}: {error}"))?;
     if !response.status().is_success() {
-        return Err(response.body_mut().read_to_string()?.trim().into());
+        return Err(refusal(response.status(), &response.body_mut().read_to_string()?).into());
     }
     Ok(response)
 }

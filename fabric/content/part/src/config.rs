@@ -1,16 +1,18 @@
 //! `[content]` and `[[origin]]`.
 
+mod web;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use fabric_store::DiskSettings;
-use fabric_web::Rules;
-use fabric_web::rules::KINDS;
 use ipnet::IpNet;
-use node_part::config::values::{absolute, disk, listen, loopback, name, networks, size};
+use node_part::config::values::{absolute, disk, listen, loopback, name, networks, size, tls};
 use node_part::config::{Document, Reader};
-use reqwest::Url;
+use node_part::tls::Tls;
+
+pub use web::WebOrigin;
 
 /// The least memory for chunks: readers need some of it for what they read next.
 const LEAST_MEMORY: u64 = 64 << 20;
@@ -28,28 +30,21 @@ pub struct Config {
     pub memory: u64,
     /// Space on disk for chunks, if there is any.
     pub disk: Option<DiskSettings>,
+    /// TLS at `listen`.
+    pub tls: Option<Tls>,
+    /// Whether each request gets a line in the log.
+    pub log_requests: bool,
     /// Origins by their name.
     pub origins: BTreeMap<String, Place>,
 }
 
 /// Where the files of an origin are.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Place {
     /// A folder of this machine.
     Folder(PathBuf),
     /// An HTTP server.
-    Web(WebOrigin),
-}
-
-/// An HTTP server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WebOrigin {
-    /// Ends with a slash.
-    pub url: Url,
-    /// An address of this node that is for this origin alone. Its paths are there as they are.
-    pub listen: Option<SocketAddr>,
-    /// What its clients need.
-    pub rules: Rules,
+    Web(Box<WebOrigin>),
 }
 
 impl Default for Config {
@@ -59,12 +54,19 @@ impl Default for Config {
             clients: loopback(),
             memory: 256 << 20,
             disk: None,
+            tls: None,
+            log_requests: false,
             origins: BTreeMap::new(),
         }
     }
 }
 
 impl Config {
+    /// Returns the bytes that the node can keep.
+    pub(crate) fn capacity(&self) -> u64 {
+        self.disk.as_ref().map_or(self.memory, |disk| disk.capacity)
+    }
+
     /// Reads `[content]` and `[[origin]]`; `None` without `[content]`.
     pub fn read(document: &Document<'_>) -> Option<Self> {
         let origins = document.tables("origin", "[[origin]]");
@@ -92,55 +94,11 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     }
     config.disk = disk(&mut table, LEAST_CAPACITY, "/var/lib/smartswitch/content")
         .map(|(path, capacity)| DiskSettings { path, capacity: capacity.0 });
+    config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
+    config.tls = tls(&mut table, "content.");
     let span = place.unwrap_or_else(|| table.span.clone());
     table.finish();
     document.listens("[content]", config.listen, &span);
-}
-
-/// Reads the keys that only HTTP origins have.
-fn web_keys(
-    table: &mut Reader<'_, '_>,
-    document: &Document<'_>,
-    is_web: bool,
-) -> (Option<SocketAddr>, Rules) {
-    for key in ["listen", "kind", "host", "follow"] {
-        if table.has(key) && !is_web && !table.has("url") {
-            let span = table.span.clone();
-            table.error(
-                &span,
-                format!("`{key}` is for HTTP servers only"),
-                format!("remove `{key}`, or give `url`"),
-            );
-        }
-    }
-    let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"0.0.0.0:5000\"");
-    if let Some(listen) = &listen {
-        document.listens("[[origin]]", listen.value, &listen.span);
-    }
-    let kind = table.text("kind").and_then(|kind| {
-        let rules = Rules::of(&kind.value);
-        if rules.is_none() {
-            let remedy = format!("give one of: {}", KINDS.join(", "));
-            table.error(&kind.span, format!("`{}` is no kind of an HTTP server", kind.value), remedy);
-        }
-        rules
-    });
-    let mut rules = kind.unwrap_or_default();
-    if let Some(host) = table.text("host") {
-        match host.value.as_str() {
-            "client" => rules.host_of_client = true,
-            "origin" => rules.host_of_client = false,
-            other => table.error(
-                &host.span,
-                format!("`host` = `{other}` is unknown"),
-                "give \"client\" or \"origin\"",
-            ),
-        }
-    }
-    if let Some(follow) = table.parsed_list::<String>("follow", "hosts such as \"*.cdn.example\"") {
-        rules.follow = follow.value.into_iter().map(|host| host.value.to_ascii_lowercase()).collect();
-    }
-    (listen.map(|listen| listen.value), rules)
 }
 
 fn origin(
@@ -151,25 +109,9 @@ fn origin(
     let name = name(&mut table);
     let name = table.required("name", "\"models\"", name);
     let path = absolute(&mut table, "path");
-    let url = table.text("url").and_then(|url| {
-        let parsed = Url::parse(&url.value).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        if parsed.is_none() {
-            let message = format!("`{}` is no address of an HTTP server", url.value);
-            table.error(&url.span, message, "give `http://HOST/PATH/`");
-        }
-        parsed
-    });
-    let web = web_keys(&mut table, document, url.is_some());
-    let place = match (path, url) {
+    let place = match (path, WebOrigin::read(&mut table, document)) {
         (Some(path), None) => Some(Place::Folder(path)),
-        (None, Some(mut url)) => {
-            // Paths are appended.
-            if !url.path().ends_with('/') {
-                url.set_path(&format!("{}/", url.path()));
-            }
-            let (listen, rules) = web;
-            Some(Place::Web(WebOrigin { url, listen, rules }))
-        }
+        (None, Some(web)) => Some(Place::Web(Box::new(web))),
         (None, None) if table.has("path") || table.has("url") => None,
         _ => {
             let span = table.span.clone();

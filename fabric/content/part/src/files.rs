@@ -1,5 +1,7 @@
 //! Finds files: at an origin of this node, or at one of another node.
 
+mod descriptions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -7,17 +9,20 @@ use std::time::Duration;
 
 use fabric_content::outside::{DirectoryError, Distance, Holder};
 use fabric_content::{Content, Directory as _, Fetched, Object, OriginError, OriginObject};
-use naming::{Component, Digest, Name, NameError, NameRef};
+use fabric_store::Store;
+use naming::{Component, Name, NameError, NameRef, NodeId};
 use naming_directory_client::client::Copy;
 use quick_cache::sync::Cache;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::config::Place;
 use crate::http::reader::Reader;
 use crate::neighbours::Neighbours;
 use crate::origin::{self, Origin, OriginFile, Remote};
-use crate::web::tunnel;
+use crate::web::sites::MARK;
 use crate::wire::{Entry, Failure, File, Kind, MAX_QUESTIONS, Thing};
+use descriptions::Descriptions;
 
 /// How long the description of a file is used before its origin is asked again. Folders of this node are asked each time.
 const FRESH: Duration = Duration::from_secs(5);
@@ -32,21 +37,40 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// All files that this node can give.
 pub(crate) struct Files {
-    own: BTreeMap<String, Own>,
+    own: watch::Sender<OwnOrigins>,
     neighbours: Arc<Neighbours>,
     content: Content,
     /// `/files`, below which files have their names.
     root: Name,
     /// `/origin`, below which nodes publish their origins.
     origins: Name,
+    descriptions: Descriptions,
     seen: Cache<Name, Arc<Mutex<Seen>>>,
 }
 
+/// The origins of this node, by their name.
+pub(crate) type OwnOrigins = BTreeMap<String, Arc<Own>>;
+
 /// An origin of this node.
-struct Own {
+pub(crate) struct Own {
     origin: Arc<dyn Origin>,
+    pub(crate) place: Place,
     /// Places for questions of other nodes.
-    questions: Semaphore,
+    pub(crate) questions: Semaphore,
+}
+
+/// Opens the origins of a configuration. Those that are `open` already and have not changed stay.
+pub(crate) fn open_origins(
+    places: &BTreeMap<String, Place>,
+    open: &OwnOrigins,
+) -> Result<OwnOrigins, String> {
+    let own = |name: &str, place: &Place| match open.get(name).filter(|own| own.place == *place) {
+        Some(own) => Ok(Arc::clone(own)),
+        None => origin::open(place).map(|origin| {
+            Arc::new(Own { origin, place: place.clone(), questions: Semaphore::new(MAX_QUESTIONS) })
+        }),
+    };
+    places.iter().map(|(name, place)| Ok((name.clone(), own(name, place)?))).collect()
 }
 
 /// The last answer of an origin about a file, with its time: the description, or an error.
@@ -61,14 +85,36 @@ pub(crate) struct Found {
 
 impl Files {
     pub(crate) fn new(
-        own_origins: BTreeMap<String, Arc<dyn Origin>>,
         neighbours: Arc<Neighbours>,
         content: Content,
+        store: Store,
     ) -> Result<Self, NameError> {
         let (root, origins) = ("/files".parse()?, "/origin".parse()?);
-        let own = |(name, origin)| (name, Own { origin, questions: Semaphore::new(MAX_QUESTIONS) });
-        let own = own_origins.into_iter().map(own).collect();
-        Ok(Self { own, neighbours, content, root, origins, seen: Cache::new(MAX_SEEN) })
+        let own = watch::Sender::default();
+        Ok(Self {
+            own,
+            neighbours,
+            content,
+            root,
+            origins,
+            descriptions: Descriptions(store),
+            seen: Cache::new(MAX_SEEN),
+        })
+    }
+
+    /// Returns the origins of this node.
+    pub(crate) fn own(&self) -> OwnOrigins {
+        self.own.borrow().clone()
+    }
+
+    /// Replaces the origins of this node.
+    pub(crate) fn set_own(&self, own: OwnOrigins) {
+        self.own.send_replace(own);
+    }
+
+    /// Forgets the descriptions of the files below a name.
+    pub(crate) fn forget(&self, prefix: NameRef<'_>) {
+        self.seen.retain(|name, _| !name.as_name().starts_with(prefix));
     }
 
     /// The prefix of all files.
@@ -78,7 +124,7 @@ impl Files {
 
     /// The names of the origins of this node, and of those that other nodes have.
     pub(crate) fn origins(&self) -> BTreeSet<Vec<u8>> {
-        let mut names: BTreeSet<Vec<u8>> = self.own.keys().map(|name| name.clone().into_bytes()).collect();
+        let mut names: BTreeSet<Vec<u8>> = self.own().into_keys().map(String::into_bytes).collect();
         let listed = self.neighbours.origins(self.origins.as_name()).unwrap_or_default();
         let origin = |(name, _): &(Name, _)| Some(name.as_name().components().nth(1)?.value().to_vec());
         names.extend(listed.iter().filter_map(origin));
@@ -110,6 +156,9 @@ impl Files {
                 let thing = Arc::new(thing);
                 // Listings may be long.
                 let is_kept = !is_local && thing.file.is_some();
+                if is_kept && !matches!(known, Some((_, Ok(old))) if *old == thing) {
+                    self.descriptions.keep(name, thing.file).await;
+                }
                 *known = is_kept.then(|| (Instant::now(), Ok(Arc::clone(&thing))));
                 Ok(thing)
             }
@@ -118,6 +167,13 @@ impl Files {
                 Ok(Arc::clone(thing))
             }
             (Err(failure), known) => {
+                if failure.kind() != Kind::Unavailable {
+                    self.descriptions.keep(name, None).await;
+                } else if let file @ Some(_) = self.descriptions.find(name).await {
+                    let thing = Arc::new(Thing { file, entries: Vec::new() });
+                    *known = Some((Instant::now(), Ok(Arc::clone(&thing))));
+                    return Ok(thing);
+                }
                 *known = Some((Instant::now(), Err(failure.clone())));
                 Err(failure)
             }
@@ -167,15 +223,15 @@ impl Files {
         self.own_origin(name).is_some()
     }
 
-    /// Returns what limits the questions that are answered at a time about the origin of a name. `None` if this node does not have the
-    /// origin.
-    pub(crate) fn questions(&self, name: NameRef<'_>) -> Option<&Semaphore> {
-        Some(&self.own_origin(name)?.questions)
+    /// Whether an origin is a folder of this node.
+    pub(crate) fn is_folder(&self, origin: &str) -> bool {
+        self.own.borrow().get(origin).is_some_and(|own| matches!(own.place, Place::Folder(_)))
     }
 
-    fn own_origin(&self, name: NameRef<'_>) -> Option<&Own> {
+    /// Returns the origin of a name, if this node has it.
+    pub(crate) fn own_origin(&self, name: NameRef<'_>) -> Option<Arc<Own>> {
         let origin = name.components().nth(1)?;
-        self.own.get(std::str::from_utf8(origin.value()).ok()?)
+        self.own.borrow().get(std::str::from_utf8(origin.value()).ok()?).cloned()
     }
 
     /// Returns the origin of a name, and the path there.
@@ -184,12 +240,10 @@ impl Files {
         if let Some(own) = self.own_origin(name) {
             return Ok((Arc::clone(&own.origin), path));
         }
-        let Some(nodes) = self.nodes_with_origin(name) else {
-            if self.neighbours.is_waiting() {
-                return Err(Failure::unavailable(
-                    "this node does not know other nodes yet; try again in a moment",
-                ));
-            }
+        // Without the directory no node is known, but this node's own copies can be read.
+        let Some(nodes) =
+            self.nodes_with_origin(name).or_else(|| self.neighbours.is_waiting().then(Vec::new))
+        else {
             let text = name.components().nth(1).map_or(&[][..], |part| part.value());
             return Err(Failure::gone(format!("no node has an origin `{}`", String::from_utf8_lossy(text))));
         };
@@ -207,26 +261,35 @@ impl Files {
         nodes.max_by_key(|nodes| !nodes.is_empty())
     }
 
-    /// Tells the directory which origins this node has, until it knows them. Their names are `/origin/NAME/IDENTITY`, so that an
-    /// origin can move to another node while the old one is dead. `web` has the names of HTTP origins.
-    pub(crate) async fn announce(&self, identities: &BTreeMap<String, Digest>, web: &BTreeSet<String>) {
-        let copy = |(origin, digest): (&String, &Digest)| {
-            let name = self.origins.as_name().child(Component::generic(origin.as_bytes())).ok()?;
-            let name = name.as_name().child(Component::generic(digest.as_bytes())).ok()?;
-            Some(Copy { name, digest: *digest, length: 0 })
-        };
-        let mut copies: Vec<Copy> = identities.iter().filter_map(copy).collect();
-        let mark = |copy: &Copy| Some(Copy { name: tunnel::marked(copy.name.as_name())?, ..copy.clone() });
-        let is_web = |copy: &&Copy| web.iter().any(|name| identities.get(name) == Some(&copy.digest));
-        copies.extend(copies.iter().filter(is_web).filter_map(mark).collect::<Vec<_>>());
+    /// Keeps the directory's list of this node's origins up to date.
+    pub(crate) async fn announce(&self, node: NodeId) {
+        let mut own = self.own.subscribe();
         self.content.may_publish().await;
-        while let Err(error) = self.try_announce(&copies).await {
-            tracing::debug!(%error, "the directory does not know this node's origins yet");
-            tokio::time::sleep(PAUSE).await;
+        loop {
+            let origins = own.borrow_and_update().clone();
+            let entries = origins.iter().flat_map(|(name, own)| self.entries(name, &own.place, node));
+            match self.try_announce(&entries.collect::<Vec<_>>()).await {
+                Ok(()) => _ = own.changed().await,
+                Err(error) => {
+                    tracing::debug!(%error, "the directory does not know this node's origins yet");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
         }
     }
 
-    /// Publishes the origins of this node, and withdraws those that only earlier runs had.
+    /// Returns the entries of an origin in the directory. Its name is `/origin/NAME/IDENTITY`, so that it can move to another node
+    /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end.
+    fn entries(&self, name: &str, place: &Place, node: NodeId) -> Vec<Copy> {
+        let digest = origin::identity(place, node);
+        let parts = [name.as_bytes(), digest.as_bytes(), MARK].map(Component::generic);
+        let name =
+            |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();
+        let longest = if matches!(place, Place::Web(_)) { 3 } else { 2 };
+        (2..=longest).filter_map(name).map(|name| Copy { name, digest, length: 0 }).collect()
+    }
+
+    /// Publishes the origins of this node, and withdraws those that it no longer has.
     async fn try_announce(&self, own: &[Copy]) -> Result<(), DirectoryError> {
         self.neighbours.announce(own.to_vec()).await?;
         let listed = self.neighbours.origins(self.origins.as_name());

@@ -3,17 +3,19 @@
 //! `http://NODE:9340/models/llama/weights.bin` is the file `llama/weights.bin` of the origin `models`.
 
 mod listing;
+mod log;
 pub(crate) mod reader;
 mod reply;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use naming::{Component, Name, NameError, NameRef};
+use naming::{Component, Name, NameError};
+use node_part::http::Peer;
 use node_part::sampling::Sampling;
 use opentelemetry::trace::FutureExt as _;
 use percent_encoding::percent_decode_str;
@@ -23,61 +25,100 @@ pub(crate) use reply::{CACHE, SOURCES};
 
 use crate::files::{Files, folder_of};
 use crate::trace;
-use crate::web::{Site, Target, Web};
+use crate::web::sites::Target;
+use crate::web::{self, Web};
 use crate::wire::{Failure, Kind};
 
 /// Attempts to open a file that changes all the time.
 const ATTEMPTS: usize = 3;
 
-/// What answers requests.
-#[derive(Clone)]
-pub(crate) struct Served {
+/// Gives each request to its origin: to the relay, or to a folder.
+pub(crate) struct Frontend {
     pub(crate) files: Arc<Files>,
     pub(crate) web: Arc<Web>,
     /// Which requests are traced.
     pub(crate) sampling: Sampling,
+    pub(crate) logs_requests: AtomicBool,
+    /// The port of the shared address.
+    pub(crate) port: u16,
 }
 
-pub(crate) fn router(served: Served) -> Router {
-    Router::new().fallback(answer).with_state(served)
-}
-
-async fn answer(State(served): State<Served>, request: Request) -> Response {
-    let Served { files, web, sampling } = served;
-    let is_folder =
-        |uri: &Uri| name(files.root().as_name(), uri.path()).is_ok_and(|name| files.is_own(name.as_name()));
-    let uri = request.uri();
-    let target = web.own(uri).or_else(|| if is_folder(uri) { None } else { web.elsewhere(uri) });
-    if let Some(target) = target {
-        let context = trace::request(sampling, uri.path());
-        return web.answer(target, request).with_context(context).await;
+impl Frontend {
+    /// Answers a request. `origin` is the origin that has the address for itself.
+    pub(crate) async fn answer(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
+        let line = self
+            .logs_requests
+            .load(Ordering::Relaxed)
+            .then(|| log::Line::begin(origin, peer.address, &request));
+        let context = trace::request(self.sampling, request.uri().path());
+        let reply = self.route(origin, peer, request).with_context(context).await;
+        match line {
+            Some(line) => line.follow(reply),
+            None => reply,
+        }
     }
-    let (request, _) = request.into_parts();
+
+    async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
+        let (request, body) = request.into_parts();
+        let target = match self.target(origin, &request.uri) {
+            Ok(Some(target)) => target,
+            Ok(None) => return Box::pin(answer_file(&self.files, &request)).await,
+            Err(failure) => return refuse(&failure),
+        };
+        if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
+            return to_folder(&request.uri);
+        }
+        match web::Request::new(target, request.headers, peer) {
+            Some(relayed) => self.web.answer(request.method, relayed, body).await,
+            None => (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response(),
+        }
+    }
+
+    /// Returns the HTTP origin that a URL is for. `None`: it is for a folder.
+    fn target(&self, origin: Option<&str>, uri: &Uri) -> Result<Option<Target>, Failure> {
+        let sites = &self.web.sites;
+        if !uri.path().starts_with('/') {
+            return Err(Failure::gone("the node opens no tunnels: ask it for URLs with http://"));
+        }
+        if let Some(name) = origin {
+            return sites
+                .alone(name, uri)
+                .map(Some)
+                .ok_or_else(|| Failure::gone("this origin has been removed"));
+        }
+        if let Some(host) = uri.authority() {
+            match sites.by_host(host.as_str(), uri) {
+                Some(target) => return Ok(Some(target)),
+                // A client may name the node itself in this way.
+                None if host.port_u16() == Some(self.port) => {}
+                None => {
+                    return Err(Failure::gone(
+                        "the node is a proxy for its own origins only: add an [[origin]] with this `url`",
+                    ));
+                }
+            }
+        }
+        Ok(sites.by_namespace(uri).or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
+    }
+
+    /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
+    pub(crate) fn web_request(&self, path: &str) -> Option<web::Request> {
+        let target = self.target(None, &path.parse().ok()?).ok()??;
+        web::Request::new(target, HeaderMap::new(), crate::orders::THIS_NODE)
+    }
+}
+
+async fn answer_file(files: &Arc<Files>, request: &Parts) -> Response {
     if !matches!(request.method, Method::GET | Method::HEAD) {
         let text = "files can only be read here: GET and HEAD\n";
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();
     }
-    let context = trace::request(sampling, request.uri.path());
-    match read(&files, &request).with_context(context).await {
-        Ok(response) => response,
-        Err(failure) => refuse(&failure),
-    }
-}
-
-/// Answers on the address of one origin, whose paths are there as they are.
-pub(crate) fn router_of(site: Arc<Site>, web: Arc<Web>, sampling: Sampling) -> Router {
-    let answer = async move |request: Request| {
-        let path = request.uri().path().to_owned();
-        let context = trace::request(sampling, &path);
-        let target = Target { site: Arc::clone(&site), front: String::new(), path };
-        web.answer(target, request).with_context(context).await
-    };
-    Router::new().fallback(answer)
+    read(files, request).await.unwrap_or_else(|failure| refuse(&failure))
 }
 
 async fn read(files: &Arc<Files>, request: &Parts) -> Result<Response, Failure> {
     let uri = &request.uri;
-    let name = name(files.root().as_name(), uri.path()).map_err(Failure::gone)?;
+    let name = name(uri.path()).map_err(Failure::gone)?;
     if name.as_name().len() < 2 {
         return Ok(listing::listing(request, &folder_of(files.origins())));
     }
@@ -103,14 +144,16 @@ async fn read(files: &Arc<Files>, request: &Parts) -> Result<Response, Failure> 
 }
 
 /// Returns the name of what a path of a URL stands for.
-fn name(root: NameRef<'_>, path: &str) -> Result<Name, NameError> {
+pub(crate) fn name(path: &str) -> Result<Name, NameError> {
     let parts = path.split('/').filter(|part| !part.is_empty());
     let parts: Vec<Vec<u8>> = parts.map(|part| percent_decode_str(part).collect()).collect();
-    Name::of(root.components().chain(parts.iter().map(|part| Component::generic(part))))
+    Name::of(
+        [Component::generic(b"files")].into_iter().chain(parts.iter().map(|part| Component::generic(part))),
+    )
 }
 
 /// Links in a listing are relative, so its URL has to end with a slash.
-pub(crate) fn to_folder(uri: &Uri) -> Response {
+fn to_folder(uri: &Uri) -> Response {
     // `//models/` would be another server.
     let location = format!("/{}/", uri.path().trim_start_matches('/'));
     (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, location)]).into_response()
@@ -131,8 +174,7 @@ mod tests {
 
     #[test]
     fn paths_become_names() {
-        let root: Name = "/files".parse().unwrap();
-        let name = |path| name(root.as_name(), path).map(|name| name.to_string());
+        let name = |path| name(path).map(|name| name.to_string());
         assert_eq!(name("/models//llama/a%20b").unwrap(), "/files/models/llama/a%20b");
         assert_eq!(name("/").unwrap(), "/files");
         assert!(name(&"/a".repeat(100)).is_err());

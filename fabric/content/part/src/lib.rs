@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`config`] | `[content]` and `[[origin]]` |
+//! | `listeners` | the addresses for clients |
 //! | `http` | the HTTP server: ranges, conditions, listings |
 //! | [`range`] | which part of a file a request asks for |
 //! | `files` | which origin has a file, and its current version |
@@ -16,18 +17,21 @@
 //! | `web` | the relay for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
 //! | `serve` | answers to other nodes |
+//! | `orders` | fetches or forgets a file on many nodes |
 //! | `wire` | messages between nodes |
 //! | [`interests`] | Interests of NDN clients on the packet path |
 //! | `trace` | one trace for each read, over all nodes |
 //! | `status` | status, metrics and routes of the admin server |
-//! | [`cli`] | `smartswitch get`, `ls` and `where` |
+//! | [`cli`] | `smartswitch get`, `ls`, `where` and `forget` |
 
 pub mod cli;
 pub mod config;
 mod files;
 mod http;
 pub mod interests;
+mod listeners;
 mod neighbours;
+mod orders;
 mod origin;
 pub mod range;
 mod serve;
@@ -36,39 +40,38 @@ mod trace;
 mod web;
 mod wire;
 
-use std::collections::BTreeMap;
-use std::iter;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
 use fabric_content::Content;
 use fabric_content::choose::Nearest;
 use fabric_store::{Settings, Store};
-use fabric_web::place::NoPlace;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use naming::Digest;
+use naming::NodeId;
 use naming_directory_part::{Directory, Serve};
+use node_part::config::Document;
 use node_part::http::{Limits, Server};
-use node_part::listen::{self, ListenError};
 use node_part::metrics::Metrics;
 use node_part::node::Node;
 use node_part::sampling::Sampling;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
-use tokio::net::TcpListener;
 
 pub use config::Config;
 
-use config::{Place, WebOrigin};
-use files::Files;
+use config::Place;
+use files::{Files, OwnOrigins, open_origins};
+use http::Frontend;
 use interests::Interests;
+use listeners::{Bound, Listeners};
 use neighbours::Neighbours;
-use origin::Origin;
 use serve::Calls;
-use web::{Site, Web};
+use web::Web;
+use web::sites::Site;
 
 /// Characters that stay as they are in a part of a URL: RFC 3986, "unreserved".
 const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -94,10 +97,8 @@ impl Channels {
 /// What can fail to open: the address, the origins and the store.
 pub struct Opened {
     config: Config,
-    listener: TcpListener,
-    /// Addresses that are for one origin alone, by its name.
-    listeners: Vec<(String, TcpListener)>,
-    own: BTreeMap<String, Arc<dyn Origin>>,
+    bound: Bound,
+    own: OwnOrigins,
     store: Store,
 }
 
@@ -106,40 +107,17 @@ impl Opened {
     ///
     /// # Errors
     /// If one of them cannot be opened. The message says what to do.
-    pub async fn open(mut config: Config) -> Result<Self, BoxError> {
-        let failed =
-            |source| ListenError::new("files", config.listen, "tcp", "`listen` in [content]", source);
-        let listener = listen::open(config.listen).map_err(failed)?;
-        // Port 0 takes a free one.
-        config.listen = listener.local_addr()?;
-        let mut listeners = Vec::new();
-        for (name, place) in &mut config.origins {
-            if let Place::Web(WebOrigin { listen: Some(address), .. }) = place {
-                let failed =
-                    |source| ListenError::new("files", *address, "tcp", "`listen` in [[origin]]", source);
-                let listener = listen::open(*address).map_err(failed)?;
-                *address = listener.local_addr()?;
-                listeners.push((name.clone(), listener));
-            }
-        }
-        let own = config.origins.iter().map(|(name, place)| Ok((name.clone(), origin::open(place)?)));
-        let own = own.collect::<Result<BTreeMap<_, _>, String>>()?;
+    pub async fn open(config: Config) -> Result<Self, BoxError> {
+        let bound = Listeners::default().bind(&config)?;
+        let own = open_origins(&config.origins, &OwnOrigins::new())?;
         let store = Store::open(Settings { memory: config.memory, disk: config.disk.clone() }).await?;
-        Ok(Self { config, listener, listeners, own, store })
+        Ok(Self { config, bound, own, store })
     }
-}
-
-/// Where requests come in.
-struct Listening {
-    listener: TcpListener,
-    /// Addresses that are for one origin alone, by its name.
-    listeners: Vec<(String, TcpListener)>,
-    /// Those of other nodes.
-    calls: Calls,
 }
 
 /// The content of a node.
 pub struct ContentPart {
+    /// The configuration at the start. A reload changes origins, TLS and the log elsewhere.
     config: Config,
     server: Arc<Server>,
     store: Store,
@@ -147,13 +125,13 @@ pub struct ContentPart {
     files: Arc<Files>,
     web: Arc<Web>,
     neighbours: Arc<Neighbours>,
-    identities: BTreeMap<String, Digest>,
+    frontend: Arc<Frontend>,
+    listeners: Mutex<Listeners>,
+    node: NodeId,
     /// What workers of the packet path answer, if there are any.
     interests: Option<Arc<Interests>>,
-    /// Which reads are traced.
-    sampling: Sampling,
-    /// Taken when the part begins to serve.
-    begins: Mutex<Option<Listening>>,
+    /// Taken when the part begins to run.
+    calls: Mutex<Option<Calls>>,
 }
 
 impl ContentPart {
@@ -161,7 +139,7 @@ impl ContentPart {
     /// runtime.
     ///
     /// # Errors
-    /// Never: the names are valid.
+    /// If the machine's certificates of authorities cannot be read.
     pub fn new(
         opened: Opened,
         identity: &Node,
@@ -170,9 +148,7 @@ impl ContentPart {
         interests: Option<Arc<Interests>>,
         sampling: Sampling,
     ) -> Result<Self, BoxError> {
-        let Opened { config, listener, listeners, own, store } = opened;
-        let identity_of = |(name, place): (&String, _)| (name.clone(), origin::identity(place, identity.id));
-        let identities: BTreeMap<_, _> = config.origins.iter().map(identity_of).collect();
+        let Opened { config, bound, own, store } = opened;
         let neighbours = Neighbours::new(directory, identity.rack.clone());
         let content = Content::new(
             Arc::new(store.clone()),
@@ -180,30 +156,46 @@ impl ContentPart {
             Arc::clone(&neighbours) as _,
             Box::new(Nearest),
         );
-        let files = Arc::new(Files::new(own, Arc::clone(&neighbours), content.clone())?);
-        let capacity = config.disk.as_ref().map_or(config.memory, |disk| disk.capacity);
-        let web = Web::new(
-            sites(&config, &identities)?,
-            content.clone(),
-            store.clone(),
-            Arc::clone(&neighbours),
-            capacity,
-        )?;
-        let server = Server::new("content", config.clients.clone(), LIMITS);
-        let begins = Mutex::new(Some(Listening { listener, listeners, calls: channels.0 }));
-        Ok(Self {
+        let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
+        let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), config.capacity())?;
+        let frontend = Frontend {
+            files: Arc::clone(&files),
+            web: Arc::clone(&web),
+            sampling,
+            logs_requests: AtomicBool::default(),
+            port: config.listen.port(),
+        };
+        let part = Self {
+            server: Server::new("content", config.clients.clone(), LIMITS),
             config,
-            server,
             store,
             content,
             files,
             web,
             neighbours,
-            identities,
+            frontend: Arc::new(frontend),
+            listeners: Mutex::default(),
+            node: identity.id,
             interests,
-            sampling,
-            begins,
-        })
+            calls: Mutex::new(Some(channels.0)),
+        };
+        part.apply(&part.config, own, bound);
+        Ok(part)
+    }
+
+    /// Serves the origins and addresses of a configuration, at the start and after a reload.
+    fn apply(&self, config: &Config, own: OwnOrigins, bound: Bound) {
+        self.web.sites.set(config.origins.iter().filter_map(|(name, place)| match place {
+            Place::Web(web) => Some(Site::new(name, origin::identity(place, self.node), web)),
+            Place::Folder(_) => None,
+        }));
+        self.files.set_own(own);
+        self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
+        self.listeners().serve(bound, &self.server, &self.frontend);
+    }
+
+    fn listeners(&self) -> MutexGuard<'_, Listeners> {
+        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the access to content, for parts that fetch objects of their own.
@@ -211,34 +203,21 @@ impl ContentPart {
         self.content.clone()
     }
 
-    async fn serve(self: Arc<Self>, draining: Draining) -> Result<(), BoxError> {
-        let begins = self.begins.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(Listening { listener, listeners, calls }) = begins else { return Ok(()) };
+    async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
+        let Some(calls) = self.calls.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+            return Ok(());
+        };
         let mut tasks = tokio::task::JoinSet::new();
-        let station = self.interests.as_ref().map(|interests| interests.station());
-        tasks.spawn(calls.serve(
-            self.content.clone(),
-            Arc::clone(&self.files),
-            Arc::clone(&self.web),
-            station,
-        ));
+        tasks.spawn(calls.serve(Arc::clone(&self)));
         let follower = Arc::clone(&self);
         tasks.spawn(async move { follower.neighbours.follow(follower.files.published()).await });
         let answerer = Arc::clone(&self);
         tasks.spawn(async move { answerer.answer_interests().await });
         let announcer = Arc::clone(&self);
-        tasks.spawn(
-            async move { announcer.files.announce(&announcer.identities, &announcer.web.names()).await },
-        );
-        let (files, web) = (Arc::clone(&self.files), Arc::clone(&self.web));
-        let router = http::router(http::Served { files, web, sampling: self.sampling });
-        let alone = listeners.into_iter().filter_map(|(name, listener)| {
-            let site = self.web.alone(&name)?;
-            let router = http::router_of(site, Arc::clone(&self.web), self.sampling);
-            Some(self.server.serve(listener, router, draining.clone()))
-        });
-        let alone = futures_util::future::join_all(alone.collect::<Vec<_>>());
-        tokio::join!(self.server.serve(listener, router, draining.clone()), alone);
+        tasks.spawn(async move { announcer.files.announce(announcer.node).await });
+        _ = draining.wait_for(|draining| *draining).await;
+        let answering = self.listeners().close();
+        answering.join_all().await;
         tasks.shutdown().await;
         self.store.close().await;
         Ok(())
@@ -252,25 +231,23 @@ impl ContentPart {
     }
 }
 
-/// Returns the HTTP origins of a configuration.
-fn sites(config: &Config, identities: &BTreeMap<String, Digest>) -> Result<Vec<Site>, NoPlace> {
-    let site = |(name, place): (&String, &Place)| {
-        let (Place::Web(web), Some(identity)) = (place, identities.get(name)) else { return None };
-        let place = fabric_web::Place::parse(web.url.as_str());
-        let (name, rules) = (name.clone(), web.rules.clone());
-        Some(place.map(|place| Site { name, identity: *identity, place, rules }))
-    };
-    config.origins.iter().filter_map(site).collect()
-}
-
 impl Part for ContentPart {
     fn serves(&self) -> Vec<String> {
-        let alone = |(name, place): (&String, &Place)| match place {
-            Place::Web(WebOrigin { listen: Some(listen), .. }) => Some(format!("{name} http://{listen}/")),
-            _ => None,
-        };
-        let all = iter::once(format!("files http://{}/", self.config.listen));
-        all.chain(self.config.origins.iter().filter_map(alone)).collect()
+        self.listeners().describe()
+    }
+
+    fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
+        new.has("content")
+            && ["origin", "content.tls", "content.log_requests"].iter().any(|start| path.starts_with(start))
+    }
+
+    fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
+        let Some(config) = Config::read(new) else { return Ok(()) };
+        let config = Config { listen: self.config.listen, ..config };
+        let own = open_origins(&config.origins, &self.files.own())?;
+        let bound = self.listeners().bind(&config)?;
+        self.apply(&config, own, bound);
+        Ok(())
     }
 
     fn status(&self, status: &mut Status) {

@@ -19,6 +19,7 @@ use naming_directory_client::cache::Size;
 use naming_directory_client::client::Copy;
 use naming_directory_client::{Cache, Client, Error};
 use naming_directory_part::Directory as DirectoryPart;
+use node_part::BoxError;
 use opentelemetry::trace::FutureExt as _;
 use prost::Message;
 
@@ -100,10 +101,22 @@ impl Neighbours {
         &self,
         node: NodeId,
         channel: &Streams,
-    ) -> Result<(ChunkSender, ChunkReceiver), PeerError> {
+        opening: &impl Message,
+    ) -> Result<(ChunkSender, ChunkReceiver), BoxError> {
         let endpoint = self.directory.as_ref().and_then(|directory| directory.endpoint());
-        let endpoint = endpoint.ok_or_else(|| PeerError("this node has no [fabric]".to_owned()))?;
-        endpoint.open(node, channel, Bytes::new()).await.map_err(|error| PeerError(error.to_string()))
+        let endpoint = endpoint.ok_or("this node has no [fabric]")?;
+        Ok(endpoint.open(node, channel, opening.encode_to_vec().into()).await?)
+    }
+
+    /// Returns the copies below `prefix` that the directory knows, each with its node.
+    pub(crate) fn copies_below(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)> {
+        listed(&self.copies, prefix).unwrap_or_default()
+    }
+
+    /// Returns all other nodes that the directory knows, also those that are down.
+    pub(crate) fn others(&self) -> Vec<NodeId> {
+        let Some(directory) = &self.directory else { return Vec::new() };
+        directory.nodes().borrow().keys().copied().filter(|node| *node != directory.node()).collect()
     }
 
     /// Returns the digest of a name and the other nodes that live and have a copy, the near ones first.
@@ -145,12 +158,7 @@ impl Neighbours {
     /// Returns the names below `prefix` that nodes have published for their origins, each with its node. `None` if the directory has
     /// not listed them yet.
     pub(crate) fn origins(&self, prefix: NameRef<'_>) -> Option<Vec<(Name, NodeId)>> {
-        let listed = self.origins.get()?.list(prefix, Duration::MAX).ok()?;
-        let origin = |event: Event| match event.change {
-            Change::Copy { node, .. } => Some((event.name, node)),
-            _ => None,
-        };
-        Some(listed.into_iter().filter_map(origin).collect())
+        listed(&self.origins, prefix)
     }
 
     /// Whether the directory has not told yet what it knows.
@@ -158,9 +166,9 @@ impl Neighbours {
         self.directory.is_some() && self.origins.get().is_none()
     }
 
-    /// The list of copies, once there is one.
-    pub(crate) fn copies(&self) -> Option<&Cache> {
-        self.copies.get()
+    /// Returns the id of this node, if it has a directory.
+    pub(crate) fn this(&self) -> Option<NodeId> {
+        self.directory.as_ref().map(|directory| directory.node())
     }
 
     /// The directory's client, and this node with its epoch.
@@ -174,7 +182,7 @@ impl Neighbours {
 
     /// Whether this is the node's own id.
     pub(crate) fn is_this(&self, node: NodeId) -> bool {
-        self.directory.as_ref().is_some_and(|directory| directory.node() == node)
+        self.this() == Some(node)
     }
 
     /// Publishes copies of this node. Returns the names that another node has with other content.
@@ -186,6 +194,15 @@ impl Neighbours {
             published.refusals.into_iter().filter(|refused| refused.reason == CopyRefusal::OtherContent);
         Ok(conflicts.map(|refused| refused.name).collect())
     }
+}
+
+/// Returns the copies below `prefix`, each with its node.
+fn listed(list: &OnceLock<Cache>, prefix: NameRef<'_>) -> Option<Vec<(Name, NodeId)>> {
+    let copy = |event: Event| match event.change {
+        Change::Copy { node, .. } => Some((event.name, node)),
+        _ => None,
+    };
+    Some(list.get()?.list(prefix, Duration::MAX).ok()?.into_iter().filter_map(copy).collect())
 }
 
 impl Peers for Neighbours {
@@ -205,7 +222,8 @@ impl Peers for Neighbours {
 impl Directory for Neighbours {
     fn copies(&self, name: NameRef<'_>) -> Option<Copies> {
         let (digest, holders) = self.holders(name)?;
-        Some(Copies { digest, holders })
+        // No node gives a chunk of an HTTP origin for its name alone.
+        Some(Copies { digest, holders: if fabric_web::name::is_web(name) { Vec::new() } else { holders } })
     }
 
     fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {

@@ -14,8 +14,9 @@ use tokio::sync::mpsc;
 use crate::files::Files;
 use crate::interests::Station;
 use crate::trace;
-use crate::web::{Web, tunnel};
+use crate::web::{tunnel, upstream};
 use crate::wire::{CHUNKS, Failure, MAX_QUESTIONS, ORIGINS, Question, STATIONS, Serves, Wanted, answer};
+use crate::{ContentPart, orders};
 
 /// Calls of other nodes. They come once the node's endpoint listens.
 pub(crate) struct Calls {
@@ -26,6 +27,8 @@ enum Served {
     Chunks(mpsc::Receiver<IncomingCall>),
     Origins(mpsc::Receiver<IncomingCall>),
     Stations(mpsc::Receiver<IncomingCall>),
+    Claims(mpsc::Receiver<IncomingCall>),
+    Orders(mpsc::Receiver<IncomingStream>),
     Web(mpsc::Receiver<IncomingStream>),
 }
 
@@ -38,25 +41,25 @@ impl Calls {
             _ = sender.send(Served::Chunks(builder.calls(&CHUNKS)));
             _ = sender.send(Served::Origins(builder.calls(&ORIGINS)));
             _ = sender.send(Served::Stations(builder.calls(&STATIONS)));
+            _ = sender.send(Served::Claims(builder.calls(&upstream::CLAIMS)));
+            _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
             _ = sender.send(Served::Web(builder.streams(&tunnel::WEB)));
         };
         (Self { receiver }, Box::new(serve))
     }
 
-    /// Answers calls until the endpoint is closed. `station` is where the node answers Interests.
-    pub(crate) async fn serve(
-        mut self,
-        content: Content,
-        files: Arc<Files>,
-        web: Arc<Web>,
-        station: Option<Station>,
-    ) {
+    /// Answers calls until the endpoint is closed.
+    pub(crate) async fn serve(mut self, part: Arc<ContentPart>) {
+        let ContentPart { content, files, web, interests, .. } = &*part;
+        let station = interests.as_ref().map(|interests| interests.station());
         while let Some(served) = self.receiver.recv().await {
             match served {
                 Served::Chunks(calls) => tokio::spawn(chunks(calls, content.clone())),
-                Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(&files))),
+                Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(files))),
                 Served::Stations(calls) => tokio::spawn(stations(calls, station)),
-                Served::Web(streams) => tokio::spawn(tunnel::serve(streams, Arc::clone(&web))),
+                Served::Web(streams) => tokio::spawn(tunnel::serve(streams, Arc::clone(web))),
+                Served::Claims(calls) => tokio::spawn(upstream::serve(calls, Arc::clone(web))),
+                Served::Orders(streams) => tokio::spawn(orders::serve(streams, Arc::clone(&part))),
             };
         }
     }
@@ -68,11 +71,16 @@ async fn chunks(mut calls: mpsc::Receiver<IncomingCall>, content: Content) {
         tokio::spawn(async move {
             let Ok(Wanted { name, trace }) = Wanted::decode(call.request().clone()) else { return };
             let Ok(name) = NameRef::from_bytes(&name) else { return };
-            let chunk = content.give(name).with_context(trace::answer(name, &trace)).await;
+            let chunk = give(&content, name).with_context(trace::answer(name, &trace)).await;
             // The other node may have gone.
             _ = call.reply(chunk.unwrap_or_default());
         });
     }
+}
+
+/// Returns a chunk for another node. Chunks of HTTP origins need a reader's permission, so they leave by the [tunnel] only.
+async fn give(content: &Content, name: NameRef<'_>) -> Option<Bytes> {
+    if fabric_web::name::is_web(name) { None } else { content.give(name).await }
 }
 
 async fn origins(mut calls: mpsc::Receiver<IncomingCall>, files: Arc<Files>) {
@@ -100,10 +108,10 @@ async fn stations(mut calls: mpsc::Receiver<IncomingCall>, station: Option<Stati
 async fn ask(files: &Files, question: Bytes) -> Result<Bytes, Failure> {
     let question = Question::decode(question).map_err(Failure::unavailable)?;
     let name = NameRef::from_bytes(&question.name).map_err(Failure::gone)?;
-    let questions = files.questions(name);
-    let questions =
-        questions.ok_or_else(|| Failure::unavailable("the node does not have this origin any more"))?;
-    let _place = questions.try_acquire().map_err(|_| {
+    let own = files
+        .own_origin(name)
+        .ok_or_else(|| Failure::unavailable("the node does not have this origin any more"))?;
+    let _place = own.questions.try_acquire().map_err(|_| {
         Failure::unavailable(format!(
             "{MAX_QUESTIONS} reads of this origin wait already: it is slow, or hangs"
         ))
@@ -118,4 +126,26 @@ async fn ask(files: &Files, question: Bytes) -> Result<Bytes, Failure> {
         }
     };
     answer.with_context(trace::answer(name, &question.trace)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric_content::choose::Nearest;
+    use fabric_store::{Chunk, Keep, Settings, Store};
+    use naming::{Name, Rack};
+
+    use super::*;
+    use crate::neighbours::Neighbours;
+
+    #[tokio::test]
+    async fn a_name_is_not_enough_to_get_a_chunk_of_an_http_origin() {
+        let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
+        let alone = Neighbours::new(None, Rack::default());
+        let content = Content::new(Arc::new(store.clone()), alone.clone(), alone, Box::new(Nearest));
+        for (name, is_given) in [("/files/a/b/v=1/seg=0", true), ("/web/a/b/c/v=1/seg=0", false)] {
+            let name: Name = name.parse().unwrap();
+            store.put(name.clone(), Chunk::of(Bytes::from_static(b"bytes")), Keep::Memory);
+            assert_eq!(give(&content, name.as_name()).await.is_some(), is_given);
+        }
+    }
 }

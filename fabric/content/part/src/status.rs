@@ -1,23 +1,21 @@
-//! Status, metrics, and the route `/api/content/where?name=NAME` of the admin server.
+//! Status, metrics, and the routes of the admin server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use fabric_content::{Counters, Object};
 use naming::{Name, NameRef};
-use naming_directory::catalog::{Change, Event};
 use node_part::metrics::Metrics;
 use percent_encoding::percent_encode;
 use serde::{Deserialize, Serialize};
 
 use crate::origin::object;
-use crate::{ContentPart, UNRESERVED};
+use crate::{ContentPart, UNRESERVED, orders};
 
 /// The content of a node, in `/api/status`.
 #[derive(Serialize)]
@@ -56,7 +54,11 @@ struct Asked {
 }
 
 pub(crate) fn router(part: Arc<ContentPart>) -> Router {
-    Router::new().route("/api/content/where", get(whereabouts)).with_state(part)
+    Router::new()
+        .route("/api/content/where", get(whereabouts))
+        .route("/api/content/get", post(orders::get))
+        .route("/api/content/forget", post(orders::forget))
+        .with_state(part)
 }
 
 async fn whereabouts(State(part): State<Arc<ContentPart>>, Query(asked): Query<Asked>) -> Response {
@@ -69,8 +71,8 @@ async fn whereabouts(State(part): State<Arc<ContentPart>>, Query(asked): Query<A
 impl ContentPart {
     pub(crate) fn describe(&self) -> impl Serialize {
         ContentStatus {
-            listen: self.config.listen.to_string(),
-            origins: self.config.origins.keys().cloned().collect(),
+            listen: self.listeners().shared().unwrap_or(self.config.listen).to_string(),
+            origins: self.files.own().into_keys().collect(),
             counters: self.content.counters(),
             received_bytes: self.web.received(),
             store: self.store.status(),
@@ -125,9 +127,8 @@ impl ContentPart {
     async fn web_object(&self, name: NameRef<'_>) -> Option<Object> {
         let parts =
             name.components().skip(1).map(|part| percent_encode(part.value(), UNRESERVED).to_string());
-        let uri = format!("/{}", parts.collect::<Vec<_>>().join("/")).parse().ok()?;
-        let target = self.web.own(&uri).or_else(|| self.web.elsewhere(&uri))?;
-        self.web.object(&target).await
+        let request = self.frontend.web_request(&format!("/{}", parts.collect::<Vec<_>>().join("/")))?;
+        self.web.object(&request).await
     }
 
     async fn whereabouts(&self, name: &str) -> Result<Whereabouts, String> {
@@ -144,13 +145,10 @@ impl ContentPart {
                 object(name, file).map_err(|error| error.to_string())?
             }
         };
-        let listed = self
-            .neighbours
-            .copies()
-            .and_then(|copies| copies.list(object.name.as_name(), Duration::MAX).ok());
         let mut copies = BTreeMap::new();
-        for event in listed.iter().flatten() {
-            if let Event { change: Change::Copy { node, .. }, .. } = event {
+        for (chunk, node) in self.neighbours.copies_below(object.name.as_name()) {
+            // Deeper names belong to single ranges of the file.
+            if chunk.as_name().parent() == Some(object.name.as_name()) {
                 *copies.entry(node.to_string()).or_default() += 1;
             }
         }

@@ -1,121 +1,103 @@
 //! The relay for HTTP origins: passes each request and each reply on as it came, and keeps large bodies.
 //!
-//! `fabric-web` has the rules. Here are the sockets, and what is under way:
+//! `fabric-web` has the rules. A request passes these modules, from the top down:
 //!
 //! | module | contents |
 //! |---|---|
-//! | `asked` | a client's request, as the origin gets it |
-//! | `client` | connections to origins |
-//! | `get` | `GET`: a copy from the fabric, or a body that is kept while it passes |
-//! | `relay` | everything else |
-//! | `records` | what is known of URLs, here and at other nodes |
-//! | `earlier` | copies that version 0.1.0 has stored |
+//! | `sites` | the origins, and which of them a request is for |
+//! | `request` | a client's request |
+//! | `get` | `GET`: a copy if the origin permits it, else a body that is kept while it passes |
+//! | `permits` | permissions that hold for a few seconds |
+//! | `copies`, `records`, `earlier` | finds this node's copy for a request |
 //! | `gate` | first readers of a URL wait for one reply |
-//! | `counted` | connections that count what they receive |
-//! | `download` | objects that come from their origins now, with their readers |
-//! | `transfer` | one reply of an origin, which fills chunks |
-//! | `tunnel` | origins of other nodes |
+//! | `reader`, `download`, `transfer` | readers of a body, and the replies that fill its chunks meanwhile |
+//! | `upstream` | chooses between other nodes and the origin |
+//! | `tunnel`, `pipe` | requests and replies between nodes |
+//! | `exchange` | requests to the origin: redirects, digests and links |
+//! | `client`, `counted` | connections to origins |
 
-mod asked;
 mod client;
+mod copies;
 mod counted;
 mod download;
 mod earlier;
+mod exchange;
 mod gate;
 mod get;
+mod permits;
+mod pipe;
+mod reader;
 mod records;
-mod relay;
+mod request;
+pub(crate) mod sites;
 mod transfer;
 pub(crate) mod tunnel;
+pub(crate) mod upstream;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use axum::extract::Request;
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use fabric_content::{Content, Object};
+use fabric_content::{Content, FetchedFrom, Object};
 use fabric_store::Store;
-use fabric_web::{Place, Rules, place};
-use headers::{ContentLength, ContentRange, HeaderMapExt as _};
-use hyper::body::Body as _;
-use naming::Digest;
+use fabric_web::Part;
+use futures_util::TryStreamExt as _;
+use naming::Name;
+use tokio::sync::Semaphore;
 
+use crate::http::SOURCES;
+use crate::http::reader::frame;
 use crate::neighbours::Neighbours;
-use asked::Asked;
-use client::Client;
+pub(crate) use client::with_causes;
+use client::{Away, Client};
 use download::Downloads;
 use gate::Gates;
 use records::Records;
+pub(crate) use request::Request;
+use request::Role;
+use sites::Sites;
+use upstream::Claims;
 
-/// An HTTP origin of this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Site {
-    /// The name in front of its paths.
-    pub(crate) name: String,
-    /// The same at all nodes that have the origin.
-    pub(crate) identity: Digest,
-    pub(crate) place: Place,
-    /// What its clients need.
-    pub(crate) rules: Rules,
-}
+/// Replies that fill chunks at a time. Each holds a chunk in memory. Further replies are only relayed.
+const MAX_TRANSFERS: usize = 1024;
 
-/// What a request is for.
-pub(crate) struct Target {
-    pub(crate) site: Arc<Site>,
-    /// What stands in front of the origin's paths at this node.
-    pub(crate) front: String,
-    /// The path at the origin.
-    pub(crate) path: String,
-}
-
-impl Target {
-    /// The origin's paths are below its name.
-    fn below(site: Arc<Site>, path: &str) -> Self {
-        Self { front: format!("/{}", site.name), site, path: path.to_owned() }
-    }
-
-    /// The client has asked for `path` at the origin's own `host`. `None`: it is not this origin.
-    fn proxied(site: &Arc<Site>, host: &str, path: &str) -> Option<Self> {
-        let base = site.place.path();
-        let path = path.strip_prefix(base).filter(|_| site.place.host().eq_ignore_ascii_case(host))?;
-        Some(Self { site: Arc::clone(site), front: base.to_owned(), path: path.to_owned() })
-    }
-}
-
-/// All HTTP origins of this node.
+/// The relay of this node.
 pub(crate) struct Web {
-    sites: BTreeMap<String, Arc<Site>>,
+    pub(crate) sites: Sites,
     client: Client,
     content: Content,
     store: Store,
     neighbours: Arc<Neighbours>,
     records: Records,
-    gates: Arc<Gates>,
-    downloads: Downloads,
-    /// The length up to which a body is kept although its readers have left.
+    gates: Gates,
+    claims: Claims,
+    downloads: Arc<Downloads>,
+    transfers: Arc<Semaphore>,
+    /// The length up to which a body is fetched to its end although its readers have left.
     kept_alone: u64,
 }
 
 impl Web {
-    /// `capacity` has the bytes that the store keeps.
+    /// Creates a relay without origins. `capacity` has the bytes that the store keeps.
     pub(crate) fn new(
-        sites: impl IntoIterator<Item = Site>,
         content: Content,
         store: Store,
         neighbours: Arc<Neighbours>,
         capacity: u64,
     ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
-            sites: sites.into_iter().map(|site| (site.name.clone(), Arc::new(site))).collect(),
-            client: Client::new(Arc::clone(&neighbours))?,
-            records: Records::new(content.clone(), store.clone(), Arc::clone(&neighbours)),
+            sites: Sites::new(Arc::clone(&neighbours)),
+            client: Client::new()?,
+            records: Records::new(store.clone()),
             content,
             store,
             neighbours,
-            gates: Arc::default(),
-            downloads: Downloads::default(),
+            gates: Gates::default(),
+            claims: Claims::default(),
+            downloads: Arc::default(),
+            transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
             kept_alone: capacity / 4,
         }))
     }
@@ -125,88 +107,86 @@ impl Web {
         self.client.received()
     }
 
-    /// Returns the names of the origins.
-    pub(crate) fn names(&self) -> BTreeSet<String> {
-        self.sites.keys().cloned().collect()
-    }
-
-    /// Returns the origin of this node that a request is for.
-    pub(crate) fn own(&self, uri: &Uri) -> Option<Target> {
-        if let Some(host) = uri.authority() {
-            // The client uses the node as a proxy: it asks for the origin's own URL.
-            return self.sites.values().find_map(|site| Target::proxied(site, host.as_str(), uri.path()));
-        }
-        if let Some(registry) = mirrored(uri) {
-            let site = self.sites.values().find(|site| site.place.host() == registry)?;
-            return Some(Target {
-                site: Arc::clone(site),
-                front: String::new(),
-                path: uri.path().to_owned(),
-            });
-        }
-        let (name, path) = first_part(uri.path());
-        Some(Target::below(Arc::clone(self.sites.get(name)?), path))
-    }
-
-    /// The same for an origin of another node.
-    pub(crate) fn elsewhere(&self, uri: &Uri) -> Option<Target> {
-        let (name, path) = first_part(uri.path());
-        Some(Target::below(Arc::new(tunnel::find(&self.neighbours, name)?), path))
-    }
-
-    /// Returns an origin of this node, as it is at an address of its own.
-    pub(crate) fn alone(&self, name: &str) -> Option<Arc<Site>> {
-        self.sites.get(name).cloned()
-    }
-
-    /// Returns the object with the last body of a URL, if one is known.
-    pub(crate) async fn object(&self, target: &Target) -> Option<Object> {
-        let url = place::name(&target.site.identity, &target.path, None).ok()?;
-        Some(self.records.find(&url).await?.object.clone())
-    }
-
-    /// Answers a request for an origin.
-    pub(crate) async fn answer(self: &Arc<Self>, target: Target, request: Request) -> Response {
-        let Target { site, front, path } = target;
-        let (parts, body) = request.into_parts();
-        // Relative links in a listing need the slash.
-        if path.is_empty() && parts.method == Method::GET && parts.uri.query().is_none() {
-            return crate::http::to_folder(&parts.uri);
-        }
-        let asked = match Asked::new(site, front, &path, &parts) {
-            Ok(asked) => asked,
-            Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
-        };
-        if parts.method == Method::GET && body.is_end_stream() {
-            self.get(asked).await
+    /// Answers a request of a client or of another node.
+    pub(crate) async fn answer(self: &Arc<Self>, method: Method, request: Request, body: Body) -> Response {
+        let reply = if method == Method::GET && body.is_end_stream() && request.role != Role::Relay {
+            self.get(Arc::new(request)).await
         } else {
-            self.relay(parts.method, asked, body).await
-        }
+            Box::pin(self.relay(method, &request, body)).await
+        };
+        reply.unwrap_or_else(|away| (StatusCode::BAD_GATEWAY, format!("{away}\n")).into_response())
     }
 
-    /// Gives the reply to a `GET` the `ETag` that a `HEAD` has just told, if the origin tells it only there.
-    fn complete(&self, asked: &Asked, headers: &mut HeaderMap) {
-        if !asked.site.rules.tag_at_head || headers.contains_key(header::ETAG) {
-            return;
+    /// Passes a request on to the origin, and its reply back.
+    async fn relay(&self, method: Method, request: &Request, body: Body) -> Result<Response, Away> {
+        let reply = self.send(request, method.clone(), request.headers.clone(), body).await;
+        if !method.is_safe() {
+            request.site.forget_permits();
         }
-        let part = headers.typed_get::<ContentRange>().map(|range| range.bytes_len());
-        let length = part.unwrap_or_else(|| headers.typed_get::<ContentLength>().map(|length| length.0));
-        if let Some(head) = self.records.head(&asked.url).filter(|head| Some(head.length) == length) {
-            headers.insert(header::ETAG, head.tag);
+        if method == Method::HEAD {
+            if let Ok(reply) = &reply {
+                self.records.expect(&request.url, reply.headers());
+            }
+            if is_away(&reply)
+                && request.is_anonymous()
+                && let Some(record) = self.records.find(&request.url).await
+                && record.outlives_origin()
+            {
+                return Ok(respond(StatusCode::OK, record.reply(&HeaderMap::new()), Body::empty()));
+            }
         }
+        Ok(pass(request, reply?))
+    }
+
+    /// Returns the object with the body of a URL.
+    pub(crate) async fn object(&self, request: &Request) -> Option<Object> {
+        if let Some(record) = self.records.find(&request.url).await {
+            return Some(self.checked(request, record.body.digest()).await.unwrap_or(record).object.clone());
+        }
+        let reply = self.send(request, Method::HEAD, request.headers.clone(), Body::empty()).await.ok()?;
+        let body = Part::of(reply.status(), reply.headers())?.body;
+        Some(Object { name: body.name(&request.url).ok()?, length: body.length })
+    }
+
+    /// Forgets a path with all its queries. Returns the prefixes of the chunks that are to be removed.
+    pub(crate) async fn forget(&self, request: &Request) -> Vec<Name> {
+        let mut prefixes: Vec<Name> =
+            request.url.as_name().parent().iter().map(|path| path.to_name()).collect();
+        let record = self.records.find(&request.url).await;
+        let digest = record.and_then(|record| record.body.digest()).or_else(|| request.digest());
+        prefixes.extend(self.checked(request, digest).await.map(|checked| checked.object.name.clone()));
+        prefixes.extend(request.site.digest_name(digest));
+        self.records.forget(&prefixes);
+        request.site.forget_permits();
+        prefixes
     }
 }
 
-fn first_part(path: &str) -> (&str, &str) {
-    let path = path.trim_start_matches('/');
-    path.split_at(path.find('/').unwrap_or(path.len()))
+/// Passes a reply on as it came.
+fn pass(request: &Request, reply: Response) -> Response {
+    if !request.with_sources || reply.status() != StatusCode::OK {
+        return reply;
+    }
+    let framed = |body: Body| body.into_data_stream().map_ok(|data| frame(FetchedFrom::Origin, &data));
+    let mut reply = reply.map(|body| Body::from_stream(framed(body)));
+    announce_frames(reply.headers_mut());
+    reply
 }
 
-/// Returns the host of the registry that containerd wants from a mirror: `/v2/...?ns=HOST`.
-fn mirrored(uri: &Uri) -> Option<&str> {
-    let query = uri.query().filter(|_| uri.path().starts_with("/v2/"))?;
-    match query.split('&').find_map(|part| part.strip_prefix("ns="))? {
-        "docker.io" => Some("registry-1.docker.io"),
-        registry => Some(registry),
+/// Moves the length of a body to the field that announces frames.
+fn announce_frames(headers: &mut HeaderMap) {
+    if let Some(length) = headers.remove(header::CONTENT_LENGTH) {
+        headers.insert(SOURCES, length);
     }
+}
+
+fn respond(status: StatusCode, headers: HeaderMap, body: Body) -> Response {
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    response
+}
+
+/// Whether the origin does not answer, or a server in front of it says so.
+fn is_away(reply: &Result<Response, Away>) -> bool {
+    reply.as_ref().map_or(true, |reply| matches!(reply.status().as_u16(), 502..=504))
 }

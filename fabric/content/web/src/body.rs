@@ -1,26 +1,22 @@
-//! Which body a reply has, and whether a reply permits a copy of it.
+//! Which body a reply has.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use headers::{ContentRange, Date, HeaderMapExt as _, LastModified};
+use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderValue};
-use http::{Method, StatusCode};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameError};
 
-use crate::fields::signs_range;
+use crate::Sha256;
+use crate::fields::{has_directive, words};
 
 /// A file that has not changed for so long before a reply has no other version with the same time (RFC 9110, section 8.8.2.2).
 const AT_REST: Duration = Duration::from_secs(60);
-/// Conditions of clients. Their requests pass as they are.
-const CONDITIONS: [header::HeaderName; 5] = [
-    header::IF_MATCH,
-    header::IF_MODIFIED_SINCE,
-    header::IF_NONE_MATCH,
-    header::IF_RANGE,
-    header::IF_UNMODIFIED_SINCE,
-];
+/// Fields in `Vary` that choose no other content. The encoding is a part of a body's name.
+const SAME_CONTENT: [&str; 4] =
+    ["accept-encoding", "access-control-request-headers", "access-control-request-method", "origin"];
 
 /// A body that can be told for certain from all others of its URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +32,8 @@ pub struct Body {
 /// What tells the versions of a body apart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Validator {
+    /// The digest of the body.
+    Digest(Sha256),
     /// A strong `ETag`.
     Tag(HeaderValue),
     /// `Last-Modified`, of a file at rest.
@@ -75,6 +73,9 @@ impl Part {
 
 impl Validator {
     fn of(headers: &HeaderMap) -> Option<Self> {
+        if let Some(digest) = Sha256::of(headers) {
+            return Some(Self::Digest(digest));
+        }
         if let Some(tag) = headers.get(header::ETAG) {
             let bytes = tag.as_bytes();
             let is_strong = bytes.len() > 2 && bytes.starts_with(b"\"") && bytes.ends_with(b"\"");
@@ -83,11 +84,13 @@ impl Validator {
         let modified = headers.typed_get::<LastModified>()?;
         let date = headers.typed_get::<Date>()?;
         let rested = std::time::SystemTime::from(date).duration_since(modified.into()).ok()?;
-        (rested >= AT_REST).then(|| headers.get(header::LAST_MODIFIED).cloned().map(Self::Modified))?
+        (rested >= AT_REST && !varies(headers))
+            .then(|| headers.get(header::LAST_MODIFIED).cloned().map(Self::Modified))?
     }
 
     fn bytes(&self) -> (u8, &[u8]) {
         match self {
+            Self::Digest(digest) => (b'd', &digest.0),
             Self::Tag(tag) => (b't', tag.as_bytes()),
             Self::Modified(time) => (b'm', time.as_bytes()),
         }
@@ -95,7 +98,7 @@ impl Validator {
 }
 
 impl Body {
-    /// Returns the name of the body below the [name of its URL](crate::place::name).
+    /// Returns the name of the body below the [name of its URL](crate::name::of_url).
     ///
     /// # Errors
     /// If that name is nearly as long as names may be.
@@ -107,66 +110,29 @@ impl Body {
         url.as_name().numbered(ComponentType::VERSION, version)
     }
 
-    /// Makes a `GET` a question: does this client get this body? Then the answer is short.
-    ///
-    /// Some origins do not know conditions. They send one byte, because of the range.
-    pub fn ask(&self, headers: &mut HeaderMap) {
-        if let Validator::Tag(tag) = &self.validator {
-            headers.insert(header::IF_NONE_MATCH, tag.clone());
+    /// Returns the digest that the origin claims for the body.
+    pub fn digest(&self) -> Option<Sha256> {
+        match self.validator {
+            Validator::Digest(digest) => Some(digest),
+            _ => None,
         }
-        if !signs_range(headers) {
-            headers.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
-        }
-    }
-
-    /// Whether the reply to such a question says that the client may have this body, and that it is still the same. A page with status
-    /// 200, such as a login page, is no permission.
-    pub fn is_permitted(&self, status: StatusCode, headers: &HeaderMap) -> bool {
-        if status == StatusCode::NOT_MODIFIED {
-            let Validator::Tag(tag) = &self.validator else { return false };
-            return headers.get(header::ETAG).is_none_or(|other| weak(other) == weak(tag));
-        }
-        Part::of(status, headers).is_some_and(|part| part.body == *self)
     }
 }
 
-/// Whether the copy of a body may answer a request: a `GET` that wants the current version, or the version `tag`.
-pub fn may_be_copy(method: &Method, headers: &HeaderMap, tag: Option<&Validator>) -> bool {
-    let is_same = |name: &header::HeaderName| match tag {
-        Some(Validator::Tag(tag)) => headers.get(name) == Some(tag),
-        _ => false,
-    };
-    let passes = |name: &header::HeaderName| {
-        !headers.contains_key(name) || matches!(*name, header::IF_MATCH | header::IF_RANGE) && is_same(name)
-    };
-    method == Method::GET && CONDITIONS.iter().all(passes)
-}
-
-fn weak(tag: &HeaderValue) -> &[u8] {
-    tag.as_bytes().strip_prefix(b"W/").unwrap_or(tag.as_bytes())
+/// Whether other clients may get other content at the same URL.
+pub(crate) fn varies(headers: &HeaderMap) -> bool {
+    words(headers, header::VARY).any(|word| !SAME_CONTENT.iter().any(|same| word.eq_ignore_ascii_case(same)))
 }
 
 /// Whether the origin forbids to keep a reply.
 fn forbids(headers: &HeaderMap) -> bool {
-    let has = |name: &header::HeaderName, word: &str| {
-        let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|part| part.trim().eq_ignore_ascii_case(word))
-    };
-    has(&header::CACHE_CONTROL, "no-store") || has(&header::VARY, "*")
+    has_directive(headers, &["no-store"]) || words(headers, header::VARY).any(|word| word == "*")
 }
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderName;
-
     use super::*;
-
-    fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
-        let field = |(name, value): &(&'static str, &str)| {
-            (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
-        };
-        fields.iter().map(field).collect()
-    }
+    use crate::fields::tests::headers;
 
     const LENGTH: (&str, &str) = ("content-length", "10");
     const TAG: (&str, &str) = ("etag", "\"a\"");
@@ -182,6 +148,7 @@ mod tests {
         assert!(has_name(&[LENGTH, TAG]));
         assert!(has_name(&[LENGTH, old, ("date", "Tue, 14 Nov 2023 22:14:20 GMT")]));
         assert!(!has_name(&[LENGTH, old, ("date", "Tue, 14 Nov 2023 22:14:19 GMT")]));
+        assert!(!has_name(&[LENGTH, old, ("date", "Tue, 14 Nov 2023 22:14:20 GMT"), ("vary", "Cookie")]));
         assert!(!has_name(&[LENGTH, old]));
         assert!(!has_name(&[LENGTH, ("etag", "W/\"a\"")]));
         assert!(!has_name(&[LENGTH]));
@@ -198,32 +165,6 @@ mod tests {
         assert_eq!(part("bytes 2-4/*"), None);
         assert_eq!(part("bytes 2-10/10"), None);
         assert_eq!(part("bytes 0-18446744073709551615/10"), None);
-    }
-
-    #[test]
-    fn a_page_with_another_name_or_length_is_no_permission() {
-        let permits = |status, fields: &[_]| body().is_permitted(status, &headers(fields));
-        assert!(permits(StatusCode::NOT_MODIFIED, &[]));
-        assert!(permits(StatusCode::NOT_MODIFIED, &[("etag", "W/\"a\"")]));
-        assert!(permits(StatusCode::OK, &[LENGTH, TAG]));
-        assert!(permits(StatusCode::PARTIAL_CONTENT, &[TAG, ("content-range", "bytes 0-0/10")]));
-        assert!(!permits(StatusCode::NOT_MODIFIED, &[("etag", "\"b\"")]));
-        assert!(!permits(StatusCode::OK, &[LENGTH]));
-        assert!(!permits(StatusCode::OK, &[("content-length", "11"), TAG]));
-        assert!(!permits(StatusCode::PARTIAL_CONTENT, &[TAG, ("content-range", "bytes 0-0/11")]));
-        assert!(!permits(StatusCode::FOUND, &[LENGTH, TAG]));
-        assert!(!permits(StatusCode::UNAUTHORIZED, &[LENGTH, TAG]));
-    }
-
-    #[test]
-    fn requests_with_conditions_of_their_own_pass() {
-        let tag = Validator::Tag(HeaderValue::from_static("\"a\""));
-        let may = |fields: &[_]| may_be_copy(&Method::GET, &headers(fields), Some(&tag));
-        assert!(may(&[("range", "bytes=0-1")]));
-        assert!(may(&[("if-range", "\"a\"")]));
-        assert!(!may(&[("if-range", "\"b\"")]));
-        assert!(!may(&[("if-none-match", "\"a\"")]));
-        assert!(!may_be_copy(&Method::HEAD, &headers(&[]), Some(&tag)));
     }
 
     #[test]

@@ -1,7 +1,13 @@
-//! Header fields: which of them pass the relay.
+//! Header fields: which of them pass the relay, and which the node adds.
 
-use http::HeaderMap;
-use http::header::{self, HeaderName};
+use std::net::IpAddr;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use prost::Message;
+
+/// Proxies that a request may have passed. More of them mean that it goes round in a circle.
+const MAX_PROXIES: usize = 8;
+const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 
 /// Fields that belong to one connection, and not to the message (RFC 9110, section 7.6.1). `Expect` is among them, because the node
 /// itself tells the client to go on.
@@ -18,7 +24,10 @@ const OF_CONNECTION: [HeaderName; 9] = [
 ];
 
 /// Fields that every client sends, and that give no rights. Any other field may be a credential.
-const HARMLESS: [HeaderName; 14] = [
+const HARMLESS: [HeaderName; 17] = [
+    HeaderName::from_static("docker-distribution-api-version"),
+    HeaderName::from_static("x-amzn-trace-id"),
+    header::VIA,
     header::ACCEPT,
     header::ACCEPT_CHARSET,
     header::ACCEPT_ENCODING,
@@ -35,15 +44,82 @@ const HARMLESS: [HeaderName; 14] = [
     header::USER_AGENT,
 ];
 
+/// A header field as it is stored, and sent between nodes.
+#[derive(Clone, PartialEq, Message)]
+pub struct Field {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+}
+
+/// Returns the fields in the form in which they are stored.
+pub fn encode(headers: &HeaderMap) -> Vec<Field> {
+    headers
+        .iter()
+        .map(|(name, value)| Field { name: name.to_string(), value: value.as_bytes().to_vec() })
+        .collect()
+}
+
+/// Reads stored fields. `None` if one of them is not valid.
+pub fn decode(fields: Vec<Field>) -> Option<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for Field { name, value } in fields {
+        headers.try_append(HeaderName::try_from(name).ok()?, value.try_into().ok()?).ok()?;
+    }
+    Some(headers)
+}
+
+/// Returns the items of a field whose values are lists with commas.
+pub fn words(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}
+
+/// Whether `Cache-Control` has one of the `directives`.
+pub fn has_directive(headers: &HeaderMap, directives: &[&str]) -> bool {
+    words(headers, header::CACHE_CONTROL)
+        .any(|word| directives.iter().any(|known| word.eq_ignore_ascii_case(known)))
+}
+
+/// Returns the fields that fulfil a condition.
+pub fn only(headers: &HeaderMap, stays: impl Fn(&HeaderName, &HeaderValue) -> bool) -> HeaderMap {
+    let fields = headers.iter().filter(|(name, value)| stays(name, value));
+    fields.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Returns the fields that another host may get after a redirect.
+pub fn without_credentials(headers: &HeaderMap) -> HeaderMap {
+    only(headers, |name, _| HARMLESS.contains(name) && name != header::HOST)
+}
+
+/// Adds the fields of a proxy to a request of `client`.
+///
+/// Host and scheme of the node are left out: origins would build links and check signatures with them.
+pub fn add_proxy(headers: &mut HeaderMap, client: IpAddr) {
+    let forwarded = if client.is_ipv6() { format!("for=\"[{client}]\"") } else { format!("for={client}") };
+    for (name, word) in [
+        (header::VIA, "1.1 smartswitch"),
+        (header::FORWARDED, &forwarded),
+        (HeaderName::from_static("x-forwarded-for"), &client.to_string()),
+    ] {
+        let all: Vec<&str> = words(headers, name.clone()).chain([word]).collect();
+        if let Ok(all) = HeaderValue::try_from(all.join(", ")) {
+            headers.insert(name, all);
+        }
+    }
+    headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
+}
+
+/// Whether a request has passed so many proxies that it must be going round in a circle.
+pub fn is_circling(headers: &HeaderMap) -> bool {
+    words(headers, header::VIA).count() >= MAX_PROXIES
+}
+
 /// Removes the fields that belong to one connection, also those that `Connection` names.
 pub fn leave_connection(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
+    let named: Vec<HeaderName> =
+        words(headers, header::CONNECTION).filter_map(|name| name.parse().ok()).collect();
     for name in named.iter().chain(&OF_CONNECTION) {
         headers.remove(name);
     }
@@ -55,22 +131,29 @@ pub fn is_anonymous(headers: &HeaderMap) -> bool {
 }
 
 /// Whether the client has signed the field `Range`, as `aws s3 cp` does. Then the node cannot ask for another range.
-pub fn signs_range(headers: &HeaderMap) -> bool {
-    let signed = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let signed = signed.and_then(|value| value.split_once("SignedHeaders=")).map(|(_, signed)| signed);
-    let signed = signed.map(|signed| signed.split(',').next().unwrap_or_default());
-    signed.is_some_and(|signed| signed.split(';').any(|name| name.trim().eq_ignore_ascii_case("range")))
+pub fn signs_range(headers: &HeaderMap, query: &str) -> bool {
+    let lists = words(headers, header::AUTHORIZATION).chain(query.split('&'));
+    let mut lists = lists.filter_map(|word| Some(word.split_once("SignedHeaders=")?.1.to_ascii_lowercase()));
+    lists.any(|list| list.replace("%3b", ";").split(';').any(|name| name == "range"))
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn headers(fields: &[(&'static str, &'static str)]) -> HeaderMap {
-        let field = |(name, value): &(&'static str, &'static str)| {
-            (HeaderName::from_static(name), http::HeaderValue::from_static(value))
-        };
-        fields.iter().map(field).collect()
+    pub(crate) fn headers(fields: &[(&str, &str)]) -> HeaderMap {
+        fields.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn the_client_stands_behind_earlier_proxies() {
+        let mut fields = headers(&[("x-forwarded-for", "10.0.0.1")]);
+        add_proxy(&mut fields, "::1".parse().unwrap());
+        assert_eq!(fields["x-forwarded-for"], "10.0.0.1, ::1");
+        assert_eq!(fields["forwarded"], "for=\"[::1]\"");
+        assert!(!is_circling(&fields));
+        (1..MAX_PROXIES).for_each(|_| add_proxy(&mut fields, "::1".parse().unwrap()));
+        assert!(is_circling(&fields));
     }
 
     #[test]
@@ -96,8 +179,11 @@ mod tests {
     #[test]
     fn signed_ranges_are_found() {
         let aws = "AWS4-HMAC-SHA256 Credential=a/20261223/eu/s3/aws4_request, SignedHeaders=host;range;x-amz-date, Signature=ab";
-        assert!(signs_range(&headers(&[("authorization", aws)])));
-        assert!(!signs_range(&headers(&[("authorization", "Bearer range")])));
-        assert!(!signs_range(&headers(&[])));
+        assert!(signs_range(&headers(&[("authorization", aws)]), ""));
+        assert!(signs_range(&headers(&[]), "a=1&X-Amz-SignedHeaders=host%3Brange"));
+        assert!(!signs_range(
+            &headers(&[("authorization", "Bearer range")]),
+            "X-Amz-SignedHeaders=host&range"
+        ));
     }
 }

@@ -12,19 +12,26 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`place`] | the address of an origin: URLs on the way there, and places on the way back |
-//! | [`fields`] | header fields: which of them pass |
-//! | [`body`] | which body a reply has, and whether a reply permits a copy of it |
-//! | [`record`] | what is known of a URL, as it is stored |
-//! | [`rules`] | what origins of some kind need |
+//! | [`place`] | the address of a server, and URLs there |
+//! | [`rules`] | the needs of an origin's clients, and those of the known kinds |
+//! | [`fields`] | header fields: which of them pass, and which the node adds |
+//! | [`links`] | points the links in replies at the node |
+//! | [`name`] | the names of URLs and digests in the fabric |
+//! | [`body`] | which body a reply has |
+//! | [`sha256`] | digests of bodies, and their check |
+//! | [`record`] | the stored description of a URL, and whether a reply permits its copy |
 
 pub mod body;
 pub mod fields;
+pub mod links;
+pub mod name;
 pub mod place;
 pub mod record;
 pub mod rules;
+pub mod sha256;
 
 pub use body::{Body, Part};
 pub use place::Place;
 pub use record::Record;
 pub use rules::Rules;
+pub use sha256::Sha256;

@@ -3,27 +3,13 @@
 //! A client asks the node for `/NAME/PATH?QUERY`. The origin gets `BASE/PATH?QUERY`: path and query stay as the client wrote them,
 //! because it may have signed them.
 
+use std::str::FromStr;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Uri};
-use naming::{Component, Digest, Name, NameError};
 use percent_encoding::percent_decode_str;
-
-/// The longest URL that is a part of a name as it is. Others are there by their digest.
-const MAX_PLAIN: usize = 1024;
-/// Parameters of a query that only say who may read, and until when. They are no part of a body's name.
-const SIGNATURES: [&str; 9] = [
-    "awsaccesskeyid",
-    "expires",
-    "googleaccessid",
-    "key-pair-id",
-    "ns",
-    "policy",
-    "signature",
-    "x-amz-",
-    "x-goog-",
-];
 
 /// The address of an origin, such as `https://user:password@host/base/?token=1`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,12 +40,10 @@ pub enum BadPath {
     Invalid,
 }
 
-impl Place {
-    /// Reads an address.
-    ///
-    /// # Errors
-    /// If it is not one of `http://` or `https://`, with a host.
-    pub fn parse(text: &str) -> Result<Self, NoPlace> {
+impl FromStr for Place {
+    type Err = NoPlace;
+
+    fn from_str(text: &str) -> Result<Self, NoPlace> {
         let no_place = || NoPlace(text.to_owned());
         let uri: Uri = text.split('#').next().unwrap_or_default().parse().map_err(|_| no_place())?;
         let uri = uri.into_parts();
@@ -82,6 +66,20 @@ impl Place {
         let authorization = authorization.transpose().map_err(|_| no_place())?;
         Ok(Self { scheme, authority, path, query, authorization })
     }
+}
+
+impl Place {
+    /// Scheme, host and port: `https://host`.
+    pub fn root(&self) -> String {
+        format!("{}://{}", self.scheme, self.authority)
+    }
+
+    /// Returns the rest of a path at `host`, if the path lies below this place.
+    pub fn below<'p>(&self, host: &str, path: &'p str) -> Option<&'p str> {
+        let bare = |host: &str| host.trim_end_matches(":80").trim_end_matches(":443").to_ascii_lowercase();
+        let rest = path.strip_prefix(&self.path).filter(|_| bare(host) == bare(self.host()))?;
+        (rest.is_empty() || rest.starts_with('/')).then_some(rest)
+    }
 
     /// Host and port.
     pub fn host(&self) -> &str {
@@ -98,13 +96,20 @@ impl Place {
         self.authorization.as_ref()
     }
 
+    /// Whether the address has a password, or a query that may be a token.
+    pub fn has_credentials(&self) -> bool {
+        self.authorization.is_some() || self.query.is_some()
+    }
+
     /// Returns the URL at the origin for a path that begins with a slash, or is empty.
     ///
     /// # Errors
     /// If the path leads out of the origin.
     pub fn url(&self, path: &str, query: Option<&str>) -> Result<Uri, BadPath> {
-        let is_up = |part: &str| percent_decode_str(part).eq(*b"..");
-        if !self.path.is_empty() && path.split(['/', '\\']).any(is_up) {
+        // Servers decode `%2F` before they resolve `..`, and some ignore what follows a `;`.
+        let goes_up =
+            || percent_decode_str(path).decode_utf8_lossy().split(['/', '\\', ';']).any(|part| part == "..");
+        if !self.path.is_empty() && goes_up() {
             return Err(BadPath::Outside);
         }
         let queries: Vec<&str> = query.into_iter().chain(self.query.as_deref()).collect();
@@ -133,30 +138,6 @@ impl Place {
     }
 }
 
-/// Returns the name below which all about a URL of an origin is kept: `/web/ORIGIN/PATH`. `origin` is the same at all nodes. Secrets of the
-/// query are not in the name.
-///
-/// # Errors
-/// Never: the name is short.
-pub fn name(origin: &Digest, path: &str, query: Option<&str>) -> Result<Name, NameError> {
-    let query = query.unwrap_or_default().split('&').filter(|part| !part.is_empty() && !is_signature(part));
-    let query: Vec<&str> = query.collect();
-    let mut text = path.to_owned();
-    if !query.is_empty() {
-        text = format!("{text}?{}", Digest::of(query.join("&").as_bytes()));
-    }
-    if text.len() > MAX_PLAIN {
-        text = Digest::of(text.as_bytes()).to_string();
-    }
-    let parts = ["web", &origin.to_string(), &text];
-    Name::of(parts.map(|part| Component::generic(part.as_bytes())))
-}
-
-fn is_signature(parameter: &str) -> bool {
-    let name = parameter.split('=').next().unwrap_or_default().to_ascii_lowercase();
-    SIGNATURES.iter().any(|known| name == *known || known.ends_with('-') && name.starts_with(known))
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -164,7 +145,7 @@ mod tests {
     use super::*;
 
     fn place(text: &str) -> Place {
-        Place::parse(text).unwrap()
+        Place::from_str(text).unwrap()
     }
 
     #[test]
@@ -177,7 +158,9 @@ mod tests {
         ] {
             assert_eq!(hub.url(path, query).unwrap().to_string(), expected);
         }
-        assert_eq!(hub.url("/%2e./secret", None), Err(BadPath::Outside));
+        for outside in ["/%2e./secret", "/..%2Fsecret", "/..;/secret"] {
+            assert_eq!(hub.url(outside, None), Err(BadPath::Outside));
+        }
         assert!(place("http://host").url("/a/../b", None).is_ok());
     }
 
@@ -191,7 +174,7 @@ mod tests {
             "http://host:8080/container/a?b=1&sig=secret"
         );
         for wrong in ["ftp://host/", "host/path", "", "http://"] {
-            assert!(Place::parse(wrong).is_err(), "{wrong}");
+            assert!(Place::from_str(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -213,16 +196,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn signatures_are_no_part_of_a_name() {
-        let s3 = Digest::of(b"s3");
-        let name = |query| name(&s3, "/b/k", query).unwrap();
-        assert_eq!(name(Some("X-Amz-Date=1&X-Amz-Signature=ab")), name(None));
-        assert_eq!(name(Some("versionId=1&Signature=2")), name(Some("versionId=1")));
-        assert_ne!(name(Some("versionId=1")), name(Some("versionId=2")));
-        assert_ne!(name(Some("versionId=1")), name(None));
-    }
-
     proptest! {
         #[test]
         fn a_place_goes_there_and_back(path in "(/[a-z0-9.%]{0,9}){1,5}") {
@@ -235,8 +208,7 @@ mod tests {
         #[test]
         fn any_text_is_a_place_or_none(text: String, path: String) {
             let place = place("https://hub.example/models/");
-            _ = (Place::parse(&text), place.here(&text, "/hub"), place.url(&path, Some(&text)));
-            prop_assert!(name(&Digest::of(b""), &path, Some(&text)).is_ok());
+            _ = (Place::from_str(&text), place.here(&text, "/hub"), place.url(&path, Some(&text)));
         }
     }
 }

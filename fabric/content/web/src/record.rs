@@ -1,144 +1,175 @@
-//! What is known of a URL, as it is stored.
+//! The stored description of a URL, and whether a reply permits its copy.
 //!
-//! A record lies in the fabric as a chunk of its own: `/web/ORIGIN/PATH/32=record/v=TIME`. So other nodes find it, and it is there after a
-//! restart. The newest one counts. An old one does no harm, because the origin is asked before a copy is used.
+//! A record lies in the store as a chunk of its own: `URL/32=record/v=TIME`. So it is there after a restart, and the directory tells
+//! which nodes have read the URL. An old record does no harm, because the origin is asked before a copy is used.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::ops::Range;
 
 use fabric_content::Object;
+use fabric_content::chunk::CHUNK_LEN;
+use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use naming::component::ComponentType;
-use naming::{Component, Name, NameError};
+use naming::{Component, Name, NameError, NameRef};
 use prost::Message;
 
-use crate::body::{Body, Validator};
-use crate::fields::{is_anonymous, leave_connection};
+use crate::body::{Body, Part, varies};
+use crate::fields::{self, Field, has_directive, only};
 
-/// Fields of a reply that are only about this reply, or for its reader alone.
-const OF_REPLY: [HeaderName; 6] = [
-    header::AGE,
-    header::CONTENT_LENGTH,
-    header::CONTENT_RANGE,
-    header::DATE,
-    header::SET_COOKIE,
-    header::WWW_AUTHENTICATE,
-];
+/// Fields of a reply that are for its reader alone.
+const OF_READER: [HeaderName; 5] =
+    [header::AGE, header::LINK, header::LOCATION, header::SET_COOKIE, header::WWW_AUTHENTICATE];
+/// Beginnings of the names of fields that describe the bytes of one reply. They are wrong for another range.
+const OF_BYTES: [&str; 5] =
+    ["content-digest", "content-length", "content-md5", "content-range", "x-amz-checksum-"];
 /// Bytes of header fields in a record, at most. Bodies with more are only relayed.
 const MAX_FIELDS: usize = 32 << 10;
+/// The shortest range that is kept as an object of its own. Scattered small reads would fill the directory.
+const MIN_EXTENT: u64 = 64 << 10;
 
-/// What is known of a URL.
+/// The last body of a URL, with the fields of its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The body.
     pub body: Body,
     /// The object with the body's bytes.
     pub object: Object,
-    /// The fields of the reply.
-    pub headers: HeaderMap,
-    /// `Accept-Encoding` of the request, if the body is encoded.
-    pub accepted: Option<HeaderValue>,
     /// Whether the origin gave the body to a client without credentials.
     pub is_open: bool,
+    headers: HeaderMap,
+    /// `Accept-Encoding` of the request, if the body is encoded.
+    accepted: Option<HeaderValue>,
+}
+
+/// An object with the bytes of a body from `offset` on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// The object.
+    pub object: Object,
+    /// The position of the object's first byte in the body.
+    pub offset: u64,
 }
 
 /// A record as it is stored.
 #[derive(Clone, PartialEq, Message)]
 struct Stored {
-    #[prost(uint64, tag = "1")]
-    length: u64,
-    #[prost(bytes = "vec", tag = "2")]
-    tag: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    modified: Vec<u8>,
-    #[prost(message, repeated, tag = "4")]
+    #[prost(bytes = "vec", tag = "1")]
+    object: Vec<u8>,
+    /// The fields of a reply with the whole body.
+    #[prost(message, repeated, tag = "2")]
     fields: Vec<Field>,
-    #[prost(bytes = "vec", optional, tag = "5")]
+    #[prost(bytes = "vec", optional, tag = "3")]
     accepted: Option<Vec<u8>>,
-    #[prost(bool, tag = "6")]
+    #[prost(bool, tag = "4")]
     is_open: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Field {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
 }
 
 impl Record {
     /// Makes a record of a reply. `None` if its fields are too long to be kept.
     pub fn new(url: &Name, body: Body, request: &HeaderMap, reply: &HeaderMap) -> Option<Self> {
-        let mut headers = reply.clone();
-        leave_connection(&mut headers);
-        OF_REPLY.iter().for_each(|name| _ = headers.remove(name));
+        let mut headers = only(reply, |name, _| !OF_READER.contains(name) && !is_of_bytes(name));
+        headers.insert(header::CONTENT_LENGTH, body.length.into());
         let size: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         let object = Object { name: body.name(url).ok()?, length: body.length };
-        let accepted = body.encoding.is_some().then(|| request.get(header::ACCEPT_ENCODING).cloned());
-        let (accepted, is_open) = (accepted.flatten(), is_anonymous(request));
-        (size <= MAX_FIELDS).then_some(Self { body, object, headers, accepted, is_open })
+        let accepted = body.encoding.as_ref().and(request.get(header::ACCEPT_ENCODING)).cloned();
+        let record = Self { body, object, headers, accepted, is_open: false };
+        // A decoded record has its own memory. The fields of a reply would keep the connection's whole buffer alive.
+        (size <= MAX_FIELDS).then(|| Self::decode(&record.encode()))?
     }
 
-    /// Whether a client understands the encoding of the body.
-    pub fn fits(&self, request: &HeaderMap) -> bool {
-        self.body.encoding.is_none() || request.get(header::ACCEPT_ENCODING) == self.accepted.as_ref()
+    /// Returns a record for another URL that is said to have the same digest. It has none of this URL's fields.
+    pub fn at(&self, url: &Name) -> Option<Self> {
+        let mut headers = HeaderMap::new();
+        self.body.digest().filter(|_| self.body.encoding.is_none())?.set(&mut headers);
+        Self::new(url, self.body.clone(), &HeaderMap::new(), &headers)
     }
 
-    /// Returns the fields of a reply from a copy. `fresh` is what the origin just said.
-    pub fn reply(&self, fresh: Option<&HeaderMap>) -> HeaderMap {
-        let mut headers = self.headers.clone();
-        for name in fresh.into_iter().flat_map(HeaderMap::keys) {
-            let is_of_body = matches!(*name, header::CONTENT_TYPE | header::CONTENT_ENCODING | header::ETAG)
-                || matches!(*name, header::CONTENT_LENGTH | header::CONTENT_RANGE);
-            if !is_of_body {
-                headers.remove(name);
-                let values = fresh.into_iter().flat_map(|fresh| fresh.get_all(name));
-                values.for_each(|value| _ = headers.append(name, value.clone()));
-            }
+    /// Whether the body is the answer to a request: the client understands its encoding, and wants no other version.
+    pub fn answers(&self, request: &HeaderMap) -> bool {
+        let holds = |name| request.get(name).is_none_or(|tag| Some(tag) == self.headers.get(header::ETAG));
+        (self.body.encoding.is_none() || request.get(header::ACCEPT_ENCODING) == self.accepted.as_ref())
+            && holds(header::IF_MATCH)
+            && holds(header::IF_RANGE)
+            && !request.contains_key(header::IF_UNMODIFIED_SINCE)
+    }
+
+    /// Makes a `GET` a question with a short answer: does this client get this body?
+    ///
+    /// Some origins ignore conditions. They send one byte because of the range, unless the client `signs_range`.
+    pub fn ask(&self, request: &mut HeaderMap, signs_range: bool) {
+        if let Some(tag) = self.headers.get(header::ETAG) {
+            request.insert(header::IF_NONE_MATCH, tag.clone());
         }
+        if !signs_range {
+            request.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
+        }
+    }
+
+    /// Whether the reply to that question says that the client may have this body, and that it is still the same. A page with status
+    /// 200, such as a login page, is no permission.
+    pub fn is_permitted(&self, status: StatusCode, reply: &HeaderMap) -> bool {
+        if status == StatusCode::NOT_MODIFIED {
+            let Some(tag) = self.headers.get(header::ETAG) else { return false };
+            return reply.get(header::ETAG).is_none_or(|other| weak(other) == weak(tag));
+        }
+        Part::of(status, reply).is_some_and(|part| part.body == self.body)
+    }
+
+    /// Whether clients without credentials get the body while the origin is away.
+    pub fn outlives_origin(&self) -> bool {
+        self.is_open
+            && (self.body.digest().is_some() || !varies(&self.headers))
+            && !has_directive(&self.headers, &["must-revalidate", "no-cache", "private", "proxy-revalidate"])
+    }
+
+    /// Returns the fields of a reply with the whole copy. `fresh` has those that the origin has just sent for this client.
+    pub fn reply(&self, fresh: &HeaderMap) -> HeaderMap {
+        let mut headers = self.headers.clone();
+        let of_body = [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::ETAG];
+        headers.extend(only(fresh, |name, _| !of_body.contains(name) && !is_of_bytes(name)));
+        headers.remove(header::DATE);
         headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers
     }
 
+    /// Returns the object with the whole body.
+    pub fn whole(&self) -> Extent {
+        Extent { object: self.object.clone(), offset: 0 }
+    }
+
+    /// Returns the object that keeps the reply with a range. `None` if the range is too short to be kept.
+    ///
+    /// A range that begins or ends inside a chunk cannot fill that chunk, and a signed range cannot be widened. So it is an object of
+    /// its own, which serves readers of the same range.
+    pub fn extent(&self, range: &Range<u64>) -> Option<Extent> {
+        if [range.start, range.end].iter().all(|at| at.is_multiple_of(CHUNK_LEN) || *at == self.body.length) {
+            return Some(self.whole());
+        }
+        let bytes = format!("{}-{}", range.start, range.end);
+        let name = self.object.name.as_name().child(Component::generic(bytes.as_bytes())).ok()?;
+        let length = range.end - range.start;
+        (length >= MIN_EXTENT).then_some(Extent { object: Object { name, length }, offset: range.start })
+    }
+
     /// Encodes the record.
     pub fn encode(&self) -> Vec<u8> {
-        let field = |(name, value): (&HeaderName, &HeaderValue)| Field {
-            name: name.as_str().to_owned(),
-            value: value.as_bytes().to_vec(),
-        };
-        let (tag, modified) = match &self.body.validator {
-            Validator::Tag(tag) => (tag.as_bytes().to_vec(), Vec::new()),
-            Validator::Modified(time) => (Vec::new(), time.as_bytes().to_vec()),
-        };
         let stored = Stored {
-            length: self.body.length,
-            tag,
-            modified,
-            fields: self.headers.iter().map(field).collect(),
+            object: self.object.name.as_bytes().to_vec(),
+            fields: fields::encode(&self.headers),
             accepted: self.accepted.as_ref().map(|value| value.as_bytes().to_vec()),
             is_open: self.is_open,
         };
         stored.encode_to_vec()
     }
 
-    /// Decodes a record of a URL. `None` if it is damaged.
-    pub fn decode(url: &Name, bytes: &[u8]) -> Option<Self> {
+    /// Decodes a record. `None` if it is damaged.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let stored = Stored::decode(bytes).ok()?;
-        let value = |bytes: &[u8]| HeaderValue::from_bytes(bytes).ok();
-        let validator = match stored.tag.is_empty() {
-            true => Validator::Modified(value(&stored.modified)?),
-            false => Validator::Tag(value(&stored.tag)?),
-        };
-        let field = |field: Field| Some((field.name.parse::<HeaderName>().ok()?, value(&field.value)?));
-        let mut headers = HeaderMap::new();
-        for field in stored.fields.into_iter().map(field) {
-            let (name, value) = field?;
-            headers.append(name, value);
-        }
-        let encoding = headers.get(header::CONTENT_ENCODING).cloned();
-        let body = Body { validator, length: stored.length, encoding };
-        let object = Object { name: body.name(url).ok()?, length: body.length };
-        let accepted = stored.accepted.and_then(|bytes| value(&bytes));
+        let headers = fields::decode(stored.fields)?;
+        let body = Part::of(StatusCode::OK, &headers)?.body;
+        let object =
+            Object { name: NameRef::from_bytes(&stored.object).ok()?.to_name(), length: body.length };
+        let accepted = stored.accepted.map(HeaderValue::try_from).transpose().ok()?;
         Some(Self { body, object, headers, accepted, is_open: stored.is_open })
     }
 }
@@ -151,79 +182,87 @@ pub fn prefix(url: &Name) -> Result<Name, NameError> {
     url.as_name().child(Component::typed(ComponentType::KEYWORD, b"record")?)
 }
 
-/// Returns the name of a record that is made now.
-///
-/// # Errors
-/// If the URL's name is nearly as long as names may be.
-pub fn name(url: &Name, now: SystemTime) -> Result<Name, NameError> {
-    let since = now.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let micros = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
-    prefix(url)?.as_name().numbered(ComponentType::VERSION, micros)
+fn is_of_bytes(name: &HeaderName) -> bool {
+    OF_BYTES.iter().any(|start| name.as_str().starts_with(start))
+}
+
+fn weak(tag: &HeaderValue) -> &[u8] {
+    tag.as_bytes().strip_prefix(b"W/").unwrap_or(tag.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
-    use http::StatusCode;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::body::Part;
+    use crate::fields::tests::headers;
 
-    fn record(fields: &[(&'static str, &'static str)]) -> Record {
-        let field = |(name, value): &(&'static str, &'static str)| {
-            (HeaderName::from_static(name), HeaderValue::from_static(value))
-        };
-        let reply: HeaderMap = fields.iter().map(field).collect();
+    const LENGTH: (&str, &str) = ("content-length", "3000000");
+    const TAG: (&str, &str) = ("etag", "\"a\"");
+
+    fn record(fields: &[(&str, &str)]) -> Record {
+        let reply = headers(&[&[LENGTH, TAG], fields].concat());
         let body = Part::of(StatusCode::OK, &reply).unwrap().body;
-        Record::new(&url(), body, &HeaderMap::new(), &reply).unwrap()
-    }
-
-    fn url() -> Name {
-        "/web/host/a".parse().unwrap()
+        Record::new(&"/web/host/a".parse().unwrap(), body, &HeaderMap::new(), &reply).unwrap()
     }
 
     #[test]
-    fn records_read_back() {
-        let record =
-            record(&[("content-length", "9"), ("etag", "\"a\""), ("link", "a"), ("set-cookie", "secret")]);
-        assert_eq!(Record::decode(&url(), &record.encode()), Some(record.clone()));
-        assert!(!record.headers.contains_key("set-cookie"));
-        assert!(record.is_open);
-    }
-
-    #[test]
-    fn the_newest_fields_count_but_not_those_of_the_body() {
-        let record = record(&[
-            ("content-length", "9"),
-            ("etag", "\"a\""),
-            ("x-repo-commit", "1"),
-            ("content-type", "a/b"),
-        ]);
-        let mut fresh = HeaderMap::new();
-        for (name, value) in [("x-repo-commit", "2"), ("content-type", "text/html"), ("content-length", "0")]
-        {
-            fresh.insert(name, HeaderValue::from_static(value));
-        }
-        let reply = record.reply(Some(&fresh));
+    fn a_copy_has_the_newest_fields_and_none_of_another_reader_or_range() {
+        let kind = ("content-type", "a/b");
+        let record = record(&[kind, ("x-commit", "1"), ("set-cookie", "a"), ("x-amz-checksum-crc32", "a")]);
+        let fresh = headers(&[("x-commit", "2"), ("content-type", "text/html"), ("content-length", "0")]);
         assert_eq!(
-            (&reply["x-repo-commit"], &reply["content-type"]),
-            (&HeaderValue::from_static("2"), &HeaderValue::from_static("a/b"))
+            record.reply(&fresh),
+            headers(&[LENGTH, TAG, kind, ("x-commit", "2"), ("accept-ranges", "bytes")])
         );
-        assert!(!reply.contains_key("content-length"));
     }
 
     #[test]
-    fn later_records_have_later_names() {
-        let name = |seconds| name(&url(), UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
-        assert!(name(1_700_000_000) < name(1_800_000_000));
-        assert!(name(1).as_name().starts_with(prefix(&url()).unwrap().as_name()));
+    fn a_page_with_another_name_or_length_is_no_permission() {
+        let permits = |status, fields: &[_]| record(&[]).is_permitted(status, &headers(fields));
+        assert!(permits(StatusCode::NOT_MODIFIED, &[]));
+        assert!(permits(StatusCode::NOT_MODIFIED, &[("etag", "W/\"a\"")]));
+        assert!(permits(StatusCode::OK, &[LENGTH, TAG]));
+        assert!(permits(StatusCode::PARTIAL_CONTENT, &[TAG, ("content-range", "bytes 0-0/3000000")]));
+        assert!(!permits(StatusCode::NOT_MODIFIED, &[("etag", "\"b\"")]));
+        assert!(!permits(StatusCode::OK, &[LENGTH]));
+        assert!(!permits(StatusCode::OK, &[("content-length", "11"), TAG]));
+        assert!(!permits(StatusCode::PARTIAL_CONTENT, &[TAG, ("content-range", "bytes 0-0/11")]));
+        assert!(!permits(StatusCode::FOUND, &[LENGTH, TAG]));
+        assert!(!permits(StatusCode::UNAUTHORIZED, &[LENGTH, TAG]));
+    }
+
+    #[test]
+    fn requests_for_another_version_get_no_copy() {
+        let answers = |field| record(&[]).answers(&headers(&[field]));
+        assert!(answers(("range", "bytes=0-1")) && answers(("if-range", "\"a\"")));
+        assert!(!answers(("if-range", "\"b\"")) && !answers(("if-match", "\"b\"")));
+    }
+
+    #[test]
+    fn only_bodies_for_everybody_outlive_their_origin() {
+        let outlives = |field| Record { is_open: true, ..record(&[field]) }.outlives_origin();
+        assert!(outlives(("vary", "Accept-Encoding")) && !record(&[]).outlives_origin());
+        assert!(!outlives(("vary", "Accept")) && !outlives(("cache-control", "max-age=1, private")));
+    }
+
+    #[test]
+    fn ranges_inside_chunks_are_objects_of_their_own() {
+        let record = record(&[]);
+        assert_eq!(record.extent(&(CHUNK_LEN..3_000_000)), Some(record.whole()));
+        assert_eq!(record.extent(&(4..100)), None);
+        let own = record.extent(&(4..2_000_000)).unwrap();
+        assert_eq!((own.offset, own.object.length), (4, 1_999_996));
+        assert_ne!(own.object.name, record.object.name);
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_record_or_none(bytes: Vec<u8>) {
-            if let Some(record) = Record::decode(&url(), &bytes) {
-                prop_assert_eq!(Record::decode(&url(), &record.encode()), Some(record));
+        fn a_changed_record_is_a_record_or_none(at: prop::sample::Index, byte: u8) {
+            let mut bytes = record(&[("content-encoding", "gzip")]).encode();
+            *at.get_mut(&mut bytes) = byte;
+            if let Some(record) = Record::decode(&bytes) {
+                prop_assert_eq!(Record::decode(&record.encode()), Some(record));
             }
         }
     }

@@ -1,20 +1,15 @@
-//! What origins of some kind need, beyond plain HTTP. All of it is data, so that a configuration can say the same for other servers.
+//! The needs of an origin's clients, beyond plain HTTP. They are data, so that a configuration can say the same for other servers.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::Uri;
 use http::{StatusCode, uri};
+use percent_encoding::percent_decode_str;
 
-/// Fields of a reply that belong to its body. Those of a redirect do not count.
-const OF_BODY: [HeaderName; 8] = [
-    header::ACCEPT_RANGES,
-    header::CONTENT_ENCODING,
-    header::CONTENT_LENGTH,
-    header::CONTENT_TYPE,
-    header::ETAG,
-    header::LAST_MODIFIED,
-    header::LOCATION,
-    header::SET_COOKIE,
-];
+use crate::fields::{only, words};
+use crate::{Place, Sha256};
+
+/// Ends a pattern of paths that end with the digest of their body.
+pub const DIGEST: &str = "{sha256}";
 /// The `ETag` and the length of the body to which a hub redirects.
 const LINKED_TAG: &str = "x-linked-etag";
 const LINKED_SIZE: &str = "x-linked-size";
@@ -26,33 +21,77 @@ pub struct Rules {
     pub host_of_client: bool,
     /// Hosts to which the node follows redirects. `*.example` stands for all below `example`.
     pub follow: Vec<String>,
-    /// The `ETag` of a `HEAD` also holds for the `GET` after it, if that has none.
-    pub tag_at_head: bool,
-    /// Fields that replies lose.
-    pub dropped_fields: &'static [&'static str],
-    /// `Link` is dropped if it has this text.
-    pub dropped_link: Option<&'static str>,
+    /// Patterns of the paths whose replies are pages with links.
+    pub rewrite: Vec<String>,
+    /// Further servers to which these links lead.
+    pub links: Vec<Place>,
+    /// Keys that are hidden in the JSON of these pages.
+    pub drop_keys: Vec<String>,
+    /// Fields that replies lose: `name`, or `name: text` for the values that contain the text.
+    pub drop_headers: Vec<String>,
+    /// Patterns of the paths that end with the digest of their body. Each ends with [`DIGEST`].
+    pub digest_paths: Vec<String>,
+    /// Fields that have the digest of the body.
+    pub digest_headers: Vec<HeaderName>,
 }
 
-/// Kinds of origins, as the configuration names them.
-pub const KINDS: [&str; 3] = ["huggingface", "registry", "s3"];
+/// Returns the rules of a kind of origins.
+pub type Kind = fn() -> Rules;
+
+/// The kinds of origins, by their names in the configuration.
+pub const KINDS: [(&str, Kind); 5] = [
+    ("git-lfs", || Rules {
+        rewrite: texts(&["*/objects/batch"]),
+        digest_paths: texts(&["*/objects/{sha256}"]),
+        ..Rules::default()
+    }),
+    // A client that sees any trace of Xet fetches bodies by that protocol, past the node.
+    ("huggingface", || Rules {
+        follow: texts(&["*.huggingface.co", "*.hf.co"]),
+        rewrite: texts(&["/api/*/tree/*", "/api/*/paths-info/*"]),
+        drop_keys: texts(&["xetHash"]),
+        drop_headers: texts(&["x-xet-hash", "x-xet-refresh-route", "link: xet-auth"]),
+        digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
+        ..Rules::default()
+    }),
+    ("packages", || Rules {
+        rewrite: texts(&["*/", "*/config.json"]),
+        digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
+        ..Rules::default()
+    }),
+    ("registry", || Rules { digest_paths: texts(&["*/blobs/sha256:{sha256}"]), ..Rules::default() }),
+    ("s3", || Rules { host_of_client: true, ..Rules::default() }),
+];
+
+fn texts(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(ToString::to_string).collect()
+}
 
 impl Rules {
-    /// Returns the rules of a kind.
-    pub fn of(kind: &str) -> Option<Self> {
-        match kind {
-            // Without the dropped fields, the client fetches bodies by another protocol, past the node.
-            "huggingface" => Some(Self {
-                follow: ["*.huggingface.co", "*.hf.co"].map(str::to_owned).into(),
-                tag_at_head: true,
-                dropped_fields: &["x-xet-hash", "x-xet-refresh-route"],
-                dropped_link: Some("xet-auth"),
-                ..Self::default()
-            }),
-            "registry" => Some(Self::default()),
-            "s3" => Some(Self { host_of_client: true, ..Self::default() }),
-            _ => None,
+    /// Whether the reply for a path is a page whose links are rewritten.
+    pub fn rewrites(&self, path: &str) -> bool {
+        self.rewrite.iter().any(|pattern| matches(pattern, path))
+    }
+
+    /// Returns the digest at the end of a path such as `/v2/app/blobs/sha256:...`.
+    pub fn digest_in_path(&self, path: &str) -> Option<Sha256> {
+        let (start, digits) = path.split_at_checked(path.len().checked_sub(64)?)?;
+        let start = percent_decode_str(start).decode_utf8_lossy();
+        let mut patterns = self.digest_paths.iter().filter_map(|pattern| pattern.strip_suffix(DIGEST));
+        patterns.any(|pattern| matches(pattern, &start)).then(|| Sha256::parse(digits))?
+    }
+
+    /// Returns the digest of the body of a successful `reply`. `told` has the origin's own fields: after a redirect, those of the redirect.
+    pub fn digest(&self, path: &str, told: &HeaderMap, reply: &HeaderMap) -> Option<Sha256> {
+        // The digest is that of the body without an encoding.
+        if reply.contains_key(header::CONTENT_ENCODING) {
+            return None;
         }
+        let told = self.digest_headers.iter().find_map(|name| Sha256::parse(told.get(name)?.to_str().ok()?));
+        // A login page may come for any path, and have any length.
+        let is_page =
+            words(reply, header::CONTENT_TYPE).any(|kind| kind.to_ascii_lowercase().contains("html"));
+        told.or_else(|| self.digest_in_path(path).filter(|_| !is_page))
     }
 
     /// Returns where the node itself goes after a reply. `None` if it is no redirect, or leads to a host that is not listed, such as that
@@ -73,25 +112,35 @@ impl Rules {
 
     /// Removes the fields that clients must not see.
     pub fn drop_fields(&self, headers: &mut HeaderMap) {
-        self.dropped_fields.iter().for_each(|name| _ = headers.remove(*name));
-        let links = headers.get_all(header::LINK).iter().filter_map(|link| link.to_str().ok());
-        if self.dropped_link.is_some_and(|text| links.into_iter().any(|link| link.contains(text))) {
-            headers.remove(header::LINK);
+        let fits = |rule: &String, name: &HeaderName, value: &HeaderValue| {
+            let (field, text) = rule.split_once(':').unwrap_or((rule, ""));
+            name == field && String::from_utf8_lossy(value.as_bytes()).contains(text.trim())
+        };
+        if !self.drop_headers.is_empty() {
+            *headers =
+                only(headers, |name, value| !self.drop_headers.iter().any(|rule| fits(rule, name, value)));
         }
     }
 }
 
-/// Gives a reply what the redirect to it has said: the name of the body above all. `path` may have a digest, as URLs of registries have.
-pub fn add_redirect(redirect: &HeaderMap, path: &str, reply: &mut HeaderMap) {
-    for (name, value) in redirect.iter().filter(|(name, _)| !OF_BODY.contains(name)) {
-        if !reply.contains_key(name) {
-            reply.insert(name, value.clone());
-        }
-    }
-    let digest = digest_in(path).and_then(|digest| HeaderValue::from_str(&format!("\"{digest}\"")).ok());
-    let tag = redirect.get(LINKED_TAG).or_else(|| redirect.get(header::ETAG)).cloned().or(digest);
-    if let Some(tag) = tag {
-        reply.insert(header::ETAG, tag);
+/// Whether a path fits a pattern, in which `*` stands for any text.
+fn matches(pattern: &str, path: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == path };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = path.strip_prefix(first).and_then(|path| path.strip_suffix(last));
+    inner
+        .and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}
+
+/// Gives the reply of a store the origin's own fields from the redirect to it, such as the commit and the `ETag` of a hub.
+pub fn add_redirect(redirect: &HeaderMap, reply: &mut HeaderMap) {
+    reply.remove(header::SET_COOKIE);
+    reply.extend(only(redirect, |name, _| {
+        name.as_str().starts_with("x-") || name.as_str().starts_with("docker-")
+    }));
+    if let Some(tag) = redirect.get(LINKED_TAG) {
+        reply.insert(header::ETAG, tag.clone());
     }
 }
 
@@ -105,28 +154,37 @@ pub fn describe_redirect(redirect: &HeaderMap) -> Option<HeaderMap> {
     Some(reply)
 }
 
-/// Returns the digest in a path such as `/v2/app/blobs/sha256:...`.
-fn digest_in(path: &str) -> Option<&str> {
-    let (_, last) = path.rsplit_once('/')?;
-    let digits = last.strip_prefix("sha256:")?;
-    (digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(last)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fields::tests::headers;
+    use crate::sha256::tests::ABC;
 
-    fn headers(fields: &[(&'static str, &'static str)]) -> HeaderMap {
-        let field = |(name, value): &(&'static str, &'static str)| {
-            (HeaderName::from_static(name), HeaderValue::from_static(value))
-        };
-        fields.iter().map(field).collect()
+    fn kind(name: &str) -> Rules {
+        KINDS.iter().find(|(known, _)| *known == name).unwrap().1()
     }
 
     #[test]
-    fn every_kind_has_rules() {
-        assert!(KINDS.iter().all(|kind| Rules::of(kind).is_some()));
-        assert_eq!(Rules::of("other"), None);
+    fn a_star_stands_for_any_text() {
+        assert!(
+            matches("*/", "/simple/a/") && matches("/a/*/tree/*", "/a/b/c/tree/main") && matches("/a", "/a")
+        );
+        assert!(!matches("*/", "/a.whl") && !matches("/a/*/tree/*", "/a/tree/b") && !matches("/a*a", "/a"));
+    }
+
+    #[test]
+    fn a_digest_names_only_the_body_that_it_is_of() {
+        let digest = |folder: &str, fields: &[_]| {
+            kind("registry").digest(
+                &format!("/v2/a/{folder}/sha256:{ABC}"),
+                &headers(fields),
+                &headers(fields),
+            )
+        };
+        assert_eq!(digest("blobs", &[]), Some(Sha256::parse(ABC).unwrap()));
+        assert_eq!(digest("referrers", &[("etag", ABC)]), None);
+        assert_eq!(digest("blobs", &[("content-type", "text/html; charset=utf-8")]), None);
+        assert_eq!(digest("blobs", &[("content-encoding", "gzip")]), None);
     }
 
     #[test]
@@ -154,22 +212,15 @@ mod tests {
 
     #[test]
     fn the_redirect_names_the_body() {
-        const DIGEST: &str = "sha256:0123456789012345678901234567890123456789012345678901234567890123";
-        let named = |redirect: &[_], path: &str| {
-            let mut reply = headers(&[("etag", "\"cdn\""), ("content-length", "9")]);
-            add_redirect(&headers(redirect), path, &mut reply);
-            assert_eq!(reply["content-length"], "9");
-            reply["etag"].to_str().unwrap().to_owned()
-        };
-        let length = ("content-length", "0");
-        assert_eq!(named(&[length, ("etag", "\"a\""), ("x-linked-etag", "\"b\"")], "/a"), "\"b\"");
-        assert_eq!(named(&[length], &format!("/v2/app/blobs/{DIGEST}")), format!("\"{DIGEST}\""));
-        assert_eq!(named(&[length], "/a"), "\"cdn\"");
+        let mut reply = headers(&[("etag", "\"cdn\""), ("content-length", "9")]);
+        let linked = ("x-linked-etag", "\"b\"");
+        add_redirect(&headers(&[linked, ("content-length", "0"), ("cache-control", "no-store")]), &mut reply);
+        assert_eq!(reply, headers(&[("etag", "\"b\""), ("content-length", "9"), linked]));
     }
 
     #[test]
     fn only_links_of_the_other_protocol_are_dropped() {
-        let rules = Rules::of("huggingface").unwrap();
+        let rules = kind("huggingface");
         let has_link = |link| {
             let mut fields = headers(&[("link", link), ("x-xet-hash", "a")]);
             rules.drop_fields(&mut fields);

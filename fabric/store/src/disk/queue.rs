@@ -103,6 +103,11 @@ impl Queue {
         true
     }
 
+    /// Returns the names whose changes wait.
+    pub(crate) fn names(&self) -> Vec<Name> {
+        self.state().changes.keys().cloned().collect()
+    }
+
     /// Returns the change of a name that waits.
     pub(crate) fn get(&self, name: NameRef<'_>) -> Option<Change> {
         self.state().changes.get(name.as_bytes()).map(|(_, change)| change.clone())

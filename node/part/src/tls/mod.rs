@@ -61,7 +61,11 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const KEPT_SESSIONS: usize = 4096;
 
 /// The listening side.
-pub struct Acceptor(TlsAcceptor);
+pub struct Acceptor {
+    tls: TlsAcceptor,
+    /// Whether clients need certificates.
+    pub(crate) checks_clients: bool,
+}
 
 impl Acceptor {
     /// Reads the files of `section`, such as `[pool.tls]`.
@@ -86,7 +90,7 @@ impl Acceptor {
             .map_err(|error| certificate.unfit(error))?;
         config.session_storage = ServerSessionMemoryCache::new(KEPT_SESSIONS);
         config.ticketer = ring::Ticketer::new().map_err(|error| certificate.unfit(error))?;
-        Ok(Self(TlsAcceptor::from(Arc::new(config))))
+        Ok(Self { tls: TlsAcceptor::from(Arc::new(config)), checks_clients: tls.client_ca.is_some() })
     }
 
     /// Does the handshake on a connection that was accepted.
@@ -94,7 +98,7 @@ impl Acceptor {
     /// # Errors
     /// If the client does not go through with it, or not in time.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
-        match tokio::time::timeout(HANDSHAKE, self.0.accept(tcp)).await {
+        match tokio::time::timeout(HANDSHAKE, self.tls.accept(tcp)).await {
             Ok(stream) => Ok(Stream::Tls(Box::new(stream?.into()))),
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }

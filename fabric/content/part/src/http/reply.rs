@@ -15,14 +15,14 @@ use headers::{
 use naming::NameRef;
 
 use crate::files::{Files, Found};
-use crate::http::reader::from_text;
+use crate::http::reader::from_copy;
 use crate::range::{self, Wanted};
 use crate::wire::{Failure, File};
 
 /// Asks for a body in frames that tell where the bytes come from. `smartswitch get` sends it.
 pub(crate) const SOURCES: &str = "x-smartswitch-sources";
 /// Tells where the first bytes come from: `memory`, `disk`, `node ID` or `origin`.
-pub(crate) const CACHE: &str = "x-cache";
+pub(crate) const CACHE: header::HeaderName = header::HeaderName::from_static("x-cache");
 
 /// Answers with the part of a file that the request asks for. Reads the first chunk before it answers, so that failures still
 /// become an error of HTTP.
@@ -76,10 +76,8 @@ pub(super) async fn reply(
     }
     let reader = files.reader(found, with_sources);
     let first = reader.fetch(range.start / chunk::CHUNK_LEN).await?;
-    if let Ok(from) = HeaderValue::from_str(&from_text(first.from)) {
-        reply.insert(CACHE, from);
-    }
-    Ok((status, reply, reader.body(range, Some(first))).into_response())
+    let from = first.from;
+    Ok(from_copy((status, reply, reader.body(range, first)).into_response(), from))
 }
 
 /// Returns the part of a file that a request asks for.

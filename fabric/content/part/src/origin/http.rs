@@ -1,8 +1,9 @@
-//! An HTTP server. Its `ETag`, or else `Last-Modified`, tells versions apart.
+//! An HTTP server as a place with files, for NDN Interests and for nodes of version 0.1.0. All other readers use the [relay](crate::web).
+//! Its `ETag`, or else `Last-Modified`, tells versions apart.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use fabric_content::outside::Distance;
 use fabric_content::{OriginError, chunk};
 use futures_util::future::BoxFuture;
@@ -68,8 +69,7 @@ impl Server {
         }
         // A server without ranges sends all of it.
         let mut skip = if is_part { 0 } else { start };
-        let mut bytes = BytesMut::with_capacity(len + 4);
-        bytes.extend_from_slice(&(len as u32).to_le_bytes());
+        let mut bytes = chunk::empty(len);
         while bytes.len() < len + 4 {
             let Some(part) = response.chunk().await.map_err(unavailable)? else {
                 return Err(OriginError::Unavailable("the server ended the file early".to_owned()));
@@ -103,13 +103,7 @@ impl Origin for Server {
 }
 
 fn unavailable(error: reqwest::Error) -> OriginError {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(&error);
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    OriginError::Unavailable(text)
+    OriginError::Unavailable(crate::web::with_causes(&error))
 }
 
 fn checked(response: Result<Response, reqwest::Error>) -> Result<Response, OriginError> {

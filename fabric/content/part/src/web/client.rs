@@ -1,51 +1,57 @@
-//! Connections to origins.
+//! Connections to origins: HTTP/2 if a server offers it over TLS, else HTTP/1.1.
 
 use std::error::Error;
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
+use std::{io, iter};
 
-use axum::body::Body;
-use axum::http::{HeaderMap, Method, Request, Response, Uri};
-use hyper::body::Incoming;
+use axum::body::{Body, HttpBody as _, to_bytes};
+use axum::http::{HeaderMap, Method, Request, Uri, header};
+use axum::response::Response;
+use futures_util::{StreamExt as _, stream};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use node_part::BoxError;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_util::either::Either;
-use tower::service_fn;
 use tower::util::{BoxCloneSyncService, ServiceExt as _};
 
 use super::counted::{Counted, Received};
-use super::tunnel;
-use crate::neighbours::Neighbours;
+use super::respond;
 
 /// How long an origin may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(3);
-/// How long it may take to answer. A client that leaves earlier ends the request.
+/// How long it may take to answer a request without a body. A client that leaves earlier ends the request.
 const ANSWER: Duration = Duration::from_secs(600);
+/// How long an upload or a transfer may stand still.
+pub(super) const STALL: Duration = Duration::from_secs(60);
 /// How long a connection without requests is kept.
 const IDLE: Duration = Duration::from_secs(60);
-/// How often the kernel asks whether the other end of a silent connection still lives.
+/// How often the other end of a silent connection is asked whether it still lives.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
+/// Bytes that one HTTP/2 stream may have under way. A connection has room for 255 of them, so that slow readers stop no others.
+const WINDOW: u32 = 8 << 20;
+/// The longest unwanted body that is read to keep its connection, and how long that may take.
+const MAX_DISCARDED: usize = 64 << 10;
+const DISCARD: Duration = Duration::from_millis(100);
 
 /// An origin that does not answer, with the reason.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the origin does not answer: {0}")]
-pub(super) struct Away(String);
+pub(super) struct Away(pub(super) String);
 
-/// Makes connections whose bytes are counted.
-type Connector = BoxCloneSyncService<Uri, TokioIo<Counted>, Box<dyn Error + Send + Sync>>;
+type Pool = legacy::Client<HttpsConnector<BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError>>, Body>;
 
 pub(super) struct Client {
-    http: legacy::Client<HttpsConnector<Connector>, Body>,
+    any_version: Pool,
+    /// For requests with the client's `Host`. HTTP/2 would send the host of the URL.
+    version_1: Pool,
     received: Received,
 }
 
 impl Client {
-    /// `neighbours` have the origins of other nodes.
-    pub(super) fn new(neighbours: Arc<Neighbours>) -> io::Result<Self> {
+    pub(super) fn new() -> io::Result<Self> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
@@ -53,23 +59,23 @@ impl Client {
         tcp.set_keepalive(Some(KEEP_ALIVE));
         let received = Received::default();
         let count = received.clone();
-        let connect = move |uri: Uri| {
-            let (tcp, neighbours, count) = (tcp.clone(), Arc::clone(&neighbours), count.clone());
-            async move {
-                Ok(TokioIo::new(match tunnel::connect(&neighbours, &uri).await {
-                    // The other node counts what the origin sends.
-                    Some(stream) => Counted::new(Either::Right(stream?), Received::default()),
-                    None => Counted::new(Either::Left(tcp.oneshot(uri).await?.into_inner()), count),
-                }))
-            }
+        let counted = move |tcp: TokioIo<TcpStream>| TokioIo::new(Counted::new(tcp.into_inner(), count));
+        let tcp = BoxCloneSyncService::new(tcp.map_response(counted).map_err(BoxError::from));
+        let tls = || {
+            let provider = rustls::crypto::ring::default_provider();
+            HttpsConnectorBuilder::new()
+                .with_provider_and_platform_verifier(provider)
+                .map(|tls| tls.https_or_http())
         };
-        let provider = rustls::crypto::ring::default_provider();
-        let tls = HttpsConnectorBuilder::new().with_provider_and_platform_verifier(provider)?;
-        let connector = BoxCloneSyncService::new(service_fn(connect));
-        let connector = tls.https_or_http().enable_http1().wrap_connector(connector);
-        let mut client = legacy::Client::builder(TokioExecutor::new());
-        client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
-        Ok(Self { http: client.build(connector), received })
+        let mut pool = legacy::Client::builder(TokioExecutor::new());
+        pool.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
+        pool.http2_initial_stream_window_size(WINDOW).http2_initial_connection_window_size(255 * WINDOW);
+        pool.http2_keep_alive_interval(KEEP_ALIVE);
+        Ok(Self {
+            any_version: pool.build(tls()?.enable_all_versions().wrap_connector(tcp.clone())),
+            version_1: pool.build(tls()?.enable_http1().wrap_connector(tcp)),
+            received,
+        })
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -84,22 +90,51 @@ impl Client {
         uri: Uri,
         headers: HeaderMap,
         body: Body,
-    ) -> Result<Response<Incoming>, Away> {
-        let mut request = Request::new(body);
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
-        let reply = timeout(ANSWER, self.http.request(request)).await;
-        let reply = reply.map_err(|_| Away(format!("nothing came within {ANSWER:?}")))?;
-        reply.map_err(|error| Away(with_causes(&error)))
+    ) -> Result<Response, Away> {
+        let pool = if headers.contains_key(header::HOST) { &self.version_1 } else { &self.any_version };
+        let request = |body| {
+            let mut request = Request::new(body);
+            (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
+                (method.clone(), uri.clone(), headers.clone());
+            pool.request(request)
+        };
+        let reply = if body.is_end_stream() {
+            let twice = async {
+                match request(body).await {
+                    // The origin may have closed an idle connection just now.
+                    Err(error) if method.is_safe() && !error.is_connect() => request(Body::empty()).await,
+                    reply => reply,
+                }
+            };
+            timeout(ANSWER, twice).await.map_err(|_| Away(format!("nothing came within {ANSWER:?}")))?
+        } else {
+            request(limit_stall(body)).await
+        };
+        let (head, body) = reply.map_err(|error| Away(with_causes(&error)))?.into_parts();
+        Ok(respond(head.status, head.headers, Body::new(body)))
     }
 }
 
-/// Returns the text of an error with all that caused it.
-pub(super) fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
+/// Ends an upload whose client sends nothing more.
+fn limit_stall(body: Body) -> Body {
+    Body::from_stream(stream::try_unfold(body.into_data_stream(), async |mut body| {
+        Ok::<_, BoxError>(timeout(STALL, body.next()).await?.transpose()?.map(|data| (data, body)))
+    }))
+}
+
+/// Returns the fields of a reply whose body is not wanted. A short body is read, so that its connection can be used again.
+pub(super) async fn discard(reply: Response) -> HeaderMap {
+    let (head, body) = reply.into_parts();
+    if !body.is_end_stream() && body.size_hint().lower() <= MAX_DISCARDED as u64 {
+        _ = timeout(DISCARD, to_bytes(body, MAX_DISCARDED)).await;
     }
-    text
+    head.headers
+}
+
+/// Returns the text of an error with all that caused it.
+pub(crate) fn with_causes(error: &dyn Error) -> String {
+    iter::successors(Some(error), |&error| error.source())
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
 }

@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_util::either::Either;
 
 /// Bytes that came over all connections with this counter.
 #[derive(Clone, Default)]
@@ -21,24 +20,21 @@ impl Received {
     }
 }
 
-/// A connection to an origin, or to a node that has it.
+/// A connection to an origin.
 pub(super) struct Counted {
-    stream: Either<TcpStream, DuplexStream>,
+    stream: TcpStream,
     received: Received,
 }
 
 impl Counted {
-    pub(super) fn new(stream: Either<TcpStream, DuplexStream>, received: Received) -> Self {
+    pub(super) fn new(stream: TcpStream, received: Received) -> Self {
         Self { stream, received }
     }
 }
 
 impl Connection for Counted {
     fn connected(&self) -> Connected {
-        match &self.stream {
-            Either::Left(tcp) => tcp.connected(),
-            Either::Right(_) => Connected::new(),
-        }
+        self.stream.connected()
     }
 }
 

@@ -1,258 +1,240 @@
-//! Objects that come from their origins now, with the readers that follow them.
+//! The meeting point of an object's readers and of the transfers that fill its chunks.
 //!
-//! A [transfer](super::transfer) fills one chunk after the other. Readers that want the next few chunks wait for it. Others ask the
-//! origin for another part.
+//! A reader waits for a transfer that brings its chunk soon. A transfer waits until a reader is close behind it.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
+use fabric_content::FetchedFrom;
+use fabric_web::sha256::Check;
 use naming::Name;
-use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 
-/// Chunks that a reader waits for, rather than to ask the origin once more.
+/// Chunks that a reader waits for, rather than to ask for another range.
 const REACH: u64 = 8;
-/// Chunks by which a transfer may be ahead of its readers. So a slow reader finds them in memory.
-const AHEAD: u64 = 8;
+/// Chunks by which a transfer may be ahead of its fastest reader.
+const AHEAD: u64 = 4;
+
+/// The data of a chunk, or its beginning, and where it came from.
+pub(super) type Data = (FetchedFrom, Bytes);
 
 /// All downloads, by the name of their object.
 #[derive(Default)]
 pub(super) struct Downloads(Mutex<HashMap<Name, Weak<Download>>>);
 
 impl Downloads {
-    /// Whether a transfer brings a chunk of an object as one of the next.
-    pub(super) fn bring_soon(&self, object: &Name, index: u64) -> bool {
-        let downloads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        downloads.get(object).and_then(Weak::upgrade).is_some_and(|download| download.brings_soon(index))
+    /// Whether a transfer brings a chunk of an object soon.
+    pub(super) fn brings(&self, object: &Name, index: u64) -> bool {
+        let download = lock(&self.0).get(object).and_then(Weak::upgrade);
+        download.is_some_and(|download| download.brings(index))
     }
 
-    /// Returns the download of an object. It lives as long as somebody has it.
-    pub(super) fn of(&self, object: &Name) -> Arc<Download> {
-        let mut downloads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(download) = downloads.get(object).and_then(Weak::upgrade) {
-            return download;
-        }
-        downloads.retain(|_, download| download.strong_count() > 0);
-        let download = Arc::<Download>::default();
-        downloads.insert(object.clone(), Arc::downgrade(&download));
-        download
+    /// Returns the download of an object. It lives as long as a reader or a transfer has it.
+    pub(super) fn of(self: &Arc<Self>, object: &Name) -> Arc<Download> {
+        let mut downloads = lock(&self.0);
+        downloads.get(object).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let download = Arc::new(Download {
+                all: Arc::clone(self),
+                object: object.clone(),
+                state: Mutex::default(),
+                arrived: Notify::new(),
+                moved: Notify::new(),
+                asking: AsyncMutex::default(),
+                check: AsyncMutex::default(),
+            });
+            downloads.insert(object.clone(), Arc::downgrade(&download));
+            download
+        })
+    }
+
+    /// Lets later readers of an object begin a new download.
+    pub(super) fn abandon(&self, object: &Name) {
+        lock(&self.0).remove(object);
     }
 }
 
-/// One object that comes from its origin.
-#[derive(Default)]
+/// One object that is being read.
 pub(super) struct Download {
-    state: watch::Sender<State>,
-    /// Held while the origin is asked for a part, so that readers next to each other ask once.
-    pub(super) asks: AsyncMutex<()>,
+    all: Arc<Downloads>,
+    object: Name,
+    state: Mutex<State>,
+    /// Wakes the readers.
+    arrived: Notify,
+    /// Wakes the transfers.
+    moved: Notify,
+    /// Held while a reader asks for missing chunks, so that readers next to each other ask once.
+    pub(super) asking: AsyncMutex<()>,
+    /// The check of the object's digest, once it has begun.
+    pub(super) check: AsyncMutex<Option<Check>>,
 }
 
 #[derive(Default)]
 struct State {
     /// The number of the last transfer or reader.
     last: u64,
-    transfers: BTreeMap<u64, Progress>,
-    /// The chunk that each reader wants next.
-    readers: BTreeMap<u64, u64>,
+    transfers: BTreeMap<u64, Coming>,
+    /// The chunk at which each reader is, with the reader's number.
+    readers: BTreeSet<(u64, u64)>,
+    /// Chunks that have come, until the readers close behind them have passed. A full store may drop a new chunk at once.
+    recent: BTreeMap<u64, Data>,
 }
 
-struct Progress {
-    /// The chunk that comes next, or is here.
-    next: u64,
-    /// The bytes of the chunk `next` that have come.
-    parts: Vec<Bytes>,
-    /// The chunk `next`, until the store has it.
-    chunk: Option<Bytes>,
-    /// Whether the origin knows no ranges. Then all readers wait for this transfer.
-    is_only: bool,
+/// The chunks that a transfer still brings.
+struct Coming {
+    chunks: Range<u64>,
+    /// The beginning of the first of them.
+    partial: Option<Data>,
 }
 
 impl State {
+    fn number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
     fn brings(&self, index: u64) -> bool {
-        let brings = |progress: &Progress| {
-            progress.next <= index && (progress.is_only || index - progress.next <= REACH)
-        };
-        self.transfers.values().any(brings)
+        self.recent.contains_key(&index)
+            || self
+                .transfers
+                .values()
+                .any(|coming| coming.chunks.contains(&index) && index - coming.chunks.start <= REACH)
+    }
+
+    fn drop_passed(&mut self) {
+        let readers = &self.readers;
+        self.recent.retain(|index, _| {
+            readers.range((index.saturating_sub(AHEAD), 0)..(index + 1, 0)).next().is_some()
+        });
     }
 }
 
 impl Download {
-    /// Waits for a chunk. `None`: no transfer brings it.
-    pub(super) async fn chunk(&self, index: u64) -> Option<Bytes> {
-        let mut state = self.state.subscribe();
-        loop {
-            {
-                let state = state.borrow_and_update();
-                let mut here = state.transfers.values().filter(|progress| progress.next == index);
-                if let Some(chunk) = here.find_map(|progress| progress.chunk.clone()) {
-                    return Some(chunk);
-                }
-                if !state.brings(index) {
-                    return None;
-                }
-            }
-            state.changed().await.ok()?;
-        }
-    }
-
-    /// Waits for bytes of a chunk that is coming, behind the first `from`.
-    pub(super) async fn early(&self, index: u64, from: usize) -> Bytes {
-        let mut state = self.state.subscribe();
-        loop {
-            {
-                let state = state.borrow_and_update();
-                let coming = state.transfers.values().filter(|progress| progress.next == index);
-                if let Some(part) = coming.filter_map(|progress| part_at(&progress.parts, from)).next() {
-                    return part;
-                }
-            }
-            if state.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-
-    /// Whether a transfer brings a chunk.
     pub(super) fn brings(&self, index: u64) -> bool {
-        self.state.borrow().brings(index)
+        lock(&self.state).brings(index)
     }
 
-    /// Whether a transfer brings a chunk as one of the next.
-    pub(super) fn brings_soon(&self, index: u64) -> bool {
-        let is_next = |progress: &Progress| progress.next <= index && index - progress.next <= REACH;
-        self.state.borrow().transfers.values().any(is_next)
-    }
-
-    /// Adds a transfer that begins with chunk `next`.
-    pub(super) fn begin(self: &Arc<Self>, next: u64, is_only: bool) -> Place {
-        let mut number = 0;
-        self.state.send_modify(|state| {
-            state.last += 1;
-            number = state.last;
-            state.transfers.insert(number, Progress { next, parts: Vec::new(), chunk: None, is_only });
-        });
-        Place { download: Arc::clone(self), number }
-    }
-
-    /// Adds a reader.
-    pub(super) fn join(self: &Arc<Self>) -> Seat {
-        let mut number = 0;
-        self.state.send_modify(|state| {
-            state.last += 1;
-            number = state.last;
-            state.readers.insert(number, 0);
-        });
-        Seat { download: Arc::clone(self), number }
-    }
-}
-
-/// Returns the bytes that begin at `from`, up to the end of their part.
-fn part_at(parts: &[Bytes], from: usize) -> Option<Bytes> {
-    let mut start = 0;
-    for part in parts {
-        if from < start + part.len() {
-            return Some(part.slice(from - start..));
-        }
-        start += part.len();
-    }
-    None
-}
-
-/// A transfer in its download.
-pub(super) struct Place {
-    download: Arc<Download>,
-    number: u64,
-}
-
-impl Place {
-    fn change(&self, change: impl FnOnce(&mut Progress)) {
-        self.download.state.send_modify(|state| {
-            if let Some(progress) = state.transfers.get_mut(&self.number) {
-                change(progress);
-            }
-        });
-    }
-
-    /// Adds bytes to the chunk that is coming. Tells readers of them if the last news `is_old`: a fast transfer has whole chunks soon.
-    pub(super) fn add(&self, part: Bytes, is_old: bool) {
-        self.download.state.send_if_modified(|state| {
-            if let Some(progress) = state.transfers.get_mut(&self.number) {
-                progress.parts.push(part);
-            }
-            is_old
-        });
-    }
-
-    /// Gives a chunk to the readers that wait for it.
-    pub(super) fn give(&self, chunk: Bytes) {
-        self.change(|progress| progress.chunk = Some(chunk));
-    }
-
-    /// Goes on to the next chunk: the store has this one.
-    pub(super) fn advance(&self) {
-        self.change(|progress| {
-            (progress.next, progress.chunk) = (progress.next + 1, None);
-            progress.parts.clear();
-        });
-    }
-
-    /// Waits until readers need more. Returns `false` if the rest is not wanted: a later transfer brings it, or all readers have left
-    /// and the object is not `kept` without them.
-    pub(super) async fn is_wanted(&self, kept: bool) -> bool {
-        let mut state = self.download.state.subscribe();
+    /// Waits until more than `known` bytes of a chunk have come. `None`: no transfer brings the chunk.
+    pub(super) async fn wait(&self, index: u64, known: usize) -> Option<Data> {
         loop {
+            let arrived = self.arrived.notified();
             {
-                let state = state.borrow_and_update();
-                let Some(next) = state.transfers.get(&self.number).map(|progress| progress.next) else {
-                    return false;
-                };
-                let mut later = state.transfers.range(self.number + 1..);
-                if later.any(|(_, later)| later.next == next) {
-                    return false;
-                }
-                if state.readers.is_empty() {
-                    return kept;
-                }
-                if state.readers.values().any(|reader| next <= reader + AHEAD) {
-                    return true;
+                let state = lock(&self.state);
+                let coming = state.transfers.values().filter(|coming| coming.chunks.start == index);
+                let mut partial = coming.filter_map(|coming| coming.partial.as_ref());
+                let data = state.recent.get(&index).or_else(|| partial.find(|(_, data)| data.len() > known));
+                if data.is_some() || !state.brings(index) {
+                    return data.cloned();
                 }
             }
-            if state.changed().await.is_err() {
-                return false;
+            arrived.await;
+        }
+    }
+
+    /// Adds a transfer that brings `chunks`.
+    pub(super) fn add_transfer(self: &Arc<Self>, chunks: Range<u64>) -> Progress {
+        let mut state = lock(&self.state);
+        let number = state.number();
+        state.transfers.insert(number, Coming { chunks, partial: None });
+        Progress { download: Arc::clone(self), number }
+    }
+
+    /// Adds a reader that is at chunk `index`.
+    pub(super) fn add_reader(self: &Arc<Self>, index: u64) -> Position {
+        let mut position = Position { download: Arc::clone(self), key: (index, lock(&self.state).number()) };
+        position.set(Some(index));
+        position
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        let mut downloads = lock(&self.all.0);
+        if downloads.get(&self.object).is_some_and(|download| download.strong_count() == 0) {
+            downloads.remove(&self.object);
+        }
+    }
+}
+
+/// The progress of a transfer.
+pub(super) struct Progress {
+    download: Arc<Download>,
+    number: u64,
+}
+
+impl Progress {
+    /// Gives readers the beginning of the next chunk.
+    pub(super) fn show(&self, partial: Data) {
+        lock(&self.download.state)
+            .transfers
+            .entry(self.number)
+            .and_modify(|coming| coming.partial = Some(partial));
+        self.download.arrived.notify_waiters();
+    }
+
+    /// Gives readers a whole chunk.
+    pub(super) fn give(&self, index: u64, data: Data) {
+        let mut state = lock(&self.download.state);
+        state
+            .transfers
+            .entry(self.number)
+            .and_modify(|coming| (coming.chunks.start, coming.partial) = (index + 1, None));
+        state.recent.insert(index, data);
+        state.drop_passed();
+        drop(state);
+        self.download.arrived.notify_waiters();
+    }
+
+    /// Waits until a reader is close behind chunk `index`, or beyond it. Returns `false` if all readers have left.
+    pub(super) async fn has_reader(&self, index: u64) -> bool {
+        loop {
+            let moved = self.download.moved.notified();
+            let fastest = lock(&self.download.state).readers.last().copied();
+            match fastest {
+                Some((at, _)) if at + AHEAD < index => moved.await,
+                _ => return fastest.is_some(),
             }
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for Progress {
     fn drop(&mut self) {
-        self.download.state.send_modify(|state| _ = state.transfers.remove(&self.number));
+        lock(&self.download.state).transfers.remove(&self.number);
+        self.download.arrived.notify_waiters();
     }
 }
 
-/// A reader in its download.
-pub(super) struct Seat {
+/// The position of a reader.
+pub(super) struct Position {
     download: Arc<Download>,
-    number: u64,
+    key: (u64, u64),
 }
 
-impl Seat {
-    /// Notes which chunk the reader wants now.
-    pub(super) fn reads(&self, index: u64) {
-        self.download.state.send_modify(|state| _ = state.readers.insert(self.number, index));
-    }
-
-    /// Whether a transfer brings what the reader wants now.
-    pub(super) fn is_near(&self) -> bool {
-        let state = self.download.state.borrow();
-        state.readers.get(&self.number).is_some_and(|index| state.brings(*index))
+impl Position {
+    /// Moves the reader to a chunk. `None`: the reader leaves.
+    pub(super) fn set(&mut self, index: Option<u64>) {
+        let mut state = lock(&self.download.state);
+        state.readers.remove(&self.key);
+        if let Some(index) = index {
+            self.key.0 = index;
+            state.readers.insert(self.key);
+        }
+        state.drop_passed();
+        drop(state);
+        self.download.moved.notify_waiters();
     }
 }
 
-impl Drop for Seat {
+impl Drop for Position {
     fn drop(&mut self) {
-        self.download.state.send_modify(|state| _ = state.readers.remove(&self.number));
+        self.set(None);
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -261,53 +243,58 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn readers_wait_for_the_next_chunks_only() {
-        let download = Arc::<Download>::default();
-        assert_eq!(download.chunk(0).await, None);
-        let transfer = download.begin(2, false);
-        assert!(download.chunk(2 + REACH).now_or_never().is_none());
-        assert_eq!(download.chunk(1).await, None);
-        assert_eq!(download.chunk(3 + REACH).await, None);
-        transfer.give(Bytes::from_static(b"two"));
-        assert_eq!(download.chunk(2).await.unwrap(), "two");
-        transfer.advance();
-        assert_eq!(download.chunk(2).await, None);
-        drop(transfer);
-        assert_eq!(download.chunk(3).await, None);
-    }
+    const DATA: Data = (FetchedFrom::Origin, Bytes::from_static(b"abc"));
 
-    #[tokio::test]
-    async fn a_transfer_waits_for_slow_readers_and_goes_on_without_them() {
-        let download = Arc::<Download>::default();
-        let (transfer, reader) = (download.begin(AHEAD + 1, false), download.join());
-        assert!(transfer.is_wanted(true).now_or_never().is_none());
-        reader.reads(1);
-        assert!(transfer.is_wanted(true).await);
-        drop(reader);
-        assert!(transfer.is_wanted(true).await && !transfer.is_wanted(false).await);
-    }
-
-    #[tokio::test]
-    async fn readers_get_bytes_before_their_chunk_is_whole() {
-        let download = Arc::<Download>::default();
-        let transfer = download.begin(0, false);
-        assert!(download.early(0, 0).now_or_never().is_none());
-        transfer.add(Bytes::from_static(b"abc"), true);
-        transfer.add(Bytes::from_static(b"de"), true);
-        let early = [download.early(0, 1).await, download.early(0, 3).await];
-        assert_eq!(early, ["bc", "de"]);
-        assert!(download.early(0, 5).now_or_never().is_none());
-        transfer.advance();
-        assert!(download.early(1, 0).now_or_never().is_none());
+    fn download() -> Arc<Download> {
+        Arc::<Downloads>::default().of(&"/web/host/a/v=1".parse().unwrap())
     }
 
     #[test]
-    fn a_download_lives_as_long_as_somebody_has_it() {
-        let (downloads, name) = (Downloads::default(), "/web/host/a/v=1".parse::<Name>().unwrap());
-        let first = downloads.of(&name);
-        assert!(Arc::ptr_eq(&first, &downloads.of(&name)));
+    fn readers_wait_for_the_next_chunks_only() {
+        let download = download();
+        let _transfer = download.add_transfer(2..100);
+        let waits = |index| download.wait(index, 0).now_or_never().is_none();
+        assert_eq!([1, 2, 2 + REACH, 3 + REACH].map(waits), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_chunk_stays_until_its_reader_has_passed() {
+        let download = download();
+        let mut reader = download.add_reader(0);
+        download.add_transfer(1..2).give(1, DATA);
+        assert_eq!(download.wait(1, 0).now_or_never(), Some(Some(DATA)));
+        reader.set(Some(2));
+        assert_eq!(download.wait(1, 0).now_or_never(), Some(None));
+    }
+
+    #[test]
+    fn a_transfer_waits_for_its_fastest_reader() {
+        let download = download();
+        let transfer = download.add_transfer(0..100);
+        let mut readers = [download.add_reader(0), download.add_reader(0)];
+        let goes_on = || transfer.has_reader(AHEAD + 1).now_or_never();
+        assert_eq!(goes_on(), None);
+        readers[0].set(Some(1));
+        assert_eq!(goes_on(), Some(true));
+        drop(readers);
+        assert_eq!(goes_on(), Some(false));
+    }
+
+    #[test]
+    fn readers_get_bytes_before_their_chunk_is_whole() {
+        let download = download();
+        let transfer = download.add_transfer(0..1);
+        transfer.show(DATA);
+        assert_eq!(download.wait(0, 2).now_or_never(), Some(Some(DATA)));
+        assert_eq!(download.wait(0, 3).now_or_never(), None);
+    }
+
+    #[test]
+    fn a_download_leaves_nothing_behind() {
+        let first = download();
+        let all = Arc::clone(&first.all);
+        assert!(Arc::ptr_eq(&first, &all.of(&first.object)));
         drop(first);
-        assert!(downloads.0.lock().unwrap()[&name].upgrade().is_none());
+        assert!(lock(&all.0).is_empty());
     }
 }

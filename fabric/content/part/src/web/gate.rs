@@ -1,66 +1,67 @@
 //! First readers of a URL wait until one of them has a reply. Then they know the body's name, and share its transfer.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::hash_map::Entry;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use axum::http::HeaderValue;
 use naming::Name;
 use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A URL and a range.
+type Key = (Name, Option<HeaderValue>);
 
 #[derive(Default)]
-pub(super) struct Gates(Mutex<HashMap<Name, watch::Receiver<()>>>);
+pub(super) struct Gates(Mutex<HashMap<Key, watch::Sender<()>>>);
 
 /// Held by the reader that asks. The others go on when it is dropped.
-pub(super) struct Gate {
-    gates: Arc<Gates>,
-    url: Name,
-    _others: watch::Sender<()>,
+pub(super) struct Gate<'a> {
+    gates: &'a Gates,
+    key: Key,
 }
 
 impl Gates {
-    /// Returns the gate to the first reader of a URL. Others wait until that reader has a reply, and get `None`.
-    pub(super) async fn enter(self: &Arc<Self>, url: &Name) -> Option<Gate> {
-        let (sender, receiver) = watch::channel(());
-        let first = {
-            let mut gates = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let first = gates.get(url).cloned();
-            if first.is_none() {
-                gates.insert(url.clone(), receiver);
+    /// Returns the gate to the first reader. Others wait until that reader has a reply, and get `None`.
+    pub(super) async fn enter(&self, url: &Name, range: Option<&HeaderValue>) -> Option<Gate<'_>> {
+        let key = (url.clone(), range.cloned());
+        let mut first = match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()) {
+            Entry::Occupied(first) => first.get().subscribe(),
+            Entry::Vacant(free) => {
+                free.insert(watch::Sender::default());
+                return Some(Gate { gates: self, key });
             }
-            first
         };
-        match first {
-            None => Some(Gate { gates: Arc::clone(self), url: url.clone(), _others: sender }),
-            Some(mut first) => {
-                // Fails when the gate is dropped.
-                _ = first.changed().await;
-                None
-            }
-        }
+        _ = timeout(PATIENCE, first.changed()).await;
+        None
     }
 }
 
-impl Drop for Gate {
+impl Drop for Gate<'_> {
     fn drop(&mut self) {
-        self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.url);
+        self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[tokio::test]
-    async fn others_wait_for_the_first() {
-        let (gates, url) = (Arc::<Gates>::default(), "/web/host/a".parse::<Name>().unwrap());
-        let first = gates.enter(&url).await.expect("nobody else is there");
-        let other = tokio::spawn({
-            let (gates, url) = (Arc::clone(&gates), url.clone());
-            async move { gates.enter(&url).await.is_none() }
-        });
-        tokio::task::yield_now().await;
-        assert!(!other.is_finished());
+    async fn readers_of_the_same_range_wait_for_the_first() {
+        let (gates, url) = (Gates::default(), "/web/host/a".parse::<Name>().unwrap());
+        let first = gates.enter(&url, None).await.expect("nobody else is there");
+        assert!(gates.enter(&url, Some(&HeaderValue::from_static("bytes=1-"))).await.is_some());
+        let mut second = Box::pin(gates.enter(&url, None));
+        assert!(second.as_mut().now_or_never().is_none());
         drop(first);
-        assert!(other.await.unwrap());
-        assert!(gates.enter(&url).await.is_some());
+        assert!(matches!(second.now_or_never(), Some(None)));
+        assert!(gates.enter(&url, None).await.is_some());
     }
 }

@@ -1,282 +1,207 @@
-//! `GET`: a copy from the fabric, if the origin permits it; else the origin's reply, whose body is kept while it passes.
+//! `GET`: a copy, if the origin permits it; else a reply whose body is kept while it passes.
 
-use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{self, HeaderMap, HeaderValue};
-use axum::http::{HeaderName, Method, Response, StatusCode};
-use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::{Fetched, FetchedFrom};
-use fabric_web::body::may_be_copy;
-use fabric_web::fields::{is_anonymous, signs_range};
-use fabric_web::rules::add_redirect;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use fabric_content::FetchedFrom;
 use fabric_web::{Part, Record};
-use headers::{ContentRange, HeaderMapExt as _};
-use hyper::body::Incoming;
+use tokio::time::timeout;
 
-use super::Web;
-use super::asked::Asked;
-use super::client::Away;
-use super::gate::Gate;
-use super::relay::{refuse, respond};
-use super::transfer::Source;
-use crate::http::reader::{Reader, from_text};
-use crate::http::{CACHE, SOURCES};
-use crate::range::{self, Wanted};
+use super::client::{Away, discard};
+use super::copies::Copy;
+use super::permits::Entry;
+use super::reader::Reader;
+use super::request::Role;
+use super::transfer::ReadError;
+use super::{Request, Web, announce_frames, is_away, pass, respond};
+use crate::http::reader::from_copy;
 
-/// Redirects that the node follows for one request.
-const MAX_REDIRECTS: usize = 5;
-
-/// What an origin says about a copy.
-enum Verdict {
-    /// The client may have it. Here are the newest fields.
-    Permitted(HeaderMap),
-    /// The origin has another reply for this client.
-    Other(Response<Incoming>),
-    /// The reply is about the question, and useless to the client.
-    Useless,
-}
+/// How long an origin may take to confirm a copy that is open to everybody. After that it counts as away.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 impl Web {
-    pub(super) async fn get(self: &Arc<Self>, asked: Asked) -> Response<Body> {
-        let asked = Arc::new(asked);
-        let mut record = self.record(&asked).await;
-        let mut gate = None;
-        if record.is_none()
-            && may_be_copy(&Method::GET, &asked.headers, None)
-            && self.records.may_have_name(&asked.url)
-        {
-            gate = self.gates.enter(&asked.url).await;
-            // Another reader may have had its reply meanwhile.
-            record = self.record(&asked).await;
-            if record.is_none() {
-                record = self.earlier(&asked).await;
-            }
+    pub(super) async fn get(self: &Arc<Self>, request: Arc<Request>) -> Result<Response, Away> {
+        let entry = Entry::of(&request);
+        match entry.as_ref().and_then(Entry::get) {
+            Some(permit) => self.give(&request, &permit.copy, permit.headers.clone()).await,
+            // The box keeps the future of the short way small.
+            None => Box::pin(self.find(&request, entry.as_ref())).await,
         }
-        let copy = match record {
-            Some(record) if self.has(&asked, &record).await => record,
-            _ => return self.fetch(asked, gate).await,
-        };
-        match self.ask(&asked, &copy).await {
-            Ok(Verdict::Permitted(fresh)) => self.give(asked, copy, Some(&fresh)).await,
-            Ok(Verdict::Other(reply))
-                if copy.is_open && is_failing(reply.status()) && is_anonymous(&asked.headers) =>
+    }
+
+    /// Answers from this node's copy, or else from another node or the origin.
+    async fn find(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        entry: Option<&Entry<'_>>,
+    ) -> Result<Response, Away> {
+        if request.revalidates() {
+            let reply = self.send(request, Method::GET, request.headers.clone(), Body::empty()).await;
+            if is_away(&reply)
+                && let Some(copy) = self.copy(request).await.filter(|copy| is_open(request, copy))
             {
-                self.give(asked, copy, None).await
+                return self.give(request, &copy, copy.headers(&HeaderMap::new())).await;
             }
-            Ok(Verdict::Other(reply)) => self.take(asked, reply, gate).await,
-            Ok(Verdict::Useless) => self.fetch(asked, gate).await,
-            // Everybody may have had it.
-            Err(_) if copy.is_open && is_anonymous(&asked.headers) => self.give(asked, copy, None).await,
-            Err(away) => refuse(&away),
+            return self.take(request, reply?, FetchedFrom::Origin, None).await;
         }
-    }
-
-    /// Returns what is known of a URL, if a copy may answer this request.
-    async fn record(&self, asked: &Asked) -> Option<Arc<Record>> {
-        let record = self.records.find(&asked.url).await?;
-        let may = may_be_copy(&Method::GET, &asked.headers, Some(&record.body.validator));
-        (may && record.fits(&asked.headers)).then_some(record)
-    }
-
-    /// Whether the fabric has the beginning of what a request wants. If the client has signed its range, all of it must be here,
-    /// because the node cannot ask for the rest.
-    async fn has(&self, asked: &Asked, record: &Record) -> bool {
-        let Some((_, range)) = wanted(&asked.headers, record) else { return true };
-        let first = range.start / CHUNK_LEN;
-        let end = if signs_range(&asked.headers) { range.end.div_ceil(CHUNK_LEN) } else { first + 1 };
-        for index in first..end {
-            if !self.has_chunk(record, index).await {
-                return false;
-            }
-        }
-        true
-    }
-
-    async fn has_chunk(&self, record: &Record, index: u64) -> bool {
-        let Ok(name) = record.object.chunk(index) else { return false };
-        self.downloads.bring_soon(&record.object.name, index)
-            || self.neighbours.holders(name.as_name()).is_some_and(|(_, holders)| !holders.is_empty())
-            || self.store.get(name.as_name()).await.is_some()
-    }
-
-    /// Asks the origin whether this client may have a copy.
-    async fn ask(&self, asked: &Asked, copy: &Record) -> Result<Verdict, Away> {
-        let mut headers = asked.with_password();
-        copy.body.ask(&mut headers);
-        let has_own_range = headers.get(header::RANGE) != asked.headers.get(header::RANGE);
-        let reply = self.request(asked, headers).await?;
-        let status = reply.status();
-        Ok(if copy.body.is_permitted(status, reply.headers()) {
-            Verdict::Permitted(reply.into_parts().0.headers)
-        } else if status == StatusCode::NOT_MODIFIED
-            || has_own_range
-                && matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
+        let first = self.copy(request).await;
+        if let Some(copy) = &first
+            && let Some(reply) = self.ask(request, copy, entry).await?
         {
-            Verdict::Useless
-        } else {
-            Verdict::Other(reply)
-        })
+            return Ok(reply);
+        }
+        if request.role == Role::Holder {
+            return Ok(no_copy());
+        }
+        let mut gate = None;
+        if !self.records.is_nameless(&request.url) {
+            gate = self.gates.enter(&request.url, request.headers.get(header::RANGE)).await;
+            self.adopt_earlier(request).await;
+            // Another reader may have had its reply meanwhile.
+            let is_new =
+                |copy: &Copy| first.as_ref().is_none_or(|first| first.record.body != copy.record.body);
+            if let Some(copy) = self.copy(request).await.filter(is_new) {
+                gate = None;
+                if let Some(reply) = self.ask(request, &copy, entry).await? {
+                    return Ok(reply);
+                }
+            }
+        }
+        let (reply, from) = self.fetch(request, &request.headers).await?;
+        let reply = self.take(request, reply, from, entry).await;
+        drop(gate);
+        reply
     }
 
-    /// Gets the origin's reply to the request as it is.
-    async fn fetch(self: &Arc<Self>, asked: Arc<Asked>, gate: Option<Gate>) -> Response<Body> {
-        match self.request(&asked, asked.with_password()).await {
-            Ok(reply) => self.take(asked, reply, gate).await,
-            Err(away) => refuse(&away),
+    /// Asks the origin whether this client may have a copy, and returns the reply for the client. `None`: the copy is out of date.
+    async fn ask(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        copy: &Copy,
+        entry: Option<&Entry<'_>>,
+    ) -> Result<Option<Response>, Away> {
+        let mut headers = request.headers.clone();
+        copy.record.ask(&mut headers, request.signs_range());
+        let has_own_range = headers.get(header::RANGE) != request.headers.get(header::RANGE);
+        let question = self.send(request, Method::GET, headers, Body::empty());
+        let reply = if is_open(request, copy) {
+            match timeout(PATIENCE, question).await {
+                Ok(reply) if !is_away(&reply) => reply?,
+                _ => return self.give(request, copy, copy.headers(&HeaderMap::new())).await.map(Some),
+            }
+        } else {
+            question.await?
+        };
+        let status = reply.status();
+        let is_permitted = copy.record.is_permitted(status, reply.headers());
+        if request.is_anonymous() && !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS {
+            self.records.set_open(&request.url, is_permitted);
         }
+        if is_permitted {
+            let fresh = discard(reply).await;
+            let mut copy = copy.clone();
+            if self.records.find(&request.url).await.is_none() {
+                // The copy came from another URL with the same digest.
+                copy.record = record(request, copy.record.body.clone(), &fresh).unwrap_or(copy.record);
+                self.records.keep(&request.url, &copy.record);
+            }
+            entry.inspect(|entry| entry.set(&copy, &fresh));
+            return self.give(request, &copy, copy.headers(&fresh)).await.map(Some);
+        }
+        let is_about_range =
+            matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE);
+        if status == StatusCode::NOT_MODIFIED || has_own_range && is_about_range {
+            discard(reply).await;
+            return Ok(None);
+        }
+        self.take(request, reply, FetchedFrom::Origin, entry).await.map(Some)
     }
 
     /// Passes a reply on, and keeps its body if it has a certain name.
     async fn take(
         self: &Arc<Self>,
-        asked: Arc<Asked>,
-        reply: Response<Incoming>,
-        gate: Option<Gate>,
-    ) -> Response<Body> {
-        let named = Part::of(reply.status(), reply.headers());
-        let record = named
-            .as_ref()
-            .and_then(|part| Record::new(&asked.url, part.body.clone(), &asked.headers, reply.headers()));
-        let (Some(part), Some(record)) = (named, record.map(Arc::new)) else {
-            if reply.status().is_success() {
-                self.records.is_nameless(&asked.url);
+        request: &Arc<Request>,
+        reply: Response,
+        from: FetchedFrom,
+        entry: Option<&Entry<'_>>,
+    ) -> Result<Response, Away> {
+        let status = reply.status();
+        let named = Part::of(status, reply.headers());
+        let named = named.and_then(|part| Some((record(request, part.body, reply.headers())?, part.range)));
+        let Some((record, range)) = named else {
+            if status.is_success() {
+                self.records.set_nameless(&request.url);
             }
-            return self.pass(&asked, reply);
+            return Ok(pass(request, reply));
         };
-        let may_be_copy = may_be_copy(&Method::GET, &asked.headers, Some(&record.body.validator));
-        if may_be_copy && self.has(&asked, &record).await {
-            // Another URL, client or node has brought it. The rest of the reply is not needed.
-            self.records.keep(&asked.url, &record);
-            return self.give(asked, record, None).await;
+        if let Some(copy) = self.locate(request, Arc::clone(&record), status, range.clone()).await {
+            // Another reader or another URL has brought these bytes.
+            self.records.keep(&request.url, &record);
+            return self.give(request, &copy, discard(reply).await).await;
         }
-        if part.range != (0..record.object.length) || !may_be_copy {
-            self.records.keep(&asked.url, &record);
-            return self.pass_and_keep(&asked, reply, part, &record);
-        }
-        let (parts, body) = reply.into_parts();
-        let has_ranges = parts.headers.get(header::ACCEPT_RANGES).is_some_and(|ranges| ranges == "bytes");
-        let source = self.source(&asked, &record, 0..record.object.length);
-        source.begin(0, body, !has_ranges);
-        // Only now: who finds the record also finds the transfer.
-        self.records.keep(&asked.url, &record);
-        drop(gate);
-        answer(&asked, &record, self.reader(&asked, &record, source), Some(&parts.headers), None)
+        let (Some(extent), Ok(slot)) =
+            (record.extent(&range), Arc::clone(&self.transfers).try_acquire_owned())
+        else {
+            return Ok(pass(request, reply));
+        };
+        let (head, body) = reply.into_parts();
+        let copy = Copy { record, status, range, extent, checked: None };
+        entry.inspect(|entry| entry.set(&copy, &head.headers));
+        let body = Reader::new(self, request, copy.clone()).follow(body, from, slot);
+        // The record comes second, so that a reader who finds it also finds the transfer.
+        self.records.keep(&request.url, &copy.record);
+        Ok(answer(request, status, head.headers, from, body))
     }
 
     /// Answers with a copy.
     async fn give(
         self: &Arc<Self>,
-        asked: Arc<Asked>,
-        record: Arc<Record>,
-        fresh: Option<&HeaderMap>,
-    ) -> Response<Body> {
-        let range = wanted(&asked.headers, &record).map_or(0..0, |(_, range)| range);
-        let source = self.source(&asked, &record, range.clone());
-        let first = range.start / CHUNK_LEN;
-        let reader = self.reader(&asked, &record, source);
-        if range.is_empty() || self.downloads.bring_soon(&record.object.name, first) {
-            return answer(&asked, &record, reader, fresh, None);
-        }
-        match reader.fetch(first).await {
-            Ok(first) => answer(&asked, &record, reader, fresh, Some(first)),
+        request: &Arc<Request>,
+        copy: &Copy,
+        headers: HeaderMap,
+    ) -> Result<Response, Away> {
+        match Reader::read(self, request, copy).await {
+            Ok((from, body)) => Ok(answer(request, copy.status, headers, from, body)),
+            Err(_) if request.role == Role::Holder => Ok(no_copy()),
+            Err(error @ ReadError::WrongDigest) => {
+                Ok((StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response())
+            }
             Err(error) => {
-                tracing::debug!(url = %asked.url, %error, "a copy cannot be read; the client gets the origin's reply");
-                self.pass_by(&asked).await
+                tracing::debug!(path = request.path, %error, "a copy cannot be read; the client gets the origin's reply");
+                Box::pin(self.relay(Method::GET, request, Body::empty())).await
             }
-        }
-    }
-
-    /// Passes the origin's reply on, whatever the fabric has.
-    async fn pass_by(&self, asked: &Asked) -> Response<Body> {
-        let reply = self.request(asked, asked.with_password()).await;
-        reply.map_or_else(|away| refuse(&away), |reply| self.pass(asked, reply))
-    }
-
-    /// Sends a `GET` to the origin, and follows redirects to hosts that the configuration lists. Those get no credentials.
-    pub(super) async fn request(
-        &self,
-        asked: &Asked,
-        mut headers: HeaderMap,
-    ) -> Result<Response<Incoming>, Away> {
-        let send = |uri, headers| self.client.send(Method::GET, uri, headers, Body::empty());
-        let mut reply = send(asked.uri.clone(), headers.clone()).await?;
-        for _ in 0..MAX_REDIRECTS {
-            let Some(place) = asked.site.rules.next(reply.status(), reply.headers()) else { break };
-            for credential in [header::AUTHORIZATION, header::COOKIE] {
-                headers.remove(credential);
-            }
-            let host = place.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok());
-            host.into_iter().for_each(|host| _ = headers.insert(header::HOST, host));
-            let redirect = reply.into_parts().0.headers;
-            reply = send(place, headers.clone()).await?;
-            if reply.status().is_success() || reply.status() == StatusCode::NOT_MODIFIED {
-                add_redirect(&redirect, asked.uri.path(), reply.headers_mut());
-            }
-        }
-        self.complete(asked, reply.headers_mut());
-        Ok(reply)
-    }
-
-    fn source(self: &Arc<Self>, asked: &Arc<Asked>, record: &Arc<Record>, range: Range<u64>) -> Source {
-        let download = self.downloads.of(&record.object.name);
-        let seat = download.join();
-        seat.reads(range.start / CHUNK_LEN);
-        let end = range.end.next_multiple_of(CHUNK_LEN).min(record.object.length);
-        let (web, asked, record) = (Arc::clone(self), Arc::clone(asked), Arc::clone(record));
-        Source { web, asked, record, download, seat: Some(seat), end }
-    }
-
-    fn reader(&self, asked: &Asked, record: &Record, source: Source) -> Reader {
-        Reader {
-            content: self.content.clone(),
-            object: record.object.clone(),
-            origin: Arc::new(source),
-            on_error: Box::new(|_| {}),
-            with_sources: asked.with_sources,
         }
     }
 }
 
-/// Makes the reply with an object, or with the part that the client wants.
+fn record(request: &Request, body: fabric_web::Body, reply: &HeaderMap) -> Option<Arc<Record>> {
+    let mut record = Record::new(&request.url, body, &request.headers, reply)?;
+    record.is_open = request.is_anonymous();
+    Some(Arc::new(record))
+}
+
+/// Whether a client gets a copy while the origin is away.
+fn is_open(request: &Request, copy: &Copy) -> bool {
+    request.is_anonymous() && copy.record.outlives_origin()
+}
+
 fn answer(
-    asked: &Asked,
-    record: &Record,
-    reader: Reader,
-    fresh: Option<&HeaderMap>,
-    first: Option<Fetched>,
-) -> Response<Body> {
-    let mut headers = asked.answer(&record.reply(fresh));
-    let length = record.object.length;
-    let Some((status, range)) = wanted(&asked.headers, record) else {
-        headers.typed_insert(ContentRange::unsatisfied_bytes(length));
-        return respond(StatusCode::RANGE_NOT_SATISFIABLE, headers, Body::empty());
-    };
-    if let (StatusCode::PARTIAL_CONTENT, Ok(range)) = (status, ContentRange::bytes(range.clone(), length)) {
-        headers.typed_insert(range);
+    request: &Request,
+    status: StatusCode,
+    mut headers: HeaderMap,
+    from: FetchedFrom,
+    body: Body,
+) -> Response {
+    if request.with_sources {
+        announce_frames(&mut headers);
     }
-    let from = first.as_ref().map_or(FetchedFrom::Origin, |first| first.from);
-    if let Ok(from) = HeaderValue::from_str(&from_text(from)) {
-        headers.insert(CACHE, from);
-    }
-    let field = if asked.with_sources { HeaderName::from_static(SOURCES) } else { header::CONTENT_LENGTH };
-    headers.insert(field, HeaderValue::from(range.end - range.start));
-    respond(status, headers, reader.body(range, first))
+    from_copy(respond(status, headers, body), from)
 }
 
-/// Returns the part of an object that a request wants, with the status of the reply. `None`: no byte of it.
-fn wanted(headers: &HeaderMap, record: &Record) -> Option<(StatusCode, Range<u64>)> {
-    let length = record.object.length;
-    let range = headers.get(header::RANGE).and_then(|range| range.to_str().ok());
-    match range.map_or(Wanted::All, |range| range::wanted(range, length)) {
-        Wanted::All => Some((StatusCode::OK, 0..length)),
-        Wanted::Part(range) => Some((StatusCode::PARTIAL_CONTENT, range)),
-        Wanted::Nothing => None,
-    }
-}
-
-/// Whether the server in front of an origin cannot reach it.
-fn is_failing(status: StatusCode) -> bool {
-    matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+/// Tells another node to ask elsewhere, with the status that `only-if-cached` has for it (RFC 9111, section 5.2.1.7).
+fn no_copy() -> Response {
+    StatusCode::GATEWAY_TIMEOUT.into_response()
 }

@@ -1,130 +1,132 @@
-//! What is known of URLs: in memory, on this node's disk, and at other nodes.
+//! The records of URLs and digests: in the store, and the most used ones decoded in memory.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use axum::http::HeaderValue;
-use bytes::Bytes;
-use fabric_content::outside::Distance;
-use fabric_content::{Content, OriginError, OriginObject, chunk};
+use axum::http::HeaderMap;
+use fabric_content::chunk;
 use fabric_store::{Chunk, Keep, Store};
-use fabric_web::{Record, record};
-use futures_util::future::BoxFuture;
+use fabric_web::{Record, Sha256, record};
 use naming::Name;
+use naming::component::ComponentType;
 use quick_cache::sync::Cache;
 
-use crate::neighbours::Neighbours;
-
 /// URLs that are remembered without asking the disk.
-const MAX_KNOWN: usize = 100_000;
-/// URLs whose last `HEAD` is remembered, and how long.
-const MAX_HEADS: usize = 10_000;
-const HEAD_LIFETIME: Duration = Duration::from_secs(600);
+const MAX_KNOWN: usize = 50_000;
 
 pub(super) struct Records {
-    content: Content,
     store: Store,
-    neighbours: Arc<Neighbours>,
-    known: Cache<Name, Known>,
-    heads: Cache<Name, Head>,
-}
-
-#[derive(Clone)]
-enum Known {
-    Record(Arc<Record>),
-    /// The last body had no certain name.
-    Nameless,
-}
-
-/// What the reply to a `HEAD` said. Some origins tell the `ETag` only there.
-#[derive(Clone)]
-pub(super) struct Head {
-    pub(super) at: Instant,
-    pub(super) tag: HeaderValue,
-    pub(super) length: u64,
+    /// Each record with the name of its chunk. `None`: the disk has no record either.
+    known: Cache<Name, Option<(Name, Arc<Record>)>>,
+    /// URLs whose last body had no certain name.
+    nameless: Cache<Name, ()>,
+    /// The digest that the last `HEAD` told for a URL.
+    expected: Cache<Name, Sha256>,
 }
 
 impl Records {
-    pub(super) fn new(content: Content, store: Store, neighbours: Arc<Neighbours>) -> Self {
-        Self { content, store, neighbours, known: Cache::new(MAX_KNOWN), heads: Cache::new(MAX_HEADS) }
+    pub(super) fn new(store: Store) -> Self {
+        Self {
+            store,
+            known: Cache::new(MAX_KNOWN),
+            nameless: Cache::new(MAX_KNOWN),
+            expected: Cache::new(MAX_KNOWN),
+        }
     }
 
-    /// Returns what is known of a URL.
+    /// Returns the record of a URL or of a digest.
     pub(super) async fn find(&self, url: &Name) -> Option<Arc<Record>> {
-        match self.known.get(url) {
-            Some(Known::Record(record)) => return Some(record),
-            Some(Known::Nameless) => return None,
-            None => {}
-        }
-        let name = self.newest(url).await?;
-        let elsewhere: Arc<dyn OriginObject> = Arc::new(Elsewhere);
-        let fetched = self.content.fetch(&name, 0, &elsewhere).await.ok()?;
-        let record = Arc::new(Record::decode(url, &chunk::data(&fetched.chunk.bytes)?)?);
-        self.known.insert(url.clone(), Known::Record(Arc::clone(&record)));
-        Some(record)
+        let known = self.known.get_or_insert_async(url, async { Box::pin(self.load(url)).await }).await;
+        Some(known.ok()??.1)
     }
 
-    /// Returns the name of the newest record of a URL, on this node's disk or at another node.
-    async fn newest(&self, url: &Name) -> Option<Name> {
-        let prefix = record::prefix(url).ok()?;
-        let here = self.store.list(prefix.as_name(), usize::MAX).await.into_iter().map(|stored| stored.name);
-        let copies = self.neighbours.copies();
-        let listed = copies.and_then(|copies| copies.list(prefix.as_name(), Duration::MAX).ok());
-        here.chain(listed.into_iter().flatten().map(|event| event.name)).max()
+    /// Reads the newest record from the disk. Fails if the disk does not answer.
+    async fn load(&self, url: &Name) -> Result<Option<(Name, Arc<Record>)>, ()> {
+        let prefix = record::prefix(url).map_err(drop)?;
+        let Some(stored) = self.store.try_list(prefix.as_name(), usize::MAX).await.ok_or(())?.pop() else {
+            return Ok(None);
+        };
+        let (chunk, _) = self.store.get(stored.name.as_name()).await.ok_or(())?;
+        let record = chunk::data(&chunk.bytes).and_then(|data| Record::decode(&data));
+        Ok(record.map(|record| (stored.name, Arc::new(record))))
     }
 
-    /// Notes what a URL has now.
+    /// Notes which body a URL has now. A body that was open to everybody stays so when a client with credentials reads it.
     pub(super) fn keep(&self, url: &Name, record: &Arc<Record>) {
-        let is_same = |known| matches!(known, Known::Record(known) if known.body == record.body);
-        if self.known.get(url).is_some_and(is_same) {
-            return;
+        self.nameless.remove(url);
+        match self.known.get(url).flatten() {
+            Some((name, known)) if known.object == record.object && known.is_open >= record.is_open => {
+                // The record may have left the disk together with its body.
+                if self.store.in_memory(name.as_name()).is_none() {
+                    self.put(name, &known);
+                }
+            }
+            _ => self.replace(url, Arc::clone(record)),
         }
-        self.know(url, record);
-        let Ok(name) = record::name(url, SystemTime::now()) else { return };
+    }
+
+    /// Notes whether the origin gives the known body of a URL to clients without credentials.
+    pub(super) fn set_open(&self, url: &Name, is_open: bool) {
+        if let Some((_, mut record)) =
+            self.known.get(url).flatten().filter(|(_, known)| known.is_open != is_open)
+        {
+            Arc::make_mut(&mut record).is_open = is_open;
+            self.replace(url, record);
+        }
+    }
+
+    fn replace(&self, url: &Name, record: Arc<Record>) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
+        let name =
+            record::prefix(url).and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, now));
+        let Ok(name) = name else { return };
+        self.put(name.clone(), &record);
+        self.set(url, Some((name, record)));
+    }
+
+    fn put(&self, name: Name, record: &Record) {
         let encoded = record.encode();
-        let mut bytes = chunk::with_room(encoded.len(), 0);
-        chunk::room(&mut bytes).copy_from_slice(&encoded);
+        let mut bytes = chunk::empty(encoded.len());
+        bytes.extend_from_slice(&encoded);
         self.store.put(name, Chunk::of(bytes.freeze()), Keep::Disk);
     }
 
-    /// Notes what a URL has now, until the node ends.
-    pub(super) fn know(&self, url: &Name, record: &Arc<Record>) {
-        self.known.insert(url.clone(), Known::Record(Arc::clone(record)));
+    /// Removes a record that was just found.
+    pub(super) fn remove(&self, url: &Name) {
+        self.set(url, None);
     }
 
-    /// Notes that the body of a URL has no certain name.
-    pub(super) fn is_nameless(&self, url: &Name) {
-        self.known.insert(url.clone(), Known::Nameless);
+    fn set(&self, url: &Name, new: Option<(Name, Arc<Record>)>) {
+        if let Some((old, _)) = self.known.get(url).flatten() {
+            self.store.remove(old.as_name());
+        }
+        self.known.insert(url.clone(), new);
     }
 
-    /// Whether the first readers of a URL should wait for one reply.
-    pub(super) fn may_have_name(&self, url: &Name) -> bool {
-        !matches!(self.known.get(url), Some(Known::Nameless))
+    /// Drops the records below some prefixes from memory.
+    pub(super) fn forget(&self, prefixes: &[Name]) {
+        self.known
+            .retain(|url, _| !prefixes.iter().any(|prefix| url.as_name().starts_with(prefix.as_name())));
     }
 
-    pub(super) fn keep_head(&self, url: &Name, head: Head) {
-        self.heads.insert(url.clone(), head);
+    /// Notes that a URL had a body without a certain name. A record stays: this may have been a login page for a stranger.
+    pub(super) fn set_nameless(&self, url: &Name) {
+        self.nameless.insert(url.clone(), ());
     }
 
-    /// Returns what a `HEAD` has just said of a URL.
-    pub(super) fn head(&self, url: &Name) -> Option<Head> {
-        self.heads.get(url).filter(|head| head.at.elapsed() < HEAD_LIFETIME)
-    }
-}
-
-/// A chunk that only nodes have.
-struct Elsewhere;
-
-impl OriginObject for Elsewhere {
-    fn read(&self, _index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        Box::pin(std::future::ready(Err(OriginError::Gone)))
+    /// Whether the readers of a URL gain nothing by waiting for each other, or by asking other nodes.
+    pub(super) fn is_nameless(&self, url: &Name) -> bool {
+        self.nameless.get(url).is_some()
     }
 
-    fn keep(&self) -> Keep {
-        Keep::Disk
+    /// Notes the digest in the reply to a `HEAD`. The `GET` after it then looks for a copy that another URL has brought.
+    pub(super) fn expect(&self, url: &Name, reply: &HeaderMap) {
+        if let Some(digest) = Sha256::of(reply) {
+            self.expected.insert(url.clone(), digest);
+        }
     }
 
-    fn distance(&self) -> Distance {
-        Distance::Far
+    pub(super) fn expected(&self, url: &Name) -> Option<Sha256> {
+        self.expected.get(url)
     }
 }

@@ -1,232 +1,254 @@
-//! One reply of an origin, which fills chunks while its readers read. It outlives the reader that began it.
+//! One reply of an origin or of another node, which fills chunks while its readers read. It outlives the reader that began it.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::ops::Range;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
-use axum::http::StatusCode;
-use axum::http::header::{self, HeaderValue};
-use bytes::Bytes;
-use fabric_content::outside::Distance;
-use fabric_content::{OriginError, OriginObject, chunk};
-use fabric_store::Keep;
-use fabric_web::fields::signs_range;
-use fabric_web::{Part, Record};
-use futures_util::future::BoxFuture;
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
-use tokio::time::timeout;
+use axum::body::{Body, BodyDataStream};
+use axum::http::{StatusCode, header};
+use bytes::{Buf as _, Bytes};
+use fabric_content::FetchedFrom;
+use fabric_content::chunk::{self, CHUNK_LEN};
+use fabric_web::Part;
+use fabric_web::sha256::Check;
+use futures_util::StreamExt as _;
+use headers::HeaderMapExt as _;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Web;
-use super::asked::Asked;
-use super::client::with_causes;
-use super::download::{Download, Place, Seat};
+use super::client::{Away, STALL};
+use super::copies::Copy;
+use super::download::{Download, Progress};
+use super::request::Role;
+use super::{Request, Web};
 
-/// How long an origin may send nothing before it is asked anew.
-const STALL: Duration = Duration::from_secs(60);
-/// Pause between two news of an unfinished chunk.
-const NEWS: Duration = Duration::from_millis(100);
-/// Requests in a row that may bring nothing.
+/// How long readers wait for a whole chunk before they get its beginning.
+const PARTIAL: Duration = Duration::from_millis(100);
+/// Requests in a row that may bring no new byte.
 const ATTEMPTS: usize = 3;
+/// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
+const MAX_RETRY_S: u64 = 30;
+/// Chunks that are looked up to find the end of a gap in a copy. A longer gap is taken to reach to the end.
+const MAX_GAP: usize = 256;
 
-/// An object at its origin, as one client may read it.
+/// The reason why a reader does not get the next bytes.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error(transparent)]
+    Away(#[from] Away),
+    #[error("the origin does not send the rest of this version: it answers {0}")]
+    Other(StatusCode),
+    #[error("the replies of the origin break off")]
+    Broken,
+    #[error("the body does not have the digest that the origin gives for it")]
+    WrongDigest,
+    #[error("the copy of this node ends here")]
+    NoCopy,
+}
+
+/// A copy, with the request by which its missing chunks are fetched.
 pub(super) struct Source {
     pub(super) web: Arc<Web>,
-    pub(super) asked: Arc<Asked>,
-    pub(super) record: Arc<Record>,
+    pub(super) request: Arc<Request>,
+    pub(super) copy: Copy,
     pub(super) download: Arc<Download>,
-    /// `None` for the source of a transfer, which is no reader.
-    pub(super) seat: Option<Seat>,
-    /// Bytes behind this are not wanted. The end of a chunk, or of the object.
-    pub(super) end: u64,
+}
+
+/// A reply with bytes of a copy.
+struct Reply {
+    body: BodyDataStream,
+    from: FetchedFrom,
+    /// Bytes at its beginning that are not wanted. An origin without ranges begins anew, and so does a signed range.
+    skip: u64,
 }
 
 impl Source {
-    /// Asks the origin for the object from byte `start` on, with the client's own request. Returns where the reply begins: at 0 if the
-    /// origin knows no ranges.
-    async fn ask(&self, start: u64) -> Result<(u64, Incoming), OriginError> {
-        let mut headers = self.asked.with_password();
-        if signs_range(&headers) {
-            let text = "the client has signed its range, so only the client can ask for the rest";
-            return Err(OriginError::Refused(text.to_owned()));
+    /// Begins a transfer with the reply to the client's own request.
+    pub(super) fn begin(self: &Arc<Self>, body: Body, from: FetchedFrom, slot: OwnedSemaphorePermit) {
+        self.spawn(self.copy.chunks(), Reply { body: body.into_data_stream(), from, skip: 0 }, Some(slot));
+    }
+
+    /// Begins a transfer for the gap at chunk `index`.
+    pub(super) async fn fill(self: &Arc<Self>, index: u64) -> Result<(), ReadError> {
+        self.ensure_digest().await?;
+        if self.request.role == Role::Holder {
+            return Err(ReadError::NoCopy);
         }
-        let range = format!("bytes={start}-{}", self.end - 1);
-        headers.insert(header::RANGE, HeaderValue::from_str(&range).map_err(|_| OriginError::Changed)?);
-        let reply = self.web.request(&self.asked, headers).await;
-        let (reply, body) = reply.map_err(|error| OriginError::Unavailable(error.to_string()))?.into_parts();
-        match (Part::of(reply.status, &reply.headers), reply.status) {
-            (Some(part), _) if part.body == self.record.body && part.range.start <= start => {
-                Ok((part.range.start, body))
+        let mut end = self.copy.chunks().end;
+        for later in (index + 1..end).take(MAX_GAP) {
+            if self.web.is_stored(self.copy.object(), later).await {
+                end = later;
+                break;
             }
-            (Some(_), _) | (None, StatusCode::RANGE_NOT_SATISFIABLE) => Err(OriginError::Changed),
-            (None, StatusCode::NOT_FOUND | StatusCode::GONE) => Err(OriginError::Gone),
-            (None, status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)) => {
-                Err(OriginError::Refused(format!("the origin says {status}")))
+        }
+        let reply = self.ask(index * CHUNK_LEN, end).await?;
+        // A reply that begins anew would do so again for the next gap.
+        let end = if reply.skip > 0 { self.copy.chunks().end } else { end };
+        self.spawn(index..end, reply, None);
+        Ok(())
+    }
+
+    fn spawn(self: &Arc<Self>, chunks: Range<u64>, reply: Reply, slot: Option<OwnedSemaphorePermit>) {
+        let progress = self.download.add_transfer(chunks.clone());
+        let mut transfer =
+            Transfer { source: Arc::clone(self), progress, chunks, reply, rest: Bytes::new(), _slot: slot };
+        tokio::spawn(async move {
+            if let Err(error) = transfer.run().await {
+                tracing::debug!(path = transfer.source.request.path, %error, "a transfer ends early");
             }
-            (None, status) => Err(OriginError::Unavailable(format!("the origin says {status}"))),
+        });
+    }
+
+    /// Asks for the extent from byte `start` up to chunk `end`, with the client's own request.
+    async fn ask(&self, start: u64, end: u64) -> Result<Reply, ReadError> {
+        let extent = &self.copy.extent;
+        let wanted =
+            extent.offset + start..extent.offset + end.saturating_mul(CHUNK_LEN).min(extent.object.length);
+        let mut headers = self.request.headers.clone();
+        if !self.request.signs_range()
+            && let Ok(range) = headers::Range::bytes(wanted.clone())
+        {
+            headers.typed_insert(range);
+        }
+        let (mut reply, mut from) = self.web.fetch(&self.request, &headers).await?;
+        let pause =
+            reply.headers().get(header::RETRY_AFTER).and_then(|pause| pause.to_str().ok()?.parse().ok());
+        if let (Some(pause @ ..=MAX_RETRY_S), 429 | 503) = (pause, reply.status().as_u16()) {
+            sleep(Duration::from_secs(pause)).await;
+            (reply, from) = self.web.fetch(&self.request, &headers).await?;
+        }
+        match Part::of(reply.status(), reply.headers()) {
+            Some(part) if part.body == self.copy.record.body && part.range.contains(&wanted.start) => {
+                Ok(Reply {
+                    body: reply.into_body().into_data_stream(),
+                    from,
+                    skip: wanted.start - part.range.start,
+                })
+            }
+            _ => Err(ReadError::Other(reply.status())),
         }
     }
 
-    async fn read_now(&self, index: u64) -> Result<Bytes, OriginError> {
-        for _ in 0..ATTEMPTS {
-            if let Some(chunk) = self.download.chunk(index).await {
-                return Ok(chunk);
-            }
-            let _one = self.download.asks.lock().await;
-            if !self.download.brings(index) {
-                let (start, body) = self.ask(index * chunk::CHUNK_LEN).await?;
-                self.begin(start, body, start == 0 && index > 0);
-            }
-        }
-        Err(OriginError::Unavailable("the origin ends its replies early".to_owned()))
-    }
-
-    /// Begins a transfer with a reply that begins at byte `start`, at the beginning of a chunk. `is_only`: the origin knows no ranges.
-    pub(super) fn begin(&self, start: u64, body: Incoming, is_only: bool) {
-        let source = Self {
-            web: Arc::clone(&self.web),
-            asked: Arc::clone(&self.asked),
-            record: Arc::clone(&self.record),
-            download: Arc::clone(&self.download),
-            seat: None,
-            end: self.end,
+    /// Feeds a chunk to the check of the body's digest. The last chunk passes only if the digest is right. Then other URLs may use
+    /// the body. A wrong body is removed.
+    pub(super) async fn check(&self, index: u64, data: &[u8]) -> Result<(), ReadError> {
+        let (record, web) = (&self.copy.record, &self.web);
+        let Some(digest) = record.body.digest().filter(|_| self.copy.extent.object == record.object) else {
+            return Ok(());
         };
-        let place = self.download.begin(start / chunk::CHUNK_LEN, is_only);
-        tokio::spawn(
-            Transfer { source, place, body, rest: Bytes::new(), at: start, told: Instant::now() }.run(),
-        );
-    }
-}
-
-impl OriginObject for Source {
-    fn is_shared(&self) -> bool {
-        false
-    }
-
-    fn read(&self, index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        Box::pin(self.read_now(index))
-    }
-
-    fn keep(&self) -> Keep {
-        Keep::Disk
+        let mut check = self.download.check.lock().await;
+        let check = check.get_or_insert_with(|| Check::new(digest, record.object.chunks()));
+        let is_last = check.feed(index, data);
+        if check.has_failed() {
+            if is_last {
+                web.store.remove_below(record.object.name.as_name()).await;
+                web.downloads.abandon(&record.object.name);
+            }
+            return Err(ReadError::WrongDigest);
+        }
+        if is_last && let Some(name) = self.request.site.digest_name(Some(digest)) {
+            web.records.keep(&name, record);
+        }
+        Ok(())
     }
 
-    fn distance(&self) -> Distance {
-        let is_near = self.seat.as_ref().is_some_and(Seat::is_near);
-        if is_near { Distance::Here } else { Distance::Far }
+    async fn ensure_digest(&self) -> Result<(), ReadError> {
+        match self.download.check.lock().await.as_ref().is_some_and(Check::has_failed) {
+            true => Err(ReadError::WrongDigest),
+            false => Ok(()),
+        }
     }
 
-    fn deadline(&self) -> Duration {
-        // The transfer notices an origin that sends nothing.
-        Duration::from_secs(3600)
-    }
-
-    fn early(&self, index: u64, from: usize) -> BoxFuture<'_, Bytes> {
-        Box::pin(self.download.early(index, from))
-    }
-
-    fn reading(&self, index: u64) {
-        self.seat.iter().for_each(|seat| seat.reads(index));
+    /// Withdraws the object from other URLs, because it gets bytes that are not checked yet.
+    async fn uncheck(&self) {
+        if let Some(name) = self.request.site.digest_name(self.copy.record.body.digest())
+            && self
+                .web
+                .records
+                .find(&name)
+                .await
+                .is_some_and(|checked| checked.object == self.copy.extent.object)
+        {
+            self.web.records.remove(&name);
+        }
     }
 }
 
 struct Transfer {
-    source: Source,
-    place: Place,
-    body: Incoming,
-    /// Bytes that came with the last chunk, and belong to the next one.
+    source: Arc<Source>,
+    progress: Progress,
+    chunks: Range<u64>,
+    reply: Reply,
+    /// Bytes that have come, and are in no chunk yet.
     rest: Bytes,
-    /// The next byte.
-    at: u64,
-    /// When readers were told last of bytes of an unfinished chunk.
-    told: Instant,
+    _slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Transfer {
-    async fn run(mut self) {
-        let object = self.source.record.object.clone();
-        let is_kept = object.length <= self.source.web.kept_alone;
-        while self.at < self.source.end {
-            let index = self.at / chunk::CHUNK_LEN;
-            let read = self.chunk(chunk::len_of(object.length, index)).await;
-            let (Ok(bytes), Ok(name)) = (read, object.chunk(index)) else { return };
-            self.place.give(bytes.clone());
-            // Readers that wait for this chunk share the fetch.
-            let here: Arc<dyn OriginObject> = Arc::new(Here(bytes));
-            _ = self.source.web.content.fetch(&name, index, &here).await;
-            self.place.advance();
-            if !self.place.is_wanted(is_kept).await {
-                return;
-            }
-        }
-    }
-
-    /// Reads the next chunk. If the reply breaks off, asks for the rest.
-    async fn chunk(&mut self, len: usize) -> Result<Bytes, OriginError> {
-        let mut bytes = chunk::with_room(len, 0);
-        let (room, mut filled, mut failures) = (chunk::room(&mut bytes), 0, 0);
-        while filled < len {
-            if self.rest.is_empty() {
-                match timeout(STALL, self.body.frame()).await {
-                    Ok(Some(Ok(frame))) => self.rest = frame.into_data().unwrap_or_default(),
-                    broken => {
-                        let why = match broken {
-                            Ok(Some(Err(error))) => with_causes(&error),
-                            Ok(_) => "it ended early".to_owned(),
-                            Err(_) => format!("nothing came for {STALL:?}"),
-                        };
-                        failures += 1;
-                        tracing::debug!(url = %self.source.asked.url, %why, "a reply of an origin broke off");
-                        if failures > ATTEMPTS {
-                            return Err(OriginError::Unavailable(why));
-                        }
-                        self.resume().await?;
-                    }
+    async fn run(&mut self) -> Result<(), ReadError> {
+        let source = Arc::clone(&self.source);
+        let (web, object) = (&source.web, &source.copy.extent.object);
+        source.uncheck().await;
+        for index in self.chunks.clone() {
+            if !self.progress.has_reader(index).await {
+                if object.length > web.kept_alone {
+                    return Ok(());
                 }
-                continue;
+                web.store.caught_up().await;
             }
-            let part = self.rest.split_to(self.rest.len().min(len - filled));
-            let is_old = self.told.elapsed() >= NEWS;
-            if is_old {
-                self.told = Instant::now();
+            let chunk = self.chunk(index).await?;
+            let (Some(data), Ok(name)) = (chunk::data(&chunk), object.chunk(index)) else { return Ok(()) };
+            source.ensure_digest().await?;
+            if !web.content.keep(name, chunk, self.reply.from) && self.blame_node() {
+                return Err(ReadError::Broken);
             }
-            self.place.add(part.clone(), is_old);
-            room[filled..filled + part.len()].copy_from_slice(&part);
-            filled += part.len();
-            self.at += part.len() as u64;
-            failures = 0;
-        }
-        Ok(bytes.freeze())
-    }
-
-    async fn resume(&mut self) -> Result<(), OriginError> {
-        let (start, body) = self.source.ask(self.at).await?;
-        self.body = body;
-        // An origin without ranges begins anew.
-        let mut skip = self.at - start;
-        while skip > 0 {
-            let Ok(Some(Ok(frame))) = timeout(STALL, self.body.frame()).await else { return Ok(()) };
-            let mut data = frame.into_data().unwrap_or_default();
-            let skipped = data.split_to((data.len() as u64).min(skip) as usize);
-            skip -= skipped.len() as u64;
-            self.rest = data;
+            source.check(index, &data).await?;
+            self.progress.give(index, (self.reply.from, data));
         }
         Ok(())
     }
-}
 
-/// A chunk that has come already.
-pub(super) struct Here(pub(super) Bytes);
-
-impl OriginObject for Here {
-    fn read(&self, _index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        Box::pin(std::future::ready(Ok(self.0.clone())))
+    /// Reads a chunk. If the reply breaks off, asks for the rest.
+    async fn chunk(&mut self, index: u64) -> Result<Bytes, ReadError> {
+        let len = self.source.copy.extent.object.chunk_len(index);
+        let (mut chunk, mut filled, mut shown, mut failures) = (chunk::empty(len), 0, 0, 0);
+        let mut show_at = Instant::now() + PARTIAL;
+        loop {
+            let taken = self.rest.split_to(self.rest.len().min(len - filled));
+            chunk.extend_from_slice(&taken);
+            filled += taken.len();
+            if filled == len {
+                return Ok(chunk.freeze());
+            }
+            failures = if taken.is_empty() { failures } else { 0 };
+            let until = if shown < filled { show_at } else { Instant::now() + STALL };
+            match timeout_at(until, self.reply.body.next()).await {
+                Ok(Some(Ok(mut data))) => {
+                    let skipped = self.reply.skip.min(data.len() as u64);
+                    data.advance(skipped as usize);
+                    (self.reply.skip, self.rest) = (self.reply.skip - skipped, data);
+                }
+                Err(_) if shown < filled => {
+                    self.progress.show((self.reply.from, Bytes::copy_from_slice(chunk::room(&mut chunk))));
+                    (shown, show_at) = (filled, Instant::now() + PARTIAL);
+                }
+                _ if failures == ATTEMPTS => return Err(ReadError::Broken),
+                _ => {
+                    failures += 1;
+                    // The next node keeps whole chunks, so it is asked from the beginning of this one.
+                    let again = if self.blame_node() { filled } else { 0 };
+                    self.reply =
+                        self.source.ask(index * CHUNK_LEN + (filled - again) as u64, self.chunks.end).await?;
+                    self.reply.skip += again as u64;
+                }
+            }
+        }
     }
 
-    fn keep(&self) -> Keep {
-        Keep::Disk
-    }
-
-    fn distance(&self) -> Distance {
-        Distance::Here
+    /// Notes that the node that sends the reply has failed. Returns `false` if the origin sends it.
+    fn blame_node(&self) -> bool {
+        let FetchedFrom::Node(node) = self.reply.from else { return false };
+        self.source.request.failed.lock().unwrap_or_else(PoisonError::into_inner).push(node);
+        true
     }
 }

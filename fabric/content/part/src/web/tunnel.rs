@@ -1,121 +1,151 @@
-//! HTTP between nodes: a node that does not have an origin relays requests to one that has it, over a stream of the fabric.
+//! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
+//!
+//! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. So the node with the copy
+//! asks the origin itself, and need not believe the other node.
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, Uri};
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use bytes::BytesMut;
-use fabric_quic::{ChunkReceiver, ChunkSender, IncomingStream, Streams};
-use fabric_web::{Place, Rules};
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
-use naming::{Component, Digest, Name, NameRef, NodeId};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+use fabric_quic::{IncomingStream, Streams};
+use fabric_web::fields::{self, Field};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use naming::NodeId;
+use node_part::BoxError;
+use node_part::http::Peer;
+use opentelemetry::trace::FutureExt as _;
+use prost::Message;
 use tokio::sync::mpsc;
 
-use super::{Site, Web};
-use crate::neighbours::Neighbours;
+use super::client::Away;
+use super::pipe::{Pipe, Side};
+use super::request::Role;
+use super::sites::Target;
+use super::{Request, Web, respond};
+use crate::trace;
 
-/// Requests to the HTTP origins of a node. The number is part of the protocol between nodes.
+/// Requests for HTTP origins. The number is part of the protocol between nodes.
 pub(crate) const WEB: Streams = Streams::new(19, "content-web").concurrent(4096);
-/// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of earlier releases have none, and are asked for
-/// files instead.
-pub(crate) const MARK: &str = "web";
-/// Ends the host of an origin at another node. No real host ends so (RFC 6761).
-const HOST: &str = ".invalid";
-/// Bytes that wait between a stream and its connection.
-const BUFFER: usize = 256 << 10;
 
-/// An HTTP origin in the directory, with a node that has it.
-fn origin((name, node): (Name, NodeId)) -> Option<(Digest, NodeId)> {
-    let mut parts = name.as_name().components().skip(2);
-    let identity = parts.next()?.value().try_into().ok().map(Digest::from_bytes)?;
-    (parts.next()?.value() == MARK.as_bytes()).then_some((identity, node))
+/// The header of a request. [`Request`] describes the fields.
+#[derive(Clone, PartialEq, Message)]
+struct RequestHeader {
+    #[prost(string, tag = "1")]
+    origin: String,
+    #[prost(bytes = "vec", tag = "2")]
+    identity: Vec<u8>,
+    #[prost(enumeration = "Role", tag = "3")]
+    role: i32,
+    #[prost(string, tag = "4")]
+    method: String,
+    #[prost(string, tag = "5")]
+    front: String,
+    #[prost(string, tag = "6")]
+    path: String,
+    #[prost(string, optional, tag = "7")]
+    query: Option<String>,
+    #[prost(message, repeated, tag = "8")]
+    fields: Vec<Field>,
+    #[prost(string, tag = "9")]
+    client: String,
+    #[prost(bool, tag = "10")]
+    is_encrypted: bool,
+    #[prost(bool, tag = "11")]
+    has_body: bool,
+    /// The place in a [trace], if there is one.
+    #[prost(bytes = "vec", tag = "12")]
+    trace: Vec<u8>,
 }
 
-/// Returns the HTTP origin with this name that other nodes have.
-pub(super) fn find(neighbours: &Neighbours, name: &str) -> Option<Site> {
-    let prefix = Name::of(["origin", name].map(|part| Component::generic(part.as_bytes()))).ok()?;
-    let listed = neighbours.origins(prefix.as_name())?.into_iter().filter_map(origin);
-    let (identity, _) = listed.filter(|(_, node)| !neighbours.living([*node]).is_empty()).max()?;
-    let place = Place::parse(&format!("http://{identity}{HOST}/{name}/")).ok()?;
-    // The other node changes what has to be changed, for the client's host.
-    let rules = Rules { host_of_client: true, ..Rules::default() };
-    Some(Site { name: name.to_owned(), identity, place, rules })
+#[derive(Clone, PartialEq, Message)]
+struct ReplyHeader {
+    #[prost(uint32, tag = "1")]
+    status: u32,
+    #[prost(message, repeated, tag = "2")]
+    fields: Vec<Field>,
 }
 
-/// Connects to a node with an origin. `None`: the URL is not about another node.
-pub(super) async fn connect(neighbours: &Neighbours, uri: &Uri) -> Option<Result<DuplexStream, String>> {
-    let identity = uri.host()?.strip_suffix(HOST)?;
-    let listed =
-        neighbours.origins(Name::of([Component::generic(b"origin")]).ok()?.as_name()).unwrap_or_default();
-    let nodes = listed.into_iter().filter_map(origin).filter(|(origin, _)| origin.to_string() == identity);
-    let mut failure = "the nodes with this origin are down".to_owned();
-    for holder in neighbours.living(nodes.map(|(_, node)| node)) {
-        match neighbours.open(holder.node, &WEB).await {
-            Ok((sender, receiver)) => return Some(Ok(join(sender, receiver))),
-            Err(error) => failure = error.to_string(),
-        }
+impl Web {
+    /// Sends a request to another node, and returns the reply before its body has come.
+    pub(super) async fn tunnel(
+        &self,
+        node: NodeId,
+        role: Role,
+        request: &Request,
+        method: &Method,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Response, Away> {
+        let context = trace::question(node);
+        let header = RequestHeader {
+            origin: request.site.name.clone(),
+            identity: request.site.identity.as_bytes().to_vec(),
+            role: role.into(),
+            method: method.to_string(),
+            front: request.front.clone(),
+            path: request.path.clone(),
+            query: request.query.clone(),
+            fields: fields::encode(headers),
+            client: request.client.to_string(),
+            is_encrypted: request.node.starts_with("https:"),
+            has_body: !body.is_end_stream(),
+            trace: trace::place(&context),
+        };
+        let reply = async {
+            let (sender, receiver) = self.neighbours.open(node, &WEB, &header).await?;
+            let (pipe, reply) = Pipe::new(sender, receiver);
+            tokio::spawn(pipe.run(body.into_data_stream(), Side::Asks));
+            let mut reply = reply.into_data_stream();
+            let header = ReplyHeader::decode(reply.try_next().await?.ok_or("it sent no reply")?)?;
+            let headers = fields::decode(header.fields).ok_or("its reply has a damaged header")?;
+            Ok::<_, BoxError>(respond(
+                StatusCode::from_u16(header.status.try_into()?)?,
+                headers,
+                Body::from_stream(reply),
+            ))
+        };
+        reply.await.map_err(|error| Away(format!("node {node}: {error}")))
     }
-    Some(Err(failure))
+
+    /// Answers the request of another node. `None` if it is not for an origin that this node knows.
+    async fn answer_node(self: &Arc<Self>, header: RequestHeader, body: Body) -> Option<Response> {
+        let role = Role::try_from(header.role).ok()?;
+        let site = self.sites.named(&header.origin)?;
+        let is_known = site.identity.as_bytes()[..] == header.identity
+            && (site.server.is_some() || role == Role::Holder);
+        if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
+            return None;
+        }
+        let target = Target { site, front: header.front, path: header.path, query: header.query };
+        let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted };
+        let request = Request { role, ..Request::new(target, fields::decode(header.fields)?, peer)? };
+        let context = trace::answer(request.url.as_name(), &header.trace);
+        let body = if header.has_body { body } else { Body::empty() };
+        Some(self.answer(header.method.parse().ok()?, request, body).with_context(context).await)
+    }
 }
 
 /// Answers requests of other nodes.
 pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
-    let service = TowerToHyperService::new(Router::new().fallback(answer).with_state(web));
     while let Some(stream) = streams.recv().await {
-        let io = TokioIo::new(join(stream.sender, stream.receiver));
-        let connection = http1::Builder::new().serve_connection(io, service.clone());
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(node = %stream.from, %error, "a connection of another node is lost");
-            }
-        });
+        tokio::spawn(serve_one(stream, Arc::clone(&web)));
     }
 }
 
-async fn answer(State(web): State<Arc<Web>>, request: Request) -> Response {
-    match web.own(request.uri()) {
-        Some(target) => web.answer(target, request).await,
-        None => (StatusCode::NOT_FOUND, "the node does not have this origin any more\n").into_response(),
-    }
-}
-
-/// Joins a stream with a connection. Either end closes both.
-fn join(mut sender: ChunkSender, mut receiver: ChunkReceiver) -> DuplexStream {
-    let (near, far) = tokio::io::duplex(BUFFER);
-    let (mut read, mut write) = tokio::io::split(far);
-    tokio::spawn(async move {
-        let there = async {
-            let mut bytes = BytesMut::new();
-            loop {
-                bytes.reserve(BUFFER);
-                match read.read_buf(&mut bytes).await {
-                    Ok(1..) if sender.send(bytes.split().freeze()).await.is_ok() => {}
-                    _ => return,
-                }
-            }
+/// An error resets the stream, which tells the other node.
+async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError> {
+    let header = RequestHeader::decode(stream.opening)?;
+    let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
+    let reply = async move {
+        let unknown = || {
+            (StatusCode::BAD_GATEWAY, "the other node does not have this origin any more\n").into_response()
         };
-        let back = async {
-            while let Ok(Some(chunk)) = receiver.next().await {
-                if write.write_all(&chunk).await.is_err() {
-                    return;
-                }
-            }
-        };
-        tokio::select! {
-            () = there => {}
-            () = back => {}
-        }
-        _ = sender.finish();
-    });
-    near
-}
-
-/// Returns the name that marks an origin in the directory as one of HTTP.
-pub(crate) fn marked(origin: NameRef<'_>) -> Option<Name> {
-    origin.child(Component::generic(MARK.as_bytes())).ok()
+        let (head, body) = web.answer_node(header, body).await.unwrap_or_else(unknown).into_parts();
+        let header =
+            ReplyHeader { status: head.status.as_u16().into(), fields: fields::encode(&head.headers) };
+        let body = body.into_data_stream().inspect_ok(move |data| web.content.count_sent(data.len()));
+        stream::iter([Ok(header.encode_to_vec().into())]).chain(body)
+    };
+    pipe.run(stream::once(reply).flatten().boxed(), Side::Replies).await
 }

@@ -1,0 +1,160 @@
+//! The keys of an `[[origin]]` that is an HTTP server.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use axum::http::HeaderName;
+use axum::http::uri::Authority;
+use fabric_web::rules::{DIGEST, KINDS};
+use fabric_web::{Place, Rules};
+use node_part::config::values::{integer, tls};
+use node_part::config::{Document, Reader};
+use node_part::tls::Tls;
+use reqwest::Url;
+
+/// The longest time for which a revoked token may still read.
+const MAX_REMEMBER_S: u64 = 10;
+/// Keys that mean nothing for a folder.
+const KEYS: [&str; 13] = [
+    "listen",
+    "tls",
+    "group",
+    "remember_s",
+    "kind",
+    "host",
+    "follow",
+    "rewrite",
+    "links",
+    "drop_keys",
+    "drop_headers",
+    "digest_paths",
+    "digest_headers",
+];
+
+/// An HTTP server.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WebOrigin {
+    /// Ends with a slash.
+    pub url: Url,
+    /// The same URL, as the relay uses it.
+    pub place: Place,
+    /// An address of this node that is for this origin alone. Its paths are there as they are.
+    pub listen: Option<SocketAddr>,
+    /// TLS at that address.
+    pub tls: Option<Tls>,
+    /// Origins of one group share bodies with equal digests.
+    pub group: Option<String>,
+    /// How long a permission of the server holds.
+    pub remember: Duration,
+    /// The needs of its clients.
+    pub rules: Rules,
+}
+
+impl WebOrigin {
+    /// Returns `None` without a valid `url`.
+    pub(super) fn read(table: &mut Reader<'_, '_>, document: &Document<'_>) -> Option<Self> {
+        let url = url(table);
+        let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"0.0.0.0:5000\"");
+        let listen = listen.inspect(|listen| document.listens("[[origin]]", listen.value, &listen.span));
+        let tls = tls(table, "origin.");
+        let group = table.text("group").map(|group| group.value);
+        let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
+        let rules = rules(table);
+        for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
+            table.error(
+                &table.span,
+                format!("`{key}` is for HTTP servers only"),
+                format!("remove `{key}`, or give `url`"),
+            );
+        }
+        if tls.is_some() && !table.has("listen") {
+            table.error(
+                &table.span,
+                "[origin.tls] is for the origin's own address",
+                "give `listen`, or use [content.tls]",
+            );
+        }
+        let (url, place) = url?;
+        Some(Self { url, place, listen: listen.map(|listen| listen.value), tls, group, remember, rules })
+    }
+}
+
+fn url(table: &mut Reader<'_, '_>) -> Option<(Url, Place)> {
+    let text = table.text("url")?;
+    let parsed = Url::parse(&text.value).ok().and_then(|url| Some((url.as_str().parse().ok()?, url)));
+    let Some((place, mut url)) = parsed else {
+        table.error(
+            &text.span,
+            format!("`{}` is no address of an HTTP server", text.value),
+            "give `http://HOST/PATH/`",
+        );
+        return None;
+    };
+    // Paths are appended.
+    if !url.path().ends_with('/') {
+        url.set_path(&format!("{}/", url.path()));
+    }
+    Some((url, place))
+}
+
+/// Reads `kind`, and adds the lists of the other keys to its rules.
+fn rules(table: &mut Reader<'_, '_>) -> Rules {
+    let mut rules = table.word("kind", &KINDS).map(|kind| (kind.value)()).unwrap_or_default();
+    if let Some(host) = table.word("host", &[("client", true), ("origin", false)]) {
+        rules.host_of_client = host.value;
+    }
+    let is_host = |host: &String| {
+        let host = host.strip_prefix("*.").unwrap_or(host);
+        !host.contains(['*', '@']) && host.parse::<Authority>().is_ok()
+    };
+    let is_path = |path: &String| path.starts_with(['/', '*']);
+    let has_digest = |path: &String| is_path(path) && path.ends_with(DIGEST);
+    let is_field =
+        |rule: &String| rule.split(':').next().is_some_and(|name| name.parse::<HeaderName>().is_ok());
+    let follow = list(table, "follow", "hosts such as \"*.cdn.example\" or \"store:9000\"", is_host);
+    rules.follow.extend(follow.iter().map(|host| host.to_ascii_lowercase()));
+    rules.rewrite.extend(list(table, "rewrite", "paths such as \"*/index.json\"", is_path));
+    rules.links.extend(list::<Place>(
+        table,
+        "links",
+        "URLs without credentials, such as \"https://files.example\"",
+        |place| !place.has_credentials(),
+    ));
+    rules
+        .drop_keys
+        .extend(list::<String>(table, "drop_keys", "keys such as \"xetHash\"", |key| !key.is_empty()));
+    rules.drop_headers.extend(list(
+        table,
+        "drop_headers",
+        "fields such as \"alt-svc\" or \"link: text\"",
+        is_field,
+    ));
+    rules.digest_paths.extend(list(
+        table,
+        "digest_paths",
+        "paths such as \"*/objects/{sha256}\"",
+        has_digest,
+    ));
+    rules.digest_headers.extend(list::<HeaderName>(
+        table,
+        "digest_headers",
+        "fields such as \"x-checksum-sha256\"",
+        |_| true,
+    ));
+    rules
+}
+
+fn list<T: FromStr<Err: Display>>(
+    table: &mut Reader<'_, '_>,
+    key: &'static str,
+    expected: &'static str,
+    fits: impl Fn(&T) -> bool,
+) -> Vec<T> {
+    let items = table.parsed_list::<T>(key, expected).map(|list| list.value).unwrap_or_default();
+    for item in items.iter().filter(|item| !fits(&item.value)) {
+        table.error(&item.span, format!("this entry of `{key}` is not valid"), format!("give {expected}"));
+    }
+    items.into_iter().map(|item| item.value).collect()
+}

@@ -1,0 +1,40 @@
+//! The last known version of each file of another node's folder. It is on this node's disk, so that the node can serve its copy after
+//! a restart while the other node is away.
+//!
+//! A description is the last part of a chunk's name: `/files/ORIGIN/PATH/32=described/DESCRIPTION`.
+
+use fabric_content::chunk;
+use fabric_store::{Chunk, Keep, Store};
+use naming::component::ComponentType;
+use naming::{Component, Name, NameRef};
+use prost::Message as _;
+
+use crate::wire::File;
+
+pub(super) struct Descriptions(pub(super) Store);
+
+impl Descriptions {
+    /// Replaces the description of a file. `None`: the file is gone.
+    pub(super) async fn keep(&self, name: NameRef<'_>, file: Option<File>) {
+        let Some(prefix) = prefix(name) else { return };
+        let new =
+            file.and_then(|file| prefix.as_name().child(Component::generic(&file.encode_to_vec())).ok());
+        for old in self.0.list(prefix.as_name(), usize::MAX).await {
+            if Some(&old.name) != new.as_ref() {
+                self.0.remove(old.name.as_name());
+            }
+        }
+        if let Some(new) = new {
+            self.0.put(new, Chunk::of(chunk::empty(0).freeze()), Keep::Disk);
+        }
+    }
+
+    pub(super) async fn find(&self, name: NameRef<'_>) -> Option<File> {
+        let stored = self.0.list(prefix(name)?.as_name(), 1).await.pop()?;
+        File::decode(stored.name.as_name().components().last()?.value()).ok()
+    }
+}
+
+fn prefix(name: NameRef<'_>) -> Option<Name> {
+    name.child(Component::typed(ComponentType::KEYWORD, b"described").ok()?).ok()
+}

@@ -1,0 +1,88 @@
+//! Permissions of an origin that hold for a few seconds (`remember_s`), for the same request of the same client.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::http::{HeaderMap, header};
+use fabric_web::fields::{self, has_directive};
+use naming::Digest;
+use quick_cache::sync::Cache;
+
+use super::Request;
+use super::copies::Copy;
+use super::request::Role;
+
+/// Permissions that are remembered for one origin. The least used ones make room.
+const MAX_PERMITS: usize = 16_384;
+
+pub(super) struct Permits {
+    lifetime: Duration,
+    known: Cache<Digest, Arc<Permit>>,
+    /// Rises with each write through this node, which ends all earlier permissions.
+    generation: AtomicU64,
+}
+
+/// A copy that a client may have, with the fields of its reply.
+pub(super) struct Permit {
+    pub(super) copy: Copy,
+    pub(super) headers: HeaderMap,
+    asked: Instant,
+    generation: u64,
+}
+
+/// The entry of one request. It is made before the origin is asked, because the permission is as old as the question.
+pub(super) struct Entry<'a> {
+    permits: &'a Permits,
+    key: Digest,
+    now: Instant,
+    generation: u64,
+}
+
+impl Permits {
+    pub(super) fn new(lifetime: Duration) -> Self {
+        Self { lifetime, known: Cache::new(MAX_PERMITS), generation: AtomicU64::new(0) }
+    }
+
+    pub(super) fn forget(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+impl<'a> Entry<'a> {
+    /// Returns `None` if the origin has to be asked for this request.
+    pub(super) fn of(request: &'a Request) -> Option<Self> {
+        let permits = request.site.permits.as_ref().filter(|_| request.role == Role::Client)?;
+        if has_directive(&request.headers, &["no-cache", "max-age=0"]) {
+            return None;
+        }
+        let client = request.client.to_string();
+        let texts =
+            [&client, &request.node, &request.front, &request.path, request.query()].map(str::as_bytes);
+        let fields =
+            request.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+        let key = Digest::of(&texts.into_iter().chain(fields).collect::<Vec<_>>().join(&b'\n'));
+        Some(Self {
+            permits,
+            key,
+            now: Instant::now(),
+            generation: permits.generation.load(Ordering::SeqCst),
+        })
+    }
+
+    pub(super) fn get(&self) -> Option<Arc<Permit>> {
+        let permit = self.permits.known.get(&self.key)?;
+        (permit.generation == self.generation && self.now < permit.asked + self.permits.lifetime)
+            .then_some(permit)
+    }
+
+    /// Remembers that the origin has permitted a copy, unless its reply is meant for one use.
+    pub(super) fn set(&self, copy: &Copy, fresh: &HeaderMap) {
+        // The fields of a reply would keep the connection's whole buffer alive.
+        let Some(headers) = fields::decode(fields::encode(&copy.headers(fresh))) else { return };
+        if !headers.contains_key(header::SET_COOKIE) && !has_directive(&headers, &["no-cache", "no-store"]) {
+            let permit = Permit { copy: copy.clone(), headers, asked: self.now, generation: self.generation };
+            self.permits.known.insert(self.key, Arc::new(permit));
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Two bodies on one stream of the fabric, one in each direction.
+//!
+//! A body is read as slowly as its client likes. Streams that stand still would use up the window of their QUIC connection, and stop the
+//! directory's messages. So the receiver always empties the stream, and the sender waits for credit instead.
+//!
+//! A chunk of the stream has bytes of the body. An empty chunk says that the next one is a signal: [`CREDIT`] or [`END`].
+
+use std::pin::pin;
+
+use axum::body::Body;
+use bytes::Bytes;
+use fabric_quic::{ChunkReceiver, ChunkSender, StreamError};
+use futures_util::{Stream, StreamExt as _, stream};
+use node_part::BoxError;
+use tokio::sync::mpsc;
+
+/// The longest chunk, and the bytes that one credit allows.
+const STEP: usize = 256 << 10;
+/// Bytes that may be sent and not read yet.
+const WINDOW: usize = 12 * STEP;
+const CREDIT: &[u8] = b"c";
+const END: &[u8] = b"e";
+
+/// An end of the stream. The exchange is over when the reply is, even if the request's body is not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Asks,
+    Replies,
+}
+
+pub(super) struct Pipe {
+    sender: ChunkSender,
+    receiver: ChunkReceiver,
+    /// The incoming body, with `None` at its end. Holds at most [`WINDOW`] and one more chunk.
+    incoming: mpsc::UnboundedSender<Option<Bytes>>,
+    /// The lengths of the incoming chunks that were read.
+    read: mpsc::UnboundedReceiver<usize>,
+}
+
+impl Pipe {
+    /// Returns the pipe and the incoming body. The body comes while the pipe [runs](Self::run).
+    pub(super) fn new(sender: ChunkSender, receiver: ChunkReceiver) -> (Self, Body) {
+        let ((incoming, chunks), (lengths, read)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let body = stream::try_unfold((chunks, lengths), async |(mut chunks, lengths)| {
+            let data: Option<Bytes> = chunks.recv().await.ok_or("the other node has broken off")?;
+            // The pipe has ended if the whole body is here.
+            _ = lengths.send(data.as_ref().map_or(0, Bytes::len));
+            Ok::<_, BoxError>(data.map(|data| (data, (chunks, lengths))))
+        });
+        (Self { sender, receiver, incoming, read }, Body::from_stream(body))
+    }
+
+    /// Moves both bodies. A failure at either end resets the stream.
+    pub(super) async fn run(
+        mut self,
+        outgoing: impl Stream<Item = Result<Bytes, axum::Error>>,
+        side: Side,
+    ) -> Result<(), BoxError> {
+        let mut outgoing = pin!(outgoing.flat_map(|data| stream::iter(cut(data))));
+        let (mut under_way, mut owed, mut is_sending, mut is_signal) = (0_usize, 0, true, false);
+        loop {
+            // Failures to send are left to the receiving half: it still has the rest of the reply, or fails too.
+            tokio::select! {
+                chunk = self.receiver.next() => match chunk?.ok_or(StreamError::CutOff)? {
+                    chunk if !std::mem::replace(&mut is_signal, chunk.is_empty()) => {
+                        if !chunk.is_empty() {
+                            _ = self.incoming.send(Some(chunk));
+                        }
+                    }
+                    signal if signal == CREDIT => under_way = under_way.saturating_sub(STEP),
+                    _ => {
+                        _ = self.incoming.send(None);
+                        if side == Side::Asks {
+                            return Ok(());
+                        }
+                    }
+                },
+                () = self.incoming.closed(), if side == Side::Asks => return Ok(()),
+                Some(length) = self.read.recv() => {
+                    owed += length;
+                    if owed >= STEP {
+                        owed -= STEP;
+                        _ = self.signal(CREDIT).await;
+                    }
+                }
+                data = outgoing.next(), if is_sending && under_way < WINDOW => match data {
+                    Some(data) => {
+                        let data = data?;
+                        under_way += data.len();
+                        is_sending = self.sender.send(data).await.is_ok();
+                    }
+                    None => {
+                        _ = self.signal(END).await;
+                        if side == Side::Replies {
+                            return Ok(self.sender.finish()?);
+                        }
+                        is_sending = false;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn signal(&mut self, signal: &'static [u8]) -> Result<(), StreamError> {
+        self.sender.send(Bytes::new()).await?;
+        self.sender.send(Bytes::from_static(signal)).await
+    }
+}
+
+/// Cuts data into chunks, none of them empty.
+fn cut<E>(data: Result<Bytes, E>) -> Vec<Result<Bytes, E>> {
+    match data {
+        Ok(data) => data.chunks(STEP).map(|chunk| Ok(data.slice_ref(chunk))).collect(),
+        Err(error) => vec![Err(error)],
+    }
+}

@@ -1,0 +1,178 @@
+//! The HTTP origins of this node and of other nodes, and which of them a request is for.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use axum::http::Uri;
+use fabric_web::{Place, Rules, Sha256, name};
+use naming::{Component, Digest, Name, NodeId};
+use percent_encoding::percent_decode_str;
+use tokio::sync::Semaphore;
+
+use super::permits::Permits;
+use crate::config::WebOrigin;
+use crate::neighbours::Neighbours;
+
+/// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
+/// asked for files instead.
+pub(crate) const MARK: &[u8] = b"web";
+/// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
+pub(super) const MAX_WAITING: usize = 2048;
+
+/// An HTTP origin.
+pub(crate) struct Site {
+    /// The name in front of its paths.
+    pub(super) name: String,
+    /// The same at all nodes that have the origin.
+    pub(super) identity: Digest,
+    /// The same for all origins that share bodies with equal digests.
+    group: Digest,
+    /// `None` if only other nodes have the origin.
+    pub(super) server: Option<Server>,
+    /// `None` if the origin is asked for each request.
+    pub(super) permits: Option<Permits>,
+}
+
+/// The server of an origin that this node has in its configuration.
+pub(super) struct Server {
+    pub(super) place: Place,
+    pub(super) rules: Rules,
+    /// Limits the requests that wait for the header of a reply.
+    pub(super) waiting: Semaphore,
+    /// Whether the log has told of a redirect that the node does not follow.
+    pub(super) has_told_redirect: AtomicBool,
+}
+
+/// The origin that a request is for.
+pub(crate) struct Target {
+    pub(super) site: Arc<Site>,
+    /// The path in front of the origin's paths at this node.
+    pub(super) front: String,
+    /// The path below the origin. Empty, or begins with a slash.
+    pub(crate) path: String,
+    pub(super) query: Option<String>,
+}
+
+impl Site {
+    pub(crate) fn new(name: &str, identity: Digest, origin: &WebOrigin) -> Self {
+        let server = Server {
+            place: origin.place.clone(),
+            rules: origin.rules.clone(),
+            waiting: Semaphore::new(MAX_WAITING),
+            has_told_redirect: AtomicBool::new(false),
+        };
+        Self {
+            name: name.to_owned(),
+            identity,
+            group: origin
+                .group
+                .as_ref()
+                .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
+            server: Some(server),
+            permits: (!origin.remember.is_zero()).then(|| Permits::new(origin.remember)),
+        }
+    }
+
+    /// Returns the name under which the body with a digest is noted once it is checked.
+    pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
+        name::of_digest(&self.group, digest?).ok()
+    }
+
+    pub(super) fn forget_permits(&self) {
+        self.permits.iter().for_each(Permits::forget);
+    }
+}
+
+impl Target {
+    fn new(site: Arc<Site>, front: String, path: &str, uri: &Uri) -> Self {
+        Self { site, front, path: path.to_owned(), query: uri.query().map(str::to_owned) }
+    }
+}
+
+/// All HTTP origins.
+pub(crate) struct Sites {
+    own: RwLock<BTreeMap<String, Arc<Site>>>,
+    neighbours: Arc<Neighbours>,
+}
+
+impl Sites {
+    pub(super) fn new(neighbours: Arc<Neighbours>) -> Self {
+        Self { own: RwLock::default(), neighbours }
+    }
+
+    /// Replaces the origins of this node. Requests under way keep theirs.
+    pub(crate) fn set(&self, sites: impl Iterator<Item = Site>) {
+        let sites = sites.map(|site| (site.name.clone(), Arc::new(site))).collect();
+        *self.own.write().unwrap_or_else(PoisonError::into_inner) = sites;
+    }
+
+    fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
+        self.own.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the origin with a name, of this node or else of another node.
+    pub(super) fn named(&self, name: &str) -> Option<Arc<Site>> {
+        if let Some(site) = self.own().get(name) {
+            return Some(Arc::clone(site));
+        }
+        // An origin whose nodes are all down still has its copies here.
+        let others = self.published(name).filter(|(_, node)| !self.neighbours.is_this(*node));
+        let (identity, _) =
+            others.max_by_key(|(identity, node)| (self.neighbours.living([*node]).len(), *identity))?;
+        Some(Arc::new(Site { name: name.to_owned(), identity, group: identity, server: None, permits: None }))
+    }
+
+    /// Returns the nodes that have an origin in their configuration.
+    pub(super) fn nodes(&self, site: &Site) -> impl Iterator<Item = NodeId> {
+        self.published(&site.name).filter(|(identity, _)| *identity == site.identity).map(|(_, node)| node)
+    }
+
+    /// Returns the HTTP origins with a name that the directory knows, each with a node that has it.
+    fn published(&self, name: &str) -> impl Iterator<Item = (Digest, NodeId)> + use<> {
+        let prefix = Name::of(["origin", name].map(|part| Component::generic(part.as_bytes()))).ok();
+        let listed = prefix.and_then(|prefix| self.neighbours.origins(prefix.as_name()));
+        listed.into_iter().flatten().filter_map(|(name, node)| {
+            let mut parts = name.as_name().components().skip(2);
+            let identity = Digest::from_bytes(parts.next()?.value().try_into().ok()?);
+            (parts.next()?.value() == MARK).then_some((identity, node))
+        })
+    }
+
+    /// Finds the target of a request to an origin's own address.
+    pub(crate) fn alone(&self, name: &str, uri: &Uri) -> Option<Target> {
+        Some(Target::new(Arc::clone(self.own().get(name)?), String::new(), uri.path(), uri))
+    }
+
+    /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.
+    pub(crate) fn by_path(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
+        let path = uri.path().trim_start_matches('/');
+        let (name, path) = path.split_at(path.find('/').unwrap_or(path.len()));
+        let name = percent_decode_str(name).decode_utf8().ok().filter(|name| !is_folder(name))?;
+        Some(Target::new(self.named(&name)?, format!("/{name}"), path, uri))
+    }
+
+    /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it.
+    pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
+        let target = |site: &Arc<Site>| {
+            let place = &site.server.as_ref()?.place;
+            Some(Target::new(Arc::clone(site), place.path().to_owned(), place.below(host, uri.path())?, uri))
+        };
+        self.own().values().filter_map(target).min_by_key(|target| target.path.len())
+    }
+
+    /// Finds the target of containerd's request to a mirror: `/v2/...?ns=REGISTRY`.
+    pub(crate) fn by_namespace(&self, uri: &Uri) -> Option<Target> {
+        let query = uri.query().filter(|_| uri.path().starts_with("/v2/"))?;
+        let (namespace, rest): (Vec<&str>, Vec<&str>) =
+            query.split('&').partition(|part| part.starts_with("ns="));
+        let host = percent_decode_str(namespace.first()?.strip_prefix("ns=")?).decode_utf8().ok()?;
+        let target = self.by_host(if host == "docker.io" { "registry-1.docker.io" } else { &host }, uri)?;
+        // Links in the reply have no `ns`, so they need the origin's name.
+        Some(Target {
+            front: format!("/{}", target.site.name),
+            query: (!rest.is_empty()).then(|| rest.join("&")),
+            ..target
+        })
+    }
+}

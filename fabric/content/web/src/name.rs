@@ -1,0 +1,131 @@
+//! The names below which the relay stores records and bodies.
+//!
+//! | name | stands for |
+//! |---|---|
+//! | `/web/ORIGIN/PATH/VARIANT` | a URL; the variant is a digest of its query and virtual host |
+//! | `/web/GROUP/sha256/DIGEST` | the body with this digest, for a group of origins that trust each other |
+
+use std::net::IpAddr;
+
+use naming::{Component, Digest, Name, NameError, NameRef};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+
+use crate::Sha256;
+
+const ROOT: &[u8] = b"web";
+/// The longest path that stands in a name as it is. A longer path stands there by its digest.
+const MAX_PLAIN: usize = 1024;
+/// Characters that stay encoded in a name. Clients differ in which other characters they encode.
+const ENCODED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
+/// Parameters that make a query a signed one: S3, CloudFront, Google Cloud Storage and Azure.
+const SIGNATURES: [&str; 4] = ["sig", "signature", "x-amz-signature", "x-goog-signature"];
+/// Parameters of a signed query that only say who may read, and until when. An entry that ends with `-` is a prefix.
+const SIGNING: [&str; 15] = [
+    "awsaccesskeyid",
+    "expires",
+    "googleaccessid",
+    "key-pair-id",
+    "policy",
+    "se",
+    "sig",
+    "signature",
+    "sp",
+    "spr",
+    "sr",
+    "st",
+    "sv",
+    "x-amz-",
+    "x-goog-",
+];
+
+/// Whether a name belongs to the relay.
+pub fn is_web(name: NameRef<'_>) -> bool {
+    name.components().next().is_some_and(|first| first.value() == ROOT)
+}
+
+/// Returns the name of a URL. `host` is the client's `Host`, if the origin gets it in place of its own.
+///
+/// # Errors
+/// Never: the name is short.
+pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> Result<Name, NameError> {
+    let mut plain = String::with_capacity(path.len());
+    for part in path.split('/').skip(1) {
+        plain.push('/');
+        plain.extend(percent_encode(&std::borrow::Cow::from(percent_decode_str(part)), ENCODED));
+    }
+    if plain.len() > MAX_PLAIN {
+        plain = Digest::of(plain.as_bytes()).to_string();
+    }
+    let is_signed = is_signed(query);
+    let mut variant = vec![host.and_then(virtual_host).unwrap_or_default()];
+    variant
+        .extend(query.split('&').filter(|part| !(part.is_empty() || is_signed && is_among(part, &SIGNING))));
+    let variant = Digest::of(variant.join("&").as_bytes());
+    Name::of(
+        [ROOT, &origin.as_bytes()[..16], plain.as_bytes(), &variant.as_bytes()[..16]].map(Component::generic),
+    )
+}
+
+/// Returns the name of a digest within a group of origins.
+///
+/// # Errors
+/// Never: the name is short.
+pub fn of_digest(group: &Digest, digest: Sha256) -> Result<Name, NameError> {
+    Name::of([ROOT, &group.as_bytes()[..16], b"sha256", &digest.0].map(Component::generic))
+}
+
+/// Whether a query has a signature, as that of a presigned URL has.
+pub fn is_signed(query: &str) -> bool {
+    query.split('&').any(|part| is_among(part, &SIGNATURES))
+}
+
+/// Returns the name in a `Host`, which may choose a bucket. An IP address only says which node was asked.
+fn virtual_host(host: &str) -> Option<&str> {
+    let name = host.split(':').next()?;
+    (!name.starts_with('[') && name != "localhost" && name.parse::<IpAddr>().is_err()).then_some(name)
+}
+
+fn is_among(parameter: &str, names: &[&str]) -> bool {
+    let name = parameter.split('=').next().unwrap_or_default().to_ascii_lowercase();
+    names.iter().any(|known| name == *known || known.ends_with('-') && name.starts_with(known))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn name(host: Option<&str>, path: &str, query: &str) -> Name {
+        of_url(&Digest::of(b"s3"), host, path, query).unwrap()
+    }
+
+    #[test]
+    fn signatures_are_no_part_of_a_name() {
+        let name = |query| name(None, "/b/k", query);
+        assert_eq!(name("X-Amz-Date=1&X-Amz-Signature=ab"), name(""));
+        assert_eq!(name("versionId=1&Signature=2"), name("versionId=1"));
+        assert_ne!(name("versionId=1"), name("versionId=2"));
+        assert_ne!(name("policy=1"), name("policy=2"));
+    }
+
+    #[test]
+    fn buckets_differ_and_nodes_do_not() {
+        let name = |host| name(Some(host), "/k", "");
+        assert_eq!(name("10.0.1.254:8333"), name("[fd00::2]:8333"));
+        assert_ne!(name("a.s3.example"), name("b.s3.example"));
+    }
+
+    #[test]
+    fn only_encoded_slashes_make_another_path() {
+        assert_eq!(name(None, "/a%3ab", ""), name(None, "/a:b", ""));
+        assert_ne!(name(None, "/a%2Fb", ""), name(None, "/a/b", ""));
+    }
+
+    proptest! {
+        #[test]
+        fn any_url_has_a_name(host: String, path in ".{0,2000}", query: String) {
+            prop_assert!(is_web(name(Some(&host), &path, &query).as_name()));
+        }
+    }
+}
