@@ -33,7 +33,10 @@ impl Remote {
         let name = path.components().try_fold(self.name.clone(), |name, part| name.as_name().child(part));
         let name = name.map_err(Failure::gone)?;
         let question = |trace| Question { name: Bytes::copy_from_slice(name.as_bytes()), read, trace };
-        let mut failure = Failure::unavailable("the node with this origin is down");
+        let mut failure = Failure::unavailable(match self.neighbours.is_waiting() {
+            true => "this node does not know other nodes yet; try again in a moment",
+            false => "the node with this origin is down",
+        });
         for (index, holder) in self.nodes.iter().enumerate() {
             let is_last = index + 1 == self.nodes.len();
             let patience = if is_last { TIMEOUT } else { PATIENCE };
