@@ -22,8 +22,21 @@ fn a_killed_node_serves_from_its_disk_and_publishes_nothing_twice() {
     assert_same(&reply.body, &kept);
     assert_same(&site.read(NEAR, "files/filling").body, &filling);
     site.wait_copy(NEAR, "files/filling");
-    assert!(published() <= (FILE / MIB) as u64, "{} copies were published again", published());
+    // The chunks of the second file, and its description.
+    assert!(published() <= (FILE / MIB + 1) as u64, "{} copies were published again", published());
     assert_eq!(site.count(NEAR, "differing_chunks"), 0);
+}
+
+#[test]
+fn a_restarted_node_serves_its_copy_while_the_node_with_the_folder_is_down() {
+    let mut site = Site::with("content-restarted-alone", &[NEAR]);
+    let file = site.file("a.bin", 3 * MIB);
+    assert_same(&site.read(NEAR, "files/a.bin").body, &file);
+    site.wait_copy(NEAR, "files/a.bin");
+    site.kill(crate::site::ORIGIN);
+    site.kill(NEAR);
+    site.start(NEAR);
+    assert_same(&site.read(NEAR, "files/a.bin").body, &file);
 }
 
 #[test]

@@ -157,7 +157,7 @@ impl ContentPart {
             Box::new(Nearest),
         );
         let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
-        let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), config.capacity())?;
+        let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), &config)?;
         let frontend = Frontend {
             files: Arc::clone(&files),
             web: Arc::clone(&web),

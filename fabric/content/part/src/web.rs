@@ -42,7 +42,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::{Content, FetchedFrom, Object};
 use fabric_store::Store;
-use fabric_web::Part;
+use fabric_web::{Part, Sha256};
 use futures_util::TryStreamExt as _;
 use naming::Name;
 use tokio::sync::Semaphore;
@@ -60,9 +60,6 @@ use request::Role;
 use sites::Sites;
 use upstream::Claims;
 
-/// Replies that fill chunks at a time. Each holds a chunk in memory. Further replies are only relayed.
-const MAX_TRANSFERS: usize = 1024;
-
 /// The relay of this node.
 pub(crate) struct Web {
     pub(crate) sites: Sites,
@@ -74,18 +71,19 @@ pub(crate) struct Web {
     gates: Gates,
     claims: Claims,
     downloads: Arc<Downloads>,
+    /// Limits the bytes that transfers hold beside the store. Further replies are only relayed.
     transfers: Arc<Semaphore>,
     /// The length up to which a body is fetched to its end although its readers have left.
     kept_alone: u64,
 }
 
 impl Web {
-    /// Creates a relay without origins. `capacity` has the bytes that the store keeps.
+    /// Creates a relay without origins.
     pub(crate) fn new(
         content: Content,
         store: Store,
         neighbours: Arc<Neighbours>,
-        capacity: u64,
+        config: &crate::Config,
     ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             sites: Sites::new(Arc::clone(&neighbours)),
@@ -97,8 +95,8 @@ impl Web {
             gates: Gates::default(),
             claims: Claims::default(),
             downloads: Arc::default(),
-            transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
-            kept_alone: capacity / 4,
+            transfers: Arc::new(Semaphore::new((config.memory as usize).min(Semaphore::MAX_PERMITS))),
+            kept_alone: config.capacity() / 4,
         }))
     }
 
@@ -125,14 +123,18 @@ impl Web {
         }
         if method == Method::HEAD {
             if let Ok(reply) = &reply {
-                self.records.expect(&request.url, reply.headers());
+                self.records.expect(&request.url, Sha256::of(reply.headers()));
             }
-            if is_away(&reply)
-                && request.is_anonymous()
+            if request.is_anonymous()
                 && let Some(record) = self.records.find(&request.url).await
-                && record.outlives_origin()
             {
-                return Ok(respond(StatusCode::OK, record.reply(&HeaderMap::new()), Body::empty()));
+                if is_away(&reply) && record.outlives_origin() {
+                    return Ok(respond(StatusCode::OK, record.reply(&HeaderMap::new()), Body::empty()));
+                }
+                if reply.as_ref().is_ok_and(|reply| matches!(reply.status().as_u16(), 401 | 403 | 404 | 410))
+                {
+                    self.records.set_open(&request.url, &record, false);
+                }
             }
         }
         Ok(pass(request, reply?))
@@ -145,7 +147,7 @@ impl Web {
         }
         let reply = self.send(request, Method::HEAD, request.headers.clone(), Body::empty()).await.ok()?;
         let body = Part::of(reply.status(), reply.headers())?.body;
-        Some(Object { name: body.name(&request.url).ok()?, length: body.length })
+        Some(Object { name: body.name(&request.url, &[]).ok()?, length: body.length })
     }
 
     /// Forgets a path with all its queries. Returns the prefixes of the chunks that are to be removed.

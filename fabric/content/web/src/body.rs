@@ -10,7 +10,7 @@ use naming::component::ComponentType;
 use naming::{Digest, Name, NameError};
 
 use crate::Sha256;
-use crate::fields::{has_directive, words};
+use crate::fields::{has_directive, is_harmless, words};
 
 /// A file that has not changed for so long before a reply has no other version with the same time (RFC 9110, section 8.8.2.2).
 const AT_REST: Duration = Duration::from_secs(60);
@@ -84,8 +84,7 @@ impl Validator {
         let modified = headers.typed_get::<LastModified>()?;
         let date = headers.typed_get::<Date>()?;
         let rested = std::time::SystemTime::from(date).duration_since(modified.into()).ok()?;
-        (rested >= AT_REST && !varies(headers))
-            .then(|| headers.get(header::LAST_MODIFIED).cloned().map(Self::Modified))?
+        (rested >= AT_REST).then(|| headers.get(header::LAST_MODIFIED).cloned().map(Self::Modified))?
     }
 
     fn bytes(&self) -> (u8, &[u8]) {
@@ -98,16 +97,37 @@ impl Validator {
 }
 
 impl Body {
-    /// Returns the name of the body below the [name of its URL](crate::name::of_url).
+    /// Returns the name of the body below the [name of its URL](crate::name::of_url), for the clients of one [variant](Self::variant).
     ///
     /// # Errors
     /// If that name is nearly as long as names may be.
-    pub fn name(&self, url: &Name) -> Result<Name, NameError> {
+    pub fn name(&self, url: &Name, variant: &[u8]) -> Result<Name, NameError> {
         let (kind, validator) = self.validator.bytes();
         let encoding = self.encoding.as_ref().map_or(&[][..], HeaderValue::as_bytes);
-        let all = [&[kind], validator, b"\n", encoding, b"\n", &self.length.to_le_bytes()].concat();
+        let all = [&[kind], validator, b"\n", encoding, b"\n", &self.length.to_le_bytes(), variant].concat();
         let version = Digest::of(&all).as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
         url.as_name().numbered(ComponentType::VERSION, version)
+    }
+
+    /// Returns a digest of the request's fields that may have chosen this body among others with the same validator. Empty if there
+    /// are none.
+    ///
+    /// These are the fields in `Vary`. For a body that has only a time, credentials count too: two users may have files of the same
+    /// second and length at one URL.
+    pub fn variant(&self, request: &HeaderMap, reply: &HeaderMap) -> Vec<u8> {
+        let is_varied = |name: &header::HeaderName| {
+            !SAME_CONTENT.contains(&name.as_str()) && words(reply, header::VARY).any(|word| name == word)
+        };
+        let chooses = |name| match self.validator {
+            Validator::Digest(_) => false,
+            Validator::Tag(_) => is_varied(name),
+            Validator::Modified(_) => is_varied(name) || !is_harmless(name),
+        };
+        let fields = request.iter().filter(|(name, _)| chooses(name));
+        let mut lines: Vec<_> =
+            fields.map(|(name, value)| [name.as_ref(), value.as_bytes()].join(&b':')).collect();
+        lines.sort();
+        if lines.is_empty() { Vec::new() } else { Digest::of(&lines.join(&b'\n')).as_bytes().to_vec() }
     }
 
     /// Returns the digest that the origin claims for the body.
@@ -117,11 +137,6 @@ impl Body {
             _ => None,
         }
     }
-}
-
-/// Whether other clients may get other content at the same URL.
-pub(crate) fn varies(headers: &HeaderMap) -> bool {
-    words(headers, header::VARY).any(|word| !SAME_CONTENT.iter().any(|same| word.eq_ignore_ascii_case(same)))
 }
 
 /// Whether the origin forbids to keep a reply.
@@ -148,7 +163,6 @@ mod tests {
         assert!(has_name(&[LENGTH, TAG]));
         assert!(has_name(&[LENGTH, old, ("date", "Tue, 14 Nov 2023 22:14:20 GMT")]));
         assert!(!has_name(&[LENGTH, old, ("date", "Tue, 14 Nov 2023 22:14:19 GMT")]));
-        assert!(!has_name(&[LENGTH, old, ("date", "Tue, 14 Nov 2023 22:14:20 GMT"), ("vary", "Cookie")]));
         assert!(!has_name(&[LENGTH, old]));
         assert!(!has_name(&[LENGTH, ("etag", "W/\"a\"")]));
         assert!(!has_name(&[LENGTH]));
@@ -172,7 +186,7 @@ mod tests {
         let url: Name = "/web/host/a".parse().unwrap();
         let other = Body { length: 11, ..body() };
         let packed = Body { encoding: Some(HeaderValue::from_static("gzip")), ..body() };
-        let names = [body(), other, packed].map(|body| body.name(&url).unwrap());
+        let names = [body(), other, packed].map(|body| body.name(&url, &[]).unwrap());
         assert!(names[0] != names[1] && names[0] != names[2] && names[1] != names[2]);
         assert!(names.iter().all(|name| name.as_name().starts_with(url.as_name())));
     }

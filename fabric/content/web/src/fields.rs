@@ -23,26 +23,31 @@ const OF_CONNECTION: [HeaderName; 9] = [
     header::UPGRADE,
 ];
 
-/// Fields that every client sends, and that give no rights. Any other field may be a credential.
-const HARMLESS: [HeaderName; 17] = [
-    HeaderName::from_static("docker-distribution-api-version"),
-    HeaderName::from_static("x-amzn-trace-id"),
-    header::VIA,
-    header::ACCEPT,
-    header::ACCEPT_CHARSET,
-    header::ACCEPT_ENCODING,
-    header::ACCEPT_LANGUAGE,
-    header::CACHE_CONTROL,
-    header::CONNECTION,
-    header::HOST,
-    header::IF_MATCH,
-    header::IF_MODIFIED_SINCE,
-    header::IF_NONE_MATCH,
-    header::IF_RANGE,
-    header::PRAGMA,
-    header::RANGE,
-    header::USER_AGENT,
-];
+/// Whether a field is one that clients send by habit, and that gives no rights. Any other field may be a credential.
+pub(crate) fn is_harmless(name: &HeaderName) -> bool {
+    const STARTS: [&str; 5] = ["accept", "if-", "pacote-", "sec-ch-", "sec-fetch-"];
+    const NAMES: [&str; 18] = [
+        "cache-control",
+        "dnt",
+        "docker-distribution-api-version",
+        "host",
+        "npm-auth-type",
+        "npm-command",
+        "npm-scope",
+        "npm-session",
+        "pragma",
+        "priority",
+        "range",
+        "referer",
+        "sec-gpc",
+        "traceparent",
+        "upgrade-insecure-requests",
+        "user-agent",
+        "via",
+        "x-amzn-trace-id",
+    ];
+    NAMES.contains(&name.as_str()) || STARTS.iter().any(|start| name.as_str().starts_with(start))
+}
 
 /// A header field as it is stored, and sent between nodes.
 #[derive(Clone, PartialEq, Message)]
@@ -88,11 +93,6 @@ pub fn only(headers: &HeaderMap, stays: impl Fn(&HeaderName, &HeaderValue) -> bo
     fields.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Returns the fields that another host may get after a redirect.
-pub fn without_credentials(headers: &HeaderMap) -> HeaderMap {
-    only(headers, |name, _| HARMLESS.contains(name) && name != header::HOST)
-}
-
 /// Adds the fields of a proxy to a request of `client`.
 ///
 /// Host and scheme of the node are left out: origins would build links and check signatures with them.
@@ -127,7 +127,12 @@ pub fn leave_connection(headers: &mut HeaderMap) {
 
 /// Whether a request comes without anything that may be a credential. Its reply is for everybody.
 pub fn is_anonymous(headers: &HeaderMap) -> bool {
-    headers.keys().all(|name| HARMLESS.contains(name))
+    headers.keys().all(is_harmless)
+}
+
+/// Whether the client has a copy of its own, and asks whether it is still right.
+pub fn revalidates(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::IF_NONE_MATCH) || headers.contains_key(header::IF_MODIFIED_SINCE)
 }
 
 /// Whether the client has signed the field `Range`, as `aws s3 cp` does. Then the node cannot ask for another range.

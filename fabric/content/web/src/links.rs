@@ -56,7 +56,7 @@ impl<'a> Links<'a> {
 
     /// Changes `Location`, `Link` and the realm of a token server in a reply of `server`.
     pub fn rewrite_fields(&self, server: &Place, headers: &mut HeaderMap) {
-        let here = |link: &str| self.here(server, link).unwrap_or_else(|| link.to_owned());
+        let here = |link: &str| server.hide_token(self.here(server, link).as_deref().unwrap_or(link));
         change(headers, header::LOCATION, here);
         change(headers, header::LINK, |links| between(links, "<", '>', here));
         let realm = |realm: &str| if realm.contains("://") { here(realm) } else { realm.to_owned() };

@@ -101,6 +101,17 @@ impl Place {
         self.authorization.is_some() || self.query.is_some()
     }
 
+    /// Removes the query of this address from a link. Servers repeat it in redirects, and clients must not learn the token.
+    pub fn hide_token(&self, link: &str) -> String {
+        let (Some(own), Some((path, query))) = (&self.query, link.split_once('?')) else {
+            return link.to_owned();
+        };
+        let is_own =
+            |part: &&str| own.split('&').any(|own| percent_decode_str(own).eq(percent_decode_str(part)));
+        let rest: Vec<&str> = query.split('&').filter(|part| !is_own(part)).collect();
+        if rest.is_empty() { path.to_owned() } else { format!("{path}?{}", rest.join("&")) }
+    }
+
     /// Returns the URL at the origin for a path that begins with a slash, or is empty.
     ///
     /// # Errors
@@ -123,7 +134,7 @@ impl Place {
     /// Returns where a place of the origin is at this node: `front` is what stands in front of paths here, such as `/NAME`. `None` if
     /// the place is elsewhere, or relative to the request.
     pub fn here(&self, place: &str, front: &str) -> Option<String> {
-        let path = match place.split_once("://") {
+        let path = match place.split_once("://").filter(|_| !place.starts_with('/')) {
             Some((scheme, rest)) => {
                 let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
                 let is_here = scheme.eq_ignore_ascii_case(self.scheme.as_str())
@@ -173,6 +184,10 @@ mod tests {
             azure.url("/a", Some("b=1")).unwrap().to_string(),
             "http://host:8080/container/a?b=1&sig=secret"
         );
+        assert_eq!(
+            ["/a/?sig=secret", "/a?b=1&sig=secret"].map(|link| azure.hide_token(link)),
+            ["/a/", "/a?b=1"]
+        );
         for wrong in ["ftp://host/", "host/path", "", "http://"] {
             assert!(Place::from_str(wrong).is_err(), "{wrong}");
         }
@@ -185,6 +200,7 @@ mod tests {
             ("https://hub.example/models/b?c", Some("/hub/b?c")),
             ("/models/b", Some("/hub/b")),
             ("/models", Some("/hub")),
+            ("/models/b?next=http://c/", Some("/hub/b?next=http://c/")),
             ("/modelsX", None),
             ("/login", None),
             ("b/c", None),

@@ -13,7 +13,8 @@ use naming::component::ComponentType;
 use naming::{Component, Name, NameError, NameRef};
 use prost::Message;
 
-use crate::body::{Body, Part, varies};
+use crate::Sha256;
+use crate::body::{Body, Part};
 use crate::fields::{self, Field, has_directive, only};
 
 /// Fields of a reply that are for its reader alone.
@@ -22,8 +23,26 @@ const OF_READER: [HeaderName; 5] =
 /// Beginnings of the names of fields that describe the bytes of one reply. They are wrong for another range.
 const OF_BYTES: [&str; 5] =
     ["content-digest", "content-length", "content-md5", "content-range", "x-amz-checksum-"];
+/// Beginnings of the names of fields that describe a body. Any other field in the reply to a login may be a secret of that reader.
+const OF_BODY: [&str; 15] = [
+    "cache-control",
+    "content-",
+    "date",
+    "docker-",
+    "etag",
+    "expires",
+    "last-modified",
+    "repr-digest",
+    "vary",
+    "x-amz-",
+    "x-checksum-",
+    "x-goog-",
+    "x-linked-",
+    "x-ms-",
+    "x-repo-commit",
+];
 /// Bytes of header fields in a record, at most. Bodies with more are only relayed.
-const MAX_FIELDS: usize = 32 << 10;
+const MAX_FIELDS: usize = 8 << 10;
 /// The shortest range that is kept as an object of its own. Scattered small reads would fill the directory.
 const MIN_EXTENT: u64 = 64 << 10;
 
@@ -39,6 +58,8 @@ pub struct Record {
     headers: HeaderMap,
     /// `Accept-Encoding` of the request, if the body is encoded.
     accepted: Option<HeaderValue>,
+    /// The [variant](Body::variant) of the request.
+    variant: Vec<u8>,
 }
 
 /// An object with the bytes of a body from `offset` on.
@@ -62,17 +83,23 @@ struct Stored {
     accepted: Option<Vec<u8>>,
     #[prost(bool, tag = "4")]
     is_open: bool,
+    #[prost(bytes = "vec", tag = "5")]
+    variant: Vec<u8>,
 }
 
 impl Record {
     /// Makes a record of a reply. `None` if its fields are too long to be kept.
     pub fn new(url: &Name, body: Body, request: &HeaderMap, reply: &HeaderMap) -> Option<Self> {
-        let mut headers = only(reply, |name, _| !OF_READER.contains(name) && !is_of_bytes(name));
+        let (is_anonymous, variant) = (fields::is_anonymous(request), body.variant(request, reply));
+        let is_for_all = |name: &HeaderName| {
+            if is_anonymous { !OF_READER.contains(name) } else { begins_with(name, &OF_BODY) }
+        };
+        let mut headers = only(reply, |name, _| is_for_all(name) && !begins_with(name, &OF_BYTES));
         headers.insert(header::CONTENT_LENGTH, body.length.into());
         let size: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-        let object = Object { name: body.name(url).ok()?, length: body.length };
+        let object = Object { name: body.name(url, &variant).ok()?, length: body.length };
         let accepted = body.encoding.as_ref().and(request.get(header::ACCEPT_ENCODING)).cloned();
-        let record = Self { body, object, headers, accepted, is_open: false };
+        let record = Self { body, object, headers, accepted, variant, is_open: false };
         // A decoded record has its own memory. The fields of a reply would keep the connection's whole buffer alive.
         (size <= MAX_FIELDS).then(|| Self::decode(&record.encode()))?
     }
@@ -84,10 +111,11 @@ impl Record {
         Self::new(url, self.body.clone(), &HeaderMap::new(), &headers)
     }
 
-    /// Whether the body is the answer to a request: the client understands its encoding, and wants no other version.
+    /// Whether the body is the answer to a request: the client understands its encoding, and wants no other version or variant.
     pub fn answers(&self, request: &HeaderMap) -> bool {
         let holds = |name| request.get(name).is_none_or(|tag| Some(tag) == self.headers.get(header::ETAG));
         (self.body.encoding.is_none() || request.get(header::ACCEPT_ENCODING) == self.accepted.as_ref())
+            && self.body.variant(request, &self.headers) == self.variant
             && holds(header::IF_MATCH)
             && holds(header::IF_RANGE)
             && !request.contains_key(header::IF_UNMODIFIED_SINCE)
@@ -95,9 +123,10 @@ impl Record {
 
     /// Makes a `GET` a question with a short answer: does this client get this body?
     ///
-    /// Some origins ignore conditions. They send one byte because of the range, unless the client `signs_range`.
+    /// Some origins ignore conditions. They send one byte because of the range, unless the client `signs_range`. A client's own conditions
+    /// stay, and a 304 is then about the client's copy.
     pub fn ask(&self, request: &mut HeaderMap, signs_range: bool) {
-        if let Some(tag) = self.headers.get(header::ETAG) {
+        if let Some(tag) = self.headers.get(header::ETAG).filter(|_| !fields::revalidates(request)) {
             request.insert(header::IF_NONE_MATCH, tag.clone());
         }
         if !signs_range {
@@ -110,7 +139,8 @@ impl Record {
     pub fn is_permitted(&self, status: StatusCode, reply: &HeaderMap) -> bool {
         if status == StatusCode::NOT_MODIFIED {
             let Some(tag) = self.headers.get(header::ETAG) else { return false };
-            return reply.get(header::ETAG).is_none_or(|other| weak(other) == weak(tag));
+            return reply.get(header::ETAG).is_none_or(|other| weak(other) == weak(tag))
+                && Sha256::of(reply).zip(self.body.digest()).is_none_or(|(told, own)| told == own);
         }
         Part::of(status, reply).is_some_and(|part| part.body == self.body)
     }
@@ -118,7 +148,6 @@ impl Record {
     /// Whether clients without credentials get the body while the origin is away.
     pub fn outlives_origin(&self) -> bool {
         self.is_open
-            && (self.body.digest().is_some() || !varies(&self.headers))
             && !has_directive(&self.headers, &["must-revalidate", "no-cache", "private", "proxy-revalidate"])
     }
 
@@ -126,7 +155,7 @@ impl Record {
     pub fn reply(&self, fresh: &HeaderMap) -> HeaderMap {
         let mut headers = self.headers.clone();
         let of_body = [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::ETAG];
-        headers.extend(only(fresh, |name, _| !of_body.contains(name) && !is_of_bytes(name)));
+        headers.extend(only(fresh, |name, _| !of_body.contains(name) && !begins_with(name, &OF_BYTES)));
         headers.remove(header::DATE);
         headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers
@@ -158,6 +187,7 @@ impl Record {
             fields: fields::encode(&self.headers),
             accepted: self.accepted.as_ref().map(|value| value.as_bytes().to_vec()),
             is_open: self.is_open,
+            variant: self.variant.clone(),
         };
         stored.encode_to_vec()
     }
@@ -170,7 +200,7 @@ impl Record {
         let object =
             Object { name: NameRef::from_bytes(&stored.object).ok()?.to_name(), length: body.length };
         let accepted = stored.accepted.map(HeaderValue::try_from).transpose().ok()?;
-        Some(Self { body, object, headers, accepted, is_open: stored.is_open })
+        Some(Self { body, object, headers, accepted, is_open: stored.is_open, variant: stored.variant })
     }
 }
 
@@ -182,8 +212,8 @@ pub fn prefix(url: &Name) -> Result<Name, NameError> {
     url.as_name().child(Component::typed(ComponentType::KEYWORD, b"record")?)
 }
 
-fn is_of_bytes(name: &HeaderName) -> bool {
-    OF_BYTES.iter().any(|start| name.as_str().starts_with(start))
+fn begins_with(name: &HeaderName, starts: &[&str]) -> bool {
+    starts.iter().any(|start| name.as_str().starts_with(start))
 }
 
 fn weak(tag: &HeaderValue) -> &[u8] {
@@ -240,10 +270,27 @@ mod tests {
     }
 
     #[test]
+    fn users_share_neither_their_own_bodies_nor_their_own_fields() {
+        let [alice, bob] = ["alice", "bob"].map(|user| headers(&[("authorization", user)]));
+        let rested =
+            [("last-modified", "Tue, 14 Nov 2023 22:13:20 GMT"), ("date", "Wed, 15 Nov 2023 22:13:20 GMT")];
+        for (fields, is_shared) in
+            [([TAG, ("x-auth-token", "a")], true), ([TAG, ("vary", "Authorization")], false), (rested, false)]
+        {
+            let reply = headers(&[LENGTH, fields[0], fields[1]]);
+            let body = Part::of(StatusCode::OK, &reply).unwrap().body;
+            let [hers, his] =
+                [&alice, &bob].map(|user| Record::new(&Name::root(), body.clone(), user, &reply).unwrap());
+            assert!(hers.answers(&alice) && !hers.headers.contains_key("x-auth-token"));
+            assert_eq!([hers.answers(&bob), hers.object == his.object], [is_shared; 2], "{fields:?}");
+        }
+    }
+
+    #[test]
     fn only_bodies_for_everybody_outlive_their_origin() {
         let outlives = |field| Record { is_open: true, ..record(&[field]) }.outlives_origin();
         assert!(outlives(("vary", "Accept-Encoding")) && !record(&[]).outlives_origin());
-        assert!(!outlives(("vary", "Accept")) && !outlives(("cache-control", "max-age=1, private")));
+        assert!(!outlives(("cache-control", "max-age=1, private")));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use http::uri::Uri;
 use http::{StatusCode, uri};
 use percent_encoding::percent_decode_str;
 
-use crate::fields::{only, words};
+use crate::fields::{is_harmless, only, words};
 use crate::{Place, Sha256};
 
 /// Ends a pattern of paths that end with the digest of their body.
@@ -87,11 +87,13 @@ impl Rules {
         if reply.contains_key(header::CONTENT_ENCODING) {
             return None;
         }
-        let told = self.digest_headers.iter().find_map(|name| Sha256::parse(told.get(name)?.to_str().ok()?));
-        // A login page may come for any path, and have any length.
-        let is_page =
-            words(reply, header::CONTENT_TYPE).any(|kind| kind.to_ascii_lowercase().contains("html"));
-        told.or_else(|| self.digest_in_path(path).filter(|_| !is_page))
+        let in_field = |name: &str| Sha256::parse(told.get(name)?.to_str().ok()?);
+        // A login page or the text of a refusal may come for any path, with status 200 and with any length.
+        let kind = words(reply, header::CONTENT_TYPE).next().unwrap_or_default().to_ascii_lowercase();
+        let is_text = ["text/", "json", "xml"].iter().any(|text| kind.contains(text));
+        let is_confirmed = |digest| ["docker-content-digest", "etag"].map(in_field).contains(&Some(digest));
+        let in_path = || self.digest_in_path(path).filter(|digest| !is_text || is_confirmed(*digest));
+        self.digest_headers.iter().find_map(|name| in_field(name.as_str())).or_else(in_path)
     }
 
     /// Returns where the node itself goes after a reply. `None` if it is no redirect, or leads to a host that is not listed, such as that
@@ -131,6 +133,15 @@ fn matches(pattern: &str, path: &str) -> bool {
     inner
         .and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)))
         .is_some()
+}
+
+/// Returns the fields of the request to a store. Conditions that the redirect has fulfilled go, because the store has another `ETag`.
+pub fn follow_redirect(redirect: &HeaderMap, request: &HeaderMap) -> HeaderMap {
+    only(request, |name, value| {
+        let is_fulfilled =
+            matches!(*name, header::IF_MATCH | header::IF_RANGE) && redirect.get(LINKED_TAG) == Some(value);
+        is_harmless(name) && name != header::HOST && !is_fulfilled
+    })
 }
 
 /// Gives the reply of a store the origin's own fields from the redirect to it, such as the commit and the `ETag` of a hub.
@@ -182,6 +193,11 @@ mod tests {
             )
         };
         assert_eq!(digest("blobs", &[]), Some(Sha256::parse(ABC).unwrap()));
+        let json = ("content-type", "application/json");
+        assert!(
+            digest("blobs", &[json]).is_none()
+                && digest("blobs", &[json, ("docker-content-digest", ABC)]).is_some()
+        );
         assert_eq!(digest("referrers", &[("etag", ABC)]), None);
         assert_eq!(digest("blobs", &[("content-type", "text/html; charset=utf-8")]), None);
         assert_eq!(digest("blobs", &[("content-encoding", "gzip")]), None);
@@ -216,6 +232,13 @@ mod tests {
         let linked = ("x-linked-etag", "\"b\"");
         add_redirect(&headers(&[linked, ("content-length", "0"), ("cache-control", "no-store")]), &mut reply);
         assert_eq!(reply, headers(&[("etag", "\"b\""), ("content-length", "9"), linked]));
+    }
+
+    #[test]
+    fn a_store_gets_no_credentials_and_no_tag_of_the_origin() {
+        let range = ("range", "bytes=1-");
+        let request = headers(&[range, ("private-token", "a"), ("if-match", "\"b\"")]);
+        assert_eq!(follow_redirect(&headers(&[("x-linked-etag", "\"b\"")]), &request), headers(&[range]));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use fabric_web::record::Extent;
 use fabric_web::{Record, Sha256};
 use headers::{ContentRange, HeaderMapExt as _};
 
+use super::request::Role;
 use super::{Request, Web};
 use crate::range::{self, Wanted};
 
@@ -93,11 +94,13 @@ impl Web {
         let is_aligned = own.as_ref() == Some(&copy.extent);
         // Missing chunks are fetched on the way. A signed range inside chunks cannot bring them.
         let needed = if !is_aligned && request.signs_range() { usize::MAX } else { 1 };
-        if self.has(&copy, needed).await || copy.checked.take().is_some() && self.has(&copy, needed).await {
+        if self.has(request, &copy, needed).await
+            || copy.checked.take().is_some() && self.has(request, &copy, needed).await
+        {
             return Some(copy);
         }
         copy.extent = own.filter(|_| !is_aligned)?;
-        self.has(&copy, 1).await.then_some(copy)
+        self.has(request, &copy, 1).await.then_some(copy)
     }
 
     /// Returns the record of the body that was found to have a digest.
@@ -106,11 +109,10 @@ impl Web {
     }
 
     /// Whether the first `count` chunks of a copy are here, or come soon.
-    async fn has(&self, copy: &Copy, count: usize) -> bool {
+    async fn has(&self, request: &Request, copy: &Copy, count: usize) -> bool {
         for index in copy.chunks().take(count) {
-            if !self.downloads.brings(&copy.object().name, index)
-                && !self.is_stored(copy.object(), index).await
-            {
+            let comes = request.role != Role::Holder && self.downloads.brings(&copy.object().name, index);
+            if !comes && !self.is_stored(copy.object(), index).await {
                 return false;
             }
         }

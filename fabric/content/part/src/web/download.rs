@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use fabric_content::FetchedFrom;
+use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::sha256::Check;
 use naming::Name;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -15,7 +16,9 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 /// Chunks that a reader waits for, rather than to ask for another range.
 const REACH: u64 = 8;
 /// Chunks by which a transfer may be ahead of its fastest reader.
-const AHEAD: u64 = 4;
+const AHEAD: u64 = 3;
+/// The memory that a transfer holds for a reader that stands still.
+pub(super) const TRANSFER_BYTES: u64 = (AHEAD + 1) * CHUNK_LEN;
 
 /// The data of a chunk, or its beginning, and where it came from.
 pub(super) type Data = (FetchedFrom, Bytes);

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::links::{Links, Rewriter};
-use fabric_web::rules::{add_redirect, describe_redirect};
+use fabric_web::rules::{add_redirect, describe_redirect, follow_redirect};
 use fabric_web::sha256::REPR_DIGEST;
 use fabric_web::{Sha256, fields, name};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -100,10 +100,9 @@ impl Server {
                 (*reply.status_mut(), *reply.headers_mut()) = (StatusCode::OK, described);
                 break;
             }
-            redirect.get_or_insert(discard(reply).await);
-            reply = client
-                .send(method.clone(), next, fields::without_credentials(&headers), Body::empty())
-                .await?;
+            let headers = follow_redirect(redirect.get_or_insert(discard(reply).await), &headers);
+            reply = client.send(method.clone(), next.clone(), headers, Body::empty()).await?;
+            make_absolute(&next, reply.headers_mut());
         }
         if !matches!(reply.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED)
         {
@@ -156,6 +155,14 @@ impl Server {
             );
         }
     }
+}
+
+/// Completes the `Location` in the reply for `uri`. A path alone would be taken for one of the origin.
+fn make_absolute(uri: &Uri, reply: &mut HeaderMap) -> Option<()> {
+    let place = reply.get_mut(header::LOCATION)?;
+    let whole = reqwest::Url::parse(&uri.to_string()).ok()?.join(place.to_str().ok()?).ok()?;
+    *place = whole.as_str().parse().ok()?;
+    Some(())
 }
 
 /// Returns the length of the whole body.

@@ -7,11 +7,14 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::FetchedFrom;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_web::fields::revalidates;
 use fabric_web::{Part, Record};
 use tokio::time::timeout;
 
-use super::client::{Away, discard};
+use super::client::{Away, STALL, discard};
 use super::copies::Copy;
+use super::download::TRANSFER_BYTES;
 use super::permits::Entry;
 use super::reader::Reader;
 use super::request::Role;
@@ -27,7 +30,7 @@ impl Web {
         let entry = Entry::of(&request);
         match entry.as_ref().and_then(Entry::get) {
             Some(permit) => self.give(&request, &permit.copy, permit.headers.clone()).await,
-            // The box keeps the future of the short way small.
+            // This future is large. Without the box, each request would allocate and copy it.
             None => Box::pin(self.find(&request, entry.as_ref())).await,
         }
     }
@@ -38,15 +41,6 @@ impl Web {
         request: &Arc<Request>,
         entry: Option<&Entry<'_>>,
     ) -> Result<Response, Away> {
-        if request.revalidates() {
-            let reply = self.send(request, Method::GET, request.headers.clone(), Body::empty()).await;
-            if is_away(&reply)
-                && let Some(copy) = self.copy(request).await.filter(|copy| is_open(request, copy))
-            {
-                return self.give(request, &copy, copy.headers(&HeaderMap::new())).await;
-            }
-            return self.take(request, reply?, FetchedFrom::Origin, None).await;
-        }
         let first = self.copy(request).await;
         if let Some(copy) = &first
             && let Some(reply) = self.ask(request, copy, entry).await?
@@ -57,12 +51,12 @@ impl Web {
             return Ok(no_copy());
         }
         let mut gate = None;
-        if !self.records.is_nameless(&request.url) {
+        if !self.records.is_nameless(request) {
             gate = self.gates.enter(&request.url, request.headers.get(header::RANGE)).await;
             self.adopt_earlier(request).await;
             // Another reader may have had its reply meanwhile.
             let is_new =
-                |copy: &Copy| first.as_ref().is_none_or(|first| first.record.body != copy.record.body);
+                |copy: &Copy| first.as_ref().is_none_or(|first| first.record.object != copy.record.object);
             if let Some(copy) = self.copy(request).await.filter(is_new) {
                 gate = None;
                 if let Some(reply) = self.ask(request, &copy, entry).await? {
@@ -86,21 +80,27 @@ impl Web {
         let mut headers = request.headers.clone();
         copy.record.ask(&mut headers, request.signs_range());
         let has_own_range = headers.get(header::RANGE) != request.headers.get(header::RANGE);
-        let question = self.send(request, Method::GET, headers, Body::empty());
+        let mut question =
+            Box::pin(Arc::clone(self).question(Arc::clone(request), Arc::clone(&copy.record), headers));
         let reply = if is_open(request, copy) {
-            match timeout(PATIENCE, question).await {
+            match timeout(PATIENCE, &mut question).await {
                 Ok(reply) if !is_away(&reply) => reply?,
-                _ => return self.give(request, copy, copy.headers(&HeaderMap::new())).await.map(Some),
+                failed => {
+                    if failed.is_err() {
+                        // A late refusal still closes the copy for the next reader.
+                        tokio::spawn(timeout(STALL, question));
+                    }
+                    return self.give(request, copy, copy.headers(&HeaderMap::new())).await.map(Some);
+                }
             }
         } else {
             question.await?
         };
         let status = reply.status();
-        let is_permitted = copy.record.is_permitted(status, reply.headers());
-        if request.is_anonymous() && !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS {
-            self.records.set_open(&request.url, is_permitted);
+        if status == StatusCode::NOT_MODIFIED && revalidates(&request.headers) {
+            return Ok(Some(reply));
         }
-        if is_permitted {
+        if copy.record.is_permitted(status, reply.headers()) {
             let fresh = discard(reply).await;
             let mut copy = copy.clone();
             if self.records.find(&request.url).await.is_none() {
@@ -113,11 +113,31 @@ impl Web {
         }
         let is_about_range =
             matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE);
-        if status == StatusCode::NOT_MODIFIED || has_own_range && is_about_range {
+        // Another node may have a large new version already.
+        let is_large = Part::of(status, reply.headers()).is_some_and(|part| part.body.length > CHUNK_LEN);
+        if status == StatusCode::NOT_MODIFIED || has_own_range && is_about_range || is_large {
             discard(reply).await;
             return Ok(None);
         }
         self.take(request, reply, FetchedFrom::Origin, entry).await.map(Some)
+    }
+
+    /// Sends the question about a record, and notes whether its body is open to clients without credentials.
+    async fn question(
+        self: Arc<Self>,
+        request: Arc<Request>,
+        record: Arc<Record>,
+        headers: HeaderMap,
+    ) -> Result<Response, Away> {
+        let reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
+        let status = reply.status();
+        let says_nothing = status.is_server_error()
+            || status == StatusCode::TOO_MANY_REQUESTS
+            || status == StatusCode::NOT_MODIFIED && revalidates(&request.headers);
+        if request.is_anonymous() && !says_nothing {
+            self.records.set_open(&request.url, &record, record.is_permitted(status, reply.headers()));
+        }
+        Ok(reply)
     }
 
     /// Passes a reply on, and keeps its body if it has a certain name.
@@ -133,7 +153,7 @@ impl Web {
         let named = named.and_then(|part| Some((record(request, part.body, reply.headers())?, part.range)));
         let Some((record, range)) = named else {
             if status.is_success() {
-                self.records.set_nameless(&request.url);
+                self.records.set_nameless(request);
             }
             return Ok(pass(request, reply));
         };
@@ -142,9 +162,9 @@ impl Web {
             self.records.keep(&request.url, &record);
             return self.give(request, &copy, discard(reply).await).await;
         }
-        let (Some(extent), Ok(slot)) =
-            (record.extent(&range), Arc::clone(&self.transfers).try_acquire_owned())
-        else {
+        let slot = Arc::clone(&self.transfers)
+            .try_acquire_many_owned((range.end - range.start).min(TRANSFER_BYTES) as u32);
+        let (Some(extent), Ok(slot)) = (record.extent(&range), slot) else {
             return Ok(pass(request, reply));
         };
         let (head, body) = reply.into_parts();

@@ -16,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::copies::Copy;
 use super::download::{Data, Position};
+use super::request::Role;
 use super::transfer::{ReadError, Source};
 use super::{Request, Web};
 use crate::http::reader::{READ_AHEAD, frame};
@@ -95,6 +96,9 @@ impl Reader {
     /// Returns a chunk, or a beginning of it with more than `known` bytes.
     async fn chunk(&mut self, index: u64, known: usize) -> Result<Data, ReadError> {
         let source = Arc::clone(&self.source);
+        if source.request.role == Role::Holder {
+            return self.stored(index).await.ok_or(ReadError::NoCopy);
+        }
         for attempt in 0..=ATTEMPTS {
             if let Some(data) = source.download.wait(index, known).await {
                 return Ok(data);

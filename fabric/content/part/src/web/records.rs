@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use axum::http::HeaderMap;
 use fabric_content::chunk;
 use fabric_store::{Chunk, Keep, Store};
 use fabric_web::{Record, Sha256, record};
 use naming::Name;
 use naming::component::ComponentType;
 use quick_cache::sync::Cache;
+
+use super::Request;
 
 /// URLs that are remembered without asking the disk.
 const MAX_KNOWN: usize = 50_000;
@@ -18,8 +19,8 @@ pub(super) struct Records {
     store: Store,
     /// Each record with the name of its chunk. `None`: the disk has no record either.
     known: Cache<Name, Option<(Name, Arc<Record>)>>,
-    /// URLs whose last body had no certain name.
-    nameless: Cache<Name, ()>,
+    /// URLs whose last body had no certain name, and whether that reader was anonymous.
+    nameless: Cache<Name, bool>,
     /// The digest that the last `HEAD` told for a URL.
     expected: Cache<Name, Sha256>,
 }
@@ -65,10 +66,13 @@ impl Records {
         }
     }
 
-    /// Notes whether the origin gives the known body of a URL to clients without credentials.
-    pub(super) fn set_open(&self, url: &Name, is_open: bool) {
-        if let Some((_, mut record)) =
-            self.known.get(url).flatten().filter(|(_, known)| known.is_open != is_open)
+    /// Notes whether the origin gives a body of a URL to clients without credentials.
+    pub(super) fn set_open(&self, url: &Name, asked: &Record, is_open: bool) {
+        if let Some((_, mut record)) = self
+            .known
+            .get(url)
+            .flatten()
+            .filter(|(_, known)| known.object == asked.object && known.is_open != is_open)
         {
             Arc::make_mut(&mut record).is_open = is_open;
             self.replace(url, record);
@@ -91,7 +95,7 @@ impl Records {
         self.store.put(name, Chunk::of(bytes.freeze()), Keep::Disk);
     }
 
-    /// Removes a record that was just found.
+    /// Removes a record. Call [`find`](Self::find) first: it loads the name of the stored chunk.
     pub(super) fn remove(&self, url: &Name) {
         self.set(url, None);
     }
@@ -110,18 +114,18 @@ impl Records {
     }
 
     /// Notes that a URL had a body without a certain name. A record stays: this may have been a login page for a stranger.
-    pub(super) fn set_nameless(&self, url: &Name) {
-        self.nameless.insert(url.clone(), ());
+    pub(super) fn set_nameless(&self, request: &Request) {
+        self.nameless.insert(request.url.clone(), request.is_anonymous());
     }
 
     /// Whether the readers of a URL gain nothing by waiting for each other, or by asking other nodes.
-    pub(super) fn is_nameless(&self, url: &Name) -> bool {
-        self.nameless.get(url).is_some()
+    pub(super) fn is_nameless(&self, request: &Request) -> bool {
+        self.nameless.get(&request.url) == Some(request.is_anonymous())
     }
 
     /// Notes the digest in the reply to a `HEAD`. The `GET` after it then looks for a copy that another URL has brought.
-    pub(super) fn expect(&self, url: &Name, reply: &HeaderMap) {
-        if let Some(digest) = Sha256::of(reply) {
+    pub(super) fn expect(&self, url: &Name, digest: Option<Sha256>) {
+        if let Some(digest) = digest {
             self.expected.insert(url.clone(), digest);
         }
     }

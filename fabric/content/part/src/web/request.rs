@@ -11,7 +11,7 @@ use node_part::http::Peer;
 use super::sites::{Site, Target};
 use crate::http::SOURCES;
 
-/// The sources that a node may use for a request. A request that goes on to another node gets a later role, so it cannot circle.
+/// The sources that a node may use for a request. Fetchers and holders may use fewer, so that nodes never wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Role {
@@ -19,7 +19,7 @@ pub(super) enum Role {
     Client = 0,
     /// Copies of any node, or the origin. This node fetches the URL for all nodes.
     Fetcher = 1,
-    /// Only this node's copy, with the origin's permission.
+    /// Only chunks that this node has stored already, with the origin's permission.
     Holder = 2,
     /// Only the origin.
     Relay = 3,
@@ -79,12 +79,6 @@ impl Request {
     /// Whether the request can only be repeated with the same range.
     pub(super) fn signs_range(&self) -> bool {
         fields::signs_range(&self.headers, self.query())
-    }
-
-    /// Whether the client has a copy of its own, and asks whether it is still right.
-    pub(super) fn revalidates(&self) -> bool {
-        self.headers.contains_key(header::IF_NONE_MATCH)
-            || self.headers.contains_key(header::IF_MODIFIED_SINCE)
     }
 
     /// Returns the digest that the path has.

@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::client::{Away, STALL};
 use super::copies::Copy;
 use super::download::{Download, Progress};
-use super::request::Role;
 use super::{Request, Web};
 
 /// How long readers wait for a whole chunk before they get its beginning.
@@ -71,9 +70,6 @@ impl Source {
     /// Begins a transfer for the gap at chunk `index`.
     pub(super) async fn fill(self: &Arc<Self>, index: u64) -> Result<(), ReadError> {
         self.ensure_digest().await?;
-        if self.request.role == Role::Holder {
-            return Err(ReadError::NoCopy);
-        }
         let mut end = self.copy.chunks().end;
         for later in (index + 1..end).take(MAX_GAP) {
             if self.web.is_stored(self.copy.object(), later).await {
@@ -82,7 +78,7 @@ impl Source {
             }
         }
         let reply = self.ask(index * CHUNK_LEN, end).await?;
-        // A reply that begins anew would do so again for the next gap.
+        // An origin without ranges sends the body from its start for each gap. So this reply fills the later gaps, too.
         let end = if reply.skip > 0 { self.copy.chunks().end } else { end };
         self.spawn(index..end, reply, None);
         Ok(())

@@ -9,6 +9,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use fabric_quic::{IncomingStream, Streams};
+use fabric_web::Sha256;
 use fabric_web::fields::{self, Field};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use naming::NodeId;
@@ -56,6 +57,9 @@ struct RequestHeader {
     /// The place in a [trace], if there is one.
     #[prost(bytes = "vec", tag = "12")]
     trace: Vec<u8>,
+    /// The digest that a `HEAD` has told for the URL, if any.
+    #[prost(bytes = "vec", tag = "13")]
+    expected: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -90,6 +94,7 @@ impl Web {
             client: request.client.to_string(),
             is_encrypted: request.node.starts_with("https:"),
             has_body: !body.is_end_stream(),
+            expected: self.records.expected(&request.url).map(|digest| digest.0.to_vec()).unwrap_or_default(),
             trace: trace::place(&context),
         };
         let reply = async {
@@ -120,6 +125,7 @@ impl Web {
         let target = Target { site, front: header.front, path: header.path, query: header.query };
         let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted };
         let request = Request { role, ..Request::new(target, fields::decode(header.fields)?, peer)? };
+        self.records.expect(&request.url, header.expected.try_into().ok().map(Sha256));
         let context = trace::answer(request.url.as_name(), &header.trace);
         let body = if header.has_body { body } else { Body::empty() };
         Some(self.answer(header.method.parse().ok()?, request, body).with_context(context).await)

@@ -59,13 +59,14 @@ impl Web {
         request: &Request,
         headers: &HeaderMap,
     ) -> Result<(Response, FetchedFrom), Away> {
-        if request.role <= Role::Fetcher && !self.records.is_nameless(&request.url) {
+        if request.role <= Role::Fetcher {
             for node in self.holders(request) {
                 if let Some(found) = self.try_node(node, Role::Holder, request, headers).await {
                     return Ok(found);
                 }
             }
-            if let Some(node) = self.fetcher(request).await
+            if !self.records.is_nameless(request)
+                && let Some(node) = self.fetcher(request).await
                 && let Some(found) = self.try_node(node, Role::Fetcher, request, headers).await
             {
                 return Ok(found);
@@ -167,7 +168,7 @@ impl Web {
             let answer = self.neighbours.call(arbiter, &CLAIMS, |_| claim, ARBITER).await.ok()?;
             NodeId::new(u64::from_be_bytes(*answer.first_chunk()?))?
         };
-        // One failure may have been the end of a copy that was still growing.
+        // The fetcher gets a second chance: asked as a holder, it breaks off at the first chunk that has not come yet.
         let failed = request.failed.lock().unwrap_or_else(PoisonError::into_inner);
         (fetcher != this && failed.iter().filter(|node| **node == fetcher).count() < 2).then_some(fetcher)
     }
