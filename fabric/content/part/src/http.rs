@@ -120,7 +120,7 @@ async fn read(files: &Arc<Files>, request: &Parts) -> Result<Response, Failure> 
     let uri = &request.uri;
     let name = name(uri.path()).map_err(Failure::gone)?;
     if name.as_name().len() < 2 {
-        return Ok(listing::listing(request, &folder_of(files.origins())));
+        return Ok(listing::listing(request, folder_of(files.origins()).into()));
     }
     for _ in 0..ATTEMPTS {
         let thing = files.find(name.as_name()).await?;
@@ -128,7 +128,7 @@ async fn read(files: &Arc<Files>, request: &Parts) -> Result<Response, Failure> 
             if !uri.path().ends_with('/') {
                 return Ok(to_folder(uri));
             }
-            return Ok(listing::listing(request, &thing));
+            return Ok(listing::listing(request, thing));
         };
         if uri.path().ends_with('/') {
             return Err(Failure::gone("this is a file: ask without the slash at the end"));
