@@ -4,28 +4,29 @@
 //! refused, also if it is made while the path is resolved.
 
 mod reading;
+mod version;
 
-use std::ffi::{CStr, CString};
-use std::fs::{File as Opened, Metadata};
+use std::ffi::CStr;
+use std::fs::File as Opened;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::outside::Distance;
 use fabric_content::{OriginError, chunk};
 use futures_util::future::BoxFuture;
-use naming::{Component, Digest, NameRef};
+use naming::{Component, NameRef};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
-use nix::sys::stat::{SFlag, fstatat};
+use nix::sys::stat::{SFlag, fstat, fstatat};
 
 use super::Origin;
-use reading::{Reading, Version};
+use reading::Reading;
+use version::{Version, describe};
 
 use crate::wire::{Entry, Failure, File, Thing};
 
@@ -33,8 +34,8 @@ use crate::wire::{Entry, Failure, File, Thing};
 const MAX_ENTRIES: usize = 2_000_000;
 /// Attempts to open a file, at most.
 const ATTEMPTS: usize = 1000;
-/// The clock that Linux takes the times of files from may stand still for so long.
-const TICK: Duration = Duration::from_millis(10);
+/// A file that has changed within this time may still be growing.
+const RECENT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct Folder {
@@ -95,6 +96,9 @@ impl Folder {
             Errno::EXDEV | Errno::ELOOP => {
                 OriginError::Refused("a symbolic link leads out of the origin's folder".to_owned())
             }
+            Errno::ENXIO | Errno::ENODEV => {
+                OriginError::Refused("only files and folders are served".to_owned())
+            }
             other => OriginError::Unavailable(format!("cannot open the file: {}", other.desc())),
         })
     }
@@ -111,89 +115,76 @@ impl Folder {
         if metadata.is_dir() {
             return Ok(Thing { file: None, entries: self.entries(path, opened)? });
         }
-        Ok(Thing { file: Some(describe(&metadata)?), entries: Vec::new() })
+        let file = describe(&metadata)?;
+        // Kept from now on, because a reader may get its first chunks from copies. A file of one chunk is read before the reply
+        // begins: if it changes, the reader begins anew.
+        let may_grow = version::age(&metadata).is_none_or(|age| age < RECENT);
+        if (file.length > chunk::CHUNK_LEN || may_grow)
+            && self.reading.find(path, file.version).is_none()
+            && let Ok(version) = Version::new(opened, metadata)
+        {
+            self.reading.keep(path, file.version, &Arc::new(version));
+        }
+        Ok(Thing { file: Some(file), entries: Vec::new() })
     }
 
-    /// Lists a folder. Leaves out what cannot be read: pipes, devices, and links that lead out of the origin.
+    /// Lists a folder. An error fails the whole listing: programs that mirror a folder delete the files that are not listed.
     fn entries(&self, path: NameRef<'_>, folder: Opened) -> Result<Vec<Entry>, OriginError> {
-        let failed =
-            |error: Errno| OriginError::Unavailable(format!("cannot list the folder: {}", error.desc()));
-        let mut folder = Dir::from_fd(OwnedFd::from(folder)).map_err(failed)?;
-        let names = folder.iter().filter_map(Result::ok).map(|entry| entry.file_name().to_owned());
-        let names = names.filter(|name| !matches!(name.to_bytes(), b"." | b".."));
-        let names: Vec<_> = names.take(MAX_ENTRIES + 1).collect();
+        let mut folder = Dir::from_fd(OwnedFd::from(folder)).map_err(unlistable)?;
+        let names = folder.iter().map(|entry| entry.map(|entry| entry.file_name().to_owned()));
+        let names =
+            names.filter(|name| !name.as_ref().is_ok_and(|name| matches!(name.to_bytes(), b"." | b"..")));
+        let mut names: Vec<_> = names.take(MAX_ENTRIES + 1).collect::<Result<_, _>>().map_err(unlistable)?;
         if names.len() > MAX_ENTRIES {
             let text = format!(
                 "the folder has more than {MAX_ENTRIES} entries, which are not listed; ask for its files"
             );
             return Err(OriginError::Refused(text));
         }
-        let stat = |name: &CStr| {
-            let stat = fstatat(folder.as_fd(), name, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
-            let kind = SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits());
-            if kind == SFlag::S_IFLNK {
-                let linked = path.child(Component::generic(name.to_bytes())).ok()?;
-                let metadata = self.opened(linked.as_name()).ok()?.metadata().ok()?;
-                return (metadata.is_file() || metadata.is_dir())
-                    .then(|| (metadata.is_dir(), metadata.size(), metadata.mtime()));
-            }
-            (kind == SFlag::S_IFREG || kind == SFlag::S_IFDIR).then_some((
-                kind == SFlag::S_IFDIR,
-                stat.st_size as u64,
-                stat.st_mtime,
-            ))
+        names.sort_unstable();
+        names.into_iter().filter_map(|name| self.entry(path, &folder, &name).transpose()).collect()
+    }
+
+    /// Describes an entry of a folder. `None` if it is gone or not served: a pipe, a device, or a link that leads out of the origin.
+    fn entry(&self, path: NameRef<'_>, folder: &Dir, name: &CStr) -> Result<Option<Entry>, OriginError> {
+        let kind = |mode| SFlag::from_bits_truncate(mode & SFlag::S_IFMT.bits());
+        let mut stat = match fstatat(folder.as_fd(), name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Err(Errno::ENOENT) => return Ok(None),
+            stat => stat.map_err(unlistable)?,
         };
-        let entry = |name: CString| {
-            let (is_folder, size, modified) = stat(&name)?;
-            Some(Entry {
-                name: Bytes::copy_from_slice(name.to_bytes()),
-                is_folder,
-                length: if is_folder { 0 } else { size },
-                modified: modified.max(0) as u64,
-            })
-        };
-        let mut entries: Vec<Entry> = names.into_iter().filter_map(entry).collect();
-        entries.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(entries)
+        if kind(stat.st_mode) == SFlag::S_IFLNK {
+            let Ok(link) = path.child(Component::generic(name.to_bytes())) else { return Ok(None) };
+            stat = match self.opened(link.as_name()) {
+                Err(OriginError::Gone | OriginError::Refused(_)) => return Ok(None),
+                opened => fstat(opened?).map_err(unlistable)?,
+            };
+        }
+        let is_folder = kind(stat.st_mode) == SFlag::S_IFDIR;
+        Ok((is_folder || kind(stat.st_mode) == SFlag::S_IFREG).then(|| Entry {
+            name: Bytes::copy_from_slice(name.to_bytes()),
+            is_folder,
+            length: if is_folder { 0 } else { stat.st_size as u64 },
+            modified: stat.st_mtime.max(0) as u64,
+        }))
     }
 
     fn read_now(&self, path: NameRef<'_>, file: File, index: u64) -> Result<Bytes, OriginError> {
-        let opened = match self.reading.find(path, file.version) {
-            Some(opened) => opened,
+        let version = match self.reading.find(path, file.version) {
+            Some(version) => version,
             None => {
                 let opened = self.opened(path)?;
                 let metadata = opened.metadata().map_err(unreadable)?;
                 if describe(&metadata)? != file {
                     return Err(OriginError::Changed);
                 }
-                let opened = Arc::new(Version { file: opened, content: content_of(&metadata) });
-                self.reading.keep(path, file.version, &opened);
-                opened
+                let version = Arc::new(Version::new(opened, metadata)?);
+                if file.length > chunk::CHUNK_LEN {
+                    self.reading.keep(path, file.version, &version);
+                }
+                version
             }
         };
-        let Version { file: opened, content } = &*opened;
-        let metadata = opened.metadata().map_err(unreadable)?;
-        // Until the clock of files has moved, another write would leave the times of the file as they are.
-        if let Some(left) = last_change(&metadata).elapsed().ok().and_then(|age| TICK.checked_sub(age)) {
-            std::thread::sleep(left);
-        }
-        let is_same = || {
-            let now = opened.metadata().map_err(unreadable)?;
-            // A file that was replaced has another change time since then, but is the same.
-            let is_old = now.nlink() == 0 && content_of(&now) == *content;
-            Ok::<_, OriginError>(is_old || describe(&now)? == file)
-        };
-        let mut bytes = chunk::with_room(chunk::len_of(file.length, index), 0);
-        // Compared after reading as well: a writer may have come in between.
-        if !is_same()? {
-            return Err(OriginError::Changed);
-        }
-        match opened.read_exact_at(chunk::room(&mut bytes), index * chunk::CHUNK_LEN) {
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(OriginError::Changed),
-            Err(error) => Err(unreadable(error)),
-            Ok(()) if !is_same()? => Err(OriginError::Changed),
-            Ok(()) => Ok(bytes.freeze()),
-        }
+        version.read(index, || self.opened(path).ok()?.metadata().ok())
     }
 
     /// Runs on a thread that may wait for the disk.
@@ -247,28 +238,9 @@ fn unreadable(error: std::io::Error) -> OriginError {
     OriginError::Unavailable(format!("cannot read the file: {error}"))
 }
 
-/// Returns when a file was written, replaced or changed in another way, whichever is later.
-fn last_change(metadata: &Metadata) -> SystemTime {
-    let time = |seconds: i64, nanos: i64| UNIX_EPOCH + Duration::new(seconds.max(0) as u64, nanos as u32);
-    time(metadata.mtime(), metadata.mtime_nsec()).max(time(metadata.ctime(), metadata.ctime_nsec()))
-}
-
-/// Returns what a write changes.
-fn content_of(metadata: &Metadata) -> (u64, i64, i64) {
-    (metadata.size(), metadata.mtime(), metadata.mtime_nsec())
-}
-
-/// The version is made of what changes when a file is replaced or written. The change time is a part of it, because programs such as
-/// `tar` set the time of the last write.
-fn describe(metadata: &Metadata) -> Result<File, OriginError> {
-    if !metadata.is_file() {
-        return Err(OriginError::Refused("only files and folders are served".to_owned()));
-    }
-    let identity = [metadata.dev(), metadata.ino(), metadata.size()].map(u64::to_le_bytes);
-    let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
-    let digest = Digest::of([identity.concat(), times.map(i64::to_le_bytes).concat()].concat().as_slice());
-    let version = digest.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
-    Ok(File { version, length: metadata.size(), modified: metadata.mtime().max(0) as u64 })
+fn unlistable(error: Errno) -> OriginError {
+    let text = format!("cannot list the folder: {}", error.desc());
+    if error == Errno::EACCES { OriginError::Refused(text) } else { OriginError::Unavailable(text) }
 }
 
 #[cfg(test)]

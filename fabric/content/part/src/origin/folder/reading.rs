@@ -1,18 +1,21 @@
 //! Files that are being read. They stay open, so that readers get the old version to its end when a file is replaced.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use fabric_content::chunk::CHUNK_LEN;
 use naming::{Name, NameRef};
 
-/// How long a file stays open after its last read.
-const LIFETIME: Duration = Duration::from_secs(60);
+use super::version::Version;
+
+/// How long a file stays open after its last use. Its readers may pause or read from copies meanwhile, also on other nodes. A removed
+/// file takes its space on disk for so long.
+const LIFETIME: Duration = Duration::from_secs(600);
 /// Pause between two looks for files to close.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Files that are open at a time. Further ones are opened for each read.
-const MAX_OPEN: usize = 1024;
+/// Files that are open at a time. Files of one chunk are closed first, then those that were unused for longest.
+pub(super) const MAX_OPEN: usize = 1024;
 
 /// A path and a version.
 type Key = (Name, u64);
@@ -23,13 +26,6 @@ pub(super) struct Reading(Mutex<HashMap<Key, Open>>);
 struct Open {
     version: Arc<Version>,
     used: Instant,
-}
-
-/// One version of a file.
-pub(super) struct Version {
-    pub(super) file: File,
-    /// What a write changes: the length, and the time of the last write.
-    pub(super) content: (u64, i64, i64),
 }
 
 impl Reading {
@@ -45,7 +41,10 @@ impl Reading {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let mut files = self.files();
         if files.len() >= MAX_OPEN {
-            return;
+            let least = files.iter().min_by_key(|(_, open)| (open.version.length() > CHUNK_LEN, open.used));
+            if let Some(key) = least.map(|(key, _)| key.clone()) {
+                files.remove(&key);
+            }
         }
         if files.is_empty() {
             runtime.spawn(close_unused(Arc::downgrade(self)));

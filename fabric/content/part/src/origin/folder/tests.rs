@@ -1,11 +1,14 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
-use std::os::unix::fs::symlink;
+use std::io::Write as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 
 use naming::Name;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::Mode;
 use tempfile::TempDir;
 
+use super::version::TICK;
 use super::*;
 
 struct Served {
@@ -30,6 +33,13 @@ impl Served {
 
     fn find(&self, name: &str) -> Result<Thing, OriginError> {
         self.folder.find_now(name.parse::<Name>().unwrap().as_name())
+    }
+
+    /// Writes a file of two chunks, and describes it. The next change gets another time.
+    fn large(&self, name: &str) -> File {
+        std::fs::write(self.path(name), vec![1; 2 * chunk::CHUNK_LEN as usize]).unwrap();
+        std::thread::sleep(TICK);
+        self.find(&format!("/{name}")).unwrap().file.unwrap()
     }
 
     fn read(&self, name: &str, file: File) -> Result<Bytes, OriginError> {
@@ -137,4 +147,70 @@ fn a_file_is_read_when_the_next_write_changes_its_time() {
     served.read("/new", served.find("/new").unwrap().file.unwrap()).unwrap();
     let modified = served.path("new").metadata().unwrap().modified().unwrap();
     assert!(modified.elapsed().unwrap() >= TICK);
+}
+
+#[tokio::test]
+async fn a_version_outlives_its_path_before_its_first_read() {
+    let served = Served::new();
+    let [removed, renamed, linked] = ["removed", "renamed", "linked"].map(|name| served.large(name));
+    std::fs::remove_file(served.path("removed")).unwrap();
+    std::fs::rename(served.path("renamed"), served.path("renamed.old")).unwrap();
+    std::fs::hard_link(served.path("linked"), served.path("linked.old")).unwrap();
+    std::fs::rename(served.path("sub/a"), served.path("linked")).unwrap();
+    for (name, file) in [("/removed", removed), ("/renamed", renamed), ("/linked", linked)] {
+        assert_eq!(served.read(name, file).map(|data| data[0]), Ok(1), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn small_files_leave_room_for_large_ones() {
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
+    let served = Served::new();
+    let before = served.large("before");
+    for number in 0..reading::MAX_OPEN {
+        std::fs::write(served.path(&number.to_string()), "small").unwrap();
+        served.find(&format!("/{number}")).unwrap();
+    }
+    for (name, file) in [("before", before), ("after", served.large("after"))] {
+        std::fs::remove_file(served.path(name)).unwrap();
+        assert!(served.read(&format!("/{name}"), file).is_ok(), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_growing_file_is_served_as_long_as_it_was() {
+    let served = Served::new();
+    let old = served.find("/sub/a").unwrap().file.unwrap();
+    Opened::options().append(true).open(served.path("sub/a")).unwrap().write_all(b"bet").unwrap();
+    assert_eq!(served.read("/sub/a", old).unwrap(), "alpha");
+    assert_eq!(served.read("/sub/a", served.find("/sub/a").unwrap().file.unwrap()).unwrap(), "alphabet");
+    std::fs::write(served.path("sub/a"), "longer, but no append").unwrap();
+    assert_eq!(served.read("/sub/a", old).unwrap_err(), OriginError::Changed);
+}
+
+#[tokio::test]
+async fn a_write_that_restores_the_time_ends_a_version() {
+    let served = Served::new();
+    let old = served.large("b");
+    let writer = Opened::options().write(true).open(served.path("b")).unwrap();
+    let time = writer.metadata().unwrap().modified().unwrap();
+    writer.write_all_at(b"new", chunk::CHUNK_LEN / 2).unwrap();
+    writer.set_modified(time).unwrap();
+    assert_eq!(served.read("/b", old).err(), Some(OriginError::Changed));
+}
+
+#[test]
+fn a_folder_whose_entries_are_hidden_is_not_listed_as_empty() {
+    let served = Served::new();
+    let allow =
+        |path: &Path, mode| std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+    allow(served.place.path(), 0o755);
+    allow(&served.path("sub"), 0o444);
+    // Root may look into any folder, so this thread acts as nobody. Other users stay who they are.
+    let user = nix::unistd::setfsuid(65534.into());
+    let listed = served.find("/sub");
+    nix::unistd::setfsuid(user);
+    allow(&served.path("sub"), 0o755);
+    assert!(matches!(listed, Err(OriginError::Refused(_))), "{listed:?}");
 }
