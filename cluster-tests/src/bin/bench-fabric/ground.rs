@@ -1,88 +1,165 @@
-//! What is measured: nodes, nginx, and the file behind them.
+//! The servers: an origin, and nodes and nginx as caches in front of it.
 
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use cluster_tests::bench::cpu_time;
 use cluster_tests::fleet::{CLIENT, Fleet, address};
 use cluster_tests::nginx::Nginx;
 
-/// Has memory for the files of all rounds, as nginx has in the page cache.
-pub(crate) const LARGE: u64 = 1;
-/// Has too little memory for it, and reads from its disk.
-pub(crate) const SMALL: u64 = 2;
-const ORIGIN: u16 = 8000;
-const PROXY: u16 = 8001;
+use crate::reader;
 
-/// The servers, and the file.
+/// The node with the directory. It starts first.
+pub(crate) const FIRST: u64 = 1;
+/// The least memory that a node accepts.
+pub(crate) const LEAST_MEMORY_BYTES: u64 = 64 << 20;
+const ORIGIN_PORT: u16 = 8000;
+const NGINX_PORT: u16 = 8001;
+const NODE_PORT: u16 = 8002;
+
+/// The servers of a case, in a network namespace of their own. Each node is in another rack.
 pub(crate) struct Ground {
+    /// The address at which caches reach the origin.
+    pub(crate) upstream: SocketAddr,
     // Dropped before the folder of the fleet.
-    proxy: Nginx,
+    proxies: Vec<Nginx>,
     _origin: Nginx,
     pub(crate) fleet: Fleet,
 }
 
-/// A program that serves the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Server {
-    SmartSwitch(u64),
-    Nginx,
+/// A node or an nginx that runs.
+pub(crate) struct Cache {
+    pub(crate) address: SocketAddr,
+    processes: Vec<u32>,
+}
+
+impl Cache {
+    /// Returns the seconds of processor time that the cache has used.
+    pub(crate) fn cpu_s(&self) -> f64 {
+        self.processes.iter().copied().filter_map(cpu_time::of).sum::<Duration>().as_secs_f64()
+    }
+}
+
+/// When nginx asks the origin about a file that it has.
+#[derive(Clone, Copy)]
+pub(crate) enum Revalidation {
+    Never,
+    /// With a conditional request, as a node does by default.
+    EachTime,
 }
 
 impl Ground {
-    /// Starts everything. The origin has the same file under a name for each round, so that each round begins without copies.
-    pub(crate) fn build(bytes: u64, rounds: usize) -> Result<Self, Box<dyn Error>> {
-        let mut fleet = Fleet::prepare("bench-fabric", &[LARGE]);
-        let folder = fleet.path("files");
-        fs::create_dir(&folder)?;
-        io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut File::create(folder.join("0"))?)?;
-        (1..rounds).try_for_each(|round| fs::hard_link(folder.join("0"), folder.join(round.to_string())))?;
-        let at = |port: u16| SocketAddr::from((address(CLIENT), port));
-        let serve = format!("root {};", folder.display());
-        let origin = Nginx::start(&fleet.path("origin"), at(ORIGIN), "", &serve)?;
-        let cache =
-            format!("proxy_cache_path {} keys_zone=bench:10m max_size=100g;", fleet.path("cache").display());
-        let pass = format!(
-            "location / {{ proxy_pass http://{}; proxy_cache bench; proxy_cache_valid 1h; proxy_cache_lock on; }}",
-            at(ORIGIN)
+    /// Starts an origin that serves the folder `files`.
+    pub(crate) fn new(files: &Path) -> Result<Self, Box<dyn Error>> {
+        let fleet = Fleet::prepare("bench-fabric", &[FIRST]);
+        let upstream = (address(CLIENT), ORIGIN_PORT).into();
+        // Only nginx reads `X-Accel-Expires`. With a time in the past it keeps a file, and revalidates it for each request.
+        let serve = format!(
+            "root {files:?}; access_log off; keepalive_requests 1000000; add_header X-Accel-Expires @1;
+             location /v2/ {{ access_log {:?} bytes; }}",
+            fleet.path("sent"),
         );
-        let proxy = Nginx::start(&fleet.path("proxy"), at(PROXY), &cache, &pass)?;
-
-        fleet.configure(SMALL, &[LARGE], "");
-        let capacity = (rounds as u64 + 1) * bytes * 5 / 4 + (1 << 30);
-        for (node, memory) in [(LARGE, (rounds as u64 + 1) * bytes), (SMALL, 64 << 20)] {
-            let disk = fleet.data(node).join("content");
-            let content = format!(
-                "[content]\nlisten = \"{}:9340\"\nclients = [\"10.64.0.0/24\"]\nmemory = \"{}MiB\"\ndisk = {disk:?}\n\
-                 capacity = \"{}MiB\"\n[[origin]]\nname = \"files\"\nurl = \"http://{}/\"\n",
-                address(node),
-                memory >> 20,
-                capacity >> 20,
-                at(ORIGIN),
-            );
-            fleet.add_sections(node, &content);
-            fleet.start(node);
-        }
-        Ok(Self { proxy, _origin: origin, fleet })
+        let origin = Nginx::start(&fleet.path("origin"), upstream, "log_format bytes $bytes_sent;", &serve)?;
+        (1..=3).try_for_each(|rack| random_file(&files.join(format!("probe-{rack}")), 1 << 20))?;
+        Ok(Self { upstream, proxies: Vec::new(), _origin: origin, fleet })
     }
 
-    /// The address of a server, and the path of the file of a round.
-    pub(crate) fn file(&self, server: Server, round: usize) -> (SocketAddr, String) {
-        match server {
-            Server::SmartSwitch(node) => ((address(node), 9340).into(), format!("/files/{round}")),
-            Server::Nginx => ((address(CLIENT), PROXY).into(), format!("/{round}")),
+    /// Starts a node whose disk has room for `disk_bytes` of files. `keys` go into its `[[origin]]`.
+    pub(crate) fn node(&mut self, node: u64, memory_bytes: u64, disk_bytes: u64, keys: &str) -> Cache {
+        if node != FIRST {
+            self.fleet.configure(node, &[FIRST], "");
         }
+        let address = SocketAddr::from((address(node), NODE_PORT));
+        let content = format!(
+            "[content]\nlisten = \"{}:9340\"\nclients = [\"10.64.0.0/24\"]\nmemory = \"{}MiB\"\ndisk = {:?}\n\
+             capacity = \"{}MiB\"\n[[origin]]\nname = \"files\"\nurl = \"http://{}/\"\nlisten = \"{address}\"\n{keys}\n",
+            address.ip(),
+            memory_bytes.max(LEAST_MEMORY_BYTES) >> 20,
+            self.fleet.data(node).join("content"),
+            (disk_bytes >> 20) * 5 / 4 + 1024,
+            self.upstream,
+        );
+        self.fleet.add_sections(node, &content);
+        self.fleet.start(node);
+        // A node that has published a copy is connected to the origin and to the directory.
+        self.fleet.wait("a first file", |_| reader::read(address, &[format!("/probe-{node}")]).ok());
+        self.wait_published(node, 1);
+        Cache { address, processes: vec![self.fleet.process_id(node)] }
     }
 
-    /// The processor time that a server has used.
-    pub(crate) fn cpu_time(&self, server: Server) -> Duration {
-        let processes = match server {
-            Server::SmartSwitch(node) => vec![self.fleet.process_id(node)],
-            Server::Nginx => self.proxy.workers(),
+    /// Starts nginx as a caching proxy. Its slices are as long as a node's chunks.
+    pub(crate) fn nginx(&mut self, revalidation: Revalidation) -> Result<Cache, Box<dyn Error>> {
+        let rack = self.proxies.len() as u64 + 1;
+        let (address, folder) =
+            ((address(rack), NGINX_PORT).into(), self.fleet.path(&format!("proxy-{rack}")));
+        let http = format!(
+            "proxy_cache_path {:?} keys_zone=bench:10m use_temp_path=off;
+             upstream origin {{ server {}; keepalive 64; keepalive_requests 1000000; }}",
+            folder.join("cache"),
+            self.upstream,
+        );
+        let validity = match revalidation {
+            Revalidation::Never => "proxy_ignore_headers X-Accel-Expires; proxy_cache_valid 200 206 1h;",
+            Revalidation::EachTime => "proxy_cache_revalidate on;",
         };
-        processes.into_iter().filter_map(cpu_time::of).sum()
+        let server = format!(
+            "access_log off; keepalive_requests 1000000; tcp_nopush on; open_file_cache max=4096;
+             location / {{
+               proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';
+               proxy_buffers 16 64k; proxy_temp_file_write_size 512k;
+               slice 1m; proxy_set_header Range $slice_range;
+               proxy_cache bench; proxy_cache_key $uri$slice_range; proxy_cache_lock on; {validity}
+             }}"
+        );
+        let proxy = Nginx::start(&folder, address, &http, &server)?;
+        reader::read(address, &[format!("/probe-{rack}")])?;
+        // A worker for each core, and the cache's manager and loader. The loader is the last, and ends after a minute.
+        let workers = std::thread::available_parallelism()?.get();
+        let mut processes = self
+            .fleet
+            .wait("nginx's workers", |_| Some(proxy.workers()).filter(|all| all.len() >= workers + 2));
+        processes.pop();
+        self.proxies.push(proxy);
+        Ok(Cache { address, processes })
     }
+
+    /// Returns the number of chunks that a node has written to its disk and published.
+    pub(crate) fn published(&self, node: u64) -> u64 {
+        self.fleet.wait("a status", |fleet| {
+            fleet.admin(node).status().ok()?["content"]["published_copies"].as_u64()
+        })
+    }
+
+    /// Waits until a node has published so many chunks since its start.
+    pub(crate) fn wait_published(&self, node: u64, chunks: u64) {
+        self.fleet.wait("copies in the directory", |_| (self.published(node) >= chunks).then_some(()));
+    }
+
+    /// Returns the bytes that the origin sent for paths below `/v2/`. Ends the caches first: a reply is logged when it ends.
+    pub(crate) fn registry_bytes(mut self) -> Result<u64, Box<dyn Error>> {
+        self.proxies.clear();
+        self.fleet.running().into_iter().for_each(|node| self.fleet.kill(node));
+        Ok(fs::read_to_string(self.fleet.path("sent"))?
+            .lines()
+            .map(str::parse::<u64>)
+            .sum::<Result<_, _>>()?)
+    }
+}
+
+/// Writes a file with random bytes. It is an hour old, because a cache may distrust a file that has just changed.
+pub(crate) fn random_file(path: &Path, bytes: u64) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut file)?;
+    file.set_modified(SystemTime::now() - Duration::from_secs(3600))?;
+    // Else the kernel writes it during a measurement.
+    file.sync_data()
+}
+
+/// Returns the programs in the order of a round. They take turns in being the first.
+pub(crate) fn in_turn<T>(programs: &[T], round: usize) -> impl Iterator<Item = &T> {
+    programs.iter().cycle().skip(round).take(programs.len())
 }

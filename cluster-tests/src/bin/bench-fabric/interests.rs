@@ -35,7 +35,7 @@ const NODE: MacAddr = MacAddr([0x02, 0, 0, 0x77, 0, 0xfe]);
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 
 /// Millions of packets a second.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Capacity {
     /// Interests that one core answers. Median.
     pub(crate) hit_mpps: f64,

@@ -1,5 +1,7 @@
 //! What is printed and saved.
 
+use std::collections::BTreeMap;
+
 use cluster_tests::bench::plot::{Bar, BarChart, Group};
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
@@ -8,7 +10,12 @@ use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
 use crate::interests::Capacity;
+use crate::reader::Measured;
+use crate::small::FILE_BYTES;
 use crate::spine::READ_BYTES;
+
+pub(crate) const NODE: &str = "SmartSwitch";
+pub(crate) const NGINX: &str = "nginx";
 
 /// One measurement.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +36,13 @@ pub(crate) struct Report {
     ratio_to_nginx: Ratios,
     pub(crate) ablation: Ablation,
     /// Interests on the packet path.
-    pub(crate) capacity: Capacity,
+    pub(crate) capacity: Option<Capacity>,
+    /// The large file.
     rows: Vec<Row>,
+    /// Files of 4 KB, by case and program.
+    small_files: BTreeMap<String, BTreeMap<&'static str, Requests>>,
+    /// Pulls of the image, by program.
+    image: BTreeMap<&'static str, Pulls>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -39,15 +51,34 @@ struct Ratios {
     hot: Option<Spread>,
     hot_one_reader: Option<Spread>,
     cold: Option<Spread>,
+    /// By case.
+    small_files: BTreeMap<String, Spread>,
+    image: Option<Spread>,
+}
+
+/// All rounds of one program with small files.
+#[derive(Debug, Default, Serialize)]
+struct Requests {
+    requests_per_s: Vec<f64>,
+    cpu_us_per_request: Vec<f64>,
+}
+
+/// All rounds of one program with the image.
+#[derive(Debug, Default, Serialize)]
+struct Pulls {
+    seconds: Vec<f64>,
+    /// Processor time of the three caches together.
+    cpu_s: Vec<f64>,
+    origin_bytes: Vec<u64>,
 }
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Ablation {
-    pub(crate) spine_bytes: SpineBytes,
+    pub(crate) spine_bytes: Option<SpineBytes>,
 }
 
 /// Bytes between racks, of [`READ_BYTES`] that were read.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct SpineBytes {
     pub(crate) lce_any: u64,
     pub(crate) lce_nearest: u64,
@@ -67,12 +98,11 @@ struct Row {
 impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
-        let (ratio_to_nginx, ablation) = (Ratios::default(), Ablation::default());
-        let capacity = Capacity::default();
-        Self { run: Run::begin(rounds), ratio_to_nginx, ablation, capacity, rows: Vec::new() }
+        let (ratio_to_nginx, ablation, capacity, rows, small_files, image) = Default::default();
+        Self { run: Run::begin(rounds), ratio_to_nginx, ablation, capacity, rows, small_files, image }
     }
 
-    /// Adds the measurement of a round.
+    /// Adds a round with the large file.
     pub(crate) fn add(&mut self, case: &'static str, program: &'static str, sample: Sample) {
         let known = self.rows.iter().position(|row| (row.case, row.program) == (case, program));
         let at = known.unwrap_or_else(|| {
@@ -83,11 +113,34 @@ impl Report {
         self.rows[at].cpu_s_per_gb.extend(sample.cpu_s_per_gb);
     }
 
+    /// Adds a round with small files.
+    pub(crate) fn add_small(&mut self, case: &str, program: &'static str, measured: Measured) {
+        let rounds = self.small_files.entry(case.to_owned()).or_default().entry(program).or_default();
+        let requests = (measured.bytes / FILE_BYTES) as f64;
+        rounds.requests_per_s.push(requests / measured.seconds);
+        rounds.cpu_us_per_request.push(measured.cpu_s * 1e6 / requests);
+    }
+
+    /// Adds a round with the image.
+    pub(crate) fn add_image(&mut self, program: &'static str, measured: Measured, origin_bytes: u64) {
+        let rounds = self.image.entry(program).or_default();
+        rounds.seconds.push(measured.seconds);
+        rounds.cpu_s.push(measured.cpu_s);
+        rounds.origin_bytes.push(origin_bytes);
+    }
+
     /// Compares with nginx, once everything is measured.
     pub(crate) fn compare(&mut self) {
-        let ratio = |case| Spread::of_ratios(self.speeds(case, "SmartSwitch"), self.speeds(case, "nginx"));
+        let ratio = |case| Spread::of_ratios(self.speeds(case, NODE), self.speeds(case, NGINX));
         let (hot, hot_one_reader, cold) = (ratio("hot"), ratio("hot, one reader"), ratio("cold"));
-        self.ratio_to_nginx = Ratios { hot, hot_one_reader, cold };
+        let small_files = self.small_files.iter().filter_map(|(case, by)| {
+            Some((case.clone(), Spread::of_ratios(&by[NODE].requests_per_s, &by[NGINX].requests_per_s)?))
+        });
+        let image = self
+            .image
+            .get(NODE)
+            .and_then(|node| Spread::of_ratios(&self.image[NGINX].seconds, &node.seconds));
+        self.ratio_to_nginx = Ratios { hot, hot_one_reader, cold, small_files: small_files.collect(), image };
     }
 
     fn speeds(&self, case: &str, program: &str) -> &[f64] {
@@ -96,20 +149,56 @@ impl Report {
     }
 
     /// The four ways, and the share of all bytes that passed between racks.
-    fn shares(&self) -> [(&'static str, f64); 4] {
-        let SpineBytes { lce_any, lce_nearest, lcd_any, lcd_nearest } = self.ablation.spine_bytes;
+    fn shares(&self) -> Vec<(&'static str, f64)> {
+        let Some(SpineBytes { lce_any, lce_nearest, lcd_any, lcd_nearest }) = self.ablation.spine_bytes
+        else {
+            return Vec::new();
+        };
         let ways = [
             ("both keep, any copy", lce_any),
             ("both keep, nearest copy", lce_nearest),
             ("one keeps, any copy", lcd_any),
             ("one keeps, nearest copy", lcd_nearest),
         ];
-        ways.map(|(way, bytes)| (way, 100.0 * bytes as f64 / READ_BYTES as f64))
+        ways.map(|(way, bytes)| (way, 100.0 * bytes as f64 / READ_BYTES as f64)).into()
+    }
+
+    fn small_table(&self) -> Table {
+        let heads = ["case", "program", "requests/s", "CPU µs per request", "relative to nginx"];
+        let mut table = Table::new("Files of 4 KB", &heads);
+        for (case, programs) in &self.small_files {
+            for (&program, Requests { requests_per_s, cpu_us_per_request }) in programs {
+                let ratio = show_ratio(self.ratio_to_nginx.small_files.get(case).filter(|_| program == NODE));
+                table.row([
+                    case.clone(),
+                    program.to_owned(),
+                    show(requests_per_s, 0),
+                    show(cpu_us_per_request, 0),
+                    ratio,
+                ]);
+            }
+        }
+        table
+    }
+
+    fn image_table(&self) -> Table {
+        let heads = ["program", "seconds", "CPU seconds", "MiB from the origin", "speed relative to nginx"];
+        let mut table = Table::new("50 clients in three racks pull an image", &heads);
+        for (&program, Pulls { seconds, cpu_s, origin_bytes }) in &self.image {
+            let mib: Vec<f64> = origin_bytes.iter().map(|bytes| *bytes as f64 / f64::from(1 << 20)).collect();
+            let ratio = show_ratio(self.ratio_to_nginx.image.as_ref().filter(|_| program == NODE));
+            table.row([program.to_owned(), show(seconds, 1), show(cpu_s, 1), show(&mib, 0), ratio]);
+        }
+        table
     }
 }
 
-fn show(rounds: &[f64]) -> String {
-    Spread::of(rounds.iter().copied()).map_or_else(String::new, |spread| spread.show(2))
+fn show(rounds: &[f64], digits: usize) -> String {
+    Spread::of(rounds.iter().copied()).map_or_else(String::new, |spread| spread.show(digits))
+}
+
+fn show_ratio(ratio: Option<&Spread>) -> String {
+    ratio.map_or_else(String::new, |ratio| ratio.show(2))
 }
 
 impl report::Report for Report {
@@ -122,13 +211,13 @@ impl report::Report for Report {
         let mut speeds = Table::new("A file", &heads);
         for row in &self.rows {
             let ratio = match (row.program, row.case) {
-                ("SmartSwitch", "hot") => &self.ratio_to_nginx.hot,
-                ("SmartSwitch", "cold") => &self.ratio_to_nginx.cold,
-                ("SmartSwitch", "hot, one reader") => &self.ratio_to_nginx.hot_one_reader,
+                (NODE, "hot") => &self.ratio_to_nginx.hot,
+                (NODE, "cold") => &self.ratio_to_nginx.cold,
+                (NODE, "hot, one reader") => &self.ratio_to_nginx.hot_one_reader,
                 _ => &None,
             };
-            let ratio = ratio.as_ref().map_or_else(String::new, |ratio| ratio.show(2));
-            let (speed, cpu) = (show(&row.gb_per_s), show(&row.cpu_s_per_gb));
+            let ratio = show_ratio(ratio.as_ref());
+            let (speed, cpu) = (show(&row.gb_per_s, 2), show(&row.cpu_s_per_gb, 2));
             speeds.row([row.case.to_owned(), row.program.to_owned(), speed, cpu, ratio]);
         }
         let mut spine = Table::new("Bytes between racks", &["way", "share of all bytes that are read"]);
@@ -140,14 +229,13 @@ impl report::Report for Report {
             "Interests on one core (net_pcap, 4096 Interests by Zipf 0.99, files of 32 B)",
             &heads,
         );
-        let Capacity { hit_mpps, macswap_mpps, of_macswap } = &self.capacity;
-        let ratio = of_macswap.as_ref().map_or_else(String::new, |ratio| ratio.show(2));
-        for (program, mpps, ratio) in
-            [("testpmd macswap", macswap_mpps, "1.00".to_owned()), ("SmartSwitch, answered", hit_mpps, ratio)]
-        {
-            capacity.row([program.to_owned(), format!("{mpps:.2}"), ratio]);
+        if let Some(Capacity { hit_mpps, macswap_mpps, of_macswap }) = &self.capacity {
+            let ratio = show_ratio(of_macswap.as_ref());
+            capacity.row(["testpmd macswap".to_owned(), format!("{macswap_mpps:.2}"), "1.00".to_owned()]);
+            capacity.row(["SmartSwitch, answered".to_owned(), format!("{hit_mpps:.2}"), ratio]);
         }
-        vec![speeds, capacity, spine]
+        let tables = [speeds, self.small_table(), self.image_table(), capacity, spine];
+        tables.into_iter().filter(|table| !table.is_empty()).collect()
     }
 
     fn charts(&self) -> Vec<(&'static str, BarChart)> {
@@ -160,7 +248,7 @@ impl report::Report for Report {
             groups: self.shares().into_iter().map(bar).collect(),
             logarithmic: false,
         };
-        vec![("spine", chart)]
+        if chart.groups.is_empty() { Vec::new() } else { vec![("spine", chart)] }
     }
 
     fn failures(&self) -> Vec<&str> {

@@ -1,0 +1,56 @@
+//! Clients in three racks pull the same image at once. Each rack has a cache, which is empty at first.
+
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::ground::{Cache, Ground, Revalidation, in_turn, random_file};
+use crate::reader;
+use crate::report::{NGINX, NODE, Report};
+
+const CLIENTS: usize = 50;
+const RACKS: u64 = 3;
+/// The sizes of the layers, in percent of the image.
+const LAYERS: [u64; 3] = [60, 30, 10];
+const BLOBS: &str = "v2/app/blobs";
+
+/// Measures the pull of an image of so many MiB.
+pub(crate) fn measure(
+    files: &Path,
+    mib: u64,
+    rounds: usize,
+    report: &mut Report,
+) -> Result<(), Box<dyn Error>> {
+    let bytes = mib << 20;
+    fs::create_dir_all(files.join(BLOBS))?;
+    let layers: Vec<String> =
+        LAYERS.iter().map(|percent| layer(files, bytes * percent / 100)).collect::<Result<_, _>>()?;
+    for round in 0..rounds {
+        for &program in in_turn(&[NODE, NGINX], round) {
+            let mut ground = Ground::new(files)?;
+            let start = |rack| match program {
+                NODE => Ok(ground.node(rack, 2 * bytes, bytes, "kind = \"registry\"")),
+                _ => ground.nginx(Revalidation::Never),
+            };
+            let caches: Vec<Cache> = (1..=RACKS).map(start).collect::<Result<_, _>>()?;
+            // A client fetches its three layers at once, as containerd does.
+            let measured = reader::measure(&caches, CLIENTS * layers.len(), |reader| {
+                let (client, layer) = (reader / layers.len(), reader % layers.len());
+                reader::read(caches[client % caches.len()].address, [&layers[layer]])
+            })?;
+            report.add_image(program, measured, ground.registry_bytes()?);
+        }
+    }
+    Ok(())
+}
+
+/// Gives the origin a layer. Returns its path in URLs.
+fn layer(files: &Path, bytes: u64) -> Result<String, Box<dyn Error>> {
+    let file = files.join("layer");
+    random_file(&file, bytes)?;
+    let said = String::from_utf8(Command::new("sha256sum").arg(&file).output()?.stdout)?;
+    let path = format!("{BLOBS}/sha256:{}", said.get(..64).ok_or("sha256sum tells no digest")?);
+    fs::rename(file, files.join(&path))?;
+    Ok(format!("/{path}"))
+}
