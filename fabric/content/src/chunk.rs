@@ -82,9 +82,10 @@ pub fn len_of(length: u64, index: u64) -> usize {
 
 /// Makes a chunk with room for `len` bytes of data, all zero. Fill [`room`], and append `appendix` bytes, if there are any.
 pub fn with_room(len: usize, appendix: usize) -> BytesMut {
-    let mut chunk = BytesMut::zeroed(HEADER + len + appendix);
-    chunk.truncate(HEADER + len);
-    chunk[..HEADER].copy_from_slice(&(len as u32).to_le_bytes());
+    // Not `BytesMut::zeroed`: jemalloc clears a large block by giving its pages back to the kernel, and each page then faults again.
+    let mut chunk = BytesMut::with_capacity(HEADER + len + appendix);
+    chunk.extend_from_slice(&(len as u32).to_le_bytes());
+    chunk.resize(HEADER + len, 0);
     chunk
 }
 
