@@ -106,11 +106,12 @@ impl Ground {
             Revalidation::Never => "proxy_ignore_headers X-Accel-Expires; proxy_cache_valid 200 206 1h;",
             Revalidation::EachTime => "proxy_cache_revalidate on;",
         };
+        // More buffers make nginx slower: it holds those of all slices until the reply ends.
         let server = format!(
             "access_log off; keepalive_requests 1000000; tcp_nopush on; open_file_cache max=4096;
              location / {{
                proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';
-               proxy_buffers 16 64k; proxy_temp_file_write_size 512k;
+               proxy_buffers 4 32k;
                slice 1m; proxy_set_header Range $slice_range;
                proxy_cache bench; proxy_cache_key $uri$slice_range; proxy_cache_lock on; {validity}
              }}"
