@@ -60,7 +60,7 @@ impl Ground {
         // Only nginx reads `X-Accel-Expires`. With a time in the past it keeps a file, and revalidates it for each request.
         let serve = format!(
             "root {files:?}; access_log off; keepalive_requests 1000000; add_header X-Accel-Expires @1;
-             location /v2/ {{ access_log {:?} bytes; }}",
+             location /v2/ {{ default_type application/octet-stream; access_log {:?} bytes; }}",
             fleet.path("sent"),
         );
         let origin = Nginx::start(&fleet.path("origin"), upstream, "log_format bytes $bytes_sent;", &serve)?;
