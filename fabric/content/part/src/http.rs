@@ -10,6 +10,7 @@ mod reply;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
@@ -51,7 +52,12 @@ impl Frontend {
             .load(Ordering::Relaxed)
             .then(|| log::Line::begin(origin, peer.address, &request));
         let context = trace::request(self.sampling, request.uri().path());
-        let reply = self.route(origin, peer, request).with_context(context).await;
+        let misses_continue = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
+        let mut reply = self.route(origin, peer, request).with_context(context).await;
+        if misses_continue {
+            // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.
+            reply.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
+        }
         match line {
             Some(line) => line.follow(reply),
             None => reply,

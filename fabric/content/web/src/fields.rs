@@ -24,7 +24,7 @@ const OF_CONNECTION: [HeaderName; 9] = [
 ];
 
 /// Whether a field is one that clients send by habit, and that gives no rights. Any other field may be a credential.
-pub(crate) fn is_harmless(name: &HeaderName) -> bool {
+pub fn is_harmless(name: &HeaderName) -> bool {
     const STARTS: [&str; 5] = ["accept", "if-", "pacote-", "sec-ch-", "sec-fetch-"];
     const NAMES: [&str; 18] = [
         "cache-control",

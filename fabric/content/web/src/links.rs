@@ -2,6 +2,7 @@
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::percent_decode_str;
 
 use crate::{Place, Rules};
 
@@ -27,7 +28,9 @@ impl<'a> Links<'a> {
     pub fn resolve<'p>(&self, path: &'p str) -> (&'a Place, &'p str) {
         let linked = path.strip_prefix(LINKED).and_then(|rest| {
             let (host, path) = rest.split_at(rest.find('/')?);
-            self.rules.links.iter().find_map(|place| Some((place, place.below(host, path)?)))
+            // pip encodes the colon before a port.
+            let host = percent_decode_str(host).decode_utf8_lossy();
+            self.rules.links.iter().find_map(|place| Some((place, place.below(&host, path)?)))
         });
         linked.unwrap_or((self.origin, path))
     }

@@ -21,10 +21,12 @@ pub struct Rules {
     pub host_of_client: bool,
     /// Hosts to which the node follows redirects. `*.example` stands for all below `example`.
     pub follow: Vec<String>,
-    /// Patterns of the paths whose replies are pages with links.
+    /// Patterns of the paths whose replies are pages with links. A pattern that begins with `!` excludes paths.
     pub rewrite: Vec<String>,
     /// Further servers to which these links lead.
     pub links: Vec<Place>,
+    /// Whether these servers get credentials. A client takes them for the origin, and sends them the origin's password.
+    pub link_credentials: bool,
     /// Keys that are hidden in the JSON of these pages.
     pub drop_keys: Vec<String>,
     /// Fields that replies lose: `name`, or `name: text` for the values that contain the text.
@@ -39,9 +41,9 @@ pub struct Rules {
 pub type Kind = fn() -> Rules;
 
 /// The kinds of origins, by their names in the configuration.
-pub const KINDS: [(&str, Kind); 5] = [
+pub const KINDS: [(&str, Kind); 6] = [
     ("git-lfs", || Rules {
-        rewrite: texts(&["*/objects/batch"]),
+        rewrite: texts(&["*/objects/batch"]), link_credentials: true,
         digest_paths: texts(&["*/objects/{sha256}"]),
         ..Rules::default()
     }),
@@ -54,6 +56,7 @@ pub const KINDS: [(&str, Kind); 5] = [
         digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
         ..Rules::default()
     }),
+    ("npm", || Rules { rewrite: texts(&["*", "!*.tgz"]), ..Rules::default() }),
     ("packages", || Rules {
         rewrite: texts(&["*/", "*/config.json"]),
         digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
@@ -70,7 +73,8 @@ fn texts(texts: &[&str]) -> Vec<String> {
 impl Rules {
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
-        self.rewrite.iter().any(|pattern| matches(pattern, path))
+        let mut excluded = self.rewrite.iter().filter_map(|pattern| pattern.strip_prefix('!'));
+        self.rewrite.iter().any(|pattern| matches(pattern, path)) && !excluded.any(|pattern| matches(pattern, path))
     }
 
     /// Returns the digest at the end of a path such as `/v2/app/blobs/sha256:...`.
@@ -182,6 +186,11 @@ mod tests {
         );
         assert!(!matches("*/", "/a.whl") && !matches("/a/*/tree/*", "/a/tree/b") && !matches("/a*a", "/a"));
     }
+
+    #[test]
+    fn archives_are_not_rewritten() {
+ assert!(kind("npm").rewrites("/@a/b") && !kind("npm").rewrites("/@a/b/-/b-1.0.0.tgz"));
+ }
 
     #[test]
     fn a_digest_names_only_the_body_that_it_is_of() {

@@ -17,7 +17,7 @@ use reqwest::Url;
 /// The longest time for which a revoked token may still read.
 const MAX_REMEMBER_S: u64 = 10;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 14] = [
     "listen",
     "tls",
     "group",
@@ -27,7 +27,7 @@ const KEYS: [&str; 13] = [
     "follow",
     "rewrite",
     "links",
-    "drop_keys",
+"link_credentials", "drop_keys",
     "drop_headers",
     "digest_paths",
     "digest_headers",
@@ -105,11 +105,12 @@ fn rules(table: &mut Reader<'_, '_>) -> Rules {
     if let Some(host) = table.word("host", &[("client", true), ("origin", false)]) {
         rules.host_of_client = host.value;
     }
+    if let Some(sends) = table.boolean("link_credentials") { rules.link_credentials = sends.value; }
     let is_host = |host: &String| {
         let host = host.strip_prefix("*.").unwrap_or(host);
         !host.contains(['*', '@']) && host.parse::<Authority>().is_ok()
     };
-    let is_path = |path: &String| path.starts_with(['/', '*']);
+    let is_path = |path: &String| path.trim_start_matches('!').starts_with(['/', '*']);
     let has_digest = |path: &String| is_path(path) && path.ends_with(DIGEST);
     let is_field =
         |rule: &String| rule.split(':').next().is_some_and(|name| name.parse::<HeaderName>().is_ok());

@@ -63,7 +63,7 @@ impl Web {
         let record = match self.records.find(&request.url).await {
             Some(record) => record,
             None => {
-                let digest = request.digest().or_else(|| self.records.expected(&request.url));
+                let digest = self.expected_digest(request);
                 Arc::new(self.checked(request, digest).await?.at(&request.url)?)
             }
         };
@@ -101,6 +101,11 @@ impl Web {
         }
         copy.extent = own.filter(|_| !is_aligned)?;
         self.has(request, &copy, 1).await.then_some(copy)
+    }
+
+    /// Returns the digest that is known before the reply: from the path, or from a `HEAD`.
+    pub(super) fn expected_digest(&self, request: &Request) -> Option<Sha256> {
+        request.digest().or_else(|| self.records.expected(&request.url))
     }
 
     /// Returns the record of the body that was found to have a digest.

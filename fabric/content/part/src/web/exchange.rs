@@ -49,8 +49,10 @@ impl Server {
         if is_linked || !self.rules.host_of_client {
             headers.remove(header::HOST);
         }
-        if is_linked && name::is_signed(request.query()) {
-            // The client takes the link for one of the origin, and sends that password. Stores refuse two kinds of credentials.
+        if is_linked && !self.rules.link_credentials {
+            headers = fields::only(&headers, |name, _| fields::is_harmless(name) || name.as_str().starts_with("content-"));
+        } else if is_linked && name::is_signed(request.query()) {
+            // Stores refuse two kinds of credentials.
             headers.remove(header::AUTHORIZATION);
         } else if let Some(password) = place.authorization() {
             headers.entry(header::AUTHORIZATION).or_insert(password.clone());

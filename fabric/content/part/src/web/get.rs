@@ -167,6 +167,9 @@ impl Web {
         let (Some(extent), Ok(slot)) = (record.extent(&range), slot) else {
             return Ok(pass(request, reply));
         };
+        if let Some(digest) = record.body.digest().filter(|_| from == FetchedFrom::Origin) {
+            tokio::spawn(Arc::clone(self).claim_both(Arc::clone(request), digest));
+        }
         let (head, body) = reply.into_parts();
         let copy = Copy { record, status, range, extent, checked: None };
         entry.inspect(|entry| entry.set(&copy, &head.headers));

@@ -13,7 +13,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::FetchedFrom;
 use fabric_quic::{Calls, IncomingCall};
-use fabric_web::record;
+use fabric_web::{Sha256, record};
 use naming::{Digest, Name, NodeId};
 use prost::Message;
 use quick_cache::sync::Cache;
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::client::Away;
 use super::request::Role;
+use super::sites::Site;
 use super::{Request, Web, is_away};
 
 /// Asks an arbiter for the fetcher of a URL. The answer is a node's id. The number is part of the protocol between nodes.
@@ -136,8 +137,7 @@ impl Web {
 
     /// Returns the nearest nodes that have a record of the URL or of its digest.
     fn holders(&self, request: &Request) -> Vec<NodeId> {
-        let digest =
-            request.site.digest_name(request.digest().or_else(|| self.records.expected(&request.url)));
+        let digest = request.site.digest_name(self.expected_digest(request));
         let prefixes = digest.iter().chain([&request.url]).filter_map(|name| record::prefix(name).ok());
         let mut nodes: Vec<NodeId> = prefixes
             .flat_map(|prefix| self.neighbours.copies_below(prefix.as_name()))
@@ -153,24 +153,34 @@ impl Web {
 
     /// Returns the fetcher of a URL. `None`: this node fetches.
     async fn fetcher(&self, request: &Request) -> Option<NodeId> {
-        let this = self
-            .neighbours
-            .this()
-            .filter(|_| request.role == Role::Client && request.site.server.is_some())?;
-        let name = request.site.digest_name(request.digest()).unwrap_or_else(|| request.url.clone());
-        let others = self.neighbours.living(self.sites.nodes(&request.site));
-        let arbiter =
-            others.iter().map(|other| other.node).chain([this]).max_by_key(|node| rank(&name, node.get()))?;
-        let claim = Claim { url: Digest::of(name.as_bytes()).as_bytes().to_vec() };
-        let fetcher = if arbiter == this {
-            self.decide(claim, this)
-        } else {
-            let answer = self.neighbours.call(arbiter, &CLAIMS, |_| claim, ARBITER).await.ok()?;
-            NodeId::new(u64::from_be_bytes(*answer.first_chunk()?))?
-        };
+        if request.role != Role::Client {
+            return None;
+        }
+        let digest = request.site.digest_name(self.expected_digest(request));
+        let fetcher = self.claim(&request.site, digest.as_ref().unwrap_or(&request.url)).await?;
         // The fetcher gets a second chance: asked as a holder, it breaks off at the first chunk that has not come yet.
         let failed = request.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        (fetcher != this && failed.iter().filter(|node| **node == fetcher).count() < 2).then_some(fetcher)
+        (!self.neighbours.is_this(fetcher) && failed.iter().filter(|node| **node == fetcher).count() < 2).then_some(fetcher)
+    }
+
+    /// Claims a URL and the digest of its body, because other nodes may know only one of them.
+    pub(super) async fn claim_both(self: Arc<Self>, request: Arc<Request>, digest: Sha256) {
+        for name in request.site.digest_name(Some(digest)).iter().chain([&request.url]) {
+            self.claim(&request.site, name).await;
+        }
+    }
+
+    /// Offers the arbiter to fetch a URL or a digest. Returns the fetcher.
+    async fn claim(&self, site: &Site, name: &Name) -> Option<NodeId> {
+        let this = self.neighbours.this().filter(|_| site.server.is_some())?;
+        let others = self.neighbours.living(self.sites.nodes(site));
+        let arbiter = others.iter().map(|other| other.node).chain([this]).max_by_key(|node| rank(name, node.get()))?;
+        let claim = Claim { url: Digest::of(name.as_bytes()).as_bytes().to_vec() };
+        if arbiter == this {
+            return Some(self.decide(claim, this));
+        }
+        let answer = self.neighbours.call(arbiter, &CLAIMS, |_| claim, ARBITER).await.ok()?;
+        NodeId::new(u64::from_be_bytes(*answer.first_chunk()?))
     }
 
     /// Returns the fetcher of a URL. That is `asker`, unless another node that lives has asked before.
