@@ -49,13 +49,15 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs. Nee
 	cargo nextest run $(TESTS) --ignore-default-filter
 	ops/linux-6.1
 
-check: setup-test ## Format, clippy, docs, licenses and bans.
+check: setup-test ## Format, clippy, ruff, docs, licenses and bans.
 	cargo fmt --check
 	cargo clippy --profile fast --workspace --all-targets -- -D warnings
 	cargo clippy --profile fast --workspace --all-targets --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --profile fast --quiet --workspace --no-deps
 	cargo test --profile fast --quiet --workspace --doc
 	cargo deny --log-level error check bans licenses
+	$(CACHE)/web/python/bin/ruff check --quiet --no-cache
+	$(CACHE)/web/python/bin/ruff format --quiet --no-cache --diff
 	promtool test rules ops/monitoring/tests.yml
 	cd ops/ansible && ansible-lint --offline --profile production -q
 

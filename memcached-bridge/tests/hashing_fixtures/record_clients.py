@@ -5,6 +5,7 @@ Needs `memcached`, the Debian packages that `cluster-tests/clients/README.md` li
 comes from Maven. Each library stores every key of keys.txt, and then each server is asked which of them it has. Writes one file for
 each setting.
 """
+
 import os
 import socket
 import subprocess
@@ -114,7 +115,8 @@ def record(setting, keys, scratch):
 
 
 def main():
-    keys = open("keys.txt", "rb").read().splitlines()
+    with open("keys.txt", "rb") as file:
+        keys = file.read().splitlines()
     with tempfile.TemporaryDirectory() as scratch:
         pom = "-Dartifact=com.googlecode.xmemcached:xmemcached:2.4.8"
         subprocess.run(["mvn", "-q", "dependency:get", pom], check=True)
