@@ -29,6 +29,11 @@ CHAIN = [base64.b64encode(CERTIFICATE.public_bytes(serialization.Encoding.DER)).
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        # containerd tries OAuth first, and falls back to GET after this status.
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_error(404)
+
     def do_GET(self):
         asked = urllib.parse.parse_qs(urllib.parse.urlparse(self.path).query)
         is_known = self.headers.get("Authorization") == "Basic " + base64.b64encode(b"alice:secret").decode()

@@ -18,26 +18,14 @@ pub struct Pair {
 impl Pair {
     /// `text` goes into both configurations. `$ID` in it is the node's id.
     pub fn start(name: &str, text: &str) -> Self {
-        Self::start_with(name, text, "")
-    }
-
-    /// The same with `more` for the first node alone.
-    pub fn start_with(name: &str, text: &str, more: &str) -> Self {
         let place = fresh_directory();
         let folder = place.join("shared");
         std::fs::create_dir_all(&folder).unwrap();
-        let pki = place.join("pki");
-        let run = |arguments: &[&str]| {
-            let output = Command::new(SMARTSWITCH).arg("pki").args(arguments).output().unwrap();
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        };
-        run(&["init", pki.to_str().unwrap()]);
-        let addresses = [free_address().unwrap(), free_address().unwrap()];
-        let origin = format!("[[origin]]\nname = \"shared\"\npath = {folder:?}\n{more}");
+        let configurations = configurations(&place);
+        let origin = format!("[[origin]]\nname = \"shared\"\npath = {folder:?}\n");
         let start = |index: usize, more: &str| {
             let id = (index + 1).to_string();
-            run(&["node", pki.to_str().unwrap(), "--id", &id]);
-            let text = configuration(&pki, &addresses, index) + &text.replace("$ID", &id) + "\n" + more;
+            let text = configurations[index].clone() + &text.replace("$ID", &id) + "\n" + more;
             let file = write_config(&format!("{name}-{id}"), &text);
             Node::start_with(&["--config", file.to_str().unwrap()])
         };
@@ -53,6 +41,21 @@ impl Pair {
         let rest = self.second.ready.split_once("files ").unwrap().1;
         rest.split(['/', ',']).take(3).collect::<Vec<_>>().join("/")
     }
+}
+
+/// Makes certificates in `place`, and returns the configurations of two nodes. Each ends within `[content]`.
+pub fn configurations(place: &Path) -> [String; 2] {
+    let pki = place.join("pki");
+    let run = |arguments: &[&str]| {
+        let output = Command::new(SMARTSWITCH).arg("pki").args(arguments).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    run(&["init", pki.to_str().unwrap()]);
+    let addresses = [free_address().unwrap(), free_address().unwrap()];
+    [0, 1].map(|index| {
+        run(&["node", pki.to_str().unwrap(), "--id", &(index + 1).to_string()]);
+        configuration(&pki, &addresses, index)
+    })
 }
 
 fn configuration(pki: &Path, addresses: &[SocketAddrV4; 2], index: usize) -> String {

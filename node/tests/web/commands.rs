@@ -1,0 +1,115 @@
+//! The operator's tools: `get --nodes`, `forget`, `reload`, listings, and the log of requests.
+
+use std::net::TcpStream;
+
+use cluster_tests::loopback::free_address;
+
+use crate::client::{Headers, Received, begin, get};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply};
+use crate::support::wait;
+use crate::{MIB, assert_comes_once, random};
+
+const TOKEN: Headers = &[("authorization", "Bearer good")];
+
+/// Reads a file, and returns whether the node had a copy of its own.
+#[track_caller]
+fn has_copy(nodes: &Nodes, node: usize, path: &str, file: &[u8]) -> bool {
+    let reply = get(&nodes.url(node, path), TOKEN);
+    reply.assert(200, file);
+    ["memory", "disk"].contains(&reply.header("x-cache"))
+}
+
+#[test]
+fn get_brings_a_private_file_to_all_nodes_and_forget_removes_it() {
+    let file = random(1, 4 * MIB);
+    let origin = Origin::start(move |request| match request.header("authorization") {
+        "Bearer good" => request.file("1", file),
+        _ => Reply::new(401, ""),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let bring = nodes.command(0, "get web/weights --nodes all");
+    nodes.shell.assert_fails(&bring, "401");
+    nodes.shell.run(&format!("{bring} --header 'Authorization: Bearer good'; test ! -e weights"));
+    assert!((0..2).all(|node| has_copy(&nodes, node, "web/weights", file)));
+    assert!(origin.sent() < file.len() * 101 / 100, "{} bytes", origin.sent());
+    nodes.shell.run(&nodes.command(1, "forget web/weights"));
+    assert_comes_once(
+        file.len(),
+        || origin.sent(),
+        |node| get(&nodes.url(node, "web/weights"), TOKEN).assert(200, file),
+    );
+}
+
+#[test]
+fn get_brings_a_file_of_a_folder_to_a_named_node_and_forget_removes_it() {
+    let (nodes, file, path) = (Nodes::start(""), random(1, 4 * MIB), "folder-0/weights");
+    nodes.shell.write(path, file);
+    nodes.shell.assert_fails(&nodes.command(0, &format!("get {path} --nodes 77")), "77");
+    nodes.shell.run(&nodes.command(0, &format!("get {path} --nodes 2")));
+    assert!(has_copy(&nodes, 1, path, file));
+    nodes.shell.run(&nodes.command(0, &format!("forget {path}")));
+    assert!(!has_copy(&nodes, 1, path, file));
+}
+
+#[test]
+fn a_reload_adds_changes_and_removes_an_origin() {
+    // Both servers give their file the same tag and length.
+    let (files, release) = ([1, 2].map(|seed| random(seed, 2 * MIB)), Flag::new());
+    let [old, new] =
+        files.map(|file| Origin::start(move |request| request.file("1", file).hold(MIB, release)));
+    let (nodes, [first, second]) = (Nodes::start(""), [(); 2].map(|()| free_address().unwrap()));
+    let reload = |text: &str| {
+        nodes.configure(0, text);
+        nodes.shell.run(&nodes.command(0, "reload"));
+    };
+    let wait_status =
+        |status| wait("the other node", || (get(&nodes.url(1, "web/a"), &[]).status == status).then_some(()));
+    reload(&old.section("web", &format!("listen = '{first}'")));
+    let running = begin("GET", &format!("http://{first}/a"), &[], b"").unwrap();
+    reload(&new.section("web", &format!("listen = '{first}'")));
+    release.set();
+    Received::read(running).assert(200, files[0]);
+    get(&format!("http://{first}/a"), &[]).assert(200, files[1]);
+    wait_status(200);
+
+    reload(&old.section("web", &format!("listen = '{second}'")));
+    get(&format!("http://{second}/a"), &[]).assert(200, files[0]);
+    get(&nodes.url(1, "web/a"), &[]).assert(200, files[0]);
+    wait("the end of the first listener", || TcpStream::connect(first).err());
+
+    // A reload that cannot listen changes nothing.
+    nodes.configure(0, &new.section("web", &format!("listen = '{}'", old.address)));
+    nodes.shell.assert_fails(&nodes.command(0, "reload"), &old.address.to_string());
+    get(&format!("http://{second}/a"), &[]).assert(200, files[0]);
+
+    reload("");
+    wait("the end of the second listener", || TcpStream::connect(second).err());
+    wait_status(404);
+    assert_eq!(get(&nodes.url(0, "web/a"), &[]).status, 404);
+}
+
+#[test]
+fn requests_are_logged_on_demand_and_without_secrets() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let nodes = Nodes::start_each([&format!("log_requests = true\n{}", origin.section("web", "")), ""]);
+    get(&nodes.url(1, "folder-1/quiet"), &[]);
+    let paths = ["web/weights", "folder-0/missing"];
+    paths.iter().for_each(|path| _ = get(&nodes.url(0, &format!("{path}?signature=hidden")), TOKEN));
+    let log =
+        wait("the lines", || Some(nodes.log(0)).filter(|log| paths.iter().all(|path| log.contains(path))));
+    assert_eq!(log.lines().filter(|line| line.contains("request") && line.contains(paths[0])).count(), 1);
+    assert!(!log.contains("hidden") && !log.contains("Bearer") && !nodes.log(1).contains("quiet"));
+}
+
+/// `rclone sync` deletes the files that a listing leaves out.
+#[test]
+fn long_a_listing_has_all_files_of_a_big_folder() {
+    let nodes = Nodes::start("");
+    nodes.shell.run("mkdir folder-0/big; cd folder-0/big; seq 100500 | xargs touch");
+    for node in 0..2 {
+        let listing = get(&nodes.url(node, "folder-0/big/"), &[("accept", "application/json")]);
+        assert_eq!(listing.status, 200, "{}", listing.body.escape_ascii());
+        assert_eq!(serde_json::from_slice::<Vec<serde_json::Value>>(&listing.body).unwrap().len(), 100_500);
+    }
+}

@@ -1,0 +1,47 @@
+//! The relay for HTTP origins, with real clients and servers: large bodies come to the nodes once, and only permitted readers get them.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+
+// The parts that tests are built from.
+mod client;
+mod nodes;
+mod origin;
+#[path = "../support/mod.rs"]
+mod support;
+
+// Real clients.
+mod hub;
+mod images;
+mod lfs;
+mod packages;
+mod s3;
+
+// Rules that hold for all clients.
+mod commands;
+mod digests;
+mod permissions;
+mod relay;
+mod tls;
+mod transfers;
+
+const MIB: usize = 1 << 20;
+
+/// Returns a body that does not compress. Each seed gives another body.
+fn random(seed: u64, length: usize) -> &'static [u8] {
+    let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let states = std::iter::successors(next(&seed), next);
+    states.map(|state| (state >> 56) as u8).take(length).collect::<Vec<_>>().leak()
+}
+
+/// Runs `read` for both nodes. The first read must cost the origin one body of `length` bytes, the second less than 1 % of that.
+/// `sent` returns the origin's total.
+#[track_caller]
+fn assert_comes_once(length: usize, sent: impl Fn() -> usize, read: impl Fn(usize)) {
+    let [first, second] = [0, 1].map(|node| {
+        let before = sent();
+        read(node);
+        sent() - before
+    });
+    println!("{length} bytes cost the origin {first} at the first node, {second} at the second");
+    assert!((length..length + length / 20).contains(&first), "the first node's reader cost {first}");
+    assert!(second < length / 100, "the second node's reader cost {second}");
+}

@@ -1,0 +1,191 @@
+//! Requests and replies pass as they came. The second node does not have the origin here, so each test covers both ways.
+
+use serde_json::{Value, json};
+
+use crate::client::{Shell, get, send};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply};
+use crate::{MIB, assert_comes_once, random};
+
+/// Starts the nodes, and returns the origin's URL at each node twice: the second read may get a copy.
+fn relay(origin: &Origin, more: &str) -> (Nodes, [String; 4]) {
+    let nodes = Nodes::start_each([&origin.section("web", more), ""]);
+    let urls = [0, 0, 1, 1].map(|node| nodes.url(node, "web"));
+    (nodes, urls)
+}
+
+#[test]
+fn methods_paths_queries_and_bodies_reach_the_origin() {
+    let origin = Origin::start(|request| match request.method.as_str() {
+        "GET" => request.file("1", request.target.as_bytes()),
+        method => Reply::new(201, request.body.clone()).with("x-method", method),
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for url in urls {
+        for target in ["/a?version=1", "/a?version=2", "/simple/six/", "/simple/six", "/@a%2Fb//c+d%20e"] {
+            get(&format!("{url}{target}"), &[]).assert(200, target.as_bytes());
+        }
+        for (method, body) in [("PUT", random(1, 5 * MIB)), ("POST", b"1"), ("PATCH", b"2"), ("DELETE", b"")]
+        {
+            let reply = send(method, &format!("{url}/a"), &[], body);
+            reply.assert(201, body);
+            assert_eq!(reply.header("x-method"), method);
+        }
+    }
+}
+
+#[test]
+fn the_url_of_an_origin_may_have_a_folder_and_a_token() {
+    let origin = Origin::start(|request| Reply::new(200, request.target.clone()));
+    let section = |name, end| origin.section(name, "").replace("/'", &format!("/{end}'"));
+    let nodes =
+        Nodes::start_each([&(section("bucket", "bucket/") + &section("web", "box/?sv=1&sig=secret")), ""]);
+    for node in 0..2 {
+        get(&nodes.url(node, "web/a"), &[]).assert(200, b"/box/a?sv=1&sig=secret");
+        let list = get(&nodes.url(node, "bucket?list-type=2&prefix="), &[]).body;
+        assert!(list.starts_with(b"/bucket") && list.ends_with(b"?list-type=2&prefix="));
+    }
+}
+
+#[test]
+fn the_origin_learns_of_the_reader_and_the_node() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let nodes =
+        Nodes::start_each([&(origin.section("web", "") + &origin.section("signed", "host = 'client'")), ""]);
+    for node in 0..2 {
+        get(&nodes.url(node, "web/a"), &[("connection", "x-hop"), ("x-hop", "1"), ("x-own", "2")]);
+        let seen = origin.requests().pop().unwrap();
+        assert_eq!(
+            ["host", "x-hop", "x-own"].map(|name| seen.header(name)),
+            [&origin.address.to_string(), "", "2"]
+        );
+        for (name, part) in [
+            ("forwarded", "127.0.0.1"),
+            ("x-forwarded-for", "127.0.0.1"),
+            ("via", "1.1 "),
+            ("user-agent", "smartswitch"),
+        ] {
+            assert!(seen.header(name).to_lowercase().contains(part), "{name}: {}", seen.header(name));
+        }
+        get(&nodes.url(node, "signed/b"), &[("host", "bucket.example"), ("user-agent", "own")]);
+        let seen = origin.requests().pop().unwrap();
+        assert_eq!(["host", "user-agent"].map(|name| seen.header(name)), ["bucket.example", "own"]);
+    }
+}
+
+#[test]
+fn a_copy_has_the_headers_of_the_origin_but_no_cookie_of_another_reader() {
+    let headers = [
+        ("content-type", "application/vnd.oci.image.manifest.v1+json"),
+        ("content-encoding", "gzip"),
+        ("docker-content-digest", "sha256:00"),
+        ("x-repo-commit", "0123"),
+    ];
+    let file = random(1, 2 * MIB);
+    let origin = Origin::start(move |request| {
+        let is_first = request.header("user-agent") == "first";
+        let cookie = Some(&("set-cookie", "login=1")).filter(|_| is_first);
+        // A 304 does not repeat the headers.
+        let headers = headers.iter().filter(|_| request.header("if-none-match").is_empty());
+        headers.chain(cookie).fold(request.file("1", file), |reply, (name, value)| reply.with(name, value))
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    let gzip = ("accept-encoding", "gzip");
+    assert_eq!(
+        get(&format!("{}/a", urls[0]), &[gzip, ("user-agent", "first")]).header("set-cookie"),
+        "login=1"
+    );
+    for url in urls {
+        for (method, body) in [("GET", file), ("HEAD", b"")] {
+            let reply = send(method, &format!("{url}/a"), &[gzip], b"");
+            reply.assert(200, body);
+            assert_eq!(headers.map(|(name, _)| (name, reply.header(name))), headers);
+            assert_eq!([reply.header("content-length"), reply.header("set-cookie")], ["2097152", ""]);
+        }
+    }
+}
+
+#[test]
+fn a_reader_gets_the_variant_that_it_accepts() {
+    let origin = Origin::start(|request| {
+        request.file("1", request.header("accept").as_bytes()).with("vary", "accept")
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for (url, kind) in urls.iter().flat_map(|url| [(url, "text/a"), (url, "text/b")]) {
+        get(&format!("{url}/a"), &[("accept", kind)]).assert(200, kind.as_bytes());
+    }
+}
+
+#[test]
+fn replies_without_a_certain_name_are_not_kept() {
+    let changed = Flag::new();
+    let origin = Origin::start(move |request| {
+        let text = if changed.is_set() { "new" } else { "old" };
+        match request.target.as_str() {
+            "/no-store" => request.file("1", text.as_bytes()).with("cache-control", "no-store"),
+            "/weak" => Reply::new(200, text).with("etag", "W/\"1\""),
+            "/chunked" => Reply::new(200, format!("3\r\n{text}\r\n0\r\n\r\n"))
+                .without("content-length")
+                .with("transfer-encoding", "chunked")
+                .with("etag", "\"1\""),
+            _ => Reply::new(200, text),
+        }
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for text in [b"old", b"new"] {
+        for path in ["no-store", "weak", "chunked", "nameless"] {
+            urls.iter().for_each(|url| get(&format!("{url}/{path}"), &[]).assert(200, text));
+        }
+        changed.set();
+    }
+}
+
+#[test]
+fn a_busy_origin_tells_the_reader_when_to_come_back() {
+    let origin = Origin::start(|_| Reply::new(429, "slow down").with("retry-after", 30));
+    let (_nodes, urls) = relay(&origin, "");
+    for reply in urls.iter().map(|url| get(&format!("{url}/a"), &[])) {
+        assert_eq!((reply.status, reply.header("retry-after")), (429, "30"));
+    }
+    assert!(origin.requests().len() <= urls.len());
+}
+
+#[test]
+fn rules_of_the_configuration_add_to_those_of_the_kind() {
+    let origin = Origin::start(|request| {
+        let page = json!({"dl": format!("http://{}/files", request.header("host")), "shortcut": 1});
+        request
+            .file("1", page.to_string().as_bytes())
+            .with("content-type", "application/json")
+            .with("x-shortcut", 1)
+    });
+    let rules =
+        "kind = 'packages'\nrewrite = ['*/list']\ndrop_headers = ['x-shortcut']\ndrop_keys = ['shortcut']";
+    let (_nodes, urls) = relay(&origin, rules);
+    for url in urls {
+        let [of_kind, added, other] = ["config.json", "a/list", "a/file"].map(|path| {
+            let reply = get(&format!("{url}/{path}"), &[]);
+            assert_eq!(reply.header("x-shortcut"), "");
+            serde_json::from_slice::<Value>(&reply.body).unwrap()
+        });
+        for page in [of_kind, added] {
+            assert_eq!((&page["dl"], page.get("shortcut")), (&json!(format!("{url}/files")), None));
+        }
+        assert_eq!(other["dl"], format!("http://{}/files", origin.address));
+    }
+}
+
+#[test]
+fn a_node_is_a_proxy_for_its_origins_only() {
+    let (shell, file) = (Shell::new(), random(1, 2 * MIB));
+    let [origin, other] = [(); 2].map(|()| Origin::start(move |request| request.file("1", file)));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    shell.write("file", file);
+    let curl = |node, to: &Origin| {
+        format!("curl -fsS --noproxy '' -x {} http://{}/a | cmp - file", nodes.url(node, ""), to.address)
+    };
+    assert_comes_once(file.len(), || origin.sent(), |node| _ = shell.run(&curl(node, &origin)));
+    shell.assert_fails(&curl(0, &other), "error: 40");
+    assert_eq!(get(&nodes.url(0, &format!("v2/a?ns={}", other.address)), &[]).status, 404);
+    assert!(other.requests().is_empty());
+}

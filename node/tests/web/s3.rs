@@ -1,0 +1,120 @@
+//! Objects: boto3 and the aws command with a private bucket of S3Proxy, which checks signatures.
+
+use cluster_tests::cache;
+use cluster_tests::loopback::free_address;
+use cluster_tests::rack::Process;
+
+use crate::client::{Shell, get};
+use crate::nodes::{LISTEN, Nodes, listener};
+use crate::origin::{Origin, start_server};
+use crate::support::wait;
+use crate::{MIB, assert_comes_once, random};
+
+/// Clients move an object of this size in three parts.
+const OBJECT_BYTES: usize = 20 * MIB + 5;
+
+/// Two nodes in front of a server with the users alice and bob. Alice's object `weights` is also a file of the shell.
+struct Store {
+    nodes: Nodes,
+    origin: Origin,
+    weights: &'static [u8],
+    _server: Process,
+    shell: Shell,
+}
+
+impl Store {
+    fn start() -> Self {
+        let (shell, address, weights) = (Shell::new(), free_address().unwrap(), random(1, OBJECT_BYTES));
+        for user in ["alice", "bob"] {
+            let properties = format!(
+                "s3proxy.endpoint=http://{address}\ns3proxy.authorization=aws-v2-or-v4\n\
+                 s3proxy.identity={user}\ns3proxy.credential=secret-of-{user}\ns3proxy.bucket-locator.1={user}\n\
+                 jclouds.provider=transient\njclouds.identity={user}\njclouds.credential=none\n"
+            );
+            shell.write(user, properties);
+        }
+        let java = format!("java -XX:TieredStopAtLevel=1 -jar {:?}/s3proxy-*.jar", cache().join("web/jars"));
+        let _server = start_server(&shell, address, &format!("{java} --properties alice --properties bob"));
+        let origin = Origin::before(address);
+        let nodes = Nodes::start(&origin.section("objects", &format!("kind = 's3'\n{LISTEN}")));
+        shell.write("weights", weights);
+        let store = Self { nodes, origin, weights, _server, shell };
+        store.run(0, "boto3 put weights");
+        store
+    }
+
+    /// Runs a script as alice, with the commands `aws` and `boto3` pointed at a node.
+    #[track_caller]
+    fn run(&self, node: usize, script: &str) -> String {
+        self.shell.run(&format!(
+            "export AWS_ENDPOINT_URL={} AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
+             export AWS_ACCESS_KEY_ID=alice AWS_SECRET_ACCESS_KEY=secret-of-alice AWS_MAX_ATTEMPTS=1
+             aws() {{ python3 -m awscli \"$@\"; }}
+             boto3() {{ python3 \"$PROGRAMS/s3.py\" \"$@\"; }}
+             {script}",
+            listener(&self.nodes[node], "objects")
+        ))
+    }
+}
+
+#[test]
+fn boto3_downloads_a_private_object_once() {
+    let store = Store::start();
+    let read = |node| _ = store.run(node, "boto3 get copy; cmp copy weights; rm copy");
+    assert_comes_once(OBJECT_BYTES, || store.origin.sent(), read);
+    // A new version has the same size.
+    store.shell.write("weights", random(2, OBJECT_BYTES));
+    store.run(1, "boto3 put weights");
+    assert_comes_once(OBJECT_BYTES, || store.origin.sent(), read);
+}
+
+#[test]
+fn aws_copies_and_syncs_a_private_bucket_once() {
+    let store = Store::start();
+    store.shell.write("up/a b+ü/large", random(2, OBJECT_BYTES));
+    store.run(1, "echo 1 > up/small; touch up/empty; aws s3 sync up s3://alice/set");
+    let scripts = [
+        "aws s3 cp 's3://alice/set/a b+ü/large' copy; cmp copy up/*/large",
+        "mkdir down; touch down/stale; aws s3 sync --delete s3://alice/set down; diff -r up down",
+    ];
+    assert_comes_once(OBJECT_BYTES, || store.origin.sent(), |node| _ = store.run(node, scripts[node]));
+    // Each list is fresh and complete: a sync deletes the removed file, and no other.
+    store.run(0, "rm up/small; aws s3 sync --delete up s3://alice/set");
+    store.run(1, "aws s3 sync --delete s3://alice/set down; diff -r up down");
+}
+
+#[test]
+fn only_a_valid_signature_opens_an_object() {
+    let store = Store::start();
+    let read = |node| get(&store.run(node, "boto3 presign 600"), &[]).assert(200, store.weights);
+    assert_comes_once(OBJECT_BYTES, || store.origin.sent(), read);
+    // The aws command presigns with version 2 of the signature.
+    let before = store.origin.sent();
+    get(&store.run(1, "aws s3 presign s3://alice/weights"), &[]).assert(200, store.weights);
+    assert!(store.origin.sent() - before < OBJECT_BYTES / 100);
+
+    let script = "boto3 presign 1
+        AWS_SECRET_ACCESS_KEY=wrong boto3 presign 600
+        AWS_ACCESS_KEY_ID=bob AWS_SECRET_ACCESS_KEY=secret-of-bob boto3 presign 600
+        echo $AWS_ENDPOINT_URL/alice/weights";
+    let urls = [0, 1].map(|node| store.run(node, script));
+    for expiring in urls.iter().filter_map(|urls| urls.lines().next()) {
+        wait("the end of a signature", || {
+            (get(expiring, &[("range", "bytes=0-0")]).status == 403).then_some(())
+        });
+    }
+    let assert_all = |status| {
+        for url in urls.iter().flat_map(|urls| urls.lines()) {
+            assert_eq!(get(url, &[]).status, status, "{url}");
+        }
+    };
+    assert_all(403);
+    let as_bob = "curl -s -o reply -w '%{http_code}' --aws-sigv4 aws:amz:us-east-1:s3 -u bob:secret-of-bob \
+                  -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' $AWS_ENDPOINT_URL/alice/weights";
+    for node in 0..2 {
+        assert_eq!(store.run(node, &as_bob.replace("bob", "alice")), "200");
+        assert_eq!(store.run(node, as_bob), "403");
+    }
+    store.origin.leave();
+    assert_all(502);
+}

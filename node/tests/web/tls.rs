@@ -1,0 +1,84 @@
+//! TLS towards readers, and HTTP/2 over TLS towards origins.
+
+use std::process::Stdio;
+
+use cluster_tests::loopback::free_address;
+use cluster_tests::nginx::Nginx;
+
+use crate::client::{Shell, get};
+use crate::nodes::{LISTEN, listener};
+use crate::origin::{Origin, Reply};
+use crate::support::Node;
+use crate::{MIB, random};
+
+/// Writes `NAME.crt` and `NAME.key`: a self-signed certificate for the loopback address.
+fn certify(shell: &Shell, name: &str) {
+    shell.run(&format!(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -out {name}.crt -keyout {name}.key \
+         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
+    ));
+}
+
+/// Starts a node that trusts `trusted.crt`. `text` continues its `[content]`.
+fn start(shell: &Shell, text: &str) -> Node {
+    shell.write("node.toml", format!("[admin]\n{LISTEN}\n[content]\n{LISTEN}\n{text}"));
+    let first = format!("cd {:?} && export SSL_CERT_FILE=trusted.crt", shell.home);
+    Node::start_after(&first, &["--config", "node.toml"], Stdio::inherit())
+}
+
+#[test]
+fn readers_use_tls_and_links_keep_it() {
+    let (shell, file) = (Shell::new(), random(1, 3 * MIB));
+    let origin = Origin::start(move |request| {
+        let link = format!("http://{}/file", request.header("host"));
+        match request.target.as_str() {
+            "/moved" => Reply::new(302, "").with("location", link),
+            "/index/" => Reply::new(200, format!("\"{link}\"")).with("content-type", "text/html"),
+            _ => request.file("1", file),
+        }
+    });
+    let [shared, own] = ["trusted", "own"].map(|name| {
+        certify(&shell, name);
+        format!("certificate = '{0}/{name}.crt'\nkey = '{0}/{name}.key'", shell.home.display())
+    });
+    let section = origin.section("index", &format!("kind = 'packages'\n{LISTEN}\n[origin.tls]\n{own}"));
+    let node = start(&shell, &format!("[content.tls]\n{shared}\n{section}"));
+    shell.write("file", file);
+    for (name, url) in [("trusted", listener(&node, "files") + "/index"), ("own", listener(&node, "index"))] {
+        let curl = format!("curl -fsSL --proto =https --cacert {name}.crt {url}");
+        shell.run(&format!("{curl}/moved | cmp - file"));
+        assert_eq!(shell.run(&format!("{curl}/index/")), format!("\"{url}/file\""));
+    }
+}
+
+#[test]
+fn a_trusted_origin_is_read_over_http_2_or_1_and_an_untrusted_one_is_not() {
+    let (shell, file) = (Shell::new(), random(1, 5 * MIB));
+    ["trusted", "unknown"].iter().for_each(|name| certify(&shell, name));
+    shell.write("file", file);
+    let mut http =
+        format!("root {:?}; add_header x-protocol $server_protocol; add_header x-host $host;", shell.home);
+    let mut sections = String::new();
+    for (name, key, option) in
+        [("two", "trusted", "http2"), ("one", "trusted", ""), ("unknown", "unknown", "")]
+    {
+        let address = free_address().unwrap();
+        http += &format!(
+            "server {{ listen {address} ssl {option}; ssl_certificate ../{key}.crt; ssl_certificate_key ../{key}.key; }}"
+        );
+        sections += &format!("[[origin]]\nname = '{name}'\nurl = 'https://{address}/'\n");
+        sections +=
+            &format!("[[origin]]\nname = 'signed-{name}'\nurl = 'https://{address}/'\nhost = 'client'\n");
+    }
+    let _nginx = Nginx::start(&shell.home, free_address().unwrap().into(), &http, "").unwrap();
+    let node = start(&shell, &sections);
+    let read =
+        |name: &str| get(&format!("{}/{name}/file", listener(&node, "files")), &[("host", "bucket.example")]);
+    for (name, protocol) in [("two", "HTTP/2.0"), ("one", "HTTP/1.1")].repeat(2) {
+        let reply = read(name);
+        reply.assert(200, file);
+        assert_eq!(reply.header("x-protocol"), protocol);
+        assert_eq!(read(&format!("signed-{name}")).header("x-host"), "bucket.example");
+    }
+    assert_eq!(read("unknown").status, 502);
+}

@@ -1,0 +1,178 @@
+//! One transfer serves all readers, whatever the origin can do and whoever fails.
+
+use std::io::Read as _;
+use std::sync::Barrier;
+use std::thread;
+
+use crate::client::{Received, begin, get};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply};
+use crate::{MIB, assert_comes_once, random};
+
+/// Runs `count` readers that begin at the same moment.
+fn together(count: usize, read: impl Fn(usize) + Sync) {
+    let (barrier, read) = (&Barrier::new(count), &read);
+    thread::scope(|scope| {
+        for reader in 0..count {
+            scope.spawn(move || {
+                barrier.wait();
+                read(reader);
+            });
+        }
+    });
+}
+
+#[track_caller]
+fn assert_sent_at_most(origin: &Origin, length: usize) {
+    assert!(origin.sent() < length + length / 100, "{} bytes were sent for {length}", origin.sent());
+}
+
+#[test]
+fn many_readers_at_two_cold_nodes_cause_one_transfer() {
+    let file = random(1, 8 * MIB + 1);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for round in 1..=5 {
+        together(12, |reader| get(&nodes.url(reader % 2, &format!("web/{round}")), &[]).assert(200, file));
+        assert_sent_at_most(&origin, round * file.len());
+    }
+}
+
+#[test]
+fn ranges_of_a_new_file_come_once() {
+    let file = random(1, 16 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let read = |node, first: usize, length: usize| {
+        let range = format!("bytes={first}-{}", first + length - 1);
+        get(&nodes.url(node, "web/a"), &[("range", &range)]).assert(206, &file[first..][..length]);
+    };
+    assert_comes_once(
+        file.len(),
+        || origin.sent(),
+        |node| together(8, |part| read(node, part * 2 * MIB, 2 * MIB)),
+    );
+    read(1, MIB - 5, 10);
+}
+
+#[test]
+fn a_large_file_costs_one_request_of_an_origin_without_head_or_ranges() {
+    let file = random(1, 64 * MIB);
+    let origin = Origin::start(move |request| match request.header("if-none-match") {
+        _ if request.method == "HEAD" => Reply::new(403, "").without("content-length"),
+        "" => Reply::new(200, file).with("etag", "\"1\""),
+        _ => request.file("1", file),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let read = |node| {
+        get(&nodes.url(node, "web/a"), &[]).assert(200, file);
+        assert_eq!(origin.requests().len(), node + 1);
+    };
+    assert_comes_once(file.len(), || origin.sent(), read);
+}
+
+#[test]
+fn an_origin_that_ignores_conditions_sends_a_file_once() {
+    let file = random(1, 8 * MIB);
+    let origin = Origin::start(move |request| request.range(file).with("etag", "\"1\""));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    assert_comes_once(
+        file.len(),
+        || origin.sent(),
+        |node| get(&nodes.url(node, "web/a"), &[]).assert(200, file),
+    );
+}
+
+#[test]
+fn the_node_asks_for_the_rest_of_a_cut_reply() {
+    let file = random(1, 16 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file).cut(3 * MIB + 1000));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    assert_comes_once(
+        file.len(),
+        || origin.sent(),
+        |node| get(&nodes.url(node, "web/a"), &[]).assert(200, file),
+    );
+}
+
+#[test]
+fn the_rest_of_a_cut_reply_never_comes_from_a_new_version() {
+    let (old, new, replaced) = (random(1, 4 * MIB), random(2, 4 * MIB), Flag::new());
+    let origin = Origin::start(move |request| {
+        if replaced.is_set() {
+            return request.range(new).with("etag", "\"new\"");
+        }
+        replaced.set();
+        request.file("old", old).cut(2 * MIB)
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let cut = get(&nodes.url(0, "web/a"), &[]);
+    assert!(!cut.is_whole && old.starts_with(&cut.body));
+    (0..2).for_each(|node| get(&nodes.url(node, "web/a"), &[]).assert(200, new));
+}
+
+#[test]
+fn a_new_version_is_there_at_once_and_comes_once() {
+    let (old, new, replaced) = (random(1, 4 * MIB), random(2, 4 * MIB), Flag::new());
+    let origin =
+        Origin::start(
+            move |request| {
+                if replaced.is_set() { request.file("new", new) } else { request.file("old", old) }
+            },
+        );
+    let nodes = Nodes::start(&origin.section("web", ""));
+    assert_comes_once(
+        old.len(),
+        || origin.sent(),
+        |node| get(&nodes.url(node, "web/a"), &[]).assert(200, old),
+    );
+    replaced.set();
+    assert_comes_once(
+        new.len(),
+        || origin.sent(),
+        |node| get(&nodes.url(1 - node, "web/a"), &[]).assert(200, new),
+    );
+    get(&nodes.url(0, "web/a"), &[("range", "bytes=9-"), ("if-range", "\"old\"")]).assert(200, new);
+}
+
+#[test]
+fn a_transfer_streams_and_goes_on_without_its_first_reader() {
+    let (file, release) = (random(1, 8 * MIB), Flag::new());
+    let origin = Origin::start(move |request| request.file("1", file).hold(MIB / 2, release));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let [first, second] = [0, 1].map(|node| begin("GET", &nodes.url(node, "web/a"), &[], b"").unwrap());
+    first.into_body().into_reader().read_exact(&mut [0; 1000]).unwrap();
+    release.set();
+    Received::read(second).assert(200, file);
+    assert_sent_at_most(&origin, file.len());
+}
+
+/// Several files are read, so that some of them come through the node that dies.
+#[test]
+fn readers_get_their_files_when_the_other_node_dies() {
+    let (file, release) = (random(1, 4 * MIB), Flag::new());
+    let origin = Origin::start(move |request| request.file("1", file).hold(2 * MIB, release));
+    let mut nodes = Nodes::start(&origin.section("web", ""));
+    let open =
+        |name| [1, 0].map(|node| begin("GET", &nodes.url(node, &format!("web/{name}")), &[], b"").unwrap());
+    let running: Vec<_> = (0..6).map(open).collect();
+    nodes.kill(1);
+    release.set();
+    running.into_iter().for_each(|[_, reply]| Received::read(reply).assert(200, file));
+    (0..12).for_each(|name| get(&nodes.url(0, &format!("web/{name}")), &[]).assert(200, file));
+}
+
+#[test]
+fn an_open_file_is_served_after_a_restart_while_the_origin_is_away() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let mut nodes = Nodes::start(&origin.section("web", ""));
+    get(&nodes.url(0, "web/private"), &[("authorization", "Bearer good")]).assert(200, file);
+    get(&nodes.url(0, "web/open"), &[]).assert(200, file);
+    origin.leave();
+    (0..2).for_each(|node| get(&nodes.url(node, "web/open"), &[]).assert(200, file));
+    nodes.kill(1);
+    nodes.restart(0);
+    get(&nodes.url(0, "web/open"), &[]).assert(200, file);
+    assert_eq!(get(&nodes.url(0, "web/private"), &[]).status, 502);
+}
