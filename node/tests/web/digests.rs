@@ -52,6 +52,7 @@ fn a_known_digest_is_no_permission() {
         _ if request.header("authorization") == "Bearer good" => request.range(layer),
         "page" => Reply::new(200, "who are you?"),
         "page-with-ranges" => request.file("login", b"who are you?"),
+        "page-of-equal-length" => request.range(&vec![b' '; layer.len()]).with("content-type", "text/html"),
         "redirect" => Reply::new(302, "").with("location", "/login"),
         _ => Reply::new(404, ""),
     });
@@ -61,6 +62,7 @@ fn a_known_digest_is_no_permission() {
     let paths = [
         ("web", "page"),
         ("web", "page-with-ranges"),
+        ("web", "page-of-equal-length"),
         ("web", "redirect"),
         ("web", "other"),
         ("liar", "page"),

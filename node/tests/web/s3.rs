@@ -72,7 +72,8 @@ fn boto3_downloads_a_private_object_once() {
 fn aws_copies_and_syncs_a_private_bucket_once() {
     let store = Store::start();
     store.shell.write("up/a b+ü/large", random(2, OBJECT_BYTES));
-    store.run(1, "echo 1 > up/small; touch up/empty; aws s3 sync up s3://alice/set");
+    // The upload of an empty file expects `100 Continue`, too.
+    store.run(1, "echo 1 > up/small; touch up/empty; aws s3 sync --no-progress up s3://alice/set");
     let scripts = [
         "aws s3 cp 's3://alice/set/a b+ü/large' copy; cmp copy up/*/large",
         "mkdir down; touch down/stale; aws s3 sync --delete s3://alice/set down; diff -r up down",
@@ -103,12 +104,13 @@ fn only_a_valid_signature_opens_an_object() {
             (get(expiring, &[("range", "bytes=0-0")]).status == 403).then_some(())
         });
     }
-    let assert_all = |status| {
-        for url in urls.iter().flat_map(|urls| urls.lines()) {
+    let assert_all = |statuses: [u16; 4]| {
+        for (url, status) in urls.iter().flat_map(|urls| urls.lines().zip(statuses)) {
             assert_eq!(get(url, &[]).status, status, "{url}");
         }
     };
-    assert_all(403);
+    // The server hides the bucket from readers without a signature.
+    assert_all([403, 403, 403, 404]);
     let as_bob = "curl -s -o reply -w '%{http_code}' --aws-sigv4 aws:amz:us-east-1:s3 -u bob:secret-of-bob \
                   -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' $AWS_ENDPOINT_URL/alice/weights";
     for node in 0..2 {
@@ -116,5 +118,5 @@ fn only_a_valid_signature_opens_an_object() {
         assert_eq!(store.run(node, as_bob), "403");
     }
     store.origin.leave();
-    assert_all(502);
+    assert_all([502; 4]);
 }
