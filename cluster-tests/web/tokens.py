@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 KEY = rsa.generate_private_key(public_exponent=65537, key_size=2048)
 NAME = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "tokens")])
-NOW = datetime.datetime.now(datetime.timezone.utc)
+NOW = datetime.datetime.now(datetime.UTC)
 DAY = datetime.timedelta(days=1)
 CERTIFICATE = (
     x509.CertificateBuilder(NAME, NAME, KEY.public_key(), 1, NOW - DAY, NOW + DAY)
@@ -29,6 +29,11 @@ CHAIN = [base64.b64encode(CERTIFICATE.public_bytes(serialization.Encoding.DER)).
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        # containerd tries OAuth first, and falls back to GET after this status.
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_error(404)
+
     def do_GET(self):
         asked = urllib.parse.parse_qs(urllib.parse.urlparse(self.path).query)
         is_known = self.headers.get("Authorization") == "Basic " + base64.b64encode(b"alice:secret").decode()
