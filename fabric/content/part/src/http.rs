@@ -52,7 +52,8 @@ impl Frontend {
             .load(Ordering::Relaxed)
             .then(|| log::Line::begin(origin, peer.address, &request));
         let context = trace::request(self.sampling, request.uri().path());
-        let misses_continue = request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
+        let misses_continue =
+            request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
         let mut reply = self.route(origin, peer, request).with_context(context).await;
         if misses_continue {
             // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.

@@ -43,7 +43,8 @@ pub type Kind = fn() -> Rules;
 /// The kinds of origins, by their names in the configuration.
 pub const KINDS: [(&str, Kind); 6] = [
     ("git-lfs", || Rules {
-        rewrite: texts(&["*/objects/batch"]), link_credentials: true,
+        rewrite: texts(&["*/objects/batch"]),
+        link_credentials: true,
         digest_paths: texts(&["*/objects/{sha256}"]),
         ..Rules::default()
     }),
@@ -74,7 +75,8 @@ impl Rules {
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
         let mut excluded = self.rewrite.iter().filter_map(|pattern| pattern.strip_prefix('!'));
-        self.rewrite.iter().any(|pattern| matches(pattern, path)) && !excluded.any(|pattern| matches(pattern, path))
+        self.rewrite.iter().any(|pattern| matches(pattern, path))
+            && !excluded.any(|pattern| matches(pattern, path))
     }
 
     /// Returns the digest at the end of a path such as `/v2/app/blobs/sha256:...`.
@@ -189,8 +191,8 @@ mod tests {
 
     #[test]
     fn archives_are_not_rewritten() {
- assert!(kind("npm").rewrites("/@a/b") && !kind("npm").rewrites("/@a/b/-/b-1.0.0.tgz"));
- }
+        assert!(kind("npm").rewrites("/@a/b") && !kind("npm").rewrites("/@a/b/-/b-1.0.0.tgz"));
+    }
 
     #[test]
     fn a_digest_names_only_the_body_that_it_is_of() {

@@ -27,7 +27,8 @@ const KEYS: [&str; 14] = [
     "follow",
     "rewrite",
     "links",
-"link_credentials", "drop_keys",
+    "link_credentials",
+    "drop_keys",
     "drop_headers",
     "digest_paths",
     "digest_headers",
@@ -105,7 +106,9 @@ fn rules(table: &mut Reader<'_, '_>) -> Rules {
     if let Some(host) = table.word("host", &[("client", true), ("origin", false)]) {
         rules.host_of_client = host.value;
     }
-    if let Some(sends) = table.boolean("link_credentials") { rules.link_credentials = sends.value; }
+    if let Some(sends) = table.boolean("link_credentials") {
+        rules.link_credentials = sends.value;
+    }
     let is_host = |host: &String| {
         let host = host.strip_prefix("*.").unwrap_or(host);
         !host.contains(['*', '@']) && host.parse::<Authority>().is_ok()

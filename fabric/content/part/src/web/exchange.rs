@@ -50,7 +50,9 @@ impl Server {
             headers.remove(header::HOST);
         }
         if is_linked && !self.rules.link_credentials {
-            headers = fields::only(&headers, |name, _| fields::is_harmless(name) || name.as_str().starts_with("content-"));
+            headers = fields::only(&headers, |name, _| {
+                fields::is_harmless(name) || name.as_str().starts_with("content-")
+            });
         } else if is_linked && name::is_signed(request.query()) {
             // Stores refuse two kinds of credentials.
             headers.remove(header::AUTHORIZATION);

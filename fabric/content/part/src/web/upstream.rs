@@ -160,7 +160,8 @@ impl Web {
         let fetcher = self.claim(&request.site, digest.as_ref().unwrap_or(&request.url)).await?;
         // The fetcher gets a second chance: asked as a holder, it breaks off at the first chunk that has not come yet.
         let failed = request.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        (!self.neighbours.is_this(fetcher) && failed.iter().filter(|node| **node == fetcher).count() < 2).then_some(fetcher)
+        (!self.neighbours.is_this(fetcher) && failed.iter().filter(|node| **node == fetcher).count() < 2)
+            .then_some(fetcher)
     }
 
     /// Claims a URL and the digest of its body, because other nodes may know only one of them.
@@ -174,7 +175,8 @@ impl Web {
     async fn claim(&self, site: &Site, name: &Name) -> Option<NodeId> {
         let this = self.neighbours.this().filter(|_| site.server.is_some())?;
         let others = self.neighbours.living(self.sites.nodes(site));
-        let arbiter = others.iter().map(|other| other.node).chain([this]).max_by_key(|node| rank(name, node.get()))?;
+        let arbiter =
+            others.iter().map(|other| other.node).chain([this]).max_by_key(|node| rank(name, node.get()))?;
         let claim = Claim { url: Digest::of(name.as_bytes()).as_bytes().to_vec() };
         if arbiter == this {
             return Some(self.decide(claim, this));
