@@ -1,4 +1,4 @@
-//! Packages: pip with an index whose links would lead past the node.
+//! Packages: pip and npm with an index whose links would lead past the node.
 
 use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
@@ -61,7 +61,33 @@ fn pip_installs_a_wheel_of_a_linked_server_once() {
 }
 
 #[test]
-fn links_lead_to_listed_servers_only_and_without_the_password_of_the_origin() {
+fn npm_installs_a_package_once() {
+    let shell = Shell::new();
+    shell.write("package/data", random(1, DATA_BYTES));
+    shell.write("package/package.json", r#"{"name": "@team/large", "version": "1.0.0"}"#);
+    shell.run("tar -czf large.tgz package");
+    let archive = std::fs::read(shell.home.join("large.tgz")).unwrap();
+    let registry = Origin::start(move |request| {
+        if request.target.ends_with(".tgz") {
+            return request.file("1", &archive);
+        }
+        let link = format!("http://{}/@team/large/-/large-1.0.0.tgz", request.header("host"));
+        let version = json!({"name": "@team/large", "version": "1.0.0", "dist": {"tarball": link}});
+        Reply::new(200, json!({"name": "@team/large", "versions": {"1.0.0": version}}).to_string())
+    });
+    let nodes = Nodes::start(&registry.section("npm", "kind = 'npm'"));
+    let read = |node| {
+        shell.run(&format!(
+            "npm install --no-audit --no-update-notifier --prefix app-{node} --cache cache-{node} --registry {} @team/large
+             cmp package/data app-{node}/node_modules/@team/large/data",
+            nodes.url(node, "npm/")
+        ));
+    };
+    assert_comes_once(DATA_BYTES, || registry.sent(), read);
+}
+
+#[test]
+fn links_lead_to_listed_servers_only_and_without_passwords() {
     let [listed, other] =
         [(); 2].map(|()| Origin::start(|request| Reply::new(200, request.header("authorization"))));
     let page = format!("\"http://{}/a\" \"http://{}/a\"", listed.address, other.address);
@@ -76,6 +102,7 @@ fn links_lead_to_listed_servers_only_and_without_the_password_of_the_origin() {
         "{page}"
     );
     get(first, &[]).assert(200, b"");
+    get(first, &[("authorization", "Bearer for-the-index")]).assert(200, b"");
     get(&first.replace(&listed.address.port().to_string(), &other.address.port().to_string()), &[]);
     assert!(other.requests().is_empty());
 }
