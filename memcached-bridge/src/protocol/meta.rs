@@ -53,6 +53,10 @@ pub(super) fn set(rest: &[u8]) -> Parsed<'_> {
     let block = DataBlock { value_len, terminated: true };
     let refuse = |error| Refusal::with_data(error, block.wire_len());
     let mut request = request(Verb::MetaSet, key, flags).map_err(refuse)?;
+    // A flag that is no letter must reach no server: memcached 1.6.45 would execute the value as commands.
+    if request.unknown.is_some() && MetaFlags(flags).iter().any(|(flag, _)| !flag.is_ascii_alphabetic()) {
+        return Err(refuse(ProtocolError::InvalidFlag));
+    }
     if !matches!(MetaFlags(flags).mode(), None | Some(b'E' | b'A' | b'P' | b'R' | b'S')) {
         request.unknown.get_or_insert(ProtocolError::BadSetMode);
     }

@@ -86,7 +86,7 @@ fn a_flag_that_is_not_known_here_is_left_to_the_server() {
     for (input, class, replies, key, error) in [
         ("mg a v !9\r\n", Class::Write, Replies::Always, "a", InvalidFlag),
         ("mg Zm9v ! Tx b v v q\r\n", Class::Write, Replies::Unusual, "foo", InvalidFlag),
-        ("ms a 1 ! C5\r\nx\r\n", Class::Write, Replies::Always, "a", InvalidFlag),
+        ("ms a 1 Y C5\r\nx\r\n", Class::Write, Replies::Always, "a", InvalidFlag),
         ("ms a 1 MX q\r\nx\r\n", Class::Write, Replies::Unusual, "a", BadSetMode),
         ("md a !\r\n", Class::Write, Replies::Always, "a", InvalidOrDuplicateFlag),
         ("ma a MX\r\n", Class::Write, Replies::Always, "a", BadArithmeticMode),

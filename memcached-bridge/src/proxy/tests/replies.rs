@@ -47,7 +47,7 @@ const COMMANDS: &[&str] = &[
     "ms # 4 c\r\nEN\r\n",
     "ms # 1 E77 c q\r\n1",
     "ms ~ 1 q O1\r\n1",
-    "ms # 1 !new q\r\n1",
+    "ms # 1 Ynew q\r\n1",
     "ms # 1 MX\r\n1",
     "md # q",
     "md ~ x O5",
@@ -170,6 +170,18 @@ fn a_line_too_many_is_nobodys_reply() {
         assert!(rig.connected[0] < 20 * ROUNDS, "seed {seed}: {} connections", rig.connected[0]);
     }
     assert!(errors > 1000, "{errors} errors");
+}
+
+/// memcached 1.6.45 refuses the line of such an `ms`, and then executes the value as commands.
+#[test]
+fn a_value_behind_a_flag_that_is_no_letter_reaches_no_server() {
+    let mut rig = Rig::new(1);
+    let client = rig.open();
+    for flags in ["!", "60", "Y 60", "q {", "Y é"] {
+        let reply = rig.ask(client, format!("ms a 8 {flags}\r\ndelete b\r\nmn\r\n"));
+        assert_eq!(reply, "CLIENT_ERROR invalid flag\r\nMN\r\n", "{flags}");
+        assert_eq!(rig.open_connections(0), 0, "{flags}");
+    }
 }
 
 /// Whether a line may be the reply to a command.
