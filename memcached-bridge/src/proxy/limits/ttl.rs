@@ -74,7 +74,8 @@ impl MaxTtl {
         Some(lowered)
     }
 
-    /// `T` sets a life; `N` is that of an item which is made. What `ms` stores without a `T` lives for ever.
+    /// `T` sets a life; `N` is that of an item which is made. Without a `T`, the item of `ms` lives for ever, and so does
+    /// the empty item that `md` with `x` leaves.
     fn lower_meta(
         self,
         request: &Request<'_>,
@@ -87,7 +88,8 @@ impl MaxTtl {
             let ttl = i32_of(argument).map(i64::from);
             matches!(flag, b'T' | b'N') && ttl.is_none_or(|ttl| self.is_exceeded(ttl, unix))
         };
-        let adds = request.verb == Verb::MetaSet && !flags.has(b'T');
+        let stores = request.verb == Verb::MetaSet || request.verb == Verb::MetaDelete && flags.has(b'x');
+        let adds = stores && !flags.has(b'T');
         if !adds && !flags.iter().any(|(flag, argument)| exceeds(flag, argument)) {
             return None;
         }
@@ -162,6 +164,9 @@ mod tests {
             ("mg a v\r\n", "mg a v\r\n"),
             ("ma YQ== b N0 J5\r\n", "ma YQ== b N3600 J5\r\n"),
             ("md a I T90000\r\n", "md a I T3600\r\n"),
+            ("md a x\r\n", "md a x T3600\r\n"),
+            ("md a x T60\r\n", "md a x T60\r\n"),
+            ("md a I\r\n", "md a I\r\n"),
             // 0, 2,000,000 and 60 to a server, which keeps 32 bits of it.
             ("ms a 1 T-4294967296\r\n", "ms a 1 T3600\r\n"),
             ("ma a N-4292967296\r\n", "ma a N3600\r\n"),
@@ -238,7 +243,7 @@ mod tests {
                     let rest = |request: Request<'_>| (request.verb, request.flags, request.cas, request.delta, request.quiet);
                     prop_assert_eq!(rest(request), rest(other));
                 }
-                other => prop_assert!(verb == "ms" && words.len() > 17, "{other:?}"),
+                other => prop_assert!(matches!(&*verb, "ms" | "md") && words.len() > 17, "{other:?}"),
             }
         }
     }
