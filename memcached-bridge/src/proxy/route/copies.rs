@@ -61,7 +61,7 @@ impl Proxy {
         }
         self.route_counters(id).copies_missing += u64::from(copies.len() < legs.len());
         self.void_repeated(id, key);
-        self.doubt_without(id, key, &copies);
+        self.doubt_without(id, &asked, key, &copies);
         self.shadow(&asked, key, id);
         let place = self.clients[asked.client].ask();
         self.note_outstanding(asked.client, place, id, key, false);
@@ -122,18 +122,18 @@ impl Proxy {
         copies.iter().for_each(|copy| self.post_delete(copy, key, Owner::Nobody));
     }
 
-    /// A write that replaces the item of `key` is about to leave for these copies.
-    fn doubt_without(&self, id: DestinationId, key: &[u8], copies: &[Copy]) {
+    /// A write of `key` is about to leave for these copies.
+    fn doubt_without(&self, id: DestinationId, asked: &Asked<'_>, key: &[u8], copies: &[Copy]) {
         if self.is_balanced(id) {
             let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
-            self.doubt_unsent(id, key, &sent);
+            self.doubt_unsent(id, key, &sent, form::replaces_item(&asked.request, asked.block));
         }
     }
 
-    /// The same for copies in these pools.
-    pub(super) fn doubt_unsent(&self, id: DestinationId, key: &[u8], sent: &[u16]) {
+    /// The same for copies in these pools. A write that `replaces` the item ends earlier doubts about its key.
+    pub(super) fn doubt_unsent(&self, id: DestinationId, key: &[u8], sent: &[u16], replaces: bool) {
         let decides = self.destination(id).chain_pool(self.first_up(id, key));
-        self.doubt_others(id, key, decides.unwrap_or_default(), sent, sent, true);
+        self.doubt_others(id, key, decides.unwrap_or_default(), sent, sent, replaces);
     }
 
     /// What is to be sent where when a key of the destination is written, but for the pool that has `decided`, and how many

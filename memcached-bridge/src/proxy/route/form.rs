@@ -36,6 +36,18 @@ impl Effect {
     }
 }
 
+/// Whether a request that [sets](Effect::Sets) leaves nothing of the old item. `block` is its data block.
+///
+/// `md` with `I` or `x` keeps the item. So does a request that the server refuses.
+pub(super) fn replaces_item(request: &Request<'_>, block: &[u8]) -> bool {
+    match request.dialect {
+        Dialect::Binary { .. } => true,
+        _ if request.unknown.is_some() => false,
+        Dialect::Meta(flags) if request.verb == Verb::MetaDelete => !flags.has(b'I') && !flags.has(b'x'),
+        _ => block.is_empty() || block.ends_with(b"\r\n"),
+    }
+}
+
 /// Whether `ms` with these flags stores whatever is there.
 fn mode_stores(flags: MetaFlags<'_>) -> bool {
     flags.mode().is_none_or(|mode| mode.eq_ignore_ascii_case(&b's'))

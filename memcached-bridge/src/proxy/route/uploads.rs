@@ -50,7 +50,8 @@ impl Proxy {
         self.void_repeated(id, key);
         if self.is_balanced(id) {
             let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
-            self.doubt_unsent(id, key, &sent);
+            // The value may never come to its end, and then the old item stays.
+            self.doubt_unsent(id, key, &sent, false);
         }
         let client = &mut self.clients[asked.client];
         let place = client.ask();

@@ -99,6 +99,21 @@ fn after_two_writes_at_the_same_time_all_reads_agree() {
 }
 
 #[test]
+fn a_write_that_leaves_the_value_leaves_its_key_in_doubt() {
+    let refused_upload = format!("set a 0 0 100000\r\n{}", "3".repeat(100_002));
+    for write in ["md a I\r\n", "ms a 1 Y\r\n3\r\n", "set a 0 0 1\r\n333", &refused_upload] {
+        let (mut rig, client) = balanced();
+        let other = rig.open();
+        rig.send(other, b"set a 0 0 1\r\n2\r\n");
+        assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
+        // The second copy has executed the two writes in the other order.
+        rig.ask_server(SECOND, "set a 0 0 1\r\n2\r\n");
+        rig.ask(client, write);
+        assert_eq!(answered_by_second(&mut rig, client, 50), 0, "{write:.20}");
+    }
+}
+
+#[test]
 fn a_copy_that_missed_writes_returns_no_old_value() {
     for away in [FIRST, SECOND] {
         let (mut rig, client) = balanced();
