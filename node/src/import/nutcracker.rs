@@ -194,7 +194,12 @@ impl Writer<'_> {
     }
 
     fn ejection(&mut self, pool: &Pool) -> Result<(), String> {
-        self.value("auto_eject", truth("auto_eject_hosts", pool.auto_eject_hosts.as_deref())?);
+        let ejects = truth("auto_eject_hosts", pool.auto_eject_hosts.as_deref())?;
+        self.value("auto_eject", ejects);
+        if !ejects {
+            // twemproxy ignores the other two keys then. Rare probes would keep a restarted server unused.
+            return Ok(());
+        }
         let retry = match &pool.server_retry_timeout {
             Some(retry) => number("server_retry_timeout", retry)?,
             None => SERVER_RETRY_TIMEOUT_MS,

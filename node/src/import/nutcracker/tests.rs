@@ -57,7 +57,15 @@ fn what_is_not_the_same_is_noted() {
     assert_eq!(imported.notes.len(), 2, "{:?}", imported.notes);
     assert!(imported.notes[0].starts_with("pool `beta`: twemproxy serves everybody"));
     assert!(imported.toml.contains("clients = [\"0.0.0.0/0\", \"::/0\"]\n"), "{}", imported.toml);
-    assert!(imported.toml.contains("auto_eject = false\nprobe_interval_ms = 30000\nprobe_failures = 2\n"));
+}
+
+/// Without `auto_eject_hosts`, twemproxy uses a server again as soon as it is back.
+#[test]
+fn only_a_pool_that_ejects_waits_for_the_retry_timeout() {
+    let kept = convert(&ALPHA.replace("auto_eject_hosts: true", "auto_eject_hosts: false")).unwrap().toml;
+    assert!(kept.contains("auto_eject = false\n") && !kept.contains("probe_"), "{kept}");
+    let ejected = convert(&ALPHA.replace("  server_retry_timeout: 2000\n", "")).unwrap().toml;
+    assert!(ejected.contains("probe_interval_ms = 30000\n"), "{ejected}");
 }
 
 #[test]
