@@ -76,7 +76,8 @@ impl Login {
         match protocol {
             Protocol::Text => {
                 let value = format!("{user} {password}");
-                format!("set auth 0 0 {}\r\n{value}\r\n", value.len()).into_bytes()
+                // A server without logins executes the `set`. The item expires at once, so that no client can read the password.
+                format!("set auth 0 -1 {}\r\n{value}\r\n", value.len()).into_bytes()
             }
             Protocol::Binary => {
                 let body = format!("PLAIN\0{user}\0{password}");
@@ -229,7 +230,7 @@ mod tests {
     #[test]
     fn a_file_has_one_login() {
         let login = Login::parse(b"alice:s:ecret\r\n").unwrap();
-        assert_eq!(login.request(Protocol::Text), b"set auth 0 0 13\r\nalice s:ecret\r\n");
+        assert_eq!(login.request(Protocol::Text), b"set auth 0 -1 13\r\nalice s:ecret\r\n");
         assert!(!format!("{login:?}").contains("ecret"));
         for (text, error) in [
             ("", BadLogin::Shape),

@@ -86,6 +86,13 @@ fn the_node_logs_in_by_the_text_protocol() {
 }
 
 #[test]
+fn a_server_without_logins_does_not_keep_the_password() {
+    let (_memcached, address) = Daemon::memcached("");
+    let node = start("login-needless", address, "alice:secret\n", "");
+    assert_eq!(node.ask("get auth\r\n"), "END\r\n");
+}
+
+#[test]
 fn the_node_logs_in_by_sasl() {
     let folder = fresh_directory();
     let database = folder.join("users").display().to_string();
