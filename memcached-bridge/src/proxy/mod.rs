@@ -106,6 +106,7 @@ mod retrieval;
 pub mod route;
 mod sasl;
 mod server;
+mod spelling;
 mod stats;
 mod token;
 pub mod trace;

@@ -152,7 +152,12 @@ impl Proxy {
         if let Some(failure) = self.beyond_limit(id, &request, block.map_or(0, |block| block.value_len)) {
             return self.refuse_beyond_limit(&asked, value, failure, sink);
         }
-        let lowered = self.lower_ttl(id, &request, asked.head);
+        let respelled = super::spelling::respelled(&request, asked.head, block);
+        let asked = match respelled.as_deref().map(|line| (line, protocol.parse_head(line))) {
+            Some((line, Head::Complete { request, .. })) => Asked { request, head: line, ..asked },
+            _ => asked,
+        };
+        let lowered = self.lower_ttl(id, &asked.request, asked.head);
         let asked = match lowered.as_deref().map(|lowered| (lowered, protocol.parse_head(lowered))) {
             None => asked,
             Some((lowered, Head::Complete { request, .. })) => Asked { request, head: lowered, ..asked },

@@ -22,8 +22,9 @@ use super::failure::Failure;
 use super::gather::Merge;
 use super::quiet::Quiet;
 use super::request::{Asked, Taken};
+use super::spelling::{has_plain_words, words};
 use crate::protocol::delimit::Shape;
-use crate::protocol::{Dialect, Invalid, ProtocolError, Request, Verb, ascii};
+use crate::protocol::{Dialect, Invalid, ProtocolError, Request, Verb};
 
 pub(super) use listing::Listing;
 
@@ -51,8 +52,7 @@ impl Form {
         if asked.tag().is_some() {
             return if asked.request.value == b"settings" { Form::Settings } else { Form::Numbers };
         }
-        let mut words =
-            ascii::line_of(asked.head).split(|&byte| byte == b' ').filter(|word| !word.is_empty());
+        let mut words = words(asked.head);
         match (words.next(), words.next().unwrap_or_default(), words.next().unwrap_or_default()) {
             (Some(b"lru_crawler"), ..) | (_, b"cachedump", _) => Form::Items,
             (Some(b"cache_memlimit"), ..) => Form::Action(b"OK\r\n"),
@@ -95,7 +95,11 @@ pub(super) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'s
     if invalid.error != ProtocolError::UnknownCommand {
         return None;
     }
-    let mut words = ascii::line_of(input).split(|&byte| byte == b' ').filter(|word| !word.is_empty());
+    // The server has to reply.
+    if !has_plain_words(&input[..invalid.consumed]) || words(input).any(|word| word == b"noreply") {
+        return None;
+    }
+    let mut words = words(input);
     let arguments = match (words.next(), words.next()) {
         (Some(b"lru_crawler"), Some(b"metadump" | b"mgdump")) => 1,
         (Some(b"cache_memlimit"), Some(_)) => 0,

@@ -184,6 +184,30 @@ fn a_value_behind_a_flag_that_is_no_letter_reaches_no_server() {
     }
 }
 
+/// memcached 1.6.45 answers each of these lines not at all, or twice. See [`spelling`](crate::proxy::spelling).
+#[test]
+fn servers_get_lines_that_all_versions_read_alike() {
+    for (asked, sent) in [
+        ("delete noreply\r\n", "delete noreply 0\r\n"),
+        ("delete noreply noreply\r\n", "delete noreply 0\r\n"),
+        ("bget noreply\r\n", "get noreply\r\n"),
+        ("touch a 0 \0 noreply\r\n", "touch a 0\r\n"),
+        ("stats\0 noreply\r\n", "stats\r\n"),
+        (" set a 0 0 2\r\nmn\r\n", "set a 0 0 2\r\nmn\r\n"),
+        ("set a 0 0 +2 noreply\r\nmn\r\n", "set a 0 0 2\r\nmn\r\n"),
+        ("ms a 4294967298 T5\r\nmn\r\n", "ms a 2 T5\r\nmn\r\n"),
+        ("cache_memlimit noreply\r\n", ""),
+        ("cache_memlimit 64\0 noreply\r\n", ""),
+        ("lru_crawler metadump noreply\r\n", ""),
+    ] {
+        let mut rig = Rig::new(1);
+        let client = rig.open();
+        rig.send(client, asked.as_bytes());
+        let output = rig.proxy.backends.values().map(|to| String::from_utf8_lossy(to.outgoing.unsent()));
+        assert_eq!(output.collect::<String>(), sent, "{asked:?}");
+    }
+}
+
 /// Whether a line may be the reply to a command.
 fn is_alike(command: &str, line: &str) -> bool {
     // Commands that are not known here have a connection to themselves, and their replies may be anything.
