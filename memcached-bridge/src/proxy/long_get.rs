@@ -14,12 +14,16 @@ use super::{MAX_HELD_LINE, Proxy};
 use crate::protocol::{Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render};
 
 const END: &[u8] = b"END\r\n";
+/// Bytes of a line of `gat` or `gats` that are asked for at a time. Each key is a write, and the table of writes in flight is bounded.
+pub(super) const MAX_HELD_GAT: usize = 4 << 10;
 
 /// A get whose keys are asked for part by part.
 #[derive(Debug)]
 pub(super) struct LongGet {
     verb: Verb,
     exptime: i64,
+    /// Bytes of keys that are asked for at a time.
+    part_len: usize,
     /// What is said in place of `END`.
     failure: Option<Vec<u8>>,
     /// The other keys are not asked for.
@@ -53,7 +57,9 @@ impl Proxy {
     /// Begins to read the get at the front of `rest` if its line is too long to be held. Returns the length of what stands before its
     /// keys.
     pub(super) fn begin_long_get(&mut self, id: ClientId, rest: &[u8]) -> Option<usize> {
-        let beginning = &rest[..MAX_HELD_LINE];
+        let touches = rest.trim_ascii_start().starts_with(b"gat");
+        let part_len = if touches { MAX_HELD_GAT } else { MAX_HELD_LINE };
+        let beginning = rest.get(..part_len)?;
         if beginning.contains(&b'\n') {
             return None;
         }
@@ -70,7 +76,7 @@ impl Proxy {
             Head::Incomplete => return None,
         };
         let (verb, exptime) = (request.verb, request.exptime);
-        let mut long = LongGet { verb, exptime, failure: None, is_refused: false, is_last: false };
+        let mut long = LongGet { verb, exptime, part_len, failure: None, is_refused: false, is_last: false };
         if let Some(error) = refusal {
             long.refuse(line(error));
         }
@@ -86,15 +92,15 @@ impl Proxy {
             client.wait = Wait::Turn;
             return 0;
         }
-        let held = &rest[..rest.len().min(MAX_HELD_LINE)];
+        let Some(long) = &mut client.long_get else { return 0 };
+        let held = &rest[..rest.len().min(long.part_len)];
         let end = held.iter().position(|&byte| byte == b'\n');
         let space = held.iter().rposition(|&byte| byte == b' ').filter(|at| *at > 0);
         let len = match end {
             Some(end) => end + 1,
-            None if held.len() < MAX_HELD_LINE => return 0,
+            None if held.len() < long.part_len => return 0,
             None => space.unwrap_or(held.len()),
         };
-        let Some(long) = &mut client.long_get else { return 0 };
         long.is_last = end.is_some();
         let part = held[..len].strip_suffix(b"\n").unwrap_or(&held[..len]);
         let part = part.strip_suffix(b"\r").unwrap_or(part);

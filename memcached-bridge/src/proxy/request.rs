@@ -4,9 +4,10 @@ use super::client::{ClientId, Reading, Transmit, Wait};
 use super::failure::Failure;
 use super::in_flight::{Place, Tag};
 use super::limits::Progress;
+use super::long_get::MAX_HELD_GAT;
 use super::quiet::Quiet;
 use super::sasl::Checked;
-use super::{Action, MAX_HELD_LINE, MAX_HELD_VALUE, Proxy};
+use super::{Action, MAX_HELD_VALUE, Proxy};
 use crate::protocol::{Class, Dialect, Head, Invalid, Protocol, ProtocolError, Request, Verb, ascii, render};
 use crate::session::is_http;
 
@@ -132,7 +133,7 @@ impl Proxy {
         {
             return done;
         }
-        if rest.len() > MAX_HELD_LINE
+        if rest.len() > MAX_HELD_GAT
             && protocol == Protocol::Text
             && let Some(done) = self.begin_long_get(id, rest)
         {

@@ -45,6 +45,15 @@ fn a_line_of_megabytes_is_answered_and_not_held() {
     }
 }
 
+#[test]
+fn a_gat_of_many_short_keys_does_not_fill_the_table_of_writes() {
+    let (mut rig, client) = filled(3, true);
+    for keys in [30_000, 100_000] {
+        let reply = rig.ask(client, format!("gat 0{} k0 k1 k2 k3 k4\r\n", " x".repeat(keys)));
+        assert_eq!(reply, format!("{VALUES}END\r\n"), "{keys} keys");
+    }
+}
+
 /// Servers close the connection if they get a long line of another verb than `get` and `gets`.
 #[test]
 fn servers_get_no_long_line_of_gat() {
