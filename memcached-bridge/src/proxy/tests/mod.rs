@@ -10,7 +10,7 @@ mod fastest;
 mod flow;
 mod handover;
 mod limits;
-mod long_get;
+mod many_keys;
 mod newer;
 mod order;
 mod overlap;
