@@ -35,6 +35,8 @@ struct Proxy {
 pub struct Pool {
     name: &'static str,
     listen: String,
+    /// The hash of the keys, such as `murmur`.
+    pub hash: Option<&'static str>,
     /// Bytes of the cache of each thread, such as `16MiB`; `0` is off.
     pub cache: Option<&'static str>,
     /// Lease of a cached value, in milliseconds.

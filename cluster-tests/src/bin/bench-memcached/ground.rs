@@ -18,6 +18,8 @@ use crate::cores::Cores;
 use crate::point;
 
 const SERVERS: usize = 2;
+/// The hash of all middle boxes. The keys differ only in their last digits, so the default `fnv1a_64` would put them on one server.
+const HASH: &str = "murmur";
 
 /// All processes of a round.
 pub(crate) struct Ground {
@@ -101,7 +103,8 @@ fn start_middle_box(
             return Service::start("bare", directory, listen, &program, &arguments).map(Some);
         }
         Arm::Twemproxy => {
-            ("twemproxy", find_program("nutcracker")?, twemproxy::config(listen, servers.iter().copied()))
+            let config = twemproxy::config_with_hash(HASH, listen, servers.iter().copied());
+            ("twemproxy", find_program("nutcracker")?, config)
         }
         Arm::Miss | Arm::Hit => {
             let name = if arm == Arm::Hit { "hit" } else { "miss" };
@@ -121,10 +124,10 @@ fn start_middle_box(
     Service::start(name, directory, listen, &program, arguments).map(Some)
 }
 
-/// The node's pool: keys are hashed as twemproxy hashes them, which is its default. With a cache every key turns hot at its
-/// second request.
+/// The node's pool. With a cache every key turns hot at its second request.
 fn pool(cached: bool) -> proxied::Pool {
     let mut pool = proxied::Pool::default();
+    pool.hash = Some(HASH);
     (pool.cache, pool.hot_threshold) = match cached {
         true => (Some("256MiB"), Some(2)),
         false => (Some("0"), None),
