@@ -72,8 +72,10 @@ const ABOUT_SERVERS: &[(&str, &str)] = &[
 
 #[test]
 fn requests_about_a_server() {
-    let pool = Proxied::start("differential-servers", 1, |_| {}).unwrap();
-    let memcached = Service::memcached_with("memcached", pool.directory(), &[]).unwrap();
+    // `stats cachedump` would list an item only after this thread of memcached has moved it.
+    let arguments = ["-o", "no_lru_maintainer"];
+    let pool = Proxied::start_with("differential-servers", 1, &arguments, |_| {}).unwrap();
+    let memcached = Service::memcached_with("memcached", pool.directory(), &arguments).unwrap();
     for (number, (request, last)) in ABOUT_SERVERS.iter().enumerate() {
         let marker = if *last == "MN\r\n" { "mn\r\n" } else { "" };
         let input = format!("{request}\r\n{marker}").into_bytes();
