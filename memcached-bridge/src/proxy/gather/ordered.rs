@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use super::To;
 use crate::protocol::Keys;
+use crate::proxy::MAX_UNSENT;
 use crate::proxy::backend::BackendId;
 use crate::proxy::client::{Flow, MAX_PARTS};
 
@@ -16,6 +17,8 @@ use crate::proxy::client::{Flow, MAX_PARTS};
 pub(in crate::proxy) const KEPT: u16 = u16::MAX;
 /// Bytes that an unused part keeps its memory for, at most.
 const KEPT_MEMORY: usize = 16 << 10;
+/// Bytes of a part from which on it gets memory for all that may come before its connection is stopped.
+const MANY_BYTES: usize = MAX_UNSENT / 4;
 
 /// The keys of a request, and which part of the reply has each.
 #[derive(Debug, Default)]
@@ -90,12 +93,25 @@ struct Part {
 
 impl Part {
     fn hold(&mut self, bytes: &[u8], within_item: bool) {
+        if self.held.len() + bytes.len() > self.held.capacity() {
+            self.make_room(bytes.len());
+        }
         self.held.extend_from_slice(bytes);
         match self.lens.back_mut() {
             Some(len) if self.within_item => *len += bytes.len(),
             _ => self.lens.push_back(bytes.len()),
         }
         self.within_item = within_item;
+    }
+
+    /// Prepares for `len` more bytes. Reuses the memory of values that were passed on, and grows in few steps, because each step copies.
+    fn make_room(&mut self, len: usize) {
+        if self.passed >= self.waiting() {
+            self.held.drain(..std::mem::take(&mut self.passed));
+        }
+        if self.held.len() + len > MANY_BYTES {
+            self.held.reserve((MAX_UNSENT + MAX_UNSENT / 2).saturating_sub(self.held.len()));
+        }
     }
 
     /// The first value that is held.
@@ -192,7 +208,7 @@ impl Ordered {
             to.hold(bytes.len());
             self.part(part).hold(bytes, within_item);
             let flow = self.go_on(to);
-            let much = self.part(part).waiting() >= crate::proxy::MAX_UNSENT;
+            let much = self.part(part).waiting() >= MAX_UNSENT;
             return if much { Flow::BehindAnItem } else { flow.unwrap_or(Flow::Go) };
         }
         let flow = to.pass(&[bytes]);
