@@ -1,5 +1,6 @@
 //! Replies of servers, on to whom they are for.
 
+use super::apart::FEW_KEYS;
 use super::backend::{Backend, BackendId, Role};
 use super::client::{Flow, Transmit};
 use super::counters::Outcome;
@@ -7,7 +8,7 @@ use super::failure::Failure;
 use super::in_flight::{InFlight, Owner, Writes};
 use super::quiet::{Quiet, loud_opcode};
 use super::route::Arrived;
-use super::{Action, MAX_KEYS, Proxy};
+use super::{Action, Proxy};
 use crate::coherence::Ended;
 use crate::hashing::MemberIndex;
 use crate::protocol::Protocol;
@@ -242,7 +243,7 @@ impl Proxy {
         if role != Role::Spent {
             part.servers[server].failures = 0;
         }
-        if front.keys > MAX_KEYS {
+        if front.keys > FEW_KEYS {
             part.servers[server].item_len = Some(len / front.keys as usize);
         }
         if !matches!(role, Role::Spent | Role::Probe) {

@@ -9,8 +9,9 @@
 //! 3. Writes of other clients cannot be repeated. Until they are answered the connection is read on.
 //! 4. Then the connection is read as fast as its client takes the replies. If the client leaves, it is closed.
 //!
-//! A get of more than [`MAX_KEYS`] keys sets its connection apart at once if the reply will be long. The server's last reply to as many
+//! A get of more than [`MAX_KEYS`] keys sets its connection apart at once if the reply will be long. The server's last reply to many
 //! keys tells how long its values are. A short reply is worth no connection: to open one costs more than a hundred short values.
+//! A get of fewer keys does the same if its reply will have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch the values of others twice.
 //!
 //! A connection on which all is answered is used again. While [`MAX_APART`] connections are set apart no other one is: it
 //! is read on, and [`MAX_HELD_REPLIES`] bounds what is held.
@@ -28,6 +29,8 @@ use super::{MAX_HELD_REPLIES, MAX_KEYS, MAX_UNSENT, Proxy};
 const MAX_APART: usize = 128;
 /// Bytes of a reply that others are not to wait behind.
 const LONG_REPLY: usize = 128 << 10;
+/// Keys of a line that are too few to tell how long the values of a server are.
+pub(super) const FEW_KEYS: u32 = 8;
 /// How long a client may stand still when another one needs its connection.
 const MAX_STILL: Duration = Duration::from_secs(1);
 
@@ -128,8 +131,13 @@ impl Proxy {
     /// comes before that.
     pub(super) fn set_apart_if_long(&mut self, id: BackendId, keys: u32) {
         let Some(server) = self.backends.get(id).map(|backend| backend.server) else { return };
-        let is_long = |item_len: usize| item_len.saturating_mul(keys as usize) >= LONG_REPLY;
-        if keys > MAX_KEYS && self.server_mut(server).item_len.is_none_or(is_long) && self.leave_lane(id) {
+        let expected = self.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
+        let is_long = match keys {
+            ..=FEW_KEYS => false,
+            _ if keys <= MAX_KEYS => expected.is_some_and(|len| len >= MAX_UNSENT),
+            _ => expected.is_none_or(|len| len >= LONG_REPLY),
+        };
+        if is_long && self.leave_lane(id) {
             self.mark_clients(id);
         }
     }

@@ -18,7 +18,7 @@ pub(super) struct Server {
     pub(super) upload_waiters: Vec<ClientId>,
     /// Shared connections that have left their lanes.
     pub(super) apart: Vec<BackendId>,
-    /// Bytes for each key in the last reply to more than [`MAX_KEYS`](super::MAX_KEYS) keys.
+    /// Bytes for each key in the last reply to more than [`FEW_KEYS`](super::apart::FEW_KEYS) keys.
     pub(super) item_len: Option<usize>,
     /// Connections that were given up, the oldest first.
     pub(super) lingering: Vec<BackendId>,

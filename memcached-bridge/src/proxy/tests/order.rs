@@ -88,3 +88,22 @@ fn values_in_another_order_are_passed_on_too() {
     assert_eq!(items.len(), 20, "{reply}");
     assert!(reply.ends_with("END\r\n"));
 }
+
+/// Values that wait for their turn stop their connection. Reads of others must not be on it, or they are asked again.
+#[test]
+fn long_replies_of_two_servers_are_fetched_once() {
+    let mut rig = Rig::new(2);
+    let clients = [rig.open(), rig.open(), rig.open()];
+    let keys = [rig.key_of(0), rig.key_of(1)];
+    for key in &keys {
+        rig.ask(clients[0], format!("set {key} 0 0 20000\r\n{}\r\n", "v".repeat(20_000)));
+    }
+    let get = format!("get{}\r\n", format!(" {} {}", keys[0], keys[1]).repeat(20));
+    let expected = rig.ask(clients[0], &get);
+    for client in clients {
+        rig.send(client, get.as_bytes());
+    }
+    rig.run();
+    assert!(clients.iter().all(|client| rig.take(*client) == expected));
+    assert_eq!(rig.proxy.pools[0].counters.requests_repeated, 0);
+}
