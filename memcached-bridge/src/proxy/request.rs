@@ -4,9 +4,10 @@ use super::client::{ClientId, Reading, Transmit, Wait};
 use super::failure::Failure;
 use super::in_flight::{Place, Tag};
 use super::limits::Progress;
+use super::long_get::MAX_HELD_GAT;
 use super::quiet::Quiet;
 use super::sasl::Checked;
-use super::{Action, MAX_HELD_LINE, MAX_HELD_VALUE, Proxy};
+use super::{Action, MAX_HELD_VALUE, Proxy};
 use crate::protocol::{Class, Dialect, Head, Invalid, Protocol, ProtocolError, Request, Verb, ascii, render};
 use crate::session::is_http;
 
@@ -132,7 +133,7 @@ impl Proxy {
         {
             return done;
         }
-        if rest.len() > MAX_HELD_LINE
+        if rest.len() > MAX_HELD_GAT
             && protocol == Protocol::Text
             && let Some(done) = self.begin_long_get(id, rest)
         {
@@ -152,7 +153,12 @@ impl Proxy {
         if let Some(failure) = self.beyond_limit(id, &request, block.map_or(0, |block| block.value_len)) {
             return self.refuse_beyond_limit(&asked, value, failure, sink);
         }
-        let lowered = self.lower_ttl(id, &request, asked.head);
+        let respelled = super::spelling::respelled(&request, asked.head, block);
+        let asked = match respelled.as_deref().map(|line| (line, protocol.parse_head(line))) {
+            Some((line, Head::Complete { request, .. })) => Asked { request, head: line, ..asked },
+            _ => asked,
+        };
+        let lowered = self.lower_ttl(id, &asked.request, asked.head);
         let asked = match lowered.as_deref().map(|lowered| (lowered, protocol.parse_head(lowered))) {
             None => asked,
             Some((lowered, Head::Complete { request, .. })) => Asked { request, head: lowered, ..asked },

@@ -47,7 +47,7 @@ const COMMANDS: &[&str] = &[
     "ms # 4 c\r\nEN\r\n",
     "ms # 1 E77 c q\r\n1",
     "ms ~ 1 q O1\r\n1",
-    "ms # 1 !new q\r\n1",
+    "ms # 1 Ynew q\r\n1",
     "ms # 1 MX\r\n1",
     "md # q",
     "md ~ x O5",
@@ -170,6 +170,42 @@ fn a_line_too_many_is_nobodys_reply() {
         assert!(rig.connected[0] < 20 * ROUNDS, "seed {seed}: {} connections", rig.connected[0]);
     }
     assert!(errors > 1000, "{errors} errors");
+}
+
+/// memcached 1.6.45 refuses the line of such an `ms`, and then executes the value as commands.
+#[test]
+fn a_value_behind_a_flag_that_is_no_letter_reaches_no_server() {
+    let mut rig = Rig::new(1);
+    let client = rig.open();
+    for flags in ["!", "60", "Y 60", "q {", "Y é"] {
+        let reply = rig.ask(client, format!("ms a 8 {flags}\r\ndelete b\r\nmn\r\n"));
+        assert_eq!(reply, "CLIENT_ERROR invalid flag\r\nMN\r\n", "{flags}");
+        assert_eq!(rig.open_connections(0), 0, "{flags}");
+    }
+}
+
+/// memcached 1.6.45 answers each of these lines not at all, or twice. See [`spelling`](crate::proxy::spelling).
+#[test]
+fn servers_get_lines_that_all_versions_read_alike() {
+    for (asked, sent) in [
+        ("delete noreply\r\n", "delete noreply 0\r\n"),
+        ("delete noreply noreply\r\n", "delete noreply 0\r\n"),
+        ("bget noreply\r\n", "get noreply\r\n"),
+        ("touch a 0 \0 noreply\r\n", "touch a 0\r\n"),
+        ("stats\0 noreply\r\n", "stats\r\n"),
+        (" set a 0 0 2\r\nmn\r\n", "set a 0 0 2\r\nmn\r\n"),
+        ("set a 0 0 +2 noreply\r\nmn\r\n", "set a 0 0 2\r\nmn\r\n"),
+        ("ms a 4294967298 T5\r\nmn\r\n", "ms a 2 T5\r\nmn\r\n"),
+        ("cache_memlimit noreply\r\n", ""),
+        ("cache_memlimit 64\0 noreply\r\n", ""),
+        ("lru_crawler metadump noreply\r\n", ""),
+    ] {
+        let mut rig = Rig::new(1);
+        let client = rig.open();
+        rig.send(client, asked.as_bytes());
+        let output = rig.proxy.backends.values().map(|to| String::from_utf8_lossy(to.outgoing.unsent()));
+        assert_eq!(output.collect::<String>(), sent, "{asked:?}");
+    }
 }
 
 /// Whether a line may be the reply to a command.

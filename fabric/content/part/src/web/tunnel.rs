@@ -144,8 +144,10 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError
     let header = RequestHeader::decode(stream.opening)?;
     let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
     let reply = async move {
+        // With status 502 the asking node would serve its copies of the former origin.
         let unknown = || {
-            (StatusCode::BAD_GATEWAY, "the other node does not have this origin any more\n").into_response()
+            (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
+                .into_response()
         };
         let (head, body) = web.answer_node(header, body).await.unwrap_or_else(unknown).into_parts();
         let header =

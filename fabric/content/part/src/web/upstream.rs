@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::FetchedFrom;
@@ -132,7 +132,10 @@ impl Web {
     ) -> Option<(Response, FetchedFrom)> {
         let reply = Box::pin(self.tunnel(node, role, request, &Method::GET, headers, Body::empty()));
         let reply = timeout(NODE, reply).await.ok().filter(|reply| !is_away(reply))?;
-        Some((reply.ok()?, FetchedFrom::Node(node)))
+        Some((
+            reply.ok().filter(|reply| reply.status() != StatusCode::MISDIRECTED_REQUEST)?,
+            FetchedFrom::Node(node),
+        ))
     }
 
     /// Returns the nearest nodes that have a record of the URL or of its digest.
