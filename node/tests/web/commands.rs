@@ -75,7 +75,9 @@ fn a_reload_adds_changes_and_removes_an_origin() {
 
     reload(&old.section("web", &format!("listen = '{second}'")));
     get(&format!("http://{second}/a"), &[]).assert(200, files[0]);
-    get(&nodes.url(1, "web/a"), &[]).assert(200, files[0]);
+    // The other node answers 421 until the directory has told it of the change.
+    let informed = || Some(get(&nodes.url(1, "web/a"), &[])).filter(|reply| reply.status != 421);
+    wait("the changed origin", informed).assert(200, files[0]);
     wait("the end of the first listener", || TcpStream::connect(first).err());
 
     // A reload that cannot listen changes nothing.
