@@ -104,6 +104,12 @@ fn the_nearest_node_answers_interests() {
     assert_eq!(read(NEAR, "/files/site/b"), "content of b");
     let near_mac = answerer(&capture);
     assert_ne!(near_mac, first_mac);
+    // A node that does not know of the copy yet would fetch one of its own.
+    wait::until("the neighbour's copy in the directory", PATIENCE, || {
+        let found = rack.admin().get("/api/content/where?name=/files/site/b").ok()?;
+        serde_json::from_str::<serde_json::Value>(&found).ok()?["copies"]["0000000000000002"].as_u64()
+    })
+    .unwrap();
     wait::until_true("an answer of the neighbour", PATIENCE, || {
         assert_eq!(read(&node, "/files/site/b"), "content of b");
         answerer(&capture) == near_mac

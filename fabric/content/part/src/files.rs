@@ -30,6 +30,8 @@ const FRESH: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long it may take to describe a file of which nothing is known.
 const DEADLINE: Duration = Duration::from_secs(30);
+/// How long a starting node may take to learn of the other nodes. Until then their origins only seem to be away.
+const JOINING: Duration = Duration::from_secs(3);
 /// Descriptions that are kept, for the time when an origin is away.
 const MAX_SEEN: usize = 100_000;
 /// Pause between two attempts to tell the directory about this node's origins.
@@ -45,6 +47,7 @@ pub(crate) struct Files {
     /// `/origin`, below which nodes publish their origins.
     origins: Name,
     descriptions: Descriptions,
+    started: Instant,
     seen: Cache<Name, Arc<Mutex<Seen>>>,
 }
 
@@ -98,6 +101,7 @@ impl Files {
             root,
             origins,
             descriptions: Descriptions(store),
+            started: Instant::now(),
             seen: Cache::new(MAX_SEEN),
         })
     }
@@ -169,7 +173,9 @@ impl Files {
             (Err(failure), known) => {
                 if failure.kind() != Kind::Unavailable {
                     self.descriptions.keep(name, None).await;
-                } else if let file @ Some(_) = self.descriptions.find(name).await {
+                } else if self.started.elapsed() >= JOINING
+                    && let file @ Some(_) = self.descriptions.find(name).await
+                {
                     let thing = Arc::new(Thing { file, entries: Vec::new() });
                     *known = Some((Instant::now(), Ok(Arc::clone(&thing))));
                     return Ok(thing);
@@ -286,7 +292,7 @@ impl Files {
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();
         let longest = if matches!(place, Place::Web(_)) { 3 } else { 2 };
-        (2..=longest).filter_map(name).map(|name| Copy { name, digest, length: 0 }).collect()
+        (2..=longest).rev().filter_map(name).map(|name| Copy { name, digest, length: 0 }).collect()
     }
 
     /// Publishes the origins of this node, and withdraws those that it no longer has.

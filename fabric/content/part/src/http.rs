@@ -69,7 +69,7 @@ impl Frontend {
         let (request, body) = request.into_parts();
         let target = match self.target(origin, &request.uri) {
             Ok(Some(target)) => target,
-            Ok(None) => return Box::pin(answer_file(&self.files, &request)).await,
+            Ok(None) => return Box::pin(answer_file(self, &request)).await,
             Err(failure) => return refuse(&failure),
         };
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
@@ -115,22 +115,26 @@ impl Frontend {
     }
 }
 
-async fn answer_file(files: &Arc<Files>, request: &Parts) -> Response {
+async fn answer_file(frontend: &Frontend, request: &Parts) -> Response {
     if !matches!(request.method, Method::GET | Method::HEAD) {
         let text = "files can only be read here: GET and HEAD\n";
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();
     }
-    read(files, request).await.unwrap_or_else(|failure| refuse(&failure))
+    read(frontend, request).await.unwrap_or_else(|failure| refuse(&failure))
 }
 
-async fn read(files: &Arc<Files>, request: &Parts) -> Result<Response, Failure> {
-    let uri = &request.uri;
+async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure> {
+    let (files, uri) = (&frontend.files, &request.uri);
     let name = name(uri.path()).map_err(Failure::gone)?;
     if name.as_name().len() < 2 {
         return Ok(listing::listing(request, folder_of(files.origins()).into()));
     }
     for _ in 0..ATTEMPTS {
         let thing = files.find(name.as_name()).await?;
+        // The directory may have told of an HTTP origin while this request waited. Only the relay may answer for it.
+        if frontend.target(None, uri)?.is_some() {
+            return Err(Failure::unavailable("this node has just learned of the origin; try again"));
+        }
         let Some(file) = thing.file else {
             if !uri.path().ends_with('/') {
                 return Ok(to_folder(uri));
