@@ -31,7 +31,7 @@ pub(super) struct Permit {
     generation: u64,
 }
 
-/// The entry of one request. It is made before the origin is asked, because the permission is as old as the question.
+/// The cache entry for one request's permission. Its lifetime counts from before the origin is asked, not from the reply.
 pub(super) struct Entry<'a> {
     permits: &'a Permits,
     key: Digest,

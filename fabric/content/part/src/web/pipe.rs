@@ -43,7 +43,7 @@ impl Pipe {
         let ((incoming, chunks), (lengths, read)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let body = stream::try_unfold((chunks, lengths), async |(mut chunks, lengths)| {
             let data: Option<Bytes> = chunks.recv().await.ok_or("the other node has broken off")?;
-            // The pipe has ended if the whole body is here.
+            // Sending fails once the pipe has ended. The other node needs no more credit then.
             _ = lengths.send(data.as_ref().map_or(0, Bytes::len));
             Ok::<_, BoxError>(data.map(|data| (data, (chunks, lengths))))
         });
