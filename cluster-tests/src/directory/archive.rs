@@ -1,4 +1,4 @@
-//! What the archives of stores have, whatever their format. `tests/format.rs` makes them and opens them in its process,
+//! What the archives of stores have, whatever their format. `tests/cluster/format.rs` makes them and opens them in its process,
 //! `cluster-tests` in processes of their own.
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,17 @@
+//! Racks whose switch is a node.
+
+#![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
+
+mod ejection;
+mod host_path;
+mod hostile;
+mod hot_keys;
+mod interests;
+mod linearizable;
+mod memcached_over_udp;
+mod other_traffic;
+mod rack;
+mod shared_path;
+#[path = "../support/mod.rs"]
+mod support;
+mod without_servers;

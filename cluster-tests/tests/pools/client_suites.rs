@@ -1,0 +1,90 @@
+//! Client libraries bring tests of their own. Each test must have the same outcome at a pool of three servers as at one memcached.
+//!
+//! `ops/setup test-all` fetches the tests with the packages of the libraries.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use cluster_tests::loopback::Service;
+use cluster_tests::proxied::Proxied;
+use cluster_tests::rack::{Process, find_program};
+use cluster_tests::scratch::Scratch;
+
+const DEADLINE: Duration = Duration::from_secs(280);
+
+/// The tests of a library in Python.
+struct Suite {
+    name: &'static str,
+    /// Where its tests are, below the folder of all suites.
+    folder: &'static str,
+    /// What pytest is told besides the server's address.
+    arguments: &'static [&'static str],
+    /// Whether pytest, too, is told the address. If not, the suite reads it from the environment.
+    takes_address: bool,
+    /// Tests that pass at memcached, at least. Fewer mean that the suite itself is broken.
+    least: usize,
+}
+
+const PYLIBMC: Suite =
+    Suite { name: "pylibmc", folder: "pylibmc", arguments: &["tests"], takes_address: false, least: 700 };
+const PYMEMCACHE: Suite = Suite {
+    name: "pymemcache",
+    folder: "python/pymemcache/test",
+    arguments: &["test_integration.py"],
+    takes_address: true,
+    least: 50,
+};
+
+#[test]
+fn long_pylibmc() {
+    has_the_same_outcomes(&PYLIBMC);
+}
+
+#[test]
+fn long_pymemcache() {
+    has_the_same_outcomes(&PYMEMCACHE);
+}
+
+fn has_the_same_outcomes(suite: &Suite) {
+    let scratch = Scratch::new(suite.name).unwrap();
+    let memcached = Service::memcached("memcached", scratch.path()).unwrap();
+    let (expected, log) = suite.run(memcached.address(), scratch.path());
+    let passed = expected.values().filter(|outcome| *outcome == "PASSED").count();
+    assert!(passed >= suite.least, "only {passed} tests passed at memcached:\n{log}");
+
+    let pool = Proxied::start(&format!("{}-pool", suite.name), 3, |_| ()).unwrap();
+    let (found, log) = suite.run(pool.address(), scratch.path());
+    let differs = |(test, outcome): &(&String, &String)| found.get(*test) != Some(*outcome);
+    let differences: Vec<_> = expected.iter().filter(differs).collect();
+    assert!(differences.is_empty(), "these had another outcome at memcached: {differences:#?}\n{log}");
+}
+
+impl Suite {
+    /// The outcome of each test at this server, such as `PASSED`, and the end of the log.
+    fn run(&self, server: SocketAddrV4, directory: &Path) -> (BTreeMap<String, String>, String) {
+        let suites = cluster_tests::cache().join("client-suites");
+        let folder = suites.join(self.folder);
+        assert!(folder.is_dir(), "there is no {}; run: ops/setup test-all", folder.display());
+        let (host, port) = (server.ip().to_string(), server.port().to_string());
+        let mut command = Command::new(find_program("python3").unwrap());
+        command.args(["-B", "-m", "pytest", "-rA", "-p", "no:cacheprovider"]).args(self.arguments);
+        if self.takes_address {
+            command.args(["--server", &host, "--port", &port]);
+        }
+        command.current_dir(folder).env("PYTHONPATH", suites.join("python"));
+        command.env("MEMCACHED_HOST", &host).env("MEMCACHED_PORT", &port);
+        let mut process = Process::start("pytest", directory, &mut command).unwrap();
+        process.wait_end(DEADLINE).unwrap();
+        (process.output().lines().filter_map(outcome).collect(), process.log_tail())
+    }
+}
+
+/// The test and its outcome in a line of pytest's summary, such as `FAILED test_a.py::test_b - AssertionError`.
+fn outcome(line: &str) -> Option<(String, String)> {
+    let (outcome, test) = line.split_once(' ')?;
+    let test = test.split(" - ").next()?;
+    matches!(outcome, "PASSED" | "FAILED" | "ERROR").then(|| (test.to_owned(), outcome.to_owned()))
+}

@@ -1,0 +1,222 @@
+//! Three nodes that serve the same pool: no client of any of them sees an older value than another client before, while nodes are killed,
+//! paused and cut off. `SEEDS=100` runs more seeds than the few of every day.
+
+use std::net::SocketAddrV4;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::support::seeds;
+use cluster_tests::fleet::{Fleet, address};
+use cluster_tests::linearizability::{Route, Workload, check};
+use cluster_tests::loopback::Service;
+use cluster_tests::memcached::{Encoding, TcpClient};
+use cluster_tests::rack::Process;
+use cluster_tests::random::Random;
+
+const NODES: [u64; 3] = [1, 2, 3];
+const LEASE: Duration = Duration::from_millis(200);
+
+fn at(node: u64) -> SocketAddrV4 {
+    SocketAddrV4::new(address(node), 11_211)
+}
+
+/// Nodes in front of the same servers.
+struct Shared {
+    fleet: Fleet,
+    servers: Vec<Service>,
+}
+
+impl Shared {
+    fn start(name: &str) -> Self {
+        let mut fleet = Fleet::prepare(name, &NODES);
+        let logs = fleet.path("servers");
+        std::fs::create_dir(&logs).unwrap();
+        let servers: Vec<Service> =
+            (1..3).map(|number| Service::memcached(&format!("mc{number}"), &logs).unwrap()).collect();
+        for node in NODES {
+            let mut pool = format!(
+                "[proxy]\nthreads = 2\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nlease_ms = {}\n\
+                 hot_threshold = 2\nauto_eject = false\n",
+                at(node),
+                LEASE.as_millis()
+            );
+            for (number, server) in servers.iter().enumerate() {
+                pool +=
+                    &format!("[[pool.server]]\nname = \"mc{number}\"\naddress = \"{}\"\n", server.address());
+            }
+            fleet.add_sections(node, &pool);
+            fleet.start(node);
+        }
+        Self { fleet, servers }
+    }
+
+    /// A counter of the pool at a node.
+    fn count(&self, node: u64, counter: &str) -> u64 {
+        let status = self.fleet.admin(node).status().unwrap();
+        status["pools"][0]["counters"][counter].as_u64().unwrap()
+    }
+
+    /// Waits until a node answers for a key itself.
+    fn wait_hit(&self, node: u64, key: &str) {
+        let mut client = TcpClient::connect(at(node)).unwrap();
+        let request = format!("get {key}\r\n");
+        self.fleet.wait("a cached key", |_| {
+            let before = self.count(node, "hits");
+            for _ in 0..20 {
+                client.ask(request.as_bytes(), |reply| reply.ends_with(b"END\r\n")).unwrap();
+            }
+            (self.count(node, "hits") > before).then_some(())
+        });
+    }
+}
+
+fn set(node: u64, key: &str, value: &str) {
+    let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
+    let reply =
+        TcpClient::connect(at(node)).unwrap().ask(request.as_bytes(), |reply| reply.ends_with(b"\r\n"));
+    assert_eq!(reply.unwrap(), b"STORED\r\n");
+}
+
+fn get(node: u64, key: &str) -> String {
+    let request = format!("get {key}\r\n");
+    let reply =
+        TcpClient::connect(at(node)).unwrap().ask(request.as_bytes(), |reply| reply.ends_with(b"END\r\n"));
+    String::from_utf8(reply.unwrap()).unwrap().lines().nth(1).unwrap_or_default().to_owned()
+}
+
+#[test]
+fn the_spine_carries_a_hot_value_once_for_each_lease() {
+    const VALUE: usize = 200_000;
+    // One in each rack.
+    const NODES: [u64; 3] = [1, 3, 5];
+    let mut fleet = Fleet::prepare_racks("shared-spine", false).unwrap();
+    let logs = fleet.path("servers");
+    std::fs::create_dir(&logs).unwrap();
+    // Beside the first node.
+    let server = at(2);
+    let listen = server.ip().to_string();
+    let mut command = fleet.host(2).command("memcached").unwrap();
+    command.args(["-u", "root", "-l", &listen, "-t", "1"]);
+    let _server = Process::start("mc", &logs, &mut command).unwrap();
+    for node in NODES {
+        fleet.add_sections(
+            node,
+            &format!(
+                "[proxy]\nthreads = 1\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nhot_threshold = 2\n\
+                 [[pool.server]]\nname = \"mc\"\naddress = \"{server}\"\n",
+                at(node)
+            ),
+        );
+        fleet.start(node);
+    }
+    fleet.wait("the server", |_| TcpClient::connect(server).ok());
+    set(1, "hot", &"v".repeat(VALUE));
+    let count = |node: u64, counter: &str| {
+        fleet.admin(node).status().unwrap()["pools"][0]["counters"][counter].as_u64().unwrap()
+    };
+    let read = |node: u64, length: Duration| {
+        fleet.host(node).run(|| {
+            let (until, mut client) = (Instant::now() + length, TcpClient::connect(at(node)).unwrap());
+            while Instant::now() < until {
+                let reply = client.ask(b"get hot\r\n", |reply| reply.ends_with(b"\r\nEND\r\n")).unwrap();
+                assert!(reply.len() > VALUE);
+            }
+        });
+    };
+    for node in [3, 5] {
+        fleet.wait("a cached value", |_| {
+            read(node, Duration::from_millis(100));
+            (count(node, "hits") > 0).then_some(())
+        });
+        let (before, fills, hits) = (fleet.uplinks(), count(node, "fills_installed"), count(node, "hits"));
+        read(node, Duration::from_secs(5));
+        let (after, rack) = (fleet.uplinks(), (node / 2) as usize);
+        let received = (after[rack].received - before[rack].received) as usize;
+        let (fills, hits) = (count(node, "fills_installed") - fills, count(node, "hits") - hits);
+        // Five leases, each of which ends a little early.
+        assert!(received < 9 * VALUE, "node {node}: {received} bytes, {fills} fills, {hits} hits");
+        assert!(hits > 500, "node {node}: {hits} hits");
+    }
+}
+
+#[test]
+fn a_write_through_one_node_is_seen_at_once_through_all() {
+    let shared = Shared::start("shared-write");
+    set(1, "a", "0");
+    for round in 1..12 {
+        NODES.iter().for_each(|node| shared.wait_hit(*node, "a"));
+        let (writer, value) = (NODES[round % 3], round.to_string());
+        set(writer, "a", &value);
+        NODES.iter().for_each(|node| assert_eq!(get(*node, "a"), value, "node {node}"));
+    }
+}
+
+#[test]
+fn a_write_waits_one_lease_for_a_node_that_does_not_answer() {
+    let mut shared = Shared::start("shared-silent");
+    set(1, "a", "old");
+    shared.wait_hit(2, "a");
+    shared.fleet.pause(2);
+    let begun = Instant::now();
+    set(1, "a", "new");
+    let waited = begun.elapsed();
+    assert!(waited < 10 * LEASE, "{waited:?}");
+    assert_eq!(get(3, "a"), "new");
+    shared.fleet.resume(2);
+    assert_eq!(get(2, "a"), "new");
+    assert!(shared.servers.iter().all(|server| server.stat("curr_items").is_ok()));
+}
+
+#[test]
+fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
+    for seed in seeds(3) {
+        let mut shared = Shared::start(&format!("shared-{seed}"));
+        let workload = Workload {
+            seed,
+            clients: 12,
+            commands: 500,
+            keys: 6,
+            write_one_in: 12,
+            patience: Duration::ZERO,
+            rest: Duration::from_millis(15),
+            expiring_one_in: 4,
+            flush_one_in: 400,
+            encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
+            routes: NODES.map(|node| Route::Tcp(at(node))).to_vec(),
+        };
+        let mut random = Random::new(seed);
+        let report = workload.run(&[], |_| {
+            for _ in 0..5 {
+                let node = random.choose(&NODES);
+                let others = NODES.iter().filter(|other| **other != node);
+                let length = Duration::from_millis(random.below(600) as u64);
+                match random.below(3) {
+                    0 => {
+                        shared.fleet.pause(node);
+                        thread::sleep(length);
+                        shared.fleet.resume(node);
+                    }
+                    1 => {
+                        others.for_each(|other| shared.fleet.cut(node, *other));
+                        thread::sleep(length);
+                        shared.fleet.heal();
+                    }
+                    _ => {
+                        shared.fleet.kill(node);
+                        thread::sleep(length);
+                        shared.fleet.start(node);
+                    }
+                }
+                thread::sleep(Duration::from_millis(random.below(600) as u64));
+            }
+        });
+        let history = report.unwrap().history;
+        let (pending, all) = (history.pending(), history.len());
+        assert!(pending * 4 < all, "seed {seed}: {pending} of {all} pending");
+        if let Err(violation) = check(&history) {
+            panic!("seed {seed}: {violation}");
+        }
+        let hits: u64 = NODES.iter().map(|node| shared.count(*node, "hits")).sum();
+        assert!(hits > 100, "seed {seed}: {hits} hits");
+    }
+}

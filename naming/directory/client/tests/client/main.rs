@@ -1,0 +1,6 @@
+//! The client against scripted servers.
+
+#![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
+
+mod strange_servers;
+mod watch;

@@ -1,0 +1,15 @@
+//! Servers and clients in one process, with real stores and a network in memory.
+
+#![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
+
+mod backup;
+mod balance;
+mod beginning;
+mod cache;
+mod failures;
+mod format;
+mod panics;
+mod releases;
+mod service;
+mod strangers;
+mod support;
