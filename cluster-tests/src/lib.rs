@@ -51,7 +51,6 @@ pub mod nginx;
 pub mod open_files;
 pub mod proxied;
 pub mod rack;
-pub mod random;
 pub mod routed;
 pub mod scratch;
 #[cfg(feature = "streams")]
@@ -62,6 +61,7 @@ pub mod wire;
 use std::path::PathBuf;
 
 pub use error::RackError;
+pub use test_kit::random;
 
 /// The folder with what `ops/setup` fetches and builds.
 pub fn cache() -> PathBuf {

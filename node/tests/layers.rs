@@ -46,14 +46,15 @@ fn crates_use_only_layers_below_them() {
         .filter_map(|(name, dependency)| Some((name, dependency.get("path")?.as_str()?)))
         .collect();
     let members = workspace["workspace"]["members"].as_array().unwrap();
-    let members = members.iter().filter_map(toml::Value::as_str).filter(|member| *member != "cluster-tests");
+    let members =
+        members.iter().filter_map(toml::Value::as_str).filter(|member| !member.starts_with("cluster-tests"));
     let mut violations = Vec::new();
     for member in members {
         let manifest = read(member);
         let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
         let used = dependencies.into_iter().flatten().filter_map(|(name, _)| folders.get(name));
         // Programs that only test may use what tests share.
-        let used = used.filter(|used| **used != "cluster-tests");
+        let used = used.filter(|used| !used.starts_with("cluster-tests"));
         violations.extend(used.filter_map(|used| violation(member, used)));
     }
     assert!(violations.is_empty(), "{violations:#?}");

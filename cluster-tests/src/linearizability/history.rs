@@ -1,7 +1,7 @@
 //! Recording calls and returns of many clients, and checking what was recorded.
 
-use super::checker::{Interval, Verdict, search};
 use super::register::{Action, Register, Step};
+use super::{Interval, Verdict, search};
 use crate::memcached::{Command, Outcome};
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -7,17 +7,15 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `checker` | the search, for any model |
 //! | `register` | the model: one memcached key |
 //! | `history` | calls and returns, recorded |
 //! | `workload` | clients that run random commands from a seed and record them |
 
-mod checker;
 mod history;
 mod register;
 mod workload;
 
-pub use checker::{Interval, Model, Verdict, search};
 pub use history::{CallId, History, Recorder, check};
 pub use register::{Action, Register, State, Step, Stored};
+pub use test_kit::linearizability::{Interval, Model, Verdict, search};
 pub use workload::{Route, Workload, WorkloadReport};

@@ -1,6 +1,6 @@
 //! The model: one memcached key.
 
-use super::checker::Model;
+use super::Model;
 use crate::memcached::{Command, Item, Outcome};
 
 /// One key of a server that never evicts.

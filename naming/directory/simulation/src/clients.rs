@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use cluster_tests::random::Random;
 use naming::{Digest, Name, NodeId};
 use naming_directory::catalog::{Catalog, RecordKind};
 use naming_directory::proto::command::Action;
 use naming_directory::proto::refused::Reason;
 use naming_directory::proto::reply::Outcome as Reply;
 use naming_directory::{Bytes, proto};
+use test_kit::random::Random;
 
 use crate::broken::Broken;
 use crate::history::{CallId, Key, Operation, Outcome};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cluster_tests::random::Random;
 use naming_directory::Position;
 use naming_directory::log::{Log, OutOfOrder, Record};
+use test_kit::random::Random;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {

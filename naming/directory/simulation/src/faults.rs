@@ -1,11 +1,11 @@
 //! Injects faults and changes.
 
-use cluster_tests::random::Random;
 use naming::NodeId;
 use naming_directory::group::{MemberChange, Role};
 use naming_directory::proto;
 use naming_directory::proto::command::Action;
 use naming_directory::replica::RequestId;
+use test_kit::random::Random;
 
 use crate::host::command;
 use crate::world::{Event, Shard, World};

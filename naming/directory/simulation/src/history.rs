@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_tests::linearizability::{Interval, Model, Verdict, search};
+use test_kit::linearizability::{Interval, Model, Verdict, search};
 
 use crate::network::Micros;
 

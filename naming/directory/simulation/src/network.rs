@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster_tests::random::Random;
 use naming::NodeId;
+use test_kit::random::Random;
 
 /// Microseconds.
 pub(crate) type Micros = u64;

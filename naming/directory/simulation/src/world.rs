@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use cluster_tests::random::Random;
 use naming::NodeId;
 use naming_directory::Position;
 use naming_directory::group::{Config, Incoming, Outgoing, Role};
 use naming_directory::log::Members;
 use naming_directory::replica::Replica;
 use serde::Serialize;
+use test_kit::random::Random;
 
 use crate::balancer::{self, Plan};
 use crate::broken::Broken;
