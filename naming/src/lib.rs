@@ -11,7 +11,7 @@
 //! | [`component`] | one part of a name, with its type |
 //! | `uri` | the form people read: `/mc/web/user:42`, `/hdfs/c1/bp/17/v=3/seg=0` |
 //! | [`tlv`] | NDN's type-length-value encoding |
-//! | [`space`] | the layout of the name space: what is under `/mc`, `/hdfs`, `/stream`, `/node` |
+//! | [`space`] | the layout of the name space: what is under `/hdfs` and `/node` |
 //! | [`digest`] | [`Digest`], BLAKE3 of immutable content |
 //! | [`node`] | [`NodeId`], [`Rack`] and [`Location`] |
 

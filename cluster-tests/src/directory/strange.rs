@@ -119,7 +119,6 @@ fn proper(request: &Request) -> Option<Body> {
             Action::RegisterNode(_) => Outcome::Registered(proto::Registered { epoch: 1 }),
             Action::RenewNodes(_) => Outcome::Renewed(proto::Renewed::default()),
             Action::PutRecord(_) => Outcome::Stored(proto::Stored { revision: 1 }),
-            Action::AcquireAuthority(_) => Outcome::Granted(proto::Granted { term: 1, expires_ms: 1 }),
             Action::Publish(_) => Outcome::Published(proto::Published::default()),
             Action::Withdraw(_) => Outcome::Withdrawn(proto::Withdrawn::default()),
             _ => Outcome::Done(proto::Done {}),
@@ -195,7 +194,7 @@ async fn ask(client: &Client, own: NodeId, what: u32) -> Result<(), Error> {
             let mut liveness = client.register(&location, 1, PATIENCE).await?;
             liveness.renew(client).await?;
         }
-        7 => drop(client.acquire(first, own, 1, PATIENCE).await?),
+        7 => client.remove_node(own).await?,
         8 => {
             let mut snapshot = client.snapshot(first).await?;
             assert!(snapshot.range().contains(first));

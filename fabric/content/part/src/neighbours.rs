@@ -121,7 +121,7 @@ impl Neighbours {
 
     /// Returns the digest of a name and the other nodes that live and have a copy, the near ones first.
     pub(crate) fn holders(&self, name: NameRef<'_>) -> Option<(Digest, Vec<Holder>)> {
-        let known = self.copies.get()?.resolve(name, Duration::MAX).ok()?.copies?;
+        let known = self.copies.get()?.resolve(name, Duration::MAX).ok()??;
         Some((known.digest, self.living(known.holders)))
     }
 

@@ -26,7 +26,7 @@ mod session;
 mod snapshot;
 
 pub use backup::Backup;
-pub use leases::{Grant, Liveness};
+pub use leases::Liveness;
 pub use publish::{Copy, Published, RefusedCopy};
 pub use resolve::{Copies, Held, Resolution, Routed};
 pub use snapshot::Snapshot;
@@ -105,21 +105,6 @@ impl Client {
             Outcome::Stored(stored) => Ok(stored.revision),
             _ => Err(unexpected()),
         }
-    }
-
-    /// Removes a record. With `expected`, the record must have this revision.
-    ///
-    /// # Errors
-    /// If the record does not exist, or if the directory refuses the command or does not answer.
-    pub async fn remove_record(
-        &self,
-        kind: RecordKind,
-        name: NameRef<'_>,
-        expected: Option<u64>,
-    ) -> Result<(), Error> {
-        let kind = kind_to(kind).into();
-        let remove = proto::RemoveRecord { kind, name: bytes_of(name), expected_revision: expected };
-        self.execute(Target::Name(name), Action::RemoveRecord(remove)).await.map(drop)
     }
 
     /// Splits a shard: the names from `at` on become a new shard with the same members.

@@ -6,58 +6,14 @@ use std::time::{Duration, Instant};
 
 use naming::{Name, NameRef};
 use naming_directory::catalog::{Change, Event};
-use naming_directory::{Position, ShardId};
 
-use super::known::{Holder, Known, Route, Unknown};
-use super::part::{self, Facts, Part, Place, Size};
-use crate::client::{Copies, Held, Routed};
+use super::Unknown;
+use super::part::{self, Part, Size};
+use crate::client::Copies;
 use crate::watch::Seen;
 
 /// The number of events of a listing that are processed at a time.
 const TURN: usize = if cfg!(test) { 2 } else { 1024 };
-
-/// Counters of a cache since it was created.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
-    /// Lookups with an answer.
-    pub answered: u64,
-    /// Lookups without an answer.
-    pub unanswered: u64,
-    /// Copies that were dropped because the cache is full.
-    pub copies_not_kept: u64,
-    /// Records, authorities and nodes that were dropped because the cache is full.
-    pub facts_not_kept: u64,
-    /// Holders that were dropped because the name has the maximal number of holders.
-    pub holders_not_kept: u64,
-    /// Events that were dropped because their names do not belong to the watch.
-    pub astray: u64,
-}
-
-/// The state of a shard's part of the cache.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// The first name of the part.
-    pub from: Name,
-    /// The first name behind the part. `None`: the part ends with the prefix.
-    pub until: Option<Name>,
-    /// The shard.
-    pub shard: ShardId,
-    /// The part contains all changes up to this log entry.
-    pub position: Position,
-    /// The time of the last message.
-    pub heard: Instant,
-    /// The size of the part.
-    pub size: Size,
-    /// Whether all names found room.
-    pub is_whole: bool,
-}
-
-/// The authority and the route that the names inherit from above the prefix.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Inherited {
-    pub(super) authority: Option<Held>,
-    pub(super) route: Option<Routed>,
-}
 
 /// The current time and the maximal age of an answer.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +29,6 @@ pub(super) struct Coming {
     from: Name,
     part: Part,
     events: std::vec::IntoIter<Event>,
-    counters: Counters,
 }
 
 /// The room for a listing in progress.
@@ -97,15 +52,12 @@ pub(super) struct Table {
     reserved: Vec<Reserved>,
     /// The number of listings so far.
     listings: u64,
-    /// The inherited facts and the time of their request. The root inherits nothing.
-    inherited: Option<(Inherited, Instant)>,
-    counters: Counters,
 }
 
 impl Age {
-    fn check(self, heard: Instant) -> Result<Instant, Unknown> {
+    fn check(self, heard: Instant) -> Result<(), Unknown> {
         let age = self.now.saturating_duration_since(heard);
-        if age > self.max { Err(Unknown::TooOld(age)) } else { Ok(heard) }
+        if age > self.max { Err(Unknown::TooOld(age)) } else { Ok(()) }
     }
 }
 
@@ -115,30 +67,9 @@ impl Reserved {
     }
 }
 
-impl Counters {
-    fn add(&mut self, other: Counters) {
-        let Counters { answered, unanswered, copies_not_kept, facts_not_kept, holders_not_kept, astray } =
-            other;
-        self.answered += answered;
-        self.unanswered += unanswered;
-        self.copies_not_kept += copies_not_kept;
-        self.facts_not_kept += facts_not_kept;
-        self.holders_not_kept += holders_not_kept;
-        self.astray += astray;
-    }
-}
-
 impl Table {
     pub(super) fn new(prefix: Name, capacity: Size) -> Self {
-        Self {
-            prefix,
-            capacity,
-            parts: BTreeMap::new(),
-            reserved: Vec::new(),
-            listings: 0,
-            inherited: None,
-            counters: Counters::default(),
-        }
+        Self { prefix, capacity, parts: BTreeMap::new(), reserved: Vec::new(), listings: 0 }
     }
 
     /// Processes a message from a watch.
@@ -158,7 +89,7 @@ impl Table {
     /// not overlap, so parallel listings do not overlap either. If they did, the last one to finish would
     /// win.
     pub(super) fn begin(&mut self, seen: Seen) -> Option<Coming> {
-        let Seen::Listing { from, until, shard, position, asked, events } = seen else { return None };
+        let Seen::Listing { from, until, asked, events, .. } = seen else { return None };
         self.cut(&from);
         until.iter().for_each(|until| self.cut(until));
         self.listings += 1;
@@ -170,9 +101,8 @@ impl Table {
             prefix: self.prefix.clone(),
             number: reserved.number,
             from: reserved.from.clone(),
-            part: Part::new(until, Place { shard, position, heard: asked }),
+            part: Part::new(until, asked),
             events: events.into_iter(),
-            counters: Counters::default(),
         };
         self.reserved.push(reserved);
         Some(coming)
@@ -190,15 +120,11 @@ impl Table {
 
     /// Replaces the old names by the listing. Returns the old parts, because dropping them may take long.
     pub(super) fn replace(&mut self, coming: Coming) -> Vec<Part> {
-        let Coming { from, mut part, counters, number, .. } = coming;
-        self.counters.add(counters);
+        let Coming { from, part, number, .. } = coming;
         self.reserved.retain(|reserved| reserved.number != number);
         let behind = self.parts.range(from.clone()..).map(|(first, _)| first);
         let old: Vec<Name> = behind.take_while(|first| part.contains(first.as_name())).cloned().collect();
         let old: Vec<Part> = old.iter().filter_map(|first| self.parts.remove(first)).collect();
-        for old in &old {
-            old.former.iter().chain([&old.place.shard]).for_each(|shard| part.was_of(*shard));
-        }
         self.parts.insert(from, part);
         let bounds = self.reserved.iter().flat_map(|other| [Some(&other.from), other.until.as_ref()]);
         let bounds: Vec<Name> = bounds.flatten().cloned().collect();
@@ -216,16 +142,15 @@ impl Table {
 
     /// Processes changes.
     pub(super) fn change(&mut self, seen: Seen, now: Instant) {
-        let Seen::Changes { from, shard, position, current, events } = seen else { return };
+        let Seen::Changes { from, current, events, .. } = seen else { return };
         let mut room =
             self.room_beside(Some(&from)) - self.reserved.iter().map(|reserved| reserved.size).sum();
         let Some(mut part) = self.parts.remove(&from) else {
-            self.counters.astray += events.len() as u64;
             return;
         };
-        let heard = if current { now } else { part.place.heard };
-        let position = [position, part.place.position].into_iter().max_by_key(|position| position.index);
-        part.place = Place { shard, position: position.unwrap_or_default(), heard };
+        if current {
+            part.heard = now;
+        }
         for event in events {
             if event.change == Change::Split {
                 if event.name <= from {
@@ -240,57 +165,26 @@ impl Table {
                     self.parts.insert(event.name, right);
                 }
             } else if is_of(&self.prefix, &from, &part, &event) {
-                part.take(event, room, &mut self.counters);
-            } else {
-                self.counters.astray += 1;
+                part.take(event, room);
             }
         }
         part.purge();
         self.parts.insert(from, part);
     }
 
-    /// Stores the inherited facts. `asked` is the time of the request.
-    pub(super) fn inherit(&mut self, inherited: Inherited, asked: Instant) {
-        self.inherited = Some((inherited, asked));
-    }
-
     /// Resolves a name.
-    pub(super) fn resolve<'n>(&self, name: NameRef<'n>, age: Age) -> Result<Known<'n>, Unknown> {
-        let (mut first, mut part) = self.part_of(name)?;
-        let mut heard = age.check(part.place.heard)?;
-        let copies = part.copies(name)?;
-        let (mut authority, mut route) = (None, None);
-        for prefix in name.prefixes().take_while(|prefix| prefix.starts_with(self.prefix.as_name())) {
-            if prefix < first {
-                (first, part) = self.part_of(prefix)?;
-                heard = heard.min(age.check(part.place.heard)?);
-            }
-            let Some(facts) = part.facts(prefix)? else { continue };
-            authority = authority.or_else(|| holder_of(prefix, facts));
-            route = route.or_else(|| Some(Route { prefix, record: facts.route()?.clone() }));
-            if authority.is_some() && route.is_some() {
-                break;
-            }
-        }
-        if (authority.is_none() || route.is_none()) && !self.prefix.as_name().is_empty() {
-            let (inherited, asked) = self.inherited.as_ref().ok_or(Unknown::Unlisted)?;
-            heard = heard.min(age.check(*asked)?);
-            authority = authority.or_else(|| Holder::of(name, inherited.authority.as_ref()?));
-            route = route.or_else(|| Route::of(name, inherited.route.as_ref()?));
-        }
-        let copies = copies.map(|copies| Copies {
-            digest: copies.digest,
-            length: copies.length,
-            holders: copies.holders,
-        });
-        Ok(Known { copies, authority, route, heard })
+    pub(super) fn resolve(&self, name: NameRef<'_>, age: Age) -> Result<Option<Copies>, Unknown> {
+        let part = self.part_of(name)?;
+        age.check(part.heard)?;
+        let found = part.copies(name)?;
+        Ok(found.map(|found| Copies { digest: found.digest, length: found.length, holders: found.holders }))
     }
 
     /// Lists the names under `prefix`, as events.
     pub(super) fn list(&self, prefix: NameRef<'_>, age: Age) -> Result<Vec<Event>, Unknown> {
         let parts = self.parts_under(prefix)?;
         for part in &parts {
-            age.check(part.place.heard)?;
+            age.check(part.heard)?;
             if !part.is_whole() {
                 return Err(Unknown::NotKept);
             }
@@ -305,53 +199,25 @@ impl Table {
         self.parts_under(self.prefix.as_name()).is_ok()
     }
 
-    /// The last known shard of a name.
-    pub(super) fn shard_of(&self, name: NameRef<'_>) -> Option<ShardId> {
-        self.part_of(name).ok().map(|(_, part)| part.place.shard)
+    pub(super) fn size(&self) -> Size {
+        self.parts.values().map(Part::size).sum()
     }
 
-    /// Whether the cache has all changes of a name up to this log position.
-    pub(super) fn is_at(&self, name: NameRef<'_>, shard: ShardId, position: Position) -> bool {
-        self.part_of(name).is_ok_and(|(_, part)| {
-            let at = part.place;
-            // A new shard begins with everything that the old shard had.
-            part.former.contains(&shard) || (at.shard == shard && at.position.index >= position.index)
-        })
-    }
-
-    pub(super) fn listed(&self) -> Vec<Listed> {
-        let listed = self.parts.iter().map(|(from, part)| Listed {
-            from: from.clone(),
-            until: part.until.clone(),
-            shard: part.place.shard,
-            position: part.place.position,
-            heard: part.place.heard,
-            size: part.size(),
-            is_whole: part.is_whole(),
-        });
-        listed.collect()
-    }
-
-    pub(super) fn counters(&self) -> Counters {
-        self.counters
-    }
-
-    /// The part that contains a name, and its first name.
-    fn part_of(&self, name: NameRef<'_>) -> Result<(NameRef<'_>, &Part), Unknown> {
+    /// The part that contains a name.
+    fn part_of(&self, name: NameRef<'_>) -> Result<&Part, Unknown> {
         if !name.starts_with(self.prefix.as_name()) {
             return Err(Unknown::Elsewhere);
         }
         let upto = (Bound::Unbounded, Bound::Included(name.as_bytes()));
         let before = self.parts.range::<[u8], _>(upto).next_back();
-        let (first, part) = before.filter(|(_, part)| part.contains(name)).ok_or(Unknown::Unlisted)?;
-        Ok((first.as_name(), part))
+        before.map(|(_, part)| part).filter(|part| part.contains(name)).ok_or(Unknown::Unlisted)
     }
 
     /// The parts with names under `prefix`, in order. There must be no gap.
     fn parts_under(&self, prefix: NameRef<'_>) -> Result<Vec<&Part>, Unknown> {
         let (mut parts, mut next) = (Vec::new(), Some(prefix));
         while let Some(name) = next {
-            let (_, part) = self.part_of(name)?;
+            let part = self.part_of(name)?;
             parts.push(part);
             next = part.until.as_ref().map(Name::as_name).filter(|until| until.starts_with(prefix));
         }
@@ -384,9 +250,7 @@ impl Coming {
         let turn = self.next().len();
         for event in self.events.by_ref().take(turn) {
             if is_of(&self.prefix, &self.from, &self.part, &event) {
-                self.part.take(event, room, &mut self.counters);
-            } else {
-                self.counters.astray += 1;
+                self.part.take(event, room);
             }
         }
         turn > 0
@@ -399,8 +263,4 @@ fn is_of(prefix: &Name, from: &Name, part: &Part, event: &Event) -> bool {
     let is_own = event.name >= *from && part.contains(name) && name.starts_with(prefix.as_name());
     // This event applies to all names of the shard.
     is_own || matches!(event.change, Change::HolderRetired { .. })
-}
-
-fn holder_of<'n>(prefix: NameRef<'n>, facts: &Facts) -> Option<Holder<'n>> {
-    facts.authority.map(|(node, term)| Holder { prefix, node, term })
 }

@@ -1,28 +1,19 @@
-//! Leases of nodes and of authorities.
+//! Leases of nodes.
 //!
 //! The owner counts a lease from before its request, and the directory from when it granted the lease. So the
 //! owner gives up first, as long as the clocks run at similar rates.
 
 use std::time::{Duration, Instant};
 
-use naming::{Location, NameRef, NodeId, space};
+use naming::{Location, NodeId, space};
 use naming_directory::catalog::Event;
 use naming_directory::proto;
 use naming_directory::proto::command::Action;
 use naming_directory::proto::reply::Outcome;
 use naming_directory_transport::wire::Freshness;
 
-use super::{Client, Target, bytes_of, unexpected};
+use super::{Client, Target, unexpected};
 use crate::Error;
-
-/// A granted authority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// Rises with each new holder. Messages of a holder with a lower term are void.
-    pub term: u64,
-    /// The end of the lease, unless the holder acquires it again.
-    pub until: Instant,
-}
 
 /// A node's registration. It must be renewed.
 #[derive(Debug)]
@@ -78,34 +69,6 @@ impl Client {
     pub async fn nodes(&self) -> Result<Vec<Event>, Error> {
         let prefix = "/node".parse::<naming::Name>().map_err(|_| unexpected())?;
         Ok(self.list(prefix.as_name(), Freshness::Linearizable).await?.0)
-    }
-
-    /// Acquires or renews the authority for the mutable names under `prefix`.
-    ///
-    /// # Errors
-    /// If another node holds it ([`Error::Refused`] with `Held`), or if the directory does not answer.
-    pub async fn acquire(
-        &self,
-        prefix: NameRef<'_>,
-        node: NodeId,
-        epoch: u64,
-        lease: Duration,
-    ) -> Result<Grant, Error> {
-        let (asked, lease_ms) = (Instant::now(), millis(lease));
-        let acquire = proto::AcquireAuthority { prefix: bytes_of(prefix), node: node.get(), epoch, lease_ms };
-        match self.execute(Target::Name(prefix), Action::AcquireAuthority(acquire)).await? {
-            Outcome::Granted(granted) => Ok(Grant { term: granted.term, until: asked + lease }),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Releases an authority before its lease ends.
-    ///
-    /// # Errors
-    /// If another node holds it, or if the directory does not answer.
-    pub async fn release(&self, prefix: NameRef<'_>, node: NodeId, epoch: u64) -> Result<(), Error> {
-        let release = proto::ReleaseAuthority { prefix: bytes_of(prefix), node: node.get(), epoch };
-        self.execute(Target::Name(prefix), Action::ReleaseAuthority(release)).await.map(drop)
     }
 }
 

@@ -171,22 +171,6 @@ impl Client {
         }
     }
 
-    /// The shard that contains `name`, and a position in its log. A replica at this position has everything
-    /// that was acknowledged before the call.
-    ///
-    /// # Errors
-    /// If the directory does not answer.
-    pub async fn position(&self, name: NameRef<'_>) -> Result<(ShardId, Position), Error> {
-        let resolve = wire::Resolve { names: Vec::new(), freshness: Freshness::Linearizable.into() };
-        let asked =
-            self.ask(Target::Name(name), Role::Any, || request::Body::Resolve(resolve.clone())).await?;
-        match asked.body {
-            response::Body::Resolved(resolved) => Ok((asked.shard, position_of(resolved.position))),
-            response::Body::Failure(failure) => Err(Error::Rejected(failure.text)),
-            _ => Err(unexpected()),
-        }
-    }
-
     /// Lists everything under `prefix`, as events. Also returns the log position of each shard at that
     /// moment.
     ///

@@ -18,7 +18,9 @@ use cluster_tests::directory::archive::{self, LEASE, NAMES, OWNER, copy, tar};
 use naming::Location;
 use naming_directory::catalog::{Catalog, RecordKind};
 use naming_directory::log::{EntryKind, Log};
-use naming_directory::proto::{OpenSession, PutRecord, Session, command::Action, reply::Outcome};
+use naming_directory::proto::{
+    AcquireAuthority, OpenSession, PutRecord, RemoveRecord, Session, command::Action, reply::Outcome,
+};
 use naming_directory_client::{Client, ShardId};
 use naming_directory_server::store::Store;
 use naming_directory_transport::wire::Freshness;
@@ -59,7 +61,7 @@ fn put(value: &'static str, expected: Option<u64>) -> Action {
 }
 
 /// Something of each kind, in two shards.
-async fn fill(client: &Client) {
+async fn fill(client: &Client, raw: &Raw) {
     let rack = "/row1/r2".parse().unwrap();
     let location = Location { node: node(7), rack, addresses: vec!["192.0.2.7:6364".parse().unwrap()] };
     let epoch = client.register(&location, 77, LEASE).await.unwrap().epoch();
@@ -68,15 +70,19 @@ async fn fill(client: &Client) {
     client.withdraw(node(8), vec![copy(0).name]).await.unwrap();
     client.publish(node(9), 1, vec![copy(1)]).await.unwrap();
     client.retire_holder(node(9), 1).await.unwrap();
+    let bytes = |text| name(text).as_bytes().to_vec().into();
+    let lease_ms = LEASE.as_millis() as u64;
+    let acquire = AcquireAuthority { prefix: bytes("/mc/web"), node: 7, epoch, lease_ms };
+    raw.execute(ShardId::FIRST, None, Action::AcquireAuthority(acquire));
+    client.put_record(RecordKind::Route, name("/gone").as_name(), "x", None).await.unwrap();
+    let remove = RemoveRecord { kind: 2, name: bytes("/gone"), expected_revision: None };
+    raw.execute(ShardId::FIRST, None, Action::RemoveRecord(remove));
     client.split(name("/hdfs").as_name()).await.unwrap();
-    client.acquire(name("/mc/web").as_name(), node(7), epoch, LEASE).await.unwrap();
     for (number, kind) in RecordKind::ALL.into_iter().enumerate() {
         let at = name(&format!("/mc/web/{number}"));
         client.put_record(kind, at.as_name(), "first", Some(0)).await.unwrap();
         client.put_record(kind, at.as_name(), "second", None).await.unwrap();
     }
-    client.put_record(RecordKind::Route, name("/gone").as_name(), "x", None).await.unwrap();
-    client.remove_record(RecordKind::Route, name("/gone").as_name(), None).await.unwrap();
 }
 
 /// All that [`fill`] was told is done.
@@ -124,8 +130,8 @@ fn session_of(acknowledged: &str) -> (Session, u64) {
 async fn write_the_archive() {
     let mut cluster = Cluster::adjusted(&[OWNER], frequent_snapshots);
     let client = cluster.client_of(OWNER);
-    fill(&client).await;
     let raw = Raw::new(&cluster.network, node(RAW), node(OWNER));
+    fill(&client, &raw).await;
     let opened = raw.execute(ShardId::FIRST, None, Action::OpenSession(OpenSession {})).outcome;
     let Some(Outcome::SessionOpened(opened)) = opened else { panic!("{opened:?}") };
     let session = |sequence| Some(Session { client: opened.client, sequence });

@@ -93,20 +93,7 @@ async fn leases_end_unless_they_are_renewed() {
     let address = "192.0.2.1:6363".parse().unwrap();
     let location = Location { node: node(7), rack: "/r1".parse().unwrap(), addresses: vec![address] };
     let mut liveness = client.register(&location, 11, lease).await.unwrap();
-    let prefix = name("/mc/web");
-    let grant = client.acquire(prefix.as_name(), node(7), liveness.epoch(), lease).await.unwrap();
-    let other = client.acquire(prefix.as_name(), node(8), 1, lease).await;
-    assert!(matches!(other, Err(Error::Refused(Reason::Held(_)))), "{other:?}");
     assert!(liveness.renew(&client).await.unwrap());
-    // Nobody renews: it goes to another one, and nobody takes the old one for it.
-    let next = loop {
-        match client.acquire(prefix.as_name(), node(8), 1, lease).await {
-            Ok(next) => break next,
-            Err(Error::Refused(Reason::Held(_))) => tokio::time::sleep(lease / 20).await,
-            Err(error) => panic!("{error}"),
-        }
-    };
-    assert!(next.term > grant.term && std::time::Instant::now() > grant.until);
     let gone = |events: &[Event]| !events.iter().any(|event| matches!(event.change, Change::NodeUp { .. }));
     while !gone(&client.nodes().await.unwrap()) {
         tokio::time::sleep(lease / 20).await;

@@ -6,7 +6,6 @@ use proptest::prelude::*;
 
 use super::table::Coming;
 use super::*;
-use crate::client::Copies;
 
 /// All names under the prefix `/p`, in order, and some that are not; with each all of its prefixes.
 const NAMES: [&str; 14] = [
@@ -17,36 +16,15 @@ const PREFIX: &str = "/p";
 
 #[derive(Clone, Debug)]
 enum Step {
-    Listing {
-        shard: u64,
-        index: u64,
-        from: usize,
-        until: Option<usize>,
-        late: bool,
-        events: Vec<(usize, Change)>,
-    },
-    Changes {
-        shard: u64,
-        index: u64,
-        from: usize,
-        current: bool,
-        events: Vec<(usize, Change)>,
-    },
-    Inherit(Option<u8>),
+    Listing { from: usize, until: Option<usize>, late: bool, events: Vec<(usize, Change)> },
+    Changes { from: usize, current: bool, events: Vec<(usize, Change)> },
 }
 
 fn change() -> impl Strategy<Value = Change> {
     let node = || (1..4_u64).prop_map(node);
-    let location =
-        node().prop_map(|node| Location { node, rack: "/r".parse().unwrap(), addresses: Vec::new() });
-    let value = prop::option::of(prop::sample::select(vec!["x", "yy", "zzz"]));
-    let kind = prop::sample::select(vec![RecordKind::Route, RecordKind::Route, RecordKind::Limits]);
     prop_oneof![
         6 => (1..4_u64, 0..2_u8).prop_map(|(number, content)| copy(number, content)),
         3 => node().prop_map(|node| Change::CopyGone { node }),
-        3 => (kind, value).prop_map(|(kind, value)| record(kind, value)),
-        2 => (prop::option::of(node()), 1..9_u64).prop_map(|(node, term)| Change::Authority { node, term }),
-        1 => location.prop_map(|location| Change::NodeUp { location, epoch: 1 }),
         1 => node().prop_map(|node| Change::NodeDown { node, epoch: 1 }),
         1 => node().prop_map(|node| Change::HolderRetired { node }),
         1 => Just(Change::Split),
@@ -58,11 +36,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let events = |len| prop::collection::vec((names(), change()), 0..len);
     let from = || prop_oneof![2 => Just(1), 3 => names()];
     let step = prop_oneof![
-        3 => (1..4_u64, 0..50_u64, from(), prop::option::of(names()), any::<bool>(), events(16)).prop_map(
-            |(shard, index, from, until, late, events)| Step::Listing { shard, index, from, until, late, events }),
-        6 => (1..4_u64, 0..50_u64, from(), any::<bool>(), events(6)).prop_map(
-            |(shard, index, from, current, events)| Step::Changes { shard, index, from, current, events }),
-        1 => prop::option::of(0..3_u8).prop_map(Step::Inherit),
+        3 => (from(), prop::option::of(names()), any::<bool>(), events(16)).prop_map(
+            |(from, until, late, events)| Step::Listing { from, until, late, events }),
+        6 => (from(), any::<bool>(), events(6)).prop_map(
+            |(from, current, events)| Step::Changes { from, current, events }),
     ];
     prop::collection::vec(step, 1..40)
 }
@@ -74,26 +51,25 @@ impl Step {
             events.iter().map(|(place, change)| event(NAMES[*place], change.clone())).collect()
         };
         match self {
-            Self::Listing { shard, index, from, until, events, .. } => {
+            Self::Listing { from, until, events, .. } => {
                 let until = until.filter(|until| until > from && NAMES[*until].starts_with(PREFIX));
                 (from < &13 && from > &0).then_some(())?;
                 Some(Seen::Listing {
                     from: name(NAMES[*from]),
                     until: until.map(|until| name(NAMES[until])),
-                    shard: ShardId(*shard),
-                    position: Position::new(1, *index),
+                    shard: ShardId(1),
+                    position: Position::new(1, 1),
                     asked,
                     events: all(events),
                 })
             }
-            Self::Changes { shard, index, from, current, events } => Some(Seen::Changes {
+            Self::Changes { from, current, events } => Some(Seen::Changes {
                 from: name(NAMES[*from]),
-                shard: ShardId(*shard),
-                position: Position::new(1, *index),
+                shard: ShardId(1),
+                position: Position::new(1, 1),
                 current: *current,
                 events: all(events),
             }),
-            Self::Inherit(_) => None,
         }
     }
 }
@@ -103,39 +79,25 @@ impl Step {
 struct Plain {
     /// By the first name of which part it is kept: who tells of it.
     teller: Name,
-    shard: ShardId,
-    former: BTreeSet<ShardId>,
-    index: u64,
     heard: Clock,
     content: u8,
     holders: BTreeSet<NodeId>,
-    /// By what there is one of.
-    facts: BTreeMap<u8, Change>,
 }
 
 impl Plain {
     fn take(&mut self, change: &Change) {
-        let fact = match change {
+        match change {
             Change::Copy { node, length, .. } => {
                 if self.content != *length as u8 {
                     (self.content, self.holders) = (*length as u8, BTreeSet::new());
                 }
                 self.holders.insert(*node);
-                return;
             }
             Change::CopyGone { node } | Change::HolderRetired { node } => {
                 self.holders.remove(node);
-                return;
             }
-            Change::Split => return,
-            Change::NodeUp { .. } | Change::NodeDown { .. } => 0,
-            Change::Record { kind, .. } => 1 + *kind as u8,
-            Change::Authority { .. } => 9,
-        };
-        match change {
-            Change::NodeDown { .. } | Change::Record { record: None, .. } => self.facts.remove(&fact),
-            _ => self.facts.insert(fact, change.clone()),
-        };
+            _ => {}
+        }
     }
 
     fn copies(&self) -> Option<Copies> {
@@ -149,8 +111,7 @@ impl Plain {
             let Copies { digest, length, holders } = copies;
             holders.into_iter().map(move |node| Change::Copy { node, digest, length })
         });
-        let all = self.facts.values().cloned().chain(copies);
-        all.map(|change| Event { name: name.clone(), change }).collect()
+        copies.map(|change| Event { name: name.clone(), change }).collect()
     }
 }
 
@@ -158,13 +119,12 @@ impl Plain {
 #[derive(Default)]
 struct PlainTable {
     names: BTreeMap<Name, Plain>,
-    inherited: Option<(Option<u8>, Clock)>,
 }
 
 impl PlainTable {
     fn take(&mut self, seen: &Seen, now: Clock) {
         match seen {
-            Seen::Listing { from, until, shard, position, asked, events } => {
+            Seen::Listing { from, until, asked, events, .. } => {
                 self.begin(seen);
                 let is_listed = |name: &Name| {
                     name >= from
@@ -172,20 +132,9 @@ impl PlainTable {
                         && name.to_string().starts_with(PREFIX)
                 };
                 let listed: Vec<Name> = NAMES.map(name).into_iter().filter(is_listed).collect();
-                let old = || listed.iter().filter_map(|name| self.names.get(name));
-                let former = old().flat_map(|old| old.former.iter().chain([&old.shard]));
-                let former: BTreeSet<ShardId> = former.copied().filter(|former| former != shard).collect();
                 for name in listed {
-                    let mut plain = Plain {
-                        teller: from.clone(),
-                        shard: *shard,
-                        former: former.clone(),
-                        index: position.index,
-                        heard: *asked,
-                        content: 0,
-                        holders: BTreeSet::new(),
-                        facts: BTreeMap::new(),
-                    };
+                    let mut plain =
+                        Plain { teller: from.clone(), heard: *asked, content: 0, holders: BTreeSet::new() };
                     for event in events {
                         if event.name == name || matches!(event.change, Change::HolderRetired { .. }) {
                             plain.take(&event.change);
@@ -194,10 +143,8 @@ impl PlainTable {
                     self.names.insert(name, plain);
                 }
             }
-            Seen::Changes { from, shard, position, current, events } => {
+            Seen::Changes { from, current, events, .. } => {
                 for plain in self.names.values_mut().filter(|plain| plain.teller == *from) {
-                    plain.shard = *shard;
-                    plain.index = plain.index.max(position.index);
                     plain.heard = if *current { now } else { plain.heard };
                 }
                 for event in events {
@@ -235,40 +182,13 @@ impl PlainTable {
         self.names.iter_mut().filter(is_cut).for_each(|(_, plain)| plain.teller = at.clone());
     }
 
-    fn resolve<'n>(&self, name: &'n Name, age: Age) -> Result<Known<'n>, Unknown> {
-        let fresh = |heard: Clock| {
-            let old = age.now - heard;
-            if old > age.max { Err(Unknown::TooOld(old)) } else { Ok(heard) }
-        };
+    fn resolve(&self, name: &Name, age: Age) -> Result<Option<Copies>, Unknown> {
         if !name.to_string().starts_with(PREFIX) {
             return Err(Unknown::Elsewhere);
         }
         let own = self.names.get(name).ok_or(Unknown::Unlisted)?;
-        let mut known =
-            Known { copies: own.copies(), authority: None, route: None, heard: fresh(own.heard)? };
-        for prefix in name.as_name().prefixes().take_while(|prefix| !prefix.is_empty()) {
-            if known.authority.is_some() && known.route.is_some() {
-                return Ok(known);
-            }
-            let plain = self.names.get(&prefix.to_name()).ok_or(Unknown::Unlisted)?;
-            known.heard = known.heard.min(fresh(plain.heard)?);
-            if let (None, Some(Change::Authority { node, term })) = (known.authority, plain.facts.get(&9)) {
-                known.authority = Some(Holder { prefix, node: *node, term: *term });
-            }
-            if let (None, Some(Change::Record { record: Some(record), .. })) =
-                (&known.route, plain.facts.get(&(1 + RecordKind::Route as u8)))
-            {
-                known.route = Some(Route { prefix, record: record.clone() });
-            }
-        }
-        if known.authority.is_none() || known.route.is_none() {
-            let (inherited, asked) = self.inherited.ok_or(Unknown::Unlisted)?;
-            known.heard = known.heard.min(fresh(asked)?);
-            let prefix = NameRef::default();
-            known.authority =
-                known.authority.or(inherited.map(|term| Holder { prefix, node: None, term: term.into() }));
-        }
-        Ok(known)
+        let old = age.now - own.heard;
+        if old > age.max { Err(Unknown::TooOld(old)) } else { Ok(own.copies()) }
     }
 
     fn list(&self, prefix: &Name) -> Result<Vec<Event>, Unknown> {
@@ -299,19 +219,6 @@ proptest! {
         let mut late: Option<(Seen, [Coming; 2])> = None;
         for step in &steps {
             now += Duration::from_secs(1);
-            if let Step::Inherit(term) = step {
-                plain.inherited = Some((*term, now));
-                for table in [&mut table, &mut small] {
-                    let authority = term.map(|term| Held {
-                        prefix: Name::root(),
-                        node: None,
-                        epoch: 1,
-                        term: term.into(),
-                        remaining: ANY,
-                    });
-                    table.inherit(Inherited { authority, route: None }, now);
-                }
-            }
             let before = late.take();
             // A listing takes a while.
             if let Some(seen) = step.seen(now - Duration::from_millis(300)) {
@@ -339,7 +246,7 @@ proptest! {
             if let Some((seen, _)) = &late {
                 plain.begin(seen);
             }
-            let kept: Size = small.listed().iter().map(|listed| listed.size).sum();
+            let kept = small.size();
             prop_assert!(kept.names <= names, "{kept:?}");
             for name in &NAMES.map(name) {
                 for age in [Age { now, max: ANY }, Age { now, max: Duration::from_secs(max) }] {
@@ -347,13 +254,6 @@ proptest! {
                     prop_assert_eq!(&table.resolve(name.as_name(), age), &expected, "{} after {:?}", name, step);
                     let found = small.resolve(name.as_name(), age);
                     prop_assert!(found == expected || found == Err(Unknown::NotKept), "{found:?} is not {expected:?}");
-                }
-                for (shard, index) in [(1, 10), (2, 20), (3, 30)] {
-                    let known = plain.names.get(name).filter(|_| name.to_string().starts_with(PREFIX));
-                    let is_at = known.is_some_and(|plain| {
-                        plain.former.contains(&ShardId(shard)) || (plain.shard == ShardId(shard) && plain.index >= index)
-                    });
-                    prop_assert_eq!(table.is_at(name.as_name(), ShardId(shard), Position::new(1, index)), is_at);
                 }
                 if name.as_name().starts_with(prefix.as_name()) {
                     let age = Age { now, max: ANY };
