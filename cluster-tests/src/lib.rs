@@ -2,7 +2,7 @@
 //!
 //! A [`rack::Rack`] is one switch namespace and one namespace per host, wired with `veth` pairs. Tests run code
 //! inside a host, break servers and links, capture and inject frames, and check what came out. Everything a rack
-//! starts is a child process of the test, and everything it makes is gone when it is dropped.
+//! starts is a child process of the test, and is gone when the rack is dropped. The folder of a failed test stays.
 //!
 //! This crate is not a simulator: time, loss and scheduling are the kernel's. The deterministic tests live beside
 //! the sans-io cores they test.

@@ -68,6 +68,7 @@ impl Racks {
             }
         }
         spine.enter()?;
+        ground.is_built = true;
         Ok(Self { racks, spine, _ground: ground })
     }
 

@@ -106,8 +106,8 @@ impl RackBuilder {
     /// Builds the rack: namespaces, links, servers, switch, in this order, each waited for.
     ///
     /// # Errors
-    /// [`RackError::NotRoot`], [`RackError::Missing`], [`RackError::NoSwitch`], or what failed. Nothing is left
-    /// behind.
+    /// [`RackError::NotRoot`], [`RackError::Missing`], [`RackError::NoSwitch`], or what failed. Only the folder
+    /// with the logs stays.
     pub fn build(self) -> Result<Rack, RackError> {
         if !nix::unistd::geteuid().is_root() {
             return Err(RackError::NotRoot);
@@ -153,6 +153,7 @@ impl RackBuilder {
             None => SwitchProgram::SmartSwitch { config: Box::new(self.config(&ports, &servers)) },
         };
         let process = program.start(&switch, &ports, self.mtu)?;
+        ground.is_built = true;
         Ok(Rack {
             name: self.name,
             clients,
@@ -257,6 +258,8 @@ fn kernel_path() -> &'static str {
 pub(crate) struct Ground {
     namespaces: Vec<String>,
     pub(crate) directory: PathBuf,
+    /// Whether the rack came up. If not, its directory is kept.
+    pub(crate) is_built: bool,
     // Given back after the rest is gone: the next rack of this process has the same names.
     _turn: Option<Turn>,
 }
@@ -269,7 +272,7 @@ impl Ground {
         let directory = std::env::temp_dir().join(format!("{}{}-rack", janitor::PREFIX, std::process::id()));
         std::fs::create_dir_all(&directory)
             .map_err(RackError::io(format!("create {}", directory.display())))?;
-        Ok(Self { namespaces: Vec::new(), directory, _turn: turn })
+        Ok(Self { namespaces: Vec::new(), directory, is_built: false, _turn: turn })
     }
 
     pub(crate) fn namespace(
@@ -297,7 +300,11 @@ impl Drop for Ground {
         for namespace in &self.namespaces {
             janitor::remove_namespace(namespace);
         }
-        let _ = std::fs::remove_dir_all(&self.directory);
+        if self.is_built && !std::thread::panicking() {
+            let _ = std::fs::remove_dir_all(&self.directory);
+        } else {
+            crate::scratch::keep(&self.directory);
+        }
     }
 }
 

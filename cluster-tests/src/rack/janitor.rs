@@ -16,7 +16,7 @@ fn maker(name: &str) -> Option<u32> {
     name.strip_prefix(PREFIX)?.split_once('-')?.0.parse().ok()
 }
 
-/// Removes the namespaces and directories of racks whose makers are gone.
+/// Removes the namespaces of racks whose makers are gone. Their directories are kept like those of failed tests.
 pub(super) fn sweep() {
     let abandoned = |directory: &Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -29,7 +29,7 @@ pub(super) fn sweep() {
         remove_namespace(&namespace);
     }
     for directory in abandoned(&std::env::temp_dir()) {
-        let _ = std::fs::remove_dir_all(std::env::temp_dir().join(directory));
+        crate::scratch::keep(&std::env::temp_dir().join(directory));
     }
 }
 
