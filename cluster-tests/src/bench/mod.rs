@@ -9,12 +9,12 @@
 //! | [`progress`] | what a person sees while it takes long |
 //! | [`report`] | what a benchmark found: printed, and kept |
 //! | [`results`] | the head of a report, and its files |
+//! | [`rounds`] | samples and failures, by round |
 //! | [`selection`] | which points are measured, and for how long |
 //! | [`spread`] | the middle and the extremes of some rounds |
 //! | [`table`] | tables as Markdown |
 //! | [`twemproxy`] | the configuration of the proxy that others are compared with |
 
-#[cfg(feature = "bench")]
 pub mod capacity;
 pub mod cpu_time;
 pub mod machine;
@@ -22,6 +22,7 @@ pub mod plot;
 pub mod progress;
 pub mod report;
 pub mod results;
+pub mod rounds;
 pub mod selection;
 pub mod spread;
 pub mod table;

@@ -40,6 +40,11 @@ impl Spread {
     }
 }
 
+/// The cell of a table for a figure that may be missing.
+pub fn show(spread: Option<&Spread>, digits: usize) -> String {
+    spread.map_or("-".to_owned(), |spread| spread.show(digits))
+}
+
 #[cfg(test)]
 mod tests {
     use super::Spread;

@@ -3,19 +3,11 @@
 use std::sync::Arc;
 
 use naming::{Digest, Name};
+pub(crate) use naming_directory_transport::wire::Freshness;
 
 use crate::entry::Entry;
 use crate::watch::FanOut;
 use crate::{Failure, etcd, smartswitch};
-
-/// How fresh an answer has to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
-    /// Not older than what was acknowledged before it was asked for.
-    Linearizable,
-    /// Whatever the member has.
-    Local,
-}
 
 /// Which members a client talks to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

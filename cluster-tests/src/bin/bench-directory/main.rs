@@ -183,7 +183,7 @@ async fn kill_leaders(plan: &Plan, scratch: &Scratch, samples: &mut Samples) {
         };
         match outages.await {
             Ok(outages) => samples.add_outages(*arm, outages),
-            Err(error) => samples.fail(format!("failover: {arm}"), error),
+            Err(error) => samples.failures.add(format!("failover: {arm}"), error),
         }
         make_room(&directory);
     }
@@ -201,7 +201,7 @@ async fn fill_large_directories(plan: &Plan, scratch: &Scratch, samples: &mut Sa
         };
         match size.await {
             Ok(size) => samples.add_size(arm, plan.names, size),
-            Err(error) => samples.fail(format!("names: {arm}"), error),
+            Err(error) => samples.failures.add(format!("names: {arm}"), error),
         }
         make_room(&directory);
     }

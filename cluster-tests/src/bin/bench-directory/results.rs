@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_tests::bench::spread::Spread;
+use cluster_tests::bench::rounds::{Failures, Rounds};
+use cluster_tests::bench::spread::{Spread, show};
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
@@ -43,11 +44,10 @@ impl Sample {
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     /// By point and arm, then by round.
-    samples: BTreeMap<(Point, Arm), BTreeMap<usize, Sample>>,
+    samples: BTreeMap<(Point, Arm), Rounds<Sample>>,
     outages: BTreeMap<Arm, Vec<Outage>>,
     sizes: BTreeMap<Arm, (u64, Size)>,
-    /// What failed, and how often.
-    failures: BTreeMap<String, usize>,
+    pub(crate) failures: Failures,
 }
 
 /// What was measured.
@@ -153,11 +153,6 @@ impl Samples {
         self.sizes.insert(arm, (names, size));
     }
 
-    /// Notes that something could not be measured.
-    pub(crate) fn fail(&mut self, what: impl std::fmt::Display, error: impl std::fmt::Display) {
-        *self.failures.entry(format!("{what}: {error}")).or_default() += 1;
-    }
-
     /// Medians and extremes.
     pub(crate) fn summarize(self) -> Results {
         let rows: Vec<Row> = self.samples.iter().filter_map(|entry| self.row(entry)).collect();
@@ -174,32 +169,26 @@ impl Samples {
         };
         let outages: Vec<OutageRow> = self.outages.iter().filter_map(OutageRow::of).collect();
         let own = outages.iter().find(|outage| outage.arm == Arm::Smartswitch);
-        let failures = self.failures.iter().map(|(what, times)| match times {
-            1 => what.clone(),
-            _ => format!("{what} ({times} times)"),
-        });
         Results {
             ratio_to_etcd,
             failover_ms: own.map(|outage| outage.first_ms.clone()),
             sizes: self.sizes.iter().map(|(arm, (names, size))| SizeRow::of(*arm, *names, size)).collect(),
-            failures: failures.collect(),
+            failures: self.failures.lines(),
             outages,
             rows,
         }
     }
 
-    fn row(&self, ((point, arm), rounds): (&(Point, Arm), &BTreeMap<usize, Sample>)) -> Option<Row> {
-        let spread = |of: fn(&Sample) -> f64| Spread::of(rounds.values().map(of));
+    fn row(&self, ((point, arm), rounds): (&(Point, Arm), &Rounds<Sample>)) -> Option<Row> {
         let etcd = self.samples.get(&(*point, Arm::Etcd)).filter(|_| *arm != Arm::Etcd);
-        let relative = |(round, sample): (&usize, &Sample)| Some(sample.names / etcd?.get(round)?.names);
         Some(Row {
             point: *point,
             arm: *arm,
-            names: spread(|sample| sample.names)?,
-            of_etcd: Spread::of(rounds.iter().filter_map(relative)),
-            p50_us: spread(|sample| sample.p50_us)?,
-            p99_us: spread(|sample| sample.p99_us)?,
-            cpu_us: spread(|sample| sample.cpu_us)?,
+            names: rounds.spread(|sample| sample.names)?,
+            of_etcd: etcd.and_then(|etcd| rounds.relative(etcd, |sample| sample.names)),
+            p50_us: rounds.spread(|sample| sample.p50_us)?,
+            p99_us: rounds.spread(|sample| sample.p99_us)?,
+            cpu_us: rounds.spread(|sample| sample.cpu_us)?,
         })
     }
 }
@@ -265,7 +254,7 @@ impl Results {
                 row.point.to_string(),
                 row.arm.to_string(),
                 row.names.show(0),
-                row.of_etcd.as_ref().map_or("-".to_owned(), |ratio| ratio.show(2)),
+                show(row.of_etcd.as_ref(), 2),
                 row.p50_us.show(0),
                 row.p99_us.show(0),
                 row.cpu_us.show(1),
@@ -327,7 +316,7 @@ mod tests {
         let outage = |millis| Outage { first: Duration::from_millis(millis), all: Duration::from_secs(1) };
         samples.add_outages(Arm::Etcd, vec![outage(1)]);
         samples.add_outages(Arm::Smartswitch, vec![outage(300), outage(100), outage(200)]);
-        samples.fail("etcd", "no such thing");
+        samples.failures.add("etcd", "no such thing");
         let results = samples.summarize();
         assert_eq!(results.ratio_to_etcd.write, Some(3.0));
         assert_eq!((results.ratio_to_etcd.batch, results.ratio_to_etcd.read), (None, None));

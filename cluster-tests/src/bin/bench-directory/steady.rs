@@ -78,7 +78,7 @@ pub(crate) async fn measure(plan: &Plan, scratch: &Scratch, samples: &mut Sample
             bar.set_message(format!("starting {arm}"));
             match Ground::build(arm, round, plan, scratch).await {
                 Ok(ground) => grounds.push(ground),
-                Err(error) => samples.fail(arm, error),
+                Err(error) => samples.failures.add(arm, error),
             }
         }
         for point in &plan.points {
@@ -86,7 +86,7 @@ pub(crate) async fn measure(plan: &Plan, scratch: &Scratch, samples: &mut Sample
                 bar.set_message(format!("{point}: {}", ground.arm));
                 match ground.measure(*point, round, plan).await {
                     Ok(sample) => samples.add(*point, ground.arm, round, sample),
-                    Err(error) => samples.fail(format!("{point}: {}", ground.arm), error),
+                    Err(error) => samples.failures.add(format!("{point}: {}", ground.arm), error),
                 }
                 bar.inc(1);
             }

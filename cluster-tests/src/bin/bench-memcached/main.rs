@@ -136,7 +136,7 @@ fn measure(plan: &Plan, cores: &Cores) -> Result<results::Results, Box<dyn Error
     let mut samples = Samples::default();
     for round in 0..plan.rounds {
         bar.set_message("starting servers and middle boxes");
-        let ground = Ground::build(&plan.arms, cores, |arm, error| samples.fail(arm, error))?;
+        let ground = Ground::build(&plan.arms, cores, |arm, error| samples.failures.add(arm, error))?;
         for point in &plan.points {
             measure_point(round, *point, plan, &ground, &bar, &mut samples);
         }
@@ -159,7 +159,7 @@ fn measure_point(
         if let Some(subject) = ground.subject(*arm) {
             match measure::measure(point, &order, &subject, plan) {
                 Ok(sample) => samples.add(point, *arm, round, sample),
-                Err(error) => samples.fail(format!("{point}: {arm}"), error),
+                Err(error) => samples.failures.add(format!("{point}: {arm}"), error),
             }
         }
         bar.inc(1);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use cluster_tests::bench::spread::Spread;
+use cluster_tests::bench::rounds::{Failures, Rounds};
+use cluster_tests::bench::spread::{Spread, show};
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
 use crate::arms::Arm;
-use crate::measure::{BoxSample, Sample};
+use crate::measure::Sample;
 use crate::point::{Point, bytes};
 use crate::{copies, disk, racks};
 
@@ -15,9 +16,8 @@ use crate::{copies, disk, racks};
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     /// By point and arm, then by round.
-    samples: BTreeMap<(Point, Arm), BTreeMap<usize, Sample>>,
-    /// What failed, and in how many rounds.
-    failures: BTreeMap<String, usize>,
+    samples: BTreeMap<(Point, Arm), Rounds<Sample>>,
+    pub(crate) failures: Failures,
 }
 
 /// What was measured.
@@ -93,56 +93,30 @@ impl Samples {
         self.samples.entry((point, arm)).or_default().insert(round, sample);
     }
 
-    /// Notes that something could not be measured in a round.
-    pub(crate) fn fail(&mut self, what: impl std::fmt::Display, error: impl std::fmt::Display) {
-        *self.failures.entry(format!("{what}: {error}")).or_default() += 1;
-    }
-
     /// Medians and extremes.
     pub(crate) fn summarize(self) -> Results {
         let rows: Vec<Row> = self.samples.iter().filter_map(|entry| self.row(entry)).collect();
         let ratio = |arm| Ratio::of(rows.iter().filter(|row| row.arm == arm));
         let ratio_to_twemproxy = Ratios { miss: ratio(Arm::Miss), hit: ratio(Arm::Hit) };
-        let failures = self.failures.iter().map(|(what, rounds)| format!("{what} ({rounds} rounds)"));
-        Results {
-            ratio_to_twemproxy,
-            failures: failures.collect(),
-            rows,
-            disk: Vec::new(),
-            racks: Vec::new(),
-            copies: Vec::new(),
-        }
+        Results { ratio_to_twemproxy, failures: self.failures.lines(), rows, ..Results::default() }
     }
 
-    fn row(&self, ((point, arm), rounds): (&(Point, Arm), &BTreeMap<usize, Sample>)) -> Option<Row> {
-        let spread = |of: fn(&Sample) -> f64| Spread::of(rounds.values().map(of));
-        let of_box = |of: fn(BoxSample) -> f64| {
-            Spread::of(rounds.values().filter_map(|sample| sample.middle_box.map(of)))
-        };
+    fn row(&self, ((point, arm), rounds): (&(Point, Arm), &Rounds<Sample>)) -> Option<Row> {
+        let per_cpu_second = |sample: &Sample| Some(sample.middle_box?.per_cpu_second);
+        let relative = |base| rounds.relative(self.samples.get(&(*point, base))?, per_cpu_second);
         Some(Row {
             point: *point,
             arm: *arm,
-            rate: spread(|sample| sample.rate)?,
-            p50_us: spread(|sample| sample.p50_us)?,
-            p99_us: spread(|sample| sample.p99_us)?,
-            p999_us: spread(|sample| sample.p999_us)?,
-            hit_share: spread(|sample| sample.hit_share)?,
-            per_cpu_second: of_box(|middle_box| middle_box.per_cpu_second),
-            of_twemproxy: self.relative(*point, rounds, Arm::Twemproxy),
-            of_bare: self.relative(*point, rounds, Arm::Bare),
-            core_share: of_box(|middle_box| middle_box.core_share),
+            rate: rounds.spread(|sample| sample.rate)?,
+            p50_us: rounds.spread(|sample| sample.p50_us)?,
+            p99_us: rounds.spread(|sample| sample.p99_us)?,
+            p999_us: rounds.spread(|sample| sample.p999_us)?,
+            hit_share: rounds.spread(|sample| sample.hit_share)?,
+            per_cpu_second: rounds.spread(per_cpu_second),
+            of_twemproxy: relative(Arm::Twemproxy),
+            of_bare: relative(Arm::Bare),
+            core_share: rounds.spread(|sample| Some(sample.middle_box?.core_share)),
         })
-    }
-
-    /// Requests per processor second relative to another arm's, of the rounds in which both were measured.
-    fn relative(&self, point: Point, rounds: &BTreeMap<usize, Sample>, to: Arm) -> Option<Spread> {
-        let other = self.samples.get(&(point, to))?;
-        let per_cpu_second = |sample: &Sample| Some(sample.middle_box?.per_cpu_second);
-        Spread::of(
-            rounds.iter().filter_map(|(round, sample)| {
-                Some(per_cpu_second(sample)? / per_cpu_second(other.get(round)?)?)
-            }),
-        )
     }
 }
 
@@ -265,13 +239,10 @@ fn cells(point: Point) -> [String; 4] {
     ]
 }
 
-fn show(spread: Option<&Spread>, digits: usize) -> String {
-    spread.map_or("-".to_owned(), |spread| spread.show(digits))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::measure::BoxSample;
 
     fn sample(per_cpu_second: f64) -> Sample {
         let middle_box = Some(BoxSample { per_cpu_second, core_share: 1.0 });
@@ -289,12 +260,12 @@ mod tests {
         samples.add(other, Arm::Twemproxy, 1, sample(10.0));
         samples.add(other, Arm::Miss, 0, sample(1.0));
         samples.add(other, Arm::Miss, 1, sample(15.0));
-        samples.fail("hit", "no such thing");
+        samples.failures.add("hit", "no such thing");
         let results = samples.summarize();
         let miss = results.ratio_to_twemproxy.miss.as_ref().unwrap();
         assert_eq!((miss.min, miss.median, miss.points), (1.5, 2.25, 2));
         assert_eq!(miss.min_at, other.to_string());
         assert!(results.ratio_to_twemproxy.hit.is_none());
-        assert_eq!(results.failures, ["hit: no such thing (1 rounds)"]);
+        assert_eq!(results.failures, ["hit: no such thing"]);
     }
 }

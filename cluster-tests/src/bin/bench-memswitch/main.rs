@@ -5,13 +5,12 @@
 //! | `capacity` | packets each second of one core, beside testpmd's `macswap` on the same packets | "10 M requests/s" |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
 //! | `rack` | throughput, latency and processor time in a rack of namespaces | Figures 3 and 4, Table 1 |
-//! | `memory` | memory of the node, instructions for each request | |
+//! | `memory` | memory of the node | |
 //!
 //! Sections run round by round, everything once in each round, so that what disturbs the machine disturbs all alike.
 
 mod capacity;
 mod flood;
-mod instructions;
 mod memory;
 mod rack;
 mod report;
@@ -26,7 +25,6 @@ use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
 
 use capacity::worker::WorkerArguments;
-use instructions::InstructionsArguments;
 use rack::Times;
 use report::Report;
 use subject::Scenario;
@@ -58,9 +56,6 @@ enum Hidden {
     /// Filters the datagrams of a capture file.
     #[command(hide = true)]
     Filter { file: PathBuf, seconds: f64 },
-    /// Runs packets through the path in memory, under valgrind.
-    #[command(hide = true)]
-    Instructions(InstructionsArguments),
     /// Writes the packets of the capacity section.
     #[command(hide = true)]
     Pcap {
@@ -103,7 +98,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     match arguments.hidden.take() {
         Some(Hidden::CapacityWorker(worker)) => capacity::worker::main(worker),
         Some(Hidden::Filter { file, seconds }) => capacity::filter::work(&file, seconds),
-        Some(Hidden::Instructions(run)) => instructions::main(&run),
         Some(Hidden::Pcap { path, scenario }) => capacity::write_pcap(&path, &scenario),
         None => bench(&arguments),
     }
@@ -126,7 +120,6 @@ fn bench(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     }
     if wanted(Section::Memory) {
         report.memory = keep(&mut failures, "memory", memory::measure(&plan));
-        report.instructions = keep(&mut failures, "instructions", instructions::measure(&progress));
     }
     report.failures = failures;
     arguments.output.publish(&report, &name(&arguments.only))?;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use naming::{Digest, Name, NodeId};
 use naming_directory_client::client::{self as library, Copy};
 use naming_directory_client::watch::Seen;
-use naming_directory_transport::wire;
 
 use crate::Failure;
 use crate::client::Freshness;
@@ -37,10 +36,6 @@ impl Client {
     }
 
     pub(crate) async fn resolve(&self, name: &Name, freshness: Freshness) -> Result<Option<Digest>, Failure> {
-        let freshness = match freshness {
-            Freshness::Linearizable => wire::Freshness::Linearizable,
-            Freshness::Local => wire::Freshness::Local,
-        };
         let resolved = self.0.resolve(&[name.as_name()], freshness).await?;
         Ok(resolved.first().and_then(|known| Some(known.copies.as_ref()?.digest)))
     }

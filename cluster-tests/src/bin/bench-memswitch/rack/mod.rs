@@ -76,7 +76,7 @@ pub(crate) fn measure(plan: &Plan, progress: &Progress) -> Result<RackResults, B
             bar.set_message(format!("building: {ground}"));
             match measure_ground(ground, round, plan, &bar, &mut samples) {
                 Ok(()) => {}
-                Err(error) => samples.fail(ground, error),
+                Err(error) => samples.failures.add(ground, error),
             }
         }
     }
@@ -97,7 +97,7 @@ fn measure_ground(
         bar.set_message(arm.to_string());
         let measured = Bench::new(&rack, *arm).and_then(|bench| bench.run(round, plan, samples));
         if let Err(error) = measured {
-            samples.fail(arm, error);
+            samples.failures.add(arm, error);
         }
         bar.inc(1);
     }
@@ -141,17 +141,17 @@ impl<'a> Bench<'a> {
         let times = &plan.times;
         let few = Order::zipf(Keys { count: LIGHT_KEYS, value_bytes: VALUE_BYTES[0] }, 0.0, 5);
         let light = self.latency(&few, LIGHT_RATE, times.light.max(times.warm_up), times.warm_up, round)?;
-        samples.light.entry(self.arm).or_default().push(light);
+        samples.light.entry(self.arm).or_default().insert(round, light);
         if !self.arm.is_under_load() {
             return Ok(());
         }
         for bytes in VALUE_BYTES {
             let throughput = self.throughput(&Order::zipf(keys(bytes), EXPONENT, 7), times)?;
-            samples.throughput.entry((self.arm, bytes)).or_default().push(throughput);
+            samples.throughput.entry((self.arm, bytes)).or_default().insert(round, throughput);
         }
         let order = Order::zipf(keys(VALUE_BYTES[0]), EXPONENT, 7);
         let load = self.latency(&order, LOAD_RATE, times.load, times.warm_up, round)?;
-        samples.load.entry(self.arm).or_default().push(load);
+        samples.load.entry(self.arm).or_default().insert(round, load);
         Ok(())
     }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_tests::bench::spread::Spread;
+use cluster_tests::bench::rounds::{Failures, Rounds};
+use cluster_tests::bench::spread::{Spread, show};
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
@@ -34,11 +35,10 @@ pub(crate) struct Latency {
 /// All rounds of everything.
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
-    pub(crate) throughput: BTreeMap<(Arm, usize), Vec<Throughput>>,
-    pub(crate) light: BTreeMap<Arm, Vec<Latency>>,
-    pub(crate) load: BTreeMap<Arm, Vec<Latency>>,
-    /// What failed, and in how many rounds.
-    pub(crate) failures: BTreeMap<String, usize>,
+    pub(crate) throughput: BTreeMap<(Arm, usize), Rounds<Throughput>>,
+    pub(crate) light: BTreeMap<Arm, Rounds<Latency>>,
+    pub(crate) load: BTreeMap<Arm, Rounds<Latency>>,
+    pub(crate) failures: Failures,
 }
 
 /// What was measured in racks.
@@ -103,11 +103,6 @@ pub(crate) struct LatencyRow {
 }
 
 impl Samples {
-    /// Notes that something could not be measured in a round.
-    pub(crate) fn fail(&mut self, what: impl std::fmt::Display, error: impl std::fmt::Display) {
-        *self.failures.entry(format!("{what}: {error}")).or_default() += 1;
-    }
-
     /// Medians and extremes.
     pub(crate) fn summarize(self) -> RackResults {
         let rows =
@@ -116,47 +111,40 @@ impl Samples {
             throughput: rows.collect(),
             light: latency_rows(&self.light, true),
             load: latency_rows(&self.load, false),
-            failures: self
-                .failures
-                .iter()
-                .map(|(what, rounds)| format!("{what} ({rounds} rounds)"))
-                .collect(),
+            failures: self.failures.lines(),
         }
     }
 }
 
-fn throughput_row(arm: Arm, value_bytes: usize, rounds: &[Throughput]) -> Option<ThroughputRow> {
-    let spread = |of: fn(&Throughput) -> f64| Spread::of(rounds.iter().map(of));
+fn throughput_row(arm: Arm, value_bytes: usize, rounds: &Rounds<Throughput>) -> Option<ThroughputRow> {
     Some(ThroughputRow {
         arm,
         value_bytes,
-        rate: spread(|round| round.rate)?,
-        lost: rounds.iter().map(|round| round.lost).sum(),
-        p50_us: spread(|round| round.p50_us)?,
-        p99_us: spread(|round| round.p99_us)?,
-        box_seconds_per_million: Spread::of(rounds.iter().filter_map(|round| round.box_seconds_per_million)),
-        hit_share: Spread::of(rounds.iter().filter_map(|round| round.hit_share)),
+        rate: rounds.spread(|round| round.rate)?,
+        lost: rounds.sum(|round| round.lost),
+        p50_us: rounds.spread(|round| round.p50_us)?,
+        p99_us: rounds.spread(|round| round.p99_us)?,
+        box_seconds_per_million: rounds.spread(|round| round.box_seconds_per_million),
+        hit_share: rounds.spread(|round| round.hit_share),
         paper_rate: arm.paper_rate().filter(|_| value_bytes == VALUE_BYTES[0]),
     })
 }
 
-fn latency_rows(samples: &BTreeMap<Arm, Vec<Latency>>, light: bool) -> Vec<LatencyRow> {
-    let medians = |arm: Arm| -> Vec<f64> {
-        samples.get(&arm).into_iter().flatten().map(|round| round.p50_us).collect()
-    };
-    let row = |(arm, rounds): (&Arm, &Vec<Latency>)| {
-        let spread = |of: fn(&Latency) -> f64| Spread::of(rounds.iter().map(of));
+fn latency_rows(samples: &BTreeMap<Arm, Rounds<Latency>>, light: bool) -> Vec<LatencyRow> {
+    let row = |(arm, rounds): (&Arm, &Rounds<Latency>)| {
         Some(LatencyRow {
             arm: *arm,
-            p50_us: spread(|round| round.p50_us)?,
-            p90_us: spread(|round| round.p90_us)?,
-            p99_us: spread(|round| round.p99_us)?,
-            p999_us: spread(|round| round.p999_us)?,
-            of_direct: Spread::of_ratios(&medians(*arm), &medians(arm.direct())),
+            p50_us: rounds.spread(|round| round.p50_us)?,
+            p90_us: rounds.spread(|round| round.p90_us)?,
+            p99_us: rounds.spread(|round| round.p99_us)?,
+            p999_us: rounds.spread(|round| round.p999_us)?,
+            of_direct: samples
+                .get(&arm.direct())
+                .and_then(|direct| rounds.relative(direct, |round| round.p50_us)),
             paper_of_direct: arm.paper_latency().filter(|_| light),
-            replies: rounds.iter().map(|round| round.replies).sum(),
-            lost: rounds.iter().map(|round| round.lost).sum(),
-            late: rounds.iter().map(|round| round.late).sum(),
+            replies: rounds.sum(|round| round.replies),
+            lost: rounds.sum(|round| round.lost),
+            late: rounds.sum(|round| round.late),
         })
     };
     samples.iter().filter_map(row).collect()
@@ -264,8 +252,4 @@ fn latency_table(title: &str, rows: &[LatencyRow]) -> Table {
 fn scale_thousand(spread: &Spread) -> Spread {
     let rounds: Vec<f64> = spread.rounds.iter().map(|rate| rate / 1000.0).collect();
     Spread { median: spread.median / 1000.0, min: spread.min / 1000.0, max: spread.max / 1000.0, rounds }
-}
-
-fn show(spread: Option<&Spread>, digits: usize) -> String {
-    spread.map_or("-".to_owned(), |spread| spread.show(digits))
 }

@@ -10,7 +10,6 @@ use serde::Serialize;
 
 use crate::capacity::Capacity;
 use crate::flood::Flood;
-use crate::instructions::{self, Instructions};
 use crate::memory::Memory;
 use crate::rack::RackResults;
 
@@ -32,9 +31,6 @@ pub(crate) struct Report {
     /// Section `memory`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) memory: Option<Memory>,
-    /// Section `memory`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) instructions: Option<Vec<Instructions>>,
     /// Sections that could not be measured, and why.
     pub(crate) failures: Vec<String>,
 }
@@ -48,7 +44,6 @@ impl Report {
             flood: None,
             rack: None,
             memory: None,
-            instructions: None,
             failures: Vec::new(),
         }
     }
@@ -66,7 +61,6 @@ impl report::Report for Report {
         tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));
         tables.extend(self.rack.iter().flat_map(RackResults::tables));
         tables.extend(self.memory.as_ref().map(Memory::table));
-        tables.extend(self.instructions.as_deref().map(instructions::table));
         tables
     }
 

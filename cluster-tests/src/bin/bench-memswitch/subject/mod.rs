@@ -26,8 +26,6 @@ use memcached_bridge::hashing::{Distribution, KeyHash};
 use memcached_bridge::packet::pool::{CacheLimits, NodeAddress, Pool, Probing, Server};
 use memcached_bridge::packet::{MemcachedSwitch, PoolState};
 
-/// Where requests come from.
-pub(crate) const CLIENTS: PortId = PortId(0);
 /// Where the servers are.
 pub(crate) const SERVERS: PortId = PortId(1);
 
@@ -104,11 +102,6 @@ where
     #[inline]
     pub(crate) fn step(&mut self, now: Nanos) -> Work {
         self.worker.step(now)
-    }
-
-    /// The ports.
-    pub(crate) fn io(&mut self) -> &mut I {
-        self.worker.io().inner()
     }
 
     /// What became of the packets so far.

@@ -27,11 +27,6 @@ impl<I: PacketIo> WithServers<I> {
         Self { io, answers: VecDeque::with_capacity(ANSWERS), value }
     }
 
-    /// The ports below.
-    pub(super) fn inner(&mut self) -> &mut I {
-        &mut self.io
-    }
-
     /// The reply to `mg <key> v f c t k`.
     fn value_of(&self, key: &[u8]) -> Vec<u8> {
         let head = format!("VA {} f0 c1 t-1 k", self.value.len());
