@@ -15,9 +15,15 @@ RUN := cargo run --profile fast -p node --no-default-features --
 # Lints and tests share a profile and a choice of features, so that each dependency is built once.
 TESTS := --cargo-profile fast --workspace
 WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot_/)
+# The tests do not build the benchmarks, so the lints ask for them.
+LINTS := --profile fast --workspace --features cluster-tests/bench
+# The crates of `make quick`. They build fast, and their tests need nothing but a compiler.
+CORES := naming naming-directory fabric-dataplane fabric-interests fabric-web hdfs-bridge test-kit
 RELEASE := $(CARGO_TARGET_DIR)/release
+# Builds the node, and the program of cluster-tests that has the name of the target.
+PROGRAMS = cargo build --release -p node -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run top install package quick test test-all check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hdfs bench-stream fuzz
+.PHONY: help env run top install package quick test-without-root test test-all check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -36,33 +42,38 @@ package: setup-build ## Build smartswitch.deb for Debian 12: the program as a se
 	cargo build --release -p node
 	ops/package/build $(RELEASE)/smartswitch smartswitch.deb
 
-quick: setup-test ## Format, clippy and the tests that need no root.
+quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
+	@ops/setup quick
+	@ops/claim "$(CARGO_TARGET_DIR)"
 	cargo fmt --check
-	cargo clippy --profile fast --workspace --all-targets -- -D warnings
-	cargo nextest run $(TESTS) -E '$(WITHOUT_ROOT)'
+	cargo test --profile quick --quiet --tests $(CORES:%=-p %)
 
-test: check ## Everything that a change must pass: `check`, and all tests but the long ones. Needs root.
-	cargo nextest run $(TESTS)
+test-without-root: setup-test ## Clippy, and the tests of all crates that need no root.
+	cargo clippy $(LINTS) --all-targets -- -D warnings
+	ops/nextest $(TESTS) -E '$(WITHOUT_ROOT)'
 
-test-all: check ## The same with the long tests: faults, upgrades, big jobs. Needs root.
+test: quick check ## Everything that a change must pass: `quick`, `check`, and all other tests but the long ones. Needs root.
+	ops/nextest $(TESTS) $(CORES:%=--exclude %)
+
+test-all: check ## The same with the long tests: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
 	@ops/setup test-all
-	cargo nextest run $(TESTS) --ignore-default-filter
+	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
+	ops/nextest $(TESTS) --all-features --ignore-default-filter
 	ops/linux-6.1
 
-check: setup-test ## Format, clippy, ruff, docs, licenses and bans.
+check: setup-test ## Format, the linters of all languages, docs, licenses and bans.
 	cargo fmt --check
-	cargo clippy --profile fast --workspace --all-targets -- -D warnings
-	cargo clippy --profile fast --workspace --all-targets --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --profile fast --quiet --workspace --no-deps
+	ops/lint
+	cargo clippy $(LINTS) --all-targets -- -D warnings
+	cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
 	cargo test --profile fast --quiet --workspace --doc
-	cargo deny --log-level error check bans licenses
-	$(CACHE)/web/python/bin/ruff check --quiet --no-cache
-	$(CACHE)/web/python/bin/ruff format --quiet --no-cache --diff
+	cargo deny --all-features --log-level error check bans licenses
 	promtool test rules ops/monitoring/tests.yml
 	cd ops/ansible && ansible-lint --offline --profile production -q
 
 rack: setup-test ## Build one rack in network namespaces that a person can play in. Needs root.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/rack
 
 lab: setup-lab ## Deploy three racks with Ansible, to Debian hosts on this machine that a person can play with. Needs root.
@@ -70,31 +81,31 @@ lab: setup-lab ## Deploy three racks with Ansible, to Debian hosts on this machi
 	ops/lab/hosts 3 ops/lab/play $(CARGO_TARGET_DIR)/fast/smartswitch
 
 fabric: setup-test ## Build three racks that share their files, with slow links between them, to play with. Needs root.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/fabric
 
 bench-memswitch: setup-bench ## Capacity and latency beside testpmd, twemproxy and no middle box. JSON=FILE for scripts.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/bench-memswitch $(if $(JSON),--json $(JSON))
 
 bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. JSON=FILE for scripts.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/bench-memcached $(if $(JSON),--json $(JSON))
 
 bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then beside etcd. JSON=FILE for scripts; NAMES=N for a larger one.
-	cargo build --release -p cluster-tests -p directory-simulation --bin bench-directory --bin simulate-directory
+	cargo build --release -p cluster-tests -p directory-simulation --features cluster-tests/etcd --bin bench-directory --bin simulate-directory
 	$(RELEASE)/bench-directory $(if $(JSON),--json $(JSON)) $(if $(NAMES),--names $(NAMES))
 
 bench-fabric: setup-bench ## Files from a node beside nginx, iperf3 and fio, and the bytes between racks. JSON=FILE for scripts.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON))
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. JSON=FILE for scripts.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/bench-hdfs $(if $(JSON),--json $(JSON))
 
 bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. JSON=FILE for scripts.
-	cargo build --release -p node -p cluster-tests
+	$(PROGRAMS)
 	$(RELEASE)/bench-stream $(if $(JSON),--json $(JSON))
 
 env: ## Print the settings for cargo in your own shell: eval "$(make env)"
