@@ -58,9 +58,10 @@ impl Features {
         let request =
             GenlmsghdrBuilder::default().cmd(GET_DEVICE).version(1).attrs(interface).build().ok()?;
         let request = NlPayload::Payload(request);
+        // The request asks for no acknowledgement: neli hands one that nobody has read to the next request, as an error.
         let mut answers = self
             .socket
-            .send::<_, _, u16, Genlmsghdr<u8, u16>>(self.family, NlmF::ACK, request)
+            .send::<_, _, u16, Genlmsghdr<u8, u16>>(self.family, NlmF::empty(), request)
             .ok()?
             .flatten();
         let features = |attributes: &GenlBuffer<_, _>| {
@@ -78,3 +79,17 @@ const GET_DEVICE: u8 = 1;
 const INTERFACE: u16 = 1;
 const FEATURES: u16 = 3;
 const SENDS_REDIRECTED: u64 = 1 << 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernel_gives_the_same_answer_each_time() {
+        let (features, loopback) = (Features::ask(), Interface::find("lo").unwrap());
+        let ask = || features.as_ref().map(|features| features.of(&loopback));
+        let first = ask();
+        assert_ne!(first, Some(None));
+        (0..5000).for_each(|_| assert_eq!(ask(), first));
+    }
+}
