@@ -466,6 +466,13 @@ static __always_inline __u16 fold(__u64 sum)
 	return (sum & 0xffff) + (sum >> 16);
 }
 
+// Whether a worker has begun to write the slot since it had this version.
+static __always_inline bool has_changed(const struct value *value, __u64 version)
+{
+	fence();
+	return *(volatile __u64 *)&value->version != version;
+}
+
 // Turns a get into its reply. `payload` is where the UDP payload begins.
 static __always_inline int answer(struct xdp_md *ctx, const struct pool *pool, struct value *value, __u64 version, __u32 payload,
 				  __u64 bytes, __u32 port_number)
@@ -486,8 +493,7 @@ static __always_inline int answer(struct xdp_md *ctx, const struct pool *pool, s
 	if (bpf_xdp_store_bytes(ctx, payload + 8, value->reply, len))
 		return XDP_DROP;
 	value->hits += 1;
-	fence();
-	if (*(volatile __u64 *)&value->version != version) {
+	if (has_changed(value, version)) {
 		count(pool, VALUE_CHANGED);
 		return XDP_DROP;
 	}
@@ -627,7 +633,8 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 			fence();
 			if (version & 1 || value->key_len != len || !is_same(&value->key, &key))
 				continue;
-			if (!is_current(pool, value, workers_time))
+			// An old value looks current once its successor's stamp is written. Here the get is still whole, and can go to the worker.
+			if (!is_current(pool, value, workers_time) || has_changed(value, version))
 				return to_worker(ctx, source);
 			verdict = answer(ctx, pool, value, version, start, bytes, station->port);
 			return verdict < 0 ? to_worker(ctx, source) : verdict;

@@ -1,7 +1,7 @@
 //! Values that the kernel answers: one worker writes them, the program reads them on any processor at any time.
 //!
-//! A slot has a version, which is odd while the slot is written. The program reads the version before and after the slot. If it has changed, the
-//! program drops the packet, and the client asks again. This is rare.
+//! A slot has a version, which is odd while the slot is written. The program reads the version before and after the slot. If it has changed
+//! while the reply was copied, the program drops the packet, and the client asks again. This takes a valid value that is replaced at that moment.
 //!
 //! A value is answered only while its [`Stamp`] holds. Its epochs are in memory that the program reads, too, so a write ends it at once, on all
 //! processors.
