@@ -31,7 +31,7 @@ pub struct Workload {
     pub patience: Duration,
     /// How long a client rests after a command, at most; the time is drawn.
     pub rest: Duration,
-    /// Every how many-th write stores for a second or two; 0 is never.
+    /// Every how many-th write stores for one to three seconds; 0 is never.
     pub expiring_one_in: usize,
     /// Every how many-th command of a client over TCP in text flushes all; 0 is never.
     pub flush_one_in: usize,
@@ -265,7 +265,7 @@ impl<'a> Client<'a> {
         let item = Item::new(mark, value.clone());
         let expiring = self.workload.expiring_one_in;
         if expiring > 0 && self.random.one_in(expiring) {
-            return (key, Command::SetFor(item, 1 + mark % 2));
+            return (key, Command::SetFor(item, 1 + mark % 3));
         }
         let command = match (self.random.below(10), numeric) {
             (0 | 1, _) => Command::Set(item),

@@ -13,6 +13,10 @@ use crate::coherence::Stamp;
 use crate::protocol::MAX_KEY_LEN;
 use crate::protocol::reply::MetaGetReply;
 
+/// The longest step of memcached's clock. It counts whole seconds, and its ticks are a little more than a second apart. So it skips a
+/// second now and then.
+const CLOCK_STEP: Duration = Duration::from_secs(2);
+
 /// A value is asked for again in the last eighth of its life.
 pub(crate) fn refresh_window(lease: Duration) -> Duration {
     lease / 8
@@ -60,11 +64,10 @@ impl Fill {
     ) -> Filled {
         let filled = match reply {
             MetaGetReply::Hit { value, flags, cas, ttl, stale: false, .. } => {
-                let expires = expiry(self.sent, ttl, lease).map(|expires| expires.min(self.until));
-                match expires.filter(|expires| *expires > now) {
-                    None => Filled::Unfit,
-                    Some(_) if !is_current => Filled::Overtaken,
-                    Some(expires) => {
+                match expiry(self.sent, ttl, lease).min(self.until) {
+                    expires if expires <= now => Filled::Unfit,
+                    _ if !is_current => Filled::Overtaken,
+                    expires => {
                         let (key, stamp, installed) = (&self.key[..], self.stamp, self.sent);
                         let item = Item { key, flags, cas, value, installed, expires, stamp };
                         match table.insert(self.hash, item) {
@@ -107,13 +110,8 @@ impl Attempts {
     }
 }
 
-/// Returns until when a value may be served that was asked for at `sent` and lives for `ttl` seconds (`None`: for ever). The server
-/// counts whole seconds, and may drop the item up to one second earlier.
-fn expiry(sent: Nanos, ttl: Option<u32>, lease: Duration) -> Option<Nanos> {
-    let leased = sent + lease;
-    match ttl {
-        None => Some(leased),
-        Some(0 | 1) => None,
-        Some(seconds) => Some(leased.min(sent + Duration::from_secs(u64::from(seconds) - 1))),
-    }
+/// Returns until when a value may be served that was asked for at `sent` and lives for `ttl` seconds (`None`: for ever).
+fn expiry(sent: Nanos, ttl: Option<u32>, lease: Duration) -> Nanos {
+    let certain = |seconds: u32| Duration::from_secs(seconds.into()).saturating_sub(CLOCK_STEP);
+    sent + ttl.map_or(lease, certain).min(lease)
 }

@@ -22,7 +22,7 @@ fn a_hot_key_is_answered_in_place() {
 
 #[test]
 fn a_hit_ends_with_its_lease_and_with_its_ttl() {
-    for (ttl, valid) in [(-1, Duration::from_millis(900)), (2, Duration::from_millis(900))] {
+    for (ttl, valid) in [(-1, Duration::from_millis(900)), (3, Duration::from_millis(900))] {
         let mut rig = Rig::new(1, true);
         rig.heat("k", "v", 1, ttl);
         rig.pass(valid);
@@ -37,7 +37,7 @@ fn a_hit_ends_with_its_lease_and_with_its_ttl() {
 #[test]
 fn a_value_about_to_expire_is_not_cached() {
     let mut rig = Rig::new(1, true);
-    rig.heat("k", "v", 1, 1);
+    rig.heat("k", "v", 1, 2);
     rig.ask(1, "get k\r\n");
     assert!(rig.got().is_empty());
     assert_eq!(rig.counter("fills_unfit"), 1);

@@ -234,11 +234,11 @@ fn a_value_is_answered_no_longer_than_its_lease_and_its_life() {
     let (mut rig, one, _) = hot();
     rig.pass(Duration::from_millis(1010));
     assert_eq!(from_cache(&mut rig, one, "get k\r\n"), "");
-    // Two seconds to live: the server may drop it after one.
-    rig.ask(one, "set k 7 2 2\r\n10\r\n");
+    // Three seconds to live: the server may drop it after one.
+    rig.ask(one, "set k 7 3 2\r\n10\r\n");
     heat(&mut rig, one);
     assert_ne!(from_cache(&mut rig, one, "get k\r\n"), "");
-    rig.ask(one, "set k 7 1 2\r\n10\r\n");
+    rig.ask(one, "set k 7 2 2\r\n10\r\n");
     heat(&mut rig, one);
     assert_eq!(from_cache(&mut rig, one, "get k\r\n"), "");
 }
