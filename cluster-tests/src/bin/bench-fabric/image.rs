@@ -6,14 +6,17 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::ground::{Cache, Ground, Revalidation, in_turn, random_file};
-use crate::reader;
 use crate::report::{NGINX, NODE, Report};
+use crate::{line, reader};
 
 const CLIENTS: usize = 50;
 const RACKS: u64 = 3;
 /// The sizes of the layers, in percent of the image.
 const LAYERS: [u64; 3] = [60, 30, 10];
 const BLOBS: &str = "v2/app/blobs";
+/// The places of the origin.
+const NEAR: &str = "same machine";
+const FAR: &str = "1 Gbit/s, 20 ms";
 
 /// Measures the pull of an image of so many MiB.
 pub(crate) fn measure(
@@ -27,8 +30,11 @@ pub(crate) fn measure(
     let layers: Vec<String> =
         LAYERS.iter().map(|percent| layer(files, bytes * percent / 100)).collect::<Result<_, _>>()?;
     for round in 0..rounds {
-        for &program in in_turn(&[NODE, NGINX], round) {
+        for &(origin, program) in in_turn(&[(NEAR, NODE), (NEAR, NGINX), (FAR, NODE), (FAR, NGINX)], round) {
             let mut ground = Ground::new(files)?;
+            if origin == FAR {
+                ground.upstream = line::to(ground.upstream)?;
+            }
             let start = |rack| match program {
                 NODE => Ok(ground.node(rack, 2 * bytes, bytes, "kind = \"registry\"")),
                 _ => ground.nginx(Revalidation::Never),
@@ -39,7 +45,7 @@ pub(crate) fn measure(
                 let (client, layer) = (reader / layers.len(), reader % layers.len());
                 reader::read(caches[client % caches.len()].address, [&layers[layer]])
             })?;
-            report.add_image(program, measured, ground.registry_bytes()?);
+            report.add_image(origin, program, measured, ground.registry_bytes()?);
         }
     }
     Ok(())

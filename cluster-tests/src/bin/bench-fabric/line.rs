@@ -1,26 +1,32 @@
-//! A long line: a TCP relay that delays requests. Not every kernel has netem.
+//! A long line: a TCP relay that delays requests, and limits the rate of all replies together. Not every kernel has netem.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
+/// The time that a byte takes at 1 Gbit/s.
+const BYTE_TIME: Duration = Duration::from_nanos(8);
+/// Unused time that the line makes up for, because its threads wake up late.
+const BURST: Duration = Duration::from_millis(20);
 
 /// Returns an address that leads to `server` over the line. The relay ends with this program.
 pub(crate) fn to(server: SocketAddr) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((server.ip(), 0))?;
     let address = listener.local_addr()?;
     thread::spawn(move || {
+        let busy_until = Arc::new(Mutex::new(Instant::now()));
         for client in listener.incoming().flatten() {
-            thread::spawn(move || relay(&client, &TcpStream::connect(server)?));
+            let busy_until = Arc::clone(&busy_until);
+            thread::spawn(move || relay(&client, &TcpStream::connect(server)?, &busy_until));
         }
     });
     Ok(address)
 }
 
-fn relay(mut client: &TcpStream, mut server: &TcpStream) -> io::Result<()> {
+fn relay(mut client: &TcpStream, mut server: &TcpStream, busy_until: &Mutex<Instant>) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     // TCP's handshake.
@@ -28,7 +34,7 @@ fn relay(mut client: &TcpStream, mut server: &TcpStream) -> io::Result<()> {
     let (sender, under_way) = mpsc::channel();
     thread::scope(|scope| {
         scope.spawn(move || {
-            _ = io::copy(&mut server, &mut client);
+            _ = pace(server, client, busy_until);
             client.shutdown(Shutdown::Both)
         });
         scope.spawn(move || {
@@ -43,4 +49,19 @@ fn relay(mut client: &TcpStream, mut server: &TcpStream) -> io::Result<()> {
         }
         server.shutdown(Shutdown::Write)
     })
+}
+
+/// Copies replies at the line's rate.
+fn pace(mut server: &TcpStream, mut client: &TcpStream, busy_until: &Mutex<Instant>) -> io::Result<()> {
+    let mut buffer = vec![0; 256 << 10];
+    while let len @ 1.. = server.read(&mut buffer)? {
+        let arrival = {
+            let mut busy_until = busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            *busy_until = (*busy_until).max(Instant::now() - BURST) + BYTE_TIME * len as u32;
+            *busy_until
+        };
+        thread::sleep(arrival.saturating_duration_since(Instant::now()));
+        client.write_all(&buffer[..len])?;
+    }
+    Ok(())
 }

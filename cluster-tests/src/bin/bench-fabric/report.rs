@@ -41,8 +41,8 @@ pub(crate) struct Report {
     rows: Vec<Row>,
     /// Files of 4 KB, by case and program.
     small_files: BTreeMap<String, BTreeMap<&'static str, Requests>>,
-    /// Pulls of the image, by program.
-    image: BTreeMap<&'static str, Pulls>,
+    /// Pulls of the image, by the origin's place and by program.
+    image: BTreeMap<&'static str, BTreeMap<&'static str, Pulls>>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -53,7 +53,8 @@ struct Ratios {
     cold: Option<Spread>,
     /// By case.
     small_files: BTreeMap<String, Spread>,
-    image: Option<Spread>,
+    /// By the origin's place.
+    image: BTreeMap<&'static str, Spread>,
 }
 
 /// All rounds of one program with small files.
@@ -122,8 +123,14 @@ impl Report {
     }
 
     /// Adds a round with the image.
-    pub(crate) fn add_image(&mut self, program: &'static str, measured: Measured, origin_bytes: u64) {
-        let rounds = self.image.entry(program).or_default();
+    pub(crate) fn add_image(
+        &mut self,
+        origin: &'static str,
+        program: &'static str,
+        measured: Measured,
+        origin_bytes: u64,
+    ) {
+        let rounds = self.image.entry(origin).or_default().entry(program).or_default();
         rounds.seconds.push(measured.seconds);
         rounds.cpu_s.push(measured.cpu_s);
         rounds.origin_bytes.push(origin_bytes);
@@ -136,11 +143,11 @@ impl Report {
         let small_files = self.small_files.iter().filter_map(|(case, by)| {
             Some((case.clone(), Spread::of_ratios(&by[NODE].requests_per_s, &by[NGINX].requests_per_s)?))
         });
-        let image = self
-            .image
-            .get(NODE)
-            .and_then(|node| Spread::of_ratios(&self.image[NGINX].seconds, &node.seconds));
-        self.ratio_to_nginx = Ratios { hot, hot_one_reader, cold, small_files: small_files.collect(), image };
+        let image = self.image.iter().filter_map(|(origin, by)| {
+            Some((*origin, Spread::of_ratios(&by[NGINX].seconds, &by[NODE].seconds)?))
+        });
+        self.ratio_to_nginx =
+            Ratios { hot, hot_one_reader, cold, small_files: small_files.collect(), image: image.collect() };
     }
 
     fn speeds(&self, case: &str, program: &str) -> &[f64] {
@@ -182,12 +189,23 @@ impl Report {
     }
 
     fn image_table(&self) -> Table {
-        let heads = ["program", "seconds", "CPU seconds", "MiB from the origin", "speed relative to nginx"];
+        let heads =
+            ["origin", "program", "seconds", "CPU seconds", "MiB from the origin", "speed relative to nginx"];
         let mut table = Table::new("50 clients in three racks pull an image", &heads);
-        for (&program, Pulls { seconds, cpu_s, origin_bytes }) in &self.image {
-            let mib: Vec<f64> = origin_bytes.iter().map(|bytes| *bytes as f64 / f64::from(1 << 20)).collect();
-            let ratio = show_ratio(self.ratio_to_nginx.image.as_ref().filter(|_| program == NODE));
-            table.row([program.to_owned(), show(seconds, 1), show(cpu_s, 1), show(&mib, 0), ratio]);
+        for (&origin, programs) in &self.image {
+            for (&program, Pulls { seconds, cpu_s, origin_bytes }) in programs {
+                let mib: Vec<f64> =
+                    origin_bytes.iter().map(|bytes| *bytes as f64 / f64::from(1 << 20)).collect();
+                let ratio = show_ratio(self.ratio_to_nginx.image.get(origin).filter(|_| program == NODE));
+                table.row([
+                    origin.to_owned(),
+                    program.to_owned(),
+                    show(seconds, 1),
+                    show(cpu_s, 1),
+                    show(&mib, 0),
+                    ratio,
+                ]);
+            }
         }
         table
     }
