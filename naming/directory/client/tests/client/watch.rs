@@ -61,10 +61,6 @@ impl Transport for Same {
                 Body::Description(wire::Description { shards: vec![shard], ..Default::default() })
             }
             request::Body::List(_) => Body::Listing(wire::Listing::default()),
-            request::Body::Resolve(resolve) => {
-                let resolutions = vec![wire::Resolution::default(); resolve.names.len()];
-                Body::Resolved(wire::Resolved { resolutions, position: None })
-            }
             request::Body::Watch(_) => Body::Changed(self.tells.clone()),
             _ => return true,
         };
@@ -105,16 +101,11 @@ async fn a_cache_ends_with_its_last_handle() {
     drop(cache);
     sleep(10 * PROGRESS).await;
     let name = "/a/b".parse::<Name>().unwrap();
-    assert!(other.resolve(name.as_name(), 2 * PROGRESS).unwrap().route.is_none());
+    assert!(other.resolve(name.as_name(), 2 * PROGRESS).unwrap().is_none());
     assert_eq!((server.begun(), server.ended()), (1, 0));
     drop(other);
     sleep(2 * PROGRESS).await;
     assert_eq!((server.begun(), server.ended()), (1, 1));
-    let resolves = || server.count(|request| matches!(request, request::Body::Resolve(_)));
-    let asked = resolves();
-    assert!(asked > 5, "what is above the prefix is asked for");
-    sleep(10 * PROGRESS).await;
-    assert_eq!(resolves(), asked);
 }
 
 #[tokio::test(start_paused = true)]
