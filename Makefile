@@ -18,7 +18,7 @@ WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot
 # The tests do not build the benchmarks, so the lints ask for them.
 LINTS := --profile fast --workspace --features cluster-tests/bench
 # The crates of `make quick`. They build fast, and their tests need nothing but a compiler.
-CORES := naming naming-directory fabric-dataplane fabric-interests fabric-web hdfs-bridge test-kit
+CORES := naming naming-directory fabric-dataplane fabric-interests hdfs-bridge test-kit
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p node -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
