@@ -199,6 +199,10 @@ fn nothing_is_left_behind() {
     });
     let id = memcached.unwrap_err().downcast::<u32>().unwrap();
     assert!(!Path::new(&format!("/proc/{id}")).exists());
+    let own = format!("-ssw{}-rack", std::process::id());
+    let mut folders = std::fs::read_dir(std::env::temp_dir()).unwrap().map(|entry| entry.unwrap().path());
+    let kept = folders.find(|folder| folder.to_string_lossy().ends_with(&own)).expect("the folder stays");
+    std::fs::remove_dir_all(kept).unwrap();
 
     // A rack whose process is gone, with something still running in it. No other rack is built, and so nothing
     // swept, while this one stands.
