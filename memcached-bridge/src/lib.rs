@@ -1,4 +1,4 @@
-//! memcached, as a SmartSwitch node understands it: the protocols, where a key lives, what may be cached, and a store.
+//! The code that `memcached-proxy`, `memcached-packet` and `memcached-server` share: the protocols, where a key lives, and what may be cached.
 //!
 //! Sans-io throughout: bytes, packets and the time come in, bytes and packets go out. The same code serves DPDK packets,
 //! kernel sockets and simulations. It is not a client library, and it opens no connections.
@@ -10,12 +10,9 @@
 //! | [`hot`] | on a worker: which keys are hot, and the table they are answered from |
 //! | [`coherence`] | across workers: which cached values may still be answered |
 //! | [`cluster`] | the list of servers that managed services give out |
-//! | [`login`] | user names and passwords by the text protocol, and the node's own at servers |
+//! | [`login`] | user names and passwords of clients, and the node's own at servers |
 //! | [`members`] | which servers of a pool are alive, and the ring over them |
-//! | [`proxy`] | clients' TCP connections to pools of servers: route, merge, answer, eject |
-//! | [`packet`] | the network function of a pool: redirect, answer, gather, fill, probe; or answer from the embedded store |
-//! | [`store`] | the embedded store |
-//! | [`session`] | one client's side of the embedded store: bytes in, bytes out |
+//! | [`random`] | seeded random numbers |
 
 pub mod cluster;
 pub mod coherence;
@@ -23,8 +20,5 @@ pub mod hashing;
 pub mod hot;
 pub mod login;
 pub mod members;
-pub mod packet;
 pub mod protocol;
-pub mod proxy;
-pub mod session;
-pub mod store;
+pub mod random;

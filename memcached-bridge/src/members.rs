@@ -13,6 +13,19 @@ use fabric_dataplane::time::Nanos;
 use crate::coherence::Coherence;
 use crate::hashing::{Ring, RingError};
 
+/// How servers are watched.
+#[derive(Clone, Copy, Debug)]
+pub struct Probing {
+    /// Time between two probes of a server; a probe not answered by the next one counts as a failure.
+    pub interval: Duration,
+    /// Failures in a row after which a server is taken for dead.
+    pub failures: u32,
+    /// Whether the keys of a dead server go to the others until it answers again.
+    pub auto_eject: bool,
+    /// Whether a server that was down is emptied before it is used again.
+    pub flush_on_return: bool,
+}
+
 /// What the members need to know of their pool.
 pub trait MemberPool {
     /// How many servers it has, dead ones included.

@@ -10,7 +10,7 @@ use tracing_subscriber::EnvFilter;
 
 use content_part::cli::{ForgetOptions, GetOptions, PathOptions};
 use hdfs_part::cli::HdfsOptions;
-use memcached_bridge::store::MIN_MEMORY_BYTES;
+use memcached_server::store::MIN_MEMORY_BYTES;
 use naming_directory_part::cli::DirectoryOptions;
 use node_part::admin::say;
 use node_part::config::size::NotASize;

@@ -10,10 +10,12 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use libfuzzer_sys::fuzz_target;
 use memcached_bridge::hashing::{Distribution, KeyHash};
-use memcached_bridge::proxy::limits::{ClientLimits, MaxTtl};
-use memcached_bridge::proxy::pool::{CacheLimits, Deadlines, Pool, Probing, Server};
-use memcached_bridge::proxy::route::{Destination, Reads, Route, Shadow, Share};
-use memcached_bridge::proxy::{
+use memcached_bridge::hot::CacheLimits;
+use memcached_bridge::members::Probing;
+use memcached_proxy::limits::{ClientLimits, MaxTtl};
+use memcached_proxy::pool::{Deadlines, Pool, Server};
+use memcached_proxy::route::{Destination, Reads, Route, Shadow, Share};
+use memcached_proxy::{
     Action, BackendId, ClientId, FrontendId, MAX_UNSENT, Proxy, SharedPool, SharedRoute, Transmit,
 };
 

@@ -3,12 +3,12 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use memcached_bridge::login::credentials::Credentials;
 use memcached_bridge::protocol::MAX_MULTIGET_LINE_LEN;
-use memcached_bridge::session::credentials::Credentials;
-use memcached_bridge::session::datagram::{Exchange, Request};
-use memcached_bridge::session::stats::ServerFacts;
-use memcached_bridge::session::{Needs, OUTPUT_BYTES, Server, Session};
-use memcached_bridge::store::{Limits, MIN_MEMORY_BYTES, Now, Store};
+use memcached_server::session::datagram::{Exchange, Request};
+use memcached_server::session::stats::ServerFacts;
+use memcached_server::session::{Needs, OUTPUT_BYTES, Server, Session};
+use memcached_server::store::{Limits, MIN_MEMORY_BYTES, Now, Store};
 
 const LIMITS: Limits = Limits { memory_bytes: MIN_MEMORY_BYTES, item_bytes: 4096 };
 /// The longest unfinished request: a line, or a binary head of 24 + 255 + 65,535 bytes with its value.

@@ -4,10 +4,10 @@
 
 use libfuzzer_sys::fuzz_target;
 use memcached_bridge::protocol::{Dialect, Head, Protocol, Request};
-use memcached_bridge::proxy::limits::MaxTtl;
-use memcached_bridge::session::stats::ServerFacts;
-use memcached_bridge::session::{Needs, Server, Session};
-use memcached_bridge::store::{Limits, MIN_MEMORY_BYTES, Now, Store};
+use memcached_proxy::limits::MaxTtl;
+use memcached_server::session::stats::ServerFacts;
+use memcached_server::session::{Needs, Server, Session};
+use memcached_server::store::{Limits, MIN_MEMORY_BYTES, Now, Store};
 
 const UNIX: u64 = 1_700_000_000;
 /// Values for which there is room in the store.

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use memcached_bridge::login::credentials::{BadCredentials, Credentials};
 use memcached_bridge::login::{BadLogin, Login};
-use memcached_bridge::session::credentials::{BadCredentials, Credentials};
 
 /// The passwords cannot be had.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use memcached_bridge::store::disk::DiskUsage;
+use memcached_server::store::disk::DiskUsage;
 use node_part::metrics::Metrics;
 use serde::{Deserialize, Serialize};
 

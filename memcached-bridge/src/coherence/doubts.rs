@@ -14,7 +14,7 @@ const MAX_KEYS: usize = 1 << 16;
 
 /// Keys of which a pool may have an old value.
 #[derive(Debug, Default)]
-pub(crate) struct Doubts {
+pub struct Doubts {
     /// By group: how many keys are in doubt. Allocated with the first of them.
     marks: OnceLock<Box<[AtomicU32]>>,
     keys: Mutex<Keys>,
@@ -30,12 +30,12 @@ struct Keys {
 impl Doubts {
     /// Whether a key with this hash may be in doubt.
     #[inline]
-    pub(crate) fn has(&self, hash: u64) -> bool {
+    pub fn has(&self, hash: u64) -> bool {
         self.marks.get().is_some_and(|marks| marks[group(hash)].load(Ordering::Acquire) > 0)
     }
 
     /// The value of `key` may be old.
-    pub(crate) fn add(&self, hash: u64, key: &[u8]) {
+    pub fn add(&self, hash: u64, key: &[u8]) {
         let mut keys = self.keys();
         if keys.waiting.contains(key) {
             return;
@@ -47,19 +47,19 @@ impl Doubts {
     }
 
     /// The value of a key with this hash may be old, and nobody knows the key: its group stays in doubt.
-    pub(crate) fn add_unknown(&self, hash: u64) {
+    pub fn add_unknown(&self, hash: u64) {
         self.mark(hash);
     }
 
     /// The whole value of `key` is being replaced.
-    pub(crate) fn overwritten(&self, hash: u64, key: &[u8]) {
+    pub fn overwritten(&self, hash: u64, key: &[u8]) {
         if self.has(hash) && self.keys().waiting.remove(key) {
             self.settled(hash);
         }
     }
 
     /// Takes up to `most` keys out of the queue. They stay in doubt until they are [settled](Self::settled).
-    pub(crate) fn take(&self, most: usize) -> Vec<Arc<[u8]>> {
+    pub fn take(&self, most: usize) -> Vec<Arc<[u8]>> {
         if self.marks.get().is_none() {
             return Vec::new();
         }
@@ -74,7 +74,7 @@ impl Doubts {
     }
 
     /// A key that was [taken](Self::take) could not be deleted.
-    pub(crate) fn put_back(&self, hash: u64, key: Arc<[u8]>) {
+    pub fn put_back(&self, hash: u64, key: Arc<[u8]>) {
         let mut keys = self.keys();
         if keys.waiting.contains(&key) {
             // It came in doubt once more meanwhile.
@@ -86,7 +86,7 @@ impl Doubts {
     }
 
     /// A key that was [taken](Self::take) has been deleted.
-    pub(crate) fn settled(&self, hash: u64) {
+    pub fn settled(&self, hash: u64) {
         if let Some(marks) = self.marks.get() {
             marks[group(hash)].fetch_sub(1, Ordering::AcqRel);
         }

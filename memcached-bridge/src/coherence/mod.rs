@@ -112,7 +112,7 @@ use fabric_dataplane::time::Nanos;
 use crate::hot::KeyHasher;
 pub use agreement::Agreement;
 use cells::Target;
-pub(crate) use doubts::Doubts;
+pub use doubts::Doubts;
 use epoch::Epochs;
 use in_flight::{Held, InFlight};
 use leases::Leases;
@@ -155,8 +155,10 @@ const LONGEST_LEASE: Duration = Duration::from_secs(300);
 /// The epochs a value was fetched under: what it must still find to be current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    pub(crate) bucket_epoch: u64,
-    pub(crate) pool_epoch: u64,
+    /// The epoch of the key's bucket.
+    pub bucket_epoch: u64,
+    /// The epoch of the whole pool.
+    pub pool_epoch: u64,
 }
 
 /// The state of the whole pool, as read once for a burst.
@@ -216,10 +218,12 @@ pub struct CoherenceStatistics {
 /// The coherence state of a pool, and the hash that its keys go by there: what the parts of a node that touch one pool share.
 #[derive(Clone, Debug)]
 pub struct Tracking {
-    pub(crate) hasher: KeyHasher,
-    pub(crate) coherence: Arc<Coherence>,
+    /// The hash of keys.
+    pub hasher: KeyHasher,
+    /// Epochs and writes in flight.
+    pub coherence: Arc<Coherence>,
     /// Keys of which the pool may have an old value, if others have copies.
-    pub(crate) doubts: Arc<Doubts>,
+    pub doubts: Arc<Doubts>,
 }
 
 impl Tracking {
@@ -310,7 +314,7 @@ impl Coherence {
     }
 
     /// Returns which word of the epochs is that of a key.
-    pub(crate) fn word_of(&self, key_hash: u64) -> usize {
+    pub fn word_of(&self, key_hash: u64) -> usize {
         epoch::BUCKETS + self.epochs.bucket_of(key_hash)
     }
 
@@ -339,7 +343,7 @@ impl Coherence {
     }
 
     /// Returns how many writes are under way that may be of this key.
-    pub(crate) fn writes_under_way(&self, key_hash: u64) -> u64 {
+    pub fn writes_under_way(&self, key_hash: u64) -> u64 {
         self.epochs.of_key(key_hash).pending + self.epochs.gate().read().pending
     }
 

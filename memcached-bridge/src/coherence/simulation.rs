@@ -13,8 +13,8 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 
 use super::*;
-use crate::hot::random::Random;
 use crate::hot::{HotTable, Item};
+use crate::random::Random;
 
 const KEYS: usize = 5;
 const WORKERS: usize = 3;

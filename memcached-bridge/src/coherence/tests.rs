@@ -2,7 +2,7 @@ use std::net::IpAddr;
 use std::sync::Barrier;
 
 use super::*;
-use crate::hot::random::Random;
+use crate::random::Random;
 
 const START: Nanos = Nanos(1 << 40);
 

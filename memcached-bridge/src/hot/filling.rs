@@ -18,28 +18,31 @@ use crate::protocol::reply::MetaGetReply;
 const CLOCK_STEP: Duration = Duration::from_secs(2);
 
 /// A value is asked for again in the last eighth of its life.
-pub(crate) fn refresh_window(lease: Duration) -> Duration {
+pub fn refresh_window(lease: Duration) -> Duration {
     lease / 8
 }
 
 /// A key, held inline.
-pub(crate) type KeyBytes = ArrayVec<u8, MAX_KEY_LEN>;
+pub type KeyBytes = ArrayVec<u8, MAX_KEY_LEN>;
 
 /// A request for the value of a hot key.
 #[derive(Debug)]
-pub(crate) struct Fill {
-    pub(crate) key: KeyBytes,
-    pub(crate) hash: u64,
+pub struct Fill {
+    /// The key.
+    pub key: KeyBytes,
+    /// The hash of the key.
+    pub hash: u64,
     /// The key's epochs before the request was sent.
-    pub(crate) stamp: Stamp,
-    pub(crate) sent: Nanos,
+    pub stamp: Stamp,
+    /// When the request was sent.
+    pub sent: Nanos,
     /// Until when other nodes let this one answer for the key.
-    pub(crate) until: Nanos,
+    pub until: Nanos,
 }
 
 /// Outcome of a fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Filled {
+pub enum Filled {
     /// The value is in the table.
     Installed,
     /// The server has no value, or one that is marked as stale.
@@ -53,7 +56,7 @@ pub(crate) enum Filled {
 impl Fill {
     /// Puts the value in `reply` into `table`. `is_current` tells whether the key's epochs are still those of the stamp. Fills
     /// that failed are not tried again for a lease.
-    pub(crate) fn install(
+    pub fn install(
         &self,
         reply: MetaGetReply<'_>,
         is_current: bool,
@@ -88,24 +91,27 @@ impl Fill {
 
 /// Keys for which a fill was tried lately. Direct-mapped: a collision allows one fill too many.
 #[derive(Debug)]
-pub(crate) struct Attempts {
+pub struct Attempts {
     cells: Box<[(u64, Nanos)]>,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        Self { cells: vec![(0, Nanos(0)); Self::CELLS].into_boxed_slice() }
+    }
 }
 
 impl Attempts {
     const CELLS: usize = 1024;
 
-    pub(crate) fn new() -> Self {
-        Self { cells: vec![(0, Nanos(0)); Self::CELLS].into_boxed_slice() }
-    }
-
     /// Returns whether the key may be filled now: no fill is under way, and none has failed lately.
-    pub(crate) fn allowed(&self, hash: u64, now: Nanos) -> bool {
+    pub fn allowed(&self, hash: u64, now: Nanos) -> bool {
         let (noted, until) = self.cells[hash as usize % Self::CELLS];
         noted != hash || until <= now
     }
 
-    pub(crate) fn note(&mut self, hash: u64, until: Nanos) {
+    /// Allows no fill of the key before `until`.
+    pub fn note(&mut self, hash: u64, until: Nanos) {
         self.cells[hash as usize % Self::CELLS] = (hash, until);
     }
 }

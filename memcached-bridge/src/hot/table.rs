@@ -220,7 +220,7 @@ impl HotTable {
     }
 
     /// Adds hits of a key that the kernel has answered.
-    pub(crate) fn add_hits(&mut self, hash: u64, key: &[u8], hits: u64) {
+    pub fn add_hits(&mut self, hash: u64, key: &[u8], hits: u64) {
         let Some((_, position)) = self.locate(hash, key) else { return };
         if let Some(header) = self.arena[position * UNIT..].first_chunk_mut() {
             record::add_hits(header, hits);

@@ -4,9 +4,9 @@ use std::time::Duration;
 use fabric_dataplane::packet::checksum::Sum;
 use fabric_dataplane::time::Nanos;
 
-use super::random::{Random, Zipf};
 use super::*;
 use crate::coherence::Stamp;
+use crate::random::Random;
 
 fn hash(key: &[u8]) -> u64 {
     KeyHasher::new(7).hash(0, key)
@@ -373,5 +373,27 @@ fn finds_the_keys_that_are_hot_and_few_others() {
         assert!(hot.iter().all(|rank| reported.contains(rank)));
         println!("seed {seed}: {} hot, {} reported", hot.len(), reported.len());
         assert!(reported.len() * 100 <= hot.len() * 120, "seed {seed}");
+    }
+}
+
+/// Ranks by Zipf's law over `keys` keys.
+struct Zipf(Vec<f64>);
+
+impl Zipf {
+    fn new(keys: usize, exponent: f64) -> Self {
+        let mut total = 0.0;
+        let mut cumulated: Vec<f64> = (1..=keys)
+            .map(|rank| {
+                total += (rank as f64).powf(-exponent);
+                total
+            })
+            .collect();
+        cumulated.iter_mut().for_each(|sum| *sum /= total);
+        Self(cumulated)
+    }
+
+    fn sample(&self, random: &mut Random) -> usize {
+        let at = random.unit();
+        self.0.partition_point(|sum| *sum < at).min(self.0.len() - 1)
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn decode(text: &[u8]) -> Option<Decoded> {
 }
 
 /// Encodes `bytes`, group by group.
-pub(crate) fn encode(bytes: &[u8], mut put: impl FnMut(&[u8])) {
+pub fn encode(bytes: &[u8], mut put: impl FnMut(&[u8])) {
     for group in bytes.chunks(3) {
         let [a, b, c] = [group[0], group.get(1).copied().unwrap_or(0), group.get(2).copied().unwrap_or(0)];
         let digits = [a >> 2, (a & 3) << 4 | b >> 4, (b & 15) << 2 | c >> 6, c & 63];

@@ -8,7 +8,7 @@
 //!   arrives in one read. Only `get`, `gets`, `gat` and `gats` may be longer, up to [`MAX_MULTIGET_LINE_LEN`].
 //! - `ma` and `mg` with an opaque of more than 32 bytes are refused before they act, not after.
 //! - Administrative commands (`slabs`, `lru`, `lru_crawler`, `watch`, `cache_memlimit`, `shutdown`) are unknown, so that
-//!   nobody forwards them; a [session](crate::session) has replies to them.
+//!   nobody forwards them; the built-in server has replies to them.
 //!
 //! Meta flags come with new versions of memcached. `E` and `x` are those of 1.6.45. A request with any other is marked as
 //! [unknown](Request::unknown): a server of a pool may know it. Whoever carries requests out itself takes [`Head::known`].
@@ -29,7 +29,7 @@
 //! | [`render`] | requests and replies to bytes |
 
 pub mod ascii;
-pub(crate) mod base64;
+pub mod base64;
 pub mod binary;
 pub mod delimit;
 pub mod error;
@@ -46,6 +46,8 @@ pub use ascii::{SingleGet, single_get};
 pub use error::ProtocolError;
 pub use request::{Class, Dialect, Key, Keys, MetaFlags, Replies, Request, Verb};
 
+/// The version of memcached whose behaviour this is; the reply to `version`.
+pub const COMPATIBLE_VERSION: &str = "1.6.18";
 /// The longest key in bytes. A base64 key is measured both before and after decoding.
 pub const MAX_KEY_LEN: usize = 250;
 /// The longest text command line in bytes, without its `\n`; memcached closes the connection past it.

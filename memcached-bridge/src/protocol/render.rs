@@ -122,7 +122,7 @@ pub fn mark_stale(out: &mut impl Sink, key: &[u8], cas: u64) {
 }
 
 /// Whether `key` can stand in a line as it is.
-pub(crate) fn is_plain(key: &[u8]) -> bool {
+pub fn is_plain(key: &[u8]) -> bool {
     key.iter().all(|&byte| byte > b' ')
 }
 
@@ -202,7 +202,8 @@ fn field(out: &mut impl Sink, number: u64) {
     decimal(out, number);
 }
 
-pub(crate) fn signed(out: &mut impl Sink, number: i64) {
+/// Appends a space and `number`.
+pub fn signed(out: &mut impl Sink, number: i64) {
     out.put(if number < 0 { b" -" } else { b" " });
     decimal(out, number.unsigned_abs());
 }

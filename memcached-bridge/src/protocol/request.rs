@@ -364,7 +364,8 @@ impl<'a> MetaFlags<'a> {
         self.0
     }
 
-    pub(crate) fn tokens(self) -> impl Iterator<Item = &'a [u8]> {
+    /// Returns each flag with its argument, as the client wrote it.
+    pub fn tokens(self) -> impl Iterator<Item = &'a [u8]> {
         self.0.split(|&byte| byte == b' ').filter(|token| !token.is_empty())
     }
 

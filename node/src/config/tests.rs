@@ -3,7 +3,7 @@ mod documentation;
 mod embedded_pools;
 mod servers;
 
-use memcached_bridge::proxy::route::Reads;
+use memcached_proxy::route::Reads;
 use naming_directory_part::Shards;
 use node_part::config::ByteSize;
 
@@ -462,7 +462,7 @@ fn packet_buffers_and_mtu_that_suffice_are_no_problem() {
     assert_eq!(problems(&enough), Vec::<String>::new());
     let buffers = |text: &str| {
         let config = parse("f", text).config.unwrap();
-        let held = config.memcached.pools_on_path().count() * memcached_bridge::packet::HELD_PACKETS;
+        let held = config.memcached.pools_on_path().count() * memcached_packet::HELD_PACKETS;
         config.switch.unwrap().packet_buffers(held)
     };
     assert_eq!(buffers(RACK), 45184, "two workers, three ports, one pool");

@@ -13,7 +13,7 @@ mod tests;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-use memcached_bridge::proxy::MAX_LANES;
+use memcached_proxy::MAX_LANES;
 use toml::Value;
 
 use self::file::{Pool, number, truth};

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use memcached_bridge::hashing::{Member, Ring, RingError};
-use memcached_bridge::packet::{HELD_PACKETS, REPLY_PACKET_BYTES};
+use memcached_packet::{HELD_PACKETS, REPLY_PACKET_BYTES};
 use node_part::config::problem::nearest;
 use node_part::config::{Document, Located, Span};
 

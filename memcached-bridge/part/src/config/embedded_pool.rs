@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
-use memcached_bridge::packet::REPLY_PACKET_BYTES;
-use memcached_bridge::packet::embedded::MAX_ITEM_BYTES;
+use memcached_packet::REPLY_PACKET_BYTES;
+use memcached_packet::embedded::MAX_ITEM_BYTES;
 use node_part::config::values::{integer, name, networks};
 use node_part::config::{ByteSize, Document, Reader, Span};
 

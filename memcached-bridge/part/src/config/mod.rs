@@ -22,8 +22,8 @@ mod types;
 
 use std::time::Duration;
 
-use memcached_bridge::store::MIN_MEMORY_BYTES;
-use memcached_bridge::store::disk::MIN_DISK_BYTES;
+use memcached_server::store::MIN_MEMORY_BYTES;
+use memcached_server::store::disk::MIN_DISK_BYTES;
 use node_part::config::values::{disk, integer, networks, size};
 use node_part::config::{Document, Reader, Span};
 

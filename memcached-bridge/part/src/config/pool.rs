@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use memcached_bridge::hashing::{Distribution, KeyHash};
-use memcached_bridge::proxy::MAX_LANES;
+use memcached_proxy::MAX_LANES;
 use node_part::config::values::{integer, loopback, name, networks, server_tls, size};
 use node_part::config::{ByteSize, Reader, Span};
 

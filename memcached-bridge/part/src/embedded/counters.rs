@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_dataplane::counters::Counters as _;
-use memcached_bridge::store::StoreCounters;
+use memcached_server::store::StoreCounters;
 use node_part::metrics::Metrics;
 
 use super::Shared;

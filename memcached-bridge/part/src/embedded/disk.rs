@@ -1,5 +1,5 @@
 //! The disk of the store: one file of fixed length, and the threads that use it. What is where in it is the store's affair, see
-//! [`memcached_bridge::store::disk`].
+//! [`memcached_server::store::disk`].
 //!
 //! | thread | does |
 //! |---|---|
@@ -21,9 +21,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use fabric_store::space;
-use memcached_bridge::session::Server;
-use memcached_bridge::store::Store;
-use memcached_bridge::store::disk::{Job, Reading, Stretch, Wanted};
+use memcached_server::session::Server;
+use memcached_server::store::Store;
+use memcached_server::store::disk::{Job, Reading, Stretch, Wanted};
 use node_part::config::ByteSize;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tokio::sync::Semaphore;

@@ -1,6 +1,6 @@
 //! memcached over kernel sockets, with the embedded store.
 //!
-//! The protocol is [`memcached_bridge::session`]; this is its shell on tokio. One task for each connection, one for the
+//! The protocol is [`memcached_server::session`]; this is its shell on tokio. One task for each connection, one for the
 //! UDP socket, one that sweeps the store. Where a pool on the packet path is answered from the same store, the workers are
 //! its other shell, and all go by one clock.
 
@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fabric_switch::Clock;
-use memcached_bridge::session::Server;
-use memcached_bridge::session::stats::{Listen, ServerFacts};
-use memcached_bridge::store::disk::{Stretch, Wanted};
-use memcached_bridge::store::{Limits, Now, Store};
+use memcached_server::session::Server;
+use memcached_server::session::stats::{Listen, ServerFacts};
+use memcached_server::store::disk::{Stretch, Wanted};
+use memcached_server::store::{Limits, Now, Store};
 use node_part::GRACE;
 use node_part::limits::{Clients, PerClient};
 use node_part::listen::{self, ListenError};

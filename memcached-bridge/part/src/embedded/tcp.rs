@@ -8,7 +8,7 @@
 //! **Bounds.** `max_connections` connections: one more reads `ERROR Too many open connections` and is closed, as
 //! memcached does. [`HELD_INPUT_BYTES`] of unfinished commands over all connections: the one that asks for more is told
 //! that there is no memory for it and closed. A client that takes nothing for `stall_timeout_s`, or leaves a command
-//! unfinished for as long, is cut; of a large one [`ENOUGH_BYTES`](memcached_bridge::proxy::limits::ENOUGH_BYTES) in that time are enough.
+//! unfinished for as long, is cut; of a large one [`ENOUGH_BYTES`](memcached_proxy::limits::ENOUGH_BYTES) in that time are enough.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use memcached_bridge::proxy::limits::{FIRST_REQUEST, Progress};
-use memcached_bridge::session::stats::connections::Listed;
-use memcached_bridge::session::{Needs, Session};
+use memcached_proxy::limits::{FIRST_REQUEST, Progress};
+use memcached_server::session::stats::connections::Listed;
+use memcached_server::session::{Needs, Session};
 use node_part::limits::{self, Share};
 use node_part::tls::Stream;
 use node_part::{listen, sampling};

@@ -8,9 +8,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use memcached_bridge::session::Session;
-use memcached_bridge::session::datagram::{Exchange, NoReply, Proceeded, Request};
-use memcached_bridge::store::disk::Wanted;
+use memcached_server::session::Session;
+use memcached_server::session::datagram::{Exchange, NoReply, Proceeded, Request};
+use memcached_server::store::disk::Wanted;
 use node_part::limits;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;

@@ -16,12 +16,14 @@ use fabric_switch::{Functions, KernelError, KernelProgram, Packet, Station, proc
 use ipnet::{IpNet, Ipv4Net};
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
+use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Change;
-use memcached_bridge::packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
-use memcached_bridge::packet::kernel::{self, KernelPool, Memory, Plan};
-use memcached_bridge::packet::pool::{CacheLimits, NodeAddress, Pool, Probing, Server};
-use memcached_bridge::packet::{HELD_PACKETS, MemcachedSwitch, PoolState};
-use memcached_bridge::session;
+use memcached_bridge::members::Probing;
+use memcached_packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
+use memcached_packet::kernel::{self, KernelPool, Memory, Plan};
+use memcached_packet::pool::{NodeAddress, Pool, Server};
+use memcached_packet::{HELD_PACKETS, MemcachedSwitch, PoolState};
+use memcached_server::session;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::config::{self, Config};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use fabric_dataplane::function::WorkerId;
-use memcached_bridge::packet::PoolState;
-use memcached_bridge::packet::embedded::EmbeddedState;
+use memcached_packet::PoolState;
+use memcached_packet::embedded::EmbeddedState;
 use node_part::metrics::Metrics;
 
 use super::PathPools;

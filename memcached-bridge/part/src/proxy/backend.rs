@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use memcached_bridge::login::Login;
 use memcached_bridge::protocol::Protocol;
-use memcached_bridge::proxy::{BackendId, LoginRefusal, ServerId};
+use memcached_proxy::{BackendId, LoginRefusal, ServerId};
 use nix::sys::socket::{setsockopt, sockopt};
 use node_part::listen::{connect_unix, unix_path};
 use node_part::tls::Stream;

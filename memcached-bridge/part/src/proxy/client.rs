@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::proxy::ClientId;
+use memcached_proxy::ClientId;
 use node_part::limits::{Share, TokenBucket};
 use node_part::listen::Listener;
 use node_part::tls::Stream;

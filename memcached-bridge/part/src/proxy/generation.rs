@@ -9,11 +9,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fabric_dataplane::time::Nanos;
 use ipnet::IpNet;
 use memcached_bridge::coherence::Tracking;
-use memcached_bridge::proxy::limits::ClientLimits;
-use memcached_bridge::proxy::pool::{CacheLimits, Deadlines, Pool, Probing, Server};
-use memcached_bridge::proxy::route::{Destination, Route, Shadow, Share};
-use memcached_bridge::proxy::{FrontendId, SharedPool, SharedRoute};
-use memcached_bridge::session::credentials::Credentials;
+use memcached_bridge::hot::CacheLimits;
+use memcached_bridge::login::credentials::Credentials;
+use memcached_bridge::members::Probing;
+use memcached_proxy::limits::ClientLimits;
+use memcached_proxy::pool::{Deadlines, Pool, Server};
+use memcached_proxy::route::{Destination, Route, Shadow, Share};
+use memcached_proxy::{FrontendId, SharedPool, SharedRoute};
 use node_part::limits::Clients;
 use node_part::tls::{Acceptor, Connector};
 

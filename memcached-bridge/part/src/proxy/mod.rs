@@ -1,7 +1,7 @@
 //! Pools of memcached servers over TCP, and routes over them: clients connect here as they would to a memcached or a proxy
 //! of their own.
 //!
-//! What is asked and answered is [`memcached_bridge::proxy`]'s; this is its shell. One thread for each of `threads` in
+//! What is asked and answered is [`memcached_proxy`]'s; this is its shell. One thread for each of `threads` in
 //! `[proxy]`, each with a runtime, a proxy, and a listener of its own for each frontend (`SO_REUSEPORT`): threads share only
 //! what `SharedPool` holds.
 //!
@@ -36,7 +36,7 @@ use ipnet::IpNet;
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
 use memcached_bridge::login::Login;
-use memcached_bridge::proxy::{FrontendId, SharedPool, SharedRoute};
+use memcached_proxy::{FrontendId, SharedPool, SharedRoute};
 use node_part::limits::{Clients, is_allowed};
 use node_part::listen::{Address, ListenError};
 use node_part::tls::{Acceptor, Connector, TlsError};

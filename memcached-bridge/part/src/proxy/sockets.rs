@@ -3,7 +3,7 @@
 use std::io;
 use std::task::{Context, Poll, Waker};
 
-use memcached_bridge::proxy::{BackendId, ClientId, Transmit};
+use memcached_proxy::{BackendId, ClientId, Transmit};
 use node_part::tls::Stream;
 use slotmap::SecondaryMap;
 use tokio::io::ReadBuf;

@@ -1,4 +1,4 @@
-//! Spans for a collector, out of the [traces](memcached_bridge::proxy::trace) of a thread's proxy.
+//! Spans for a collector, out of the [traces](memcached_proxy::trace) of a thread's proxy.
 //!
 //! A span of kind `server` for each request, with one of kind `client` in it for each server that was asked. They are made when the
 //! request is over, with the times that the proxy has noted: a span that is open while others are served would cost those
@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::proxy::Outcome;
-use memcached_bridge::proxy::trace::{Share, Trace};
+use memcached_proxy::Outcome;
+use memcached_proxy::trace::{Share, Trace};
 use node_part::sampling::Sampling;
 use opentelemetry::trace::{Span, SpanBuilder, SpanKind, Status, TraceContextExt as _, Tracer as _};
 use opentelemetry::{Context, KeyValue};

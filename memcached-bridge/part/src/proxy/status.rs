@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use memcached_bridge::proxy::{FrontendId, Latency};
+use memcached_proxy::{FrontendId, Latency};
 use node_part::metrics::Metrics;
 
 use super::{OpenFrontend, OpenPool, OpenRoute, Proxies, Serving};

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use super::*;
 use crate::coherence::{CoherenceLimits, Stamp};
-use crate::hot::random::Random;
+use crate::random::Random;
 
 const NODES: usize = 3;
 const KEYS: usize = 3;
@@ -128,7 +128,7 @@ impl World {
     fn new(seed: u64, broken: Broken) -> Self {
         let mut random = Random(seed);
         let node = |_| {
-            let (coherence, agreement) = fresh(random.next(), Nanos(0));
+            let (coherence, agreement) = fresh(random.word(), Nanos(0));
             Node {
                 coherence,
                 agreement,
@@ -369,7 +369,7 @@ impl World {
 
     fn start(&mut self, node: usize) {
         let time = self.nodes[node].time(self.now);
-        let (coherence, agreement) = fresh(self.random.next(), time);
+        let (coherence, agreement) = fresh(self.random.word(), time);
         let at = &mut self.nodes[node];
         (at.coherence, at.agreement, at.cache, at.is_up) = (coherence, agreement, [None; KEYS], true);
         self.after_random(5000, Event::Members { node });

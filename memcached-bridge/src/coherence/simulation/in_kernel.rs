@@ -6,8 +6,7 @@ use fabric_dataplane::time::Nanos;
 
 use super::{Broken, Event, Floors, Simulation, Violation, hash_of};
 use crate::coherence::{PoolView, Stamp};
-use crate::packet::kernel::Place;
-use crate::packet::kernel::values::{SLOT, Slot, Value, Values};
+use crate::hot::kernel::{Place, SLOT, Slot, Value, Values};
 
 /// Fewer slots than keys, so that values make way for others.
 const SLOTS: usize = 2;

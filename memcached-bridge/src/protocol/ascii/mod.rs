@@ -13,11 +13,11 @@ pub(super) mod storage;
 mod touch;
 
 pub use retrieval::{SingleGet, single_get};
-pub(crate) use retrieval::{before_keys, keys_of};
+pub use retrieval::{before_keys, keys_of};
 
 pub(super) use line::{Arguments, find, next_token};
 pub(super) use number::u64_of;
-pub(crate) use number::{i32_of, u32_of};
+pub use number::{i32_of, u32_of};
 
 use super::{DataBlock, Dialect, Head, Invalid, MAX_KEY_LEN, ProtocolError, Request, Verb, meta};
 
@@ -51,7 +51,7 @@ impl From<ProtocolError> for Refusal {
 }
 
 /// The line at the front of `input` as a command is read from it; nothing if there is none.
-pub(crate) fn line_of(input: &[u8]) -> &[u8] {
+pub fn line_of(input: &[u8]) -> &[u8] {
     line::take(input).ok().flatten().map_or(b"", |(line, _)| line)
 }
 
@@ -112,4 +112,21 @@ fn key(token: &[u8], quiet: bool) -> Result<&[u8], Refusal> {
         return Err(Refusal::unless(quiet, ProtocolError::BadFormat));
     }
     Ok(token)
+}
+
+/// Returns whether memcached takes `line` for a request of HTTP: its last token says so, and it begins like no command. Nothing behind
+/// such a line may be read as a command.
+pub fn is_http(line: &[u8]) -> bool {
+    const KNOWN: &str = "replace prepend bget flush_all version quit verbosity lru lru_crawler slabs watch shutdown refresh_certs";
+    let tokens = tokens_of(line);
+    let (Some(verb), Some(last)) = (tokens.first(), tokens.last()) else { return false };
+    let may_be_command =
+        verb.len() < 2 || verb.starts_with(b"m") && verb.len() == 2 || b"gsacidt".contains(&verb[0]);
+    !may_be_command && !KNOWN.split(' ').any(|known| known.as_bytes() == *verb) && last.starts_with(b"HTTP/")
+}
+
+/// Returns the tokens of `line`, as many as memcached reads.
+pub fn tokens_of(line: &[u8]) -> Vec<&[u8]> {
+    const MOST: usize = 23;
+    line.split(|&byte| byte == b' ').filter(|token| !token.is_empty()).take(MOST).collect()
 }

@@ -36,12 +36,12 @@ pub(in crate::protocol) fn u64_of(token: &[u8]) -> Option<u64> {
 }
 
 /// An unsigned number, cut down to 32 bits.
-pub(crate) fn u32_of(token: &[u8]) -> Option<u32> {
+pub fn u32_of(token: &[u8]) -> Option<u32> {
     u64_of(token).map(|value| value as u32)
 }
 
 /// A signed number, cut down to 32 bits.
-pub(crate) fn i32_of(token: &[u8]) -> Option<i32> {
+pub fn i32_of(token: &[u8]) -> Option<i32> {
     let (negative, magnitude) = read(token)?;
     let value =
         if negative { 0i64.checked_sub_unsigned(magnitude)? } else { i64::try_from(magnitude).ok()? };

@@ -28,7 +28,7 @@ fn keys(rest: &[u8]) -> Result<Keys<'_>, Refusal> {
 }
 
 /// What stands before the keys of the get at the front of `input`: its verb, and the time of a `gat`. `None` if it is another command.
-pub(crate) fn before_keys(input: &[u8]) -> Option<&[u8]> {
+pub fn before_keys(input: &[u8]) -> Option<&[u8]> {
     let (verb, rest) = next_token(input)?;
     let keys = match verb {
         b"get" | b"gets" => rest,
@@ -39,7 +39,7 @@ pub(crate) fn before_keys(input: &[u8]) -> Option<&[u8]> {
 }
 
 /// The keys in `list`, none of which is too long.
-pub(crate) fn keys_of(list: &[u8]) -> Result<Keys<'_>, ProtocolError> {
+pub fn keys_of(list: &[u8]) -> Result<Keys<'_>, ProtocolError> {
     if has_longer_token(list, MAX_KEY_LEN) { Err(ProtocolError::BadFormat) } else { Ok(Keys::List(list)) }
 }
 

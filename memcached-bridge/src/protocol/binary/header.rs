@@ -60,7 +60,7 @@ impl Header {
     }
 
     /// Bytes of extras and key.
-    pub(crate) fn prefix_len(self) -> usize {
+    pub fn prefix_len(self) -> usize {
         usize::from(self.extras_len) + usize::from(self.key_len)
     }
 }

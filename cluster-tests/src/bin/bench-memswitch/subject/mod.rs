@@ -23,8 +23,10 @@ use fabric_dataplane::stations::{Stations, StationsConfig};
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Mailboxes, Work, Worker};
 use memcached_bridge::hashing::{Distribution, KeyHash};
-use memcached_bridge::packet::pool::{CacheLimits, NodeAddress, Pool, Probing, Server};
-use memcached_bridge::packet::{MemcachedSwitch, PoolState};
+use memcached_bridge::hot::CacheLimits;
+use memcached_bridge::members::Probing;
+use memcached_packet::pool::{NodeAddress, Pool, Server};
+use memcached_packet::{MemcachedSwitch, PoolState};
 
 /// Where requests come from.
 pub(crate) const CLIENTS: PortId = PortId(0);

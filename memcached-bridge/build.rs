@@ -1,8 +1,0 @@
-//! Compiles the program that the kernel runs for pools on the packet path.
-
-#[path = "../ops/bpf.rs"]
-mod bpf;
-
-fn main() {
-    bpf::compile("src/packet/kernel/program.c");
-}

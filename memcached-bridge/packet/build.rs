@@ -1,0 +1,8 @@
+//! Compiles the program that the kernel runs for pools on the packet path.
+
+#[path = "../../ops/bpf.rs"]
+mod bpf;
+
+fn main() {
+    bpf::compile("src/kernel/program.c");
+}

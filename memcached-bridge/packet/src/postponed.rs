@@ -1,0 +1,99 @@
+//! Writes that wait until other nodes have given their keys up.
+//!
+//! A request is dropped if no place is free, or if it has waited too long; then its client sends it again.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use fabric_dataplane::function::Context;
+use fabric_dataplane::io::PacketBuf;
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::coherence::{NotYet, PoolView};
+use memcached_bridge::protocol::{Class, Request};
+
+use super::MemcachedSwitch;
+use super::request::Route;
+use super::wire::Client;
+
+/// Packets of these requests on one worker at most.
+pub(super) const MAX_HELD: usize = 64;
+/// How long a request waits at most.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A request that waits, with its packets.
+pub(super) struct Postponed<P> {
+    client: Client,
+    payload: Vec<u8>,
+    packets: Vec<P>,
+    since: Nanos,
+}
+
+impl<P: PacketBuf> MemcachedSwitch<P> {
+    /// Announces what `commands` write to other nodes, until [`retract`](Self::retract).
+    pub(super) fn announce(&self, commands: &[Request<'_>], now: Nanos) -> Result<(), NotYet> {
+        if !self.state.coherence().is_shared() {
+            return Ok(());
+        }
+        // All of them, so that all are recalled at once.
+        let announced: Vec<_> =
+            self.written(commands).map(|hash| (hash, self.state.coherence().announce(hash, now))).collect();
+        if announced.iter().all(|(_, announced)| announced.is_ok()) {
+            return Ok(());
+        }
+        let done = announced.into_iter().filter(|(_, announced)| announced.is_ok());
+        done.for_each(|(hash, _)| self.state.coherence().retract(hash));
+        Err(NotYet)
+    }
+
+    /// The commands are on their way, or do not leave.
+    pub(super) fn retract(&self, commands: &[Request<'_>]) {
+        if self.state.coherence().is_shared() {
+            self.written(commands).for_each(|hash| self.state.coherence().retract(hash));
+        }
+    }
+
+    /// The hashes of the keys that are written; `None` stands for all keys.
+    fn written<'a>(&'a self, commands: &'a [Request<'_>]) -> impl Iterator<Item = Option<u64>> + 'a {
+        commands.iter().flat_map(|request| {
+            let all = (request.class() == Class::WriteAll).then_some(None);
+            let keys = request.keys().filter(|_| request.class() == Class::Write);
+            all.into_iter().chain(keys.map(|key| Some(self.state.hash(&key))))
+        })
+    }
+
+    /// Lets the request in `self.packets` wait.
+    pub(super) fn postpone(&mut self, client: Client, payload: &[u8], now: Nanos) {
+        let held: usize = self.postponed.iter().map(|postponed| postponed.packets.len()).sum();
+        if held + self.packets.len() > MAX_HELD {
+            self.packets.clear();
+            return self.counters.drop_postponed += 1;
+        }
+        self.counters.postponed += 1;
+        let (payload, packets) = (payload.to_vec(), self.packets.drain(..).collect());
+        self.postponed.push_back(Postponed { client, payload, packets, since: now });
+    }
+
+    /// Goes on with the requests that need not wait any longer.
+    pub(super) fn resume(&mut self, view: &PoolView, context: &mut dyn Context<P>) {
+        for _ in 0..self.postponed.len() {
+            let Some(mut postponed) = self.postponed.pop_front() else { return };
+            if context.now().since(postponed.since) > PATIENCE {
+                self.counters.drop_postponed += 1;
+                continue;
+            }
+            self.packets.append(&mut postponed.packets);
+            match self.route(&postponed.client, &postponed.payload, view, context) {
+                Route::Later => {
+                    postponed.packets.append(&mut self.packets);
+                    self.postponed.push_back(postponed);
+                }
+                route => self.follow(route, &postponed.client, context),
+            }
+        }
+    }
+}
+
+/// An empty queue that never grows.
+pub(super) fn queue<P>() -> VecDeque<Postponed<P>> {
+    VecDeque::with_capacity(MAX_HELD)
+}

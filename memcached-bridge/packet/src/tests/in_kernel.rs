@@ -1,0 +1,159 @@
+//! The kernel's program beside a worker: what it handles, it handles alike. Its tables are copied into its maps before it runs.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aya::maps::{Array, HashMap};
+use aya::programs::{TestRun as _, TestRunOptions, Xdp};
+use aya::{Ebpf, EbpfLoader};
+use memcached_bridge::hot::kernel::SLOT;
+use memcached_bridge::protocol::udp::Frame;
+use nix::time::{ClockId, clock_gettime};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::TestRunner;
+
+use super::rig::*;
+use crate::kernel::{KernelPool, Memory, PROGRAM, Plan, station};
+use crate::pool::Pool;
+
+const XDP_PASS: u32 = 2;
+const XDP_TX: u32 = 3;
+const XDP_REDIRECT: u32 = 4;
+/// The interface that test packets come by.
+const LOOPBACK: u32 = 1;
+
+struct Kernel {
+    loaded: Ebpf,
+    memory: Memory,
+}
+
+/// A worker and the program for the same pool.
+fn both(pool: Pool) -> (Rig, Kernel) {
+    let mut plan = Plan::new(1, aya::util::nr_cpus().unwrap());
+    let planned = plan.add(&pool, std::slice::from_ref(&pool)).unwrap();
+    let mut loader = EbpfLoader::new();
+    for (map, entries) in plan.sizes() {
+        loader.map_max_entries(map, entries as u32);
+    }
+    // The loader wants the object at an address that is a multiple of eight, where a vector begins.
+    let object = PROGRAM.to_vec();
+    let mut loaded = loader.load(&object).unwrap();
+    let program: &mut Xdp = loaded.program_mut("memcached").unwrap().try_into().unwrap();
+    program.load().unwrap();
+    let words = |count: usize| -> &'static [AtomicU64] {
+        Box::leak((0..count).map(|_| AtomicU64::new(0)).collect::<Box<[_]>>())
+    };
+    let [(_, of_words), (_, slots)] = plan.sizes();
+    let memory = Memory { words: words(of_words), values: words(slots * SLOT), pools: words(1024 * 8) };
+    let shared = KernelPool::new(&pool, planned, &plan, memory);
+    (Rig::with_kernel(pool, Some(shared)), Kernel { loaded, memory })
+}
+
+impl Kernel {
+    /// Copies the worker's tables.
+    fn update(&mut self, rig: &Rig) {
+        let monotonic = clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap();
+        let monotonic = fabric_dataplane::time::Nanos(0) + monotonic.into();
+        // The worker's clock does not advance in this test. An empty word lets its difference to the kernel's clock grow.
+        self.memory.words[0].store(0, Ordering::Relaxed);
+        self.memory.set_clock(rig.now, monotonic);
+        self.copy::<8>("words", self.memory.words);
+        self.copy::<{ SLOT * 8 }>("values", self.memory.values);
+        self.copy::<64>("pools", self.memory.pools);
+        self.update_stations();
+    }
+
+    /// Stations as they are once the worker has had its frame of each in this second. The program reads the same coarse clock.
+    fn update_stations(&mut self) {
+        let now = clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE).unwrap();
+        let heard = (now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64) >> 30;
+        let mut stations: HashMap<_, u64, [u64; 3]> =
+            self.loaded.map_mut("stations").unwrap().try_into().unwrap();
+        let interface = |interface: u32| u64::from(interface);
+        stations.insert(station(CLIENT_MAC, 0), [interface(LOOPBACK), heard, 0], 0).unwrap();
+        for server in 0..4 {
+            stations.insert(station(server_mac(server), 0), [interface(LOOPBACK + 1), heard, 0], 0).unwrap();
+        }
+    }
+
+    fn copy<const BYTES: usize>(&mut self, map: &str, words: &[AtomicU64]) {
+        let mut map: Array<_, [u8; BYTES]> = self.loaded.map_mut(map).unwrap().try_into().unwrap();
+        for (index, words) in (0..).zip(words.chunks(BYTES / 8)) {
+            let bytes: Vec<u8> =
+                words.iter().flat_map(|word| word.load(Ordering::Relaxed).to_ne_bytes()).collect();
+            if bytes.iter().any(|byte| *byte != 0) {
+                map.set(index, <[u8; BYTES]>::try_from(bytes).unwrap(), 0).unwrap();
+            }
+        }
+    }
+
+    /// Runs the program. Returns its verdict, and the packet after it.
+    fn run(&mut self, frame: &[u8]) -> (u32, Vec<u8>) {
+        let program: &mut Xdp = self.loaded.program_mut("memcached").unwrap().try_into().unwrap();
+        let mut out = vec![0; 4096];
+        let options =
+            TestRunOptions { data_in: Some(frame), data_out: Some(&mut out), ..TestRunOptions::new() };
+        let result = program.test_run(options).unwrap();
+        out.truncate(result.data_size_out as usize);
+        (result.return_value, out)
+    }
+}
+
+#[test]
+fn root_the_kernel_redirects_only_what_a_worker_redirects() {
+    let (mut rig, mut kernel) = both(pool(3, false));
+    kernel.update(&rig);
+    let redirected = OnceLock::new();
+    let changes = vec((0_usize..90, any::<u8>()), 0..3);
+    let requests =
+        ("[a-z0-9:]{1,140}", prop::sample::select(vec!["get", "gets", "ge ", "delete"]), changes, 0_usize..4);
+    let handles = |(key, verb, changes, cut): (String, &str, Vec<(usize, u8)>, usize)| {
+        let mut frame = request(CLIENT, Frame::single(7), format!("{verb} {key}\r\n").as_bytes());
+        changes.iter().for_each(|(at, byte)| _ = frame.get_mut(*at).map(|place| *place = *byte));
+        frame.truncate(frame.len() - cut);
+        // A test takes longer than the program trusts what it knows of stations.
+        kernel.update_stations();
+        let (verdict, after) = kernel.run(&frame);
+        prop_assert!([XDP_PASS, XDP_REDIRECT].contains(&verdict), "{verdict}");
+        if verdict == XDP_PASS {
+            prop_assert_eq!(after, frame);
+            return Ok(());
+        }
+        _ = redirected.set(());
+        rig.arrive(CLIENTS, &frame);
+        let sent: Vec<Vec<u8>> = (0..3).flat_map(|server| rig.sent_raw(server_port(server))).collect();
+        prop_assert_eq!(sent, [after]);
+        Ok(())
+    };
+    let handles = std::cell::RefCell::new(handles);
+    let config = ProptestConfig::with_cases(3000);
+    TestRunner::new(config).run(&requests, |request| handles.borrow_mut()(request)).unwrap();
+    assert!(redirected.get().is_some(), "the kernel redirected nothing");
+}
+
+#[test]
+fn root_the_kernel_answers_as_a_worker_does() {
+    let (mut rig, mut kernel) = both(pool(1, true));
+    for len in [0, 1, 2, 33, 700] {
+        let key = format!("key-{len}");
+        rig.heat(&key, &"v".repeat(len), 1, -1);
+        let frame = request(CLIENT, Frame::single(7), format!("get {key}\r\n").as_bytes());
+        kernel.update(&rig);
+        // A second may end just before the program runs.
+        let mut ran = kernel.run(&frame);
+        if ran.0 == XDP_PASS {
+            kernel.update_stations();
+            ran = kernel.run(&frame);
+        }
+        let (verdict, after) = ran;
+        assert_eq!(verdict, XDP_TX, "{len}");
+        rig.sent_raw(CLIENTS);
+        rig.arrive(CLIENTS, &frame);
+        assert_eq!(rig.sent_raw(CLIENTS), [after], "{len}");
+        // A write voids the value before it leaves.
+        rig.ask(8, &format!("set {key} 0 0 1\r\nx\r\n"));
+        kernel.update(&rig);
+        assert_eq!(kernel.run(&frame), (XDP_PASS, frame));
+    }
+}

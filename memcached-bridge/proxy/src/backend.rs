@@ -1,0 +1,239 @@
+//! A connection to a server, shared by all clients of the thread, or with one value under way.
+
+use std::collections::VecDeque;
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::protocol::delimit::Delimiter;
+use memcached_bridge::protocol::{Protocol, Verb};
+
+use super::cache::Arriving;
+use super::client::ClientId;
+use super::health::InUse;
+use super::in_flight::{InFlight, Owner};
+
+slotmap::new_key_type! {
+    /// A connection to a server. Never names another one later.
+    pub struct BackendId;
+}
+
+/// A server of a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ServerId {
+    /// The pool's index in the order in which the [`Proxy`](super::Proxy) was given them.
+    pub pool: u16,
+    /// The server's index in its pool.
+    pub server: u16,
+}
+
+/// Who uses a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The clients of a lane.
+    Shared { lane: u8 },
+    /// One client, for one request at a time: with a large value, or with a reply whose end is not certain.
+    Upload,
+    /// The node, to see whether the server is back.
+    Probe,
+    /// Nobody: it was given up, and is open only to learn what becomes of its writes.
+    Spent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Since when.
+    Connecting(Nanos),
+    Up,
+}
+
+#[derive(Debug)]
+pub(super) struct Backend {
+    pub(super) server: ServerId,
+    pub(super) protocol: Protocol,
+    pub(super) role: Role,
+    pub(super) phase: Phase,
+    /// Counts it among the connections on which its server may have requests of clients.
+    pub(super) in_use: Option<InUse>,
+    pub(super) outgoing: Outgoing,
+    pub(super) in_flight: VecDeque<InFlight>,
+    /// Fills under way, in the order of their requests.
+    pub(super) fills: VecDeque<Arriving>,
+    pub(super) delimiter: Delimiter,
+    /// Bytes that have come of the foremost reply.
+    pub(super) reply_len: usize,
+    /// Input that is not read yet.
+    pub(super) input: Vec<u8>,
+    /// It is not read until this client takes more, or the turn of its reply has come.
+    pub(super) paused_for: Option<ClientId>,
+    /// It has left its lane: see [`apart`](super::apart).
+    pub(super) is_apart: bool,
+    /// It is closed behind its next reply, which may be followed by anything.
+    pub(super) is_single_use: bool,
+    /// Bytes since the last tick that came for clients that are gone.
+    pub(super) wasted: usize,
+    /// An action to send is under way.
+    pub(super) announced: bool,
+    /// Clients that wait for room.
+    pub(super) waiting: Vec<ClientId>,
+    /// The client whose value is under way.
+    pub(super) uploader: Option<ClientId>,
+    /// When it last received something, or went on after a pause.
+    pub(super) progress: Nanos,
+    /// Its end does not count against the server.
+    pub(super) is_spared: bool,
+}
+
+impl Backend {
+    pub(super) fn new(server: ServerId, protocol: Protocol, role: Role, now: Nanos) -> Self {
+        Self {
+            server,
+            protocol,
+            role,
+            phase: Phase::Connecting(now),
+            in_use: None,
+            outgoing: Outgoing::default(),
+            in_flight: VecDeque::new(),
+            fills: VecDeque::new(),
+            delimiter: Delimiter::default(),
+            reply_len: 0,
+            input: Vec::new(),
+            paused_for: None,
+            is_apart: false,
+            is_single_use: false,
+            wasted: 0,
+            announced: false,
+            waiting: Vec::new(),
+            uploader: None,
+            progress: now,
+            is_spared: false,
+        }
+    }
+
+    /// Whether the server may still execute a write on it.
+    pub(super) fn may_write_later(&self) -> bool {
+        let reads = |entry: &InFlight| {
+            entry.repeatable
+                || entry.owner == Owner::Fill
+                || matches!(entry.verb, Verb::Version | Verb::Stats | Verb::Verbosity)
+        };
+        self.in_flight.iter().any(|entry| !entry.begun && (entry.writes.is_some() || !reads(entry)))
+    }
+
+    /// When the oldest request on it began to wait for its reply. `None` if none does, or its reply cannot come now.
+    pub(super) fn waits_since(&self) -> Option<Nanos> {
+        if self.paused_for.is_some() || self.uploader.is_some() || self.role == Role::Spent {
+            return None;
+        }
+        self.in_flight.front().map(|front| front.sent.max(self.progress))
+    }
+}
+
+/// Bytes on their way to a server. They are kept until the request that they are of is answered: a connection that the
+/// server had closed before it read them is replaced by another one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outgoing {
+    bytes: Vec<u8>,
+    /// The place of the first of `bytes` in the stream.
+    start: u64,
+    sent: u64,
+    answered: u64,
+}
+
+/// Memory from which on what was answered is cut off while there is more behind it.
+const CUT: usize = 64 * 1024;
+
+impl Outgoing {
+    /// Where requests are written.
+    pub(super) fn tail(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    /// The end of what was written so far.
+    pub(super) fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+
+    /// Bytes that are not sent, or not answered.
+    pub(super) fn len(&self) -> usize {
+        (self.end() - self.sent.min(self.answered)) as usize
+    }
+
+    pub(super) fn unsent(&self) -> &[u8] {
+        &self.bytes[(self.sent - self.start) as usize..]
+    }
+
+    pub(super) fn advance(&mut self, len: usize) {
+        self.sent += len as u64;
+        debug_assert!(self.sent <= self.end(), "more was sent than there was");
+        self.cut();
+    }
+
+    /// Whether all up to `end` has been sent.
+    pub(super) fn is_sent(&self, end: u64) -> bool {
+        self.sent >= end
+    }
+
+    /// What was written before `end` will not be needed again.
+    pub(super) fn answered(&mut self, end: u64) {
+        self.answered = self.answered.max(end);
+        self.cut();
+    }
+
+    /// The bytes from `start` to `end`, if they are still there.
+    pub(super) fn range(&self, start: u64, end: u64) -> Option<&[u8]> {
+        let start = start.max(self.answered).checked_sub(self.start)?;
+        self.bytes.get(start as usize..end.checked_sub(self.start)? as usize)
+    }
+
+    fn cut(&mut self) {
+        let done = (self.sent.min(self.answered).saturating_sub(self.start)) as usize;
+        if done == self.bytes.len() {
+            self.bytes.clear();
+            if self.bytes.capacity() > 4 * CUT {
+                self.bytes = Vec::new();
+            }
+        } else if done >= CUT && done >= self.bytes.len() / 2 {
+            self.bytes.drain(..done);
+        } else {
+            return;
+        }
+        self.start += done as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_are_kept_until_they_are_answered() {
+        let mut outgoing = Outgoing::default();
+        outgoing.tail().extend_from_slice(b"get a\r\nget b\r\n");
+        assert_eq!((outgoing.end(), outgoing.unsent().len()), (14, 14));
+        outgoing.advance(10);
+        assert!(outgoing.is_sent(7) && !outgoing.is_sent(14));
+        assert_eq!(outgoing.unsent(), b" b\r\n");
+        assert_eq!(outgoing.range(0, 7), Some(&b"get a\r\n"[..]));
+        outgoing.advance(4);
+        outgoing.answered(7);
+        assert_eq!((outgoing.range(7, 14), outgoing.len()), (Some(&b"get b\r\n"[..]), 7));
+        outgoing.answered(14);
+        assert_eq!((outgoing.end(), outgoing.len(), outgoing.unsent()), (14, 0, &b""[..]));
+        outgoing.tail().extend_from_slice(b"get c\r\n");
+        assert_eq!(outgoing.range(14, 21), Some(&b"get c\r\n"[..]));
+    }
+
+    #[test]
+    fn what_is_done_is_cut_off_a_stream_that_never_ends() {
+        let mut outgoing = Outgoing::default();
+        let request = [b'x'; 1000];
+        let mut end = 0;
+        for _ in 0..10_000 {
+            outgoing.tail().extend_from_slice(&request);
+            outgoing.advance(500.min(outgoing.unsent().len()));
+            outgoing.advance(outgoing.unsent().len().saturating_sub(300));
+            outgoing.answered(end);
+            end = outgoing.end();
+            assert!(outgoing.len() <= 2300 && outgoing.bytes.len() < 4 * CUT);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! `flush_all` and `verbosity`: every server gets them, the client one reply.
+
+use std::time::Duration;
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::hashing::MemberIndex;
+use memcached_bridge::protocol::Verb;
+use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST, NOOP};
+use memcached_bridge::protocol::delimit::Shape;
+
+use super::backend::{BackendId, ServerId};
+use super::client::{ClientId, Transmit};
+use super::failure::Failure;
+use super::gather::{Merge, PartId};
+use super::in_flight::{InFlight, Owner, Tag, Writes};
+use super::keyed::{push_head, shape};
+use super::quiet::Quiet;
+use super::request::{Asked, Taken};
+use super::{Outcome, Proxy};
+
+/// Delays of `flush_all` beyond this are Unix times (memcached's rule).
+const MAX_FLUSH_DELAY_S: u64 = 60 * 60 * 24 * 30;
+/// The server's clock ticks once a second and may be read before or after the tick: so long before and after a
+/// delayed flush nothing is answered from the cache.
+const FLUSH_MARGIN: Duration = Duration::from_secs(2);
+/// The same for a flush at a Unix time: by so much the clocks of node and server may differ.
+const CLOCK_MARGIN: Duration = Duration::from_secs(60);
+
+impl Proxy {
+    pub(super) fn ask_all(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        let pools = self.pools_of(asked.client);
+        let caches = |pool: &u16| self.pools[usize::from(*pool)].cache.is_some();
+        let flushes = asked.request.verb == Verb::FlushAll && pools.iter().any(caches);
+        let mut reply = Vec::new();
+        match asked.tag() {
+            Some(tag) => super::binary::push_reply(&mut reply, tag, 0, b"", b""),
+            None => reply.extend_from_slice(b"OK\r\n"),
+        }
+        let quiet = Quiet::of(&asked.request);
+        let servers = self.servers_of(asked.client);
+        let (lanes, mut failure) = self.lanes_to(&asked, &servers);
+        let mut in_flight = Vec::with_capacity(lanes.len());
+        for lane in lanes {
+            match self.begin_flush(lane, flushes) {
+                Ok(writes) => in_flight.push((lane, writes)),
+                Err(full) => failure = Some(full),
+            }
+        }
+        if let Some((from, until)) = self.flushed_later(&asked).filter(|_| flushes) {
+            for pool in pools {
+                self.pools[usize::from(pool)].shared.coherence().close_for_flush(from, until);
+            }
+        }
+        let shape = shape(&asked.request);
+        self.post_parts(&asked, shape, in_flight, failure, Merge::Done { reply, quiet }, sink);
+        Taken::Yes
+    }
+
+    /// The time around a delayed flush.
+    fn flushed_later(&self, asked: &Asked<'_>) -> Option<(Nanos, Nanos)> {
+        let delay = u64::try_from(asked.request.exptime).ok().filter(|delay| *delay > 0)?;
+        if delay <= MAX_FLUSH_DELAY_S {
+            let acts = self.now + Duration::from_secs(delay);
+            return Some((acts - FLUSH_MARGIN, acts + FLUSH_MARGIN));
+        }
+        // A time in the past is now.
+        let unix = self.frontend_of(&self.clients[asked.client]).limits.unix(self.now);
+        let acts = self.now + Duration::from_secs(delay.checked_sub(unix)?);
+        Some((acts - CLOCK_MARGIN, acts + CLOCK_MARGIN))
+    }
+
+    /// All servers that a client may reach, but for those that are ejected.
+    pub(super) fn servers_of(&self, client: ClientId) -> Vec<ServerId> {
+        let mut servers = Vec::new();
+        for pool in self.pools_of(client) {
+            let shared = &self.pools[usize::from(pool)].shared;
+            let is_there =
+                |server: &usize| !shared.pool().probing.auto_eject || shared.members().is_alive(*server);
+            let there = (0..shared.pool().servers.len()).filter(is_there);
+            servers.extend(there.map(|server| ServerId { pool, server: server as u16 }));
+        }
+        servers
+    }
+
+    /// The client's connection to each of `servers`, and why there are not more.
+    pub(super) fn lanes_to(
+        &mut self,
+        asked: &Asked<'_>,
+        servers: &[ServerId],
+    ) -> (Vec<BackendId>, Option<Failure>) {
+        let (mut lanes, mut failure) = (Vec::with_capacity(servers.len()), None);
+        for server in servers {
+            let home = self.home_in(server.pool, self.clients[asked.client].lane);
+            match self.lane(home, MemberIndex(server.server), asked.protocol()) {
+                Ok(backend) => lanes.push(backend),
+                Err(unreachable) => failure = Some(unreachable),
+            }
+        }
+        (lanes, failure)
+    }
+
+    /// Sends `asked` over each connection, to be merged into one reply. Each server's reply has this `shape`.
+    pub(super) fn post_parts(
+        &mut self,
+        asked: &Asked<'_>,
+        shape: Shape,
+        parts: Vec<(BackendId, Option<Writes>)>,
+        failure: Option<Failure>,
+        merge: Merge,
+        sink: &mut dyn Transmit,
+    ) {
+        let place = self.clients[asked.client].ask();
+        if parts.is_empty() {
+            return self.refuse(asked, place, failure.unwrap_or(Failure::Unreachable), sink);
+        }
+        if failure.is_some() {
+            self.commons.tracer.failed(asked.client, place, Outcome::Unavailable);
+            let pool = usize::from(self.clients[asked.client].pool);
+            self.pools[pool].view.requests.count(asked.request.verb, Outcome::Unavailable);
+        }
+        let failed = |failure: Failure| match asked.tag() {
+            Some(tag) => super::binary::failure(tag, failure),
+            None => failure.line(),
+        };
+        let is_whole = parts.len() == 1 && failure.is_none() && !matches!(merge, Merge::Done { .. });
+        let gather = (!is_whole)
+            .then(|| self.gathers.begin(asked.client, place, merge, parts.len(), failure.map(failed)));
+        for (part, (backend, writes)) in (0u16..).zip(parts) {
+            let owner = match gather {
+                None => Owner::Client { client: asked.client, place },
+                Some(gather) => Owner::Part(PartId { gather, part }),
+            };
+            let mut in_flight = InFlight::new(owner, asked.request.verb, shape, self.now);
+            (in_flight.tag, in_flight.writes) = (asked.tag(), writes);
+            if let Some(to) = self.backends.get_mut(backend) {
+                let out = to.outgoing.tail();
+                push_head(out, asked);
+                out.extend_from_slice(asked.block);
+                push_marker(out, shape, asked.tag());
+            }
+            self.post(backend, in_flight);
+        }
+    }
+
+    /// Counts a write to every key, before it is forwarded to one of the servers.
+    pub(super) fn begin_flush(&mut self, to: BackendId, flushes: bool) -> Result<Option<Writes>, Failure> {
+        let Some(backend) = self.backends.get(to).filter(|_| flushes) else { return Ok(None) };
+        let part = &mut self.pools[usize::from(backend.server.pool)];
+        if part.cache.is_none() {
+            return Ok(None);
+        }
+        let id = part.shared.write_id(self.thread, self.writes);
+        if part.shared.coherence().begin_write_all(Some(id), self.now).is_err() {
+            part.counters.refused_writes_in_flight_full += 1;
+            return Err(Failure::TooManyWrites);
+        }
+        self.writes += 1;
+        Ok(Some(Writes { first: self.writes - 1, count: 1, hash: None }))
+    }
+}
+
+/// Appends the command whose reply ends one of this `shape`, if there has to be one.
+fn push_marker(out: &mut Vec<u8>, shape: Shape, tag: Option<Tag>) {
+    match (shape, tag) {
+        (Shape::Text, _) => out.extend_from_slice(b"version\r\n"),
+        (Shape::BinaryListing, Some(Tag { opaque, .. })) => {
+            let mut noop = [0; HEADER_LEN];
+            (noop[0], noop[1]) = (MAGIC_REQUEST, NOOP);
+            noop[12..16].copy_from_slice(&opaque.to_be_bytes());
+            out.extend_from_slice(&noop);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,39 @@
+//! Frontends: where clients connect. Each pool and each route has one, with its own limits and passwords.
+
+use std::sync::Arc;
+
+use memcached_bridge::login::credentials::Credentials;
+use node_part::limits::TokenBucket;
+
+use super::limits::ClientLimits;
+
+/// The frontend of a pool or of a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum FrontendId {
+    /// The pool at this index has all keys.
+    Pool(u16),
+    /// The route at this index sends each key to the pool of its prefix.
+    Route(u16),
+}
+
+impl From<u16> for FrontendId {
+    fn from(pool: u16) -> Self {
+        FrontendId::Pool(pool)
+    }
+}
+
+/// Which clients may use a frontend, and how much.
+#[derive(Debug)]
+pub(super) struct Frontend {
+    pub(super) limits: ClientLimits,
+    /// The passwords, if clients must log in.
+    pub(super) credentials: Option<Arc<Credentials>>,
+    /// Limits the requests of all clients together.
+    pub(super) bucket: Option<TokenBucket>,
+}
+
+impl Frontend {
+    pub(super) fn new(limits: ClientLimits, credentials: Option<Arc<Credentials>>) -> Self {
+        Self { limits, credentials, bucket: limits.rate.map(TokenBucket::new) }
+    }
+}

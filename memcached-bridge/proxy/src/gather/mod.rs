@@ -1,0 +1,296 @@
+//! One reply out of several servers' parts.
+//!
+//! Values go on to the client in the order of their keys (`ordered`), other lines as they come.
+
+mod ordered;
+
+use std::borrow::Cow;
+
+use memcached_bridge::protocol::delimit::{Kind, Piece};
+use slotmap::SlotMap;
+
+use super::Outcome;
+use super::backend::BackendId;
+use super::client::{Client, ClientId, Commons, Flow, Transmit};
+use super::in_flight::Place;
+use super::quiet::Quiet;
+use super::route::Acknowledged;
+
+pub(super) use ordered::{KEPT, Ordered};
+
+slotmap::new_key_type! {
+    /// A reply that is being put together.
+    pub(super) struct GatherId;
+}
+
+/// One part of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PartId {
+    pub(super) gather: GatherId,
+    pub(super) part: u16,
+}
+
+/// How parts become one reply.
+#[derive(Debug)]
+pub(super) enum Merge {
+    /// Values in their order, then `END`.
+    Items(Ordered),
+    /// All lines, and the end of a part. If a part fails behind the first lines, the connection is closed: tools wait for that end.
+    Lines { end: Vec<u8>, has_begun: bool },
+    /// This, if all parts say that it was done; else what the first said that did not.
+    Done { reply: Vec<u8>, quiet: Quiet },
+    /// One of the replies, as soon as enough copies have acknowledged a write.
+    Acks(Acknowledged),
+    /// Lists of numbers, added up.
+    Statistics(super::stats::Listing),
+}
+
+#[derive(Debug)]
+pub(super) struct Gather {
+    pub(super) client: ClientId,
+    pub(super) place: Place,
+    merge: Merge,
+    waiting: usize,
+    /// What is said at the end if not all went well, and which part said so.
+    failure: Option<(u16, Vec<u8>)>,
+}
+
+/// The part of what no server was asked.
+const NO_PART: u16 = u16::MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct Gathers {
+    table: SlotMap<GatherId, Gather>,
+    /// Not in use, for their memory.
+    spare: Vec<Ordered>,
+}
+
+/// How many are kept.
+const MAX_SPARE: usize = 64;
+
+/// Where a reply goes.
+struct To<'a> {
+    id: ClientId,
+    place: Place,
+    client: &'a mut Client,
+    commons: &'a mut Commons,
+    sink: &'a mut dyn Transmit,
+}
+
+impl To<'_> {
+    fn pass(&mut self, parts: &[&[u8]]) -> Flow {
+        self.client.deliver(self.id, self.place, parts, false, self.commons, self.sink)
+    }
+
+    fn finish(&mut self, last: &[u8]) -> Flow {
+        self.client.deliver(self.id, self.place, &[last], true, self.commons, self.sink)
+    }
+
+    /// So many bytes wait for their turn.
+    fn hold(&mut self, bytes: usize) {
+        self.client.owe(bytes, self.commons);
+    }
+
+    /// So many bytes no longer do.
+    fn unhold(&mut self, bytes: usize) {
+        self.client.paid(bytes, self.commons);
+    }
+
+    /// A connection may be read again.
+    fn resume(&mut self, backend: Option<BackendId>) {
+        self.commons.released.extend(backend);
+    }
+}
+
+impl Gathers {
+    /// A reply of `parts` parts, of which one more has failed if there is a `failure`.
+    pub(super) fn begin(
+        &mut self,
+        client: ClientId,
+        place: Place,
+        merge: Merge,
+        parts: usize,
+        failure: Option<Vec<u8>>,
+    ) -> GatherId {
+        let failure = failure.map(|failure| (NO_PART, failure));
+        self.table.insert(Gather { client, place, merge, waiting: parts, failure })
+    }
+
+    /// Memory for values in their order.
+    pub(super) fn ordered(&mut self) -> Ordered {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    pub(super) fn get(&self, id: GatherId) -> Option<&Gather> {
+        self.table.get(id)
+    }
+
+    /// `backend` is not read until what is held of this part is passed on.
+    pub(super) fn hold_up(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
+        if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.get_mut(gather) {
+            items.pause(part, backend);
+        }
+    }
+
+    /// A part gives its first key alone, and each of its `more` other keys has a part of its own. Returns the first of these, and the
+    /// client of the reply.
+    pub(super) fn split(&mut self, PartId { gather, part }: PartId, more: usize) -> Option<(u16, ClientId)> {
+        let gather = self.table.get_mut(gather)?;
+        let Merge::Items(items) = &mut gather.merge else { return None };
+        let first = u16::try_from(items.len()).ok()?;
+        gather.waiting += more;
+        items.split(part, first, more);
+        Some((first, gather.client))
+    }
+
+    /// A piece of one part.
+    pub(super) fn arrived(
+        &mut self,
+        PartId { gather: id, part }: PartId,
+        piece: &Piece,
+        bytes: &[u8],
+        client: Option<&mut Client>,
+        commons: &mut Commons,
+        sink: &mut dyn Transmit,
+    ) -> Flow {
+        let Some(gather) = self.table.get_mut(id) else { return Flow::Gone };
+        let Some(client) = client else {
+            self.forget(id, commons);
+            return Flow::Gone;
+        };
+        let to = &mut To { id: gather.client, place: gather.place, client, commons, sink };
+        let flow = match (&mut gather.merge, piece.kind) {
+            (Merge::Items(items), Kind::Item) => items.arrived(part, bytes, piece.within_item, to),
+            (Merge::Items(_), Kind::End) => Flow::Go,
+            (Merge::Lines { has_begun, .. }, Kind::Item) => {
+                // Newer servers each say `OK` first.
+                let bytes = bytes.strip_prefix(b"OK\r\n").filter(|_| *has_begun).unwrap_or(bytes);
+                *has_begun = true;
+                to.pass(&[bytes])
+            }
+            (Merge::Lines { end, .. }, Kind::End) => {
+                end.clear();
+                end.extend_from_slice(bytes);
+                Flow::Go
+            }
+            (Merge::Statistics(listing), _) => {
+                listing.add(part, bytes);
+                Flow::Go
+            }
+            (Merge::Acks(acks), _) => {
+                acks.add(part, bytes, piece.last);
+                Flow::Go
+            }
+            (Merge::Done { reply, .. }, _) if says_done(reply, bytes) => Flow::Go,
+            (_, _) => {
+                let (first, said) = gather.failure.get_or_insert((part, Vec::new()));
+                if *first == part {
+                    said.extend_from_slice(bytes);
+                }
+                Flow::Go
+            }
+        };
+        if piece.last { self.part_done(id, part, to) } else { flow }
+    }
+
+    /// A part will not come, or not the rest of it. `Err` if the client has a part of an item that nobody has the rest of.
+    pub(super) fn failed(
+        &mut self,
+        PartId { gather: id, part }: PartId,
+        failure: Vec<u8>,
+        client: Option<&mut Client>,
+        commons: &mut Commons,
+        sink: &mut dyn Transmit,
+    ) -> Result<(), HalfItem> {
+        let Some(gather) = self.table.get_mut(id) else { return Ok(()) };
+        let Some(client) = client else {
+            self.forget(id, commons);
+            return Ok(());
+        };
+        let to = &mut To { id: gather.client, place: gather.place, client, commons, sink };
+        if let Merge::Items(items) = &mut gather.merge
+            && !items.failed(part, to)
+        {
+            self.forget(id, to.commons);
+            return Err(HalfItem);
+        }
+        gather.failure.get_or_insert((NO_PART, failure));
+        self.part_done(id, part, to);
+        Ok(())
+    }
+
+    fn part_done(&mut self, id: GatherId, part: u16, to: &mut To<'_>) -> Flow {
+        let Some(gather) = self.table.get_mut(id) else { return Flow::Gone };
+        gather.waiting -= 1;
+        let flow = match &mut gather.merge {
+            Merge::Items(items) => items.done(part, to),
+            _ => Flow::Go,
+        };
+        if gather.waiting > 0 {
+            return flow;
+        }
+        let Some(gather) = self.table.remove(id) else { return Flow::Gone };
+        if let Merge::Acks(acks) = &gather.merge
+            && !acks.is_enough()
+        {
+            to.commons.tracer.failed(gather.client, gather.place, Outcome::Unavailable);
+        }
+        let failure = gather.failure.map(|(_, said)| said);
+        let last: Cow<'static, [u8]> = match (failure, gather.merge) {
+            (said, Merge::Done { reply, quiet }) => {
+                let said = said.unwrap_or(reply);
+                if quiet.hides(&said) { Cow::Borrowed(b"") } else { said.into() }
+            }
+            (failure, Merge::Acks(acks)) => acks.reply(failure).into(),
+            (failure, Merge::Items(items)) => {
+                self.put(items, to.commons);
+                let end = failure.map_or(Cow::Borrowed(&b"END\r\n"[..]), Cow::Owned);
+                to.client.end_of_items(end)
+            }
+            (Some(failure), Merge::Lines { has_begun, .. }) => {
+                to.client.ending |= has_begun;
+                failure.into()
+            }
+            (Some(failure), _) => failure.into(),
+            (None, Merge::Lines { end, .. }) => end.into(),
+            (None, Merge::Statistics(listing)) => listing.merged().into(),
+        };
+        to.finish(&last)
+    }
+
+    /// Keeps the memory of `items`, and has the connections go on that waited for their turn.
+    fn put(&mut self, mut items: Ordered, commons: &mut Commons) {
+        commons.released.extend(items.clear());
+        if self.spare.len() < MAX_SPARE {
+            self.spare.push(items);
+        }
+    }
+
+    /// Drops a reply that nobody waits for any more.
+    pub(super) fn forget(&mut self, id: GatherId, commons: &mut Commons) {
+        if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.remove(id) {
+            self.put(items, commons);
+        }
+    }
+}
+
+/// The client was given the beginning of an item whose end is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct HalfItem;
+
+impl Gather {
+    /// It is a write's to copies: not each of them has to answer.
+    pub(super) fn needs_acks(&self) -> bool {
+        matches!(self.merge, Merge::Acks(_))
+    }
+}
+
+/// Whether a part says what `done` says: the same line or, in binary, status 0.
+fn says_done(done: &[u8], part: &[u8]) -> bool {
+    match memcached_bridge::protocol::binary::Header::parse(part) {
+        Some(header) if header.magic == memcached_bridge::protocol::binary::MAGIC_RESPONSE => {
+            header.status == 0
+        }
+        _ => done == part,
+    }
+}

@@ -1,0 +1,335 @@
+//! Values of several servers in the order in which their keys were asked for.
+//!
+//! Each server answers for its keys in their order, and leaves out those that it does not have. So the next key's value is the next one
+//! of its server, or there is none. Values that come before their turn are held.
+//!
+//! A server may be a proxy itself, and answer in another order. What has missed its turn follows at the end.
+
+use std::collections::VecDeque;
+
+use memcached_bridge::protocol::Keys;
+
+use super::To;
+use crate::MAX_UNSENT;
+use crate::backend::BackendId;
+use crate::client::{Flow, MAX_PARTS};
+
+/// The part of values that the node had itself.
+pub(crate) const KEPT: u16 = u16::MAX;
+/// Bytes that an unused part keeps its memory for, at most.
+const KEPT_MEMORY: usize = 16 << 10;
+/// Bytes of a part from which on it gets memory for all that may come before its connection is stopped.
+const MANY_BYTES: usize = MAX_UNSENT / 4;
+
+/// The keys of a request, and which part of the reply has each.
+#[derive(Debug, Default)]
+pub(crate) struct Order {
+    /// The keys as they were asked for, separated by spaces. The next one begins at `at`.
+    keys: Vec<u8>,
+    at: usize,
+    parts: VecDeque<u16>,
+}
+
+impl Order {
+    /// The next key has this part.
+    #[inline]
+    pub(crate) fn push(&mut self, part: u16) {
+        self.parts.push_back(part);
+    }
+
+    /// Sets the keys whose parts were pushed.
+    pub(crate) fn set_keys(&mut self, keys: Keys<'_>) {
+        if let Keys::List(keys) = keys {
+            self.keys.extend_from_slice(keys);
+        }
+        self.skip_spaces();
+    }
+
+    fn clear(&mut self) {
+        self.keys.clear();
+        self.parts.clear();
+        self.at = 0;
+    }
+
+    fn turn(&self) -> Option<u16> {
+        self.parts.front().copied()
+    }
+
+    /// Whether `item` is that of the next key.
+    fn is_next(&self, item: &[u8]) -> bool {
+        let (Some(item), key) = (item.strip_prefix(b"VALUE "), &self.keys[self.at..]) else { return false };
+        let len = item.iter().zip(key).take_while(|(one, other)| one == other && **one != b' ').count();
+        item.get(len) == Some(&b' ') && matches!(key.get(len), None | Some(b' '))
+    }
+
+    /// The next key has had its turn.
+    fn step(&mut self) {
+        self.parts.pop_front();
+        let rest = &self.keys[self.at..];
+        self.at += rest.iter().position(|&byte| byte == b' ').unwrap_or(rest.len());
+        self.skip_spaces();
+    }
+
+    fn skip_spaces(&mut self) {
+        let rest = &self.keys[self.at..];
+        self.at += rest.iter().take_while(|&&byte| byte == b' ').count();
+    }
+}
+
+/// One server's values that wait for their turn.
+#[derive(Debug, Default)]
+struct Part {
+    held: Vec<u8>,
+    /// Bytes of them that are passed on.
+    passed: usize,
+    /// The lengths of those that are not, as far as they have come.
+    lens: VecDeque<usize>,
+    /// The last one has not all come.
+    within_item: bool,
+    /// Replies that are still to come.
+    awaited: u16,
+    /// Its connection, if that is not read while so much is held.
+    paused: Option<BackendId>,
+}
+
+impl Part {
+    fn hold(&mut self, bytes: &[u8], within_item: bool) {
+        if self.held.len() + bytes.len() > self.held.capacity() {
+            self.make_room(bytes.len());
+        }
+        self.held.extend_from_slice(bytes);
+        match self.lens.back_mut() {
+            Some(len) if self.within_item => *len += bytes.len(),
+            _ => self.lens.push_back(bytes.len()),
+        }
+        self.within_item = within_item;
+    }
+
+    /// Prepares for `len` more bytes. Reuses the memory of values that were passed on, and grows in few steps, because each step copies.
+    fn make_room(&mut self, len: usize) {
+        if self.passed >= self.waiting() {
+            self.held.drain(..std::mem::take(&mut self.passed));
+        }
+        if self.held.len() + len > MANY_BYTES {
+            self.held.reserve((MAX_UNSENT + MAX_UNSENT / 2).saturating_sub(self.held.len()));
+        }
+    }
+
+    /// The first value that is held.
+    fn first(&self) -> Option<&[u8]> {
+        self.lens.front().map(|len| &self.held[self.passed..self.passed + len])
+    }
+
+    fn waiting(&self) -> usize {
+        self.held.len() - self.passed
+    }
+
+    fn clear(&mut self) {
+        let mut held = std::mem::take(&mut self.held);
+        let mut lens = std::mem::take(&mut self.lens);
+        if held.capacity() <= KEPT_MEMORY && lens.capacity() <= KEPT_MEMORY / size_of::<usize>() {
+            held.clear();
+            lens.clear();
+            (self.held, self.lens) = (held, lens);
+        }
+        (self.passed, self.within_item, self.awaited) = (0, false, 0);
+    }
+}
+
+/// The values of a reply, part by part.
+#[derive(Debug, Default)]
+pub(crate) struct Ordered {
+    pub(crate) order: Order,
+    parts: Vec<Part>,
+    /// Values that the node had itself.
+    kept: Part,
+    /// The part whose value is under way to the client.
+    current: Option<u16>,
+}
+
+impl Ordered {
+    /// Each of `keys` has a part of its own.
+    pub(crate) fn each(&mut self, keys: Keys<'_>) {
+        for (part, _) in (0u16..).zip(keys) {
+            self.order.push(part);
+            self.expect(part);
+        }
+        self.order.set_keys(keys);
+    }
+
+    /// Whether no key has a part yet.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.order.parts.is_empty()
+    }
+
+    /// Waits for one more reply of a part.
+    pub(crate) fn expect(&mut self, part: u16) {
+        let part = usize::from(part);
+        if self.parts.len() <= part {
+            self.parts.resize_with(part + 1, Part::default);
+        }
+        self.parts[part].awaited += 1;
+    }
+
+    /// Keeps a value of the node's own until the turn of the next key.
+    pub(crate) fn keep(&mut self, item: &[u8]) {
+        self.kept.hold(item, false);
+        self.order.push(KEPT);
+    }
+
+    /// Bytes that are kept.
+    pub(crate) fn kept(&self) -> usize {
+        self.kept.held.len()
+    }
+
+    /// Has each key of `part` but its first wait for a part of its own: so many, from `first` on.
+    pub(super) fn split(&mut self, part: u16, first: u16, more: usize) {
+        let others = self.order.parts.iter_mut().filter(|other| **other == part).skip(1).take(more);
+        others.zip(first..).for_each(|(other, own)| *other = own);
+        (first..).take(more).for_each(|own| self.expect(own));
+    }
+
+    /// The number of parts.
+    pub(super) fn len(&self) -> usize {
+        self.parts.len()
+    }
+
+    fn part(&mut self, part: u16) -> &mut Part {
+        if part == KEPT { &mut self.kept } else { &mut self.parts[usize::from(part)] }
+    }
+
+    /// A piece of a part's reply: a value, its beginning, or more of it.
+    pub(super) fn arrived(&mut self, part: u16, bytes: &[u8], within_item: bool, to: &mut To<'_>) -> Flow {
+        if self.current == Some(part) {
+            self.current = within_item.then_some(part);
+        } else if self.is_due(part, bytes) {
+            self.order.step();
+            self.current = within_item.then_some(part);
+        } else {
+            to.hold(bytes.len());
+            self.part(part).hold(bytes, within_item);
+            let flow = self.go_on(to);
+            let much = self.part(part).waiting() >= MAX_UNSENT;
+            return if much { Flow::BehindAnItem } else { flow.unwrap_or(Flow::Go) };
+        }
+        let flow = to.pass(&[bytes]);
+        self.go_on(to).unwrap_or(flow)
+    }
+
+    /// Whether it is the turn of a value that begins so. Keys of the same part before it are missing.
+    fn is_due(&mut self, part: u16, item: &[u8]) -> bool {
+        let waits = self.current.is_some() || !self.part(part).lens.is_empty();
+        while !waits && self.order.turn() == Some(part) {
+            if self.order.is_next(item) {
+                return true;
+            }
+            self.order.step();
+        }
+        false
+    }
+
+    /// Passes on what is held and has its turn now. `None` if that is nothing. The flow is that of the last bytes: the client may have
+    /// taken everything after it was full.
+    fn go_on(&mut self, to: &mut To<'_>) -> Option<Flow> {
+        let (mut flow, mut run) = (None, Run::default());
+        while self.current.is_none() {
+            let Some(turn) = self.order.turn().or_else(|| self.late()) else { break };
+            let part = if turn == KEPT { &mut self.kept } else { &mut self.parts[usize::from(turn)] };
+            match part.first() {
+                Some(item) if self.order.parts.is_empty() || self.order.is_next(item) => {
+                    let len = part.lens.pop_front().unwrap_or_default();
+                    run.push(turn, part.passed, len);
+                    part.passed += len;
+                    if part.lens.is_empty() {
+                        to.resume(part.paused.take());
+                        self.current = std::mem::take(&mut part.within_item).then_some(turn);
+                    }
+                    self.order.step();
+                }
+                None if part.awaited > 0 => break,
+                _ => self.order.step(),
+            }
+            if run.is_full() {
+                flow = self.pass(&mut run, to);
+            }
+        }
+        self.pass(&mut run, to).or(flow)
+    }
+
+    /// A part with a value that has missed its turn.
+    fn late(&self) -> Option<u16> {
+        let index = self.parts.iter().position(|part| !part.lens.is_empty())?;
+        Some(index as u16)
+    }
+
+    fn pass(&mut self, run: &mut Run, to: &mut To<'_>) -> Option<Flow> {
+        if run.0.is_empty() {
+            return None;
+        }
+        to.unhold(run.0.iter().map(|(_, _, len)| len).sum());
+        let bytes = |&(part, start, len): &(u16, usize, usize)| {
+            let part = if part == KEPT { &self.kept } else { &self.parts[usize::from(part)] };
+            &part.held[start..start + len]
+        };
+        let flow = to.pass(&run.0.iter().map(bytes).collect::<arrayvec::ArrayVec<&[u8], MAX_PARTS>>());
+        for (part, _, _) in run.0.drain(..) {
+            let part = self.part(part);
+            if part.waiting() == 0 {
+                part.held.clear();
+                part.passed = 0;
+            }
+        }
+        Some(flow)
+    }
+
+    /// One reply of a part is all there.
+    pub(super) fn done(&mut self, part: u16, to: &mut To<'_>) -> Flow {
+        self.part(part).awaited -= 1;
+        self.go_on(to).unwrap_or(Flow::Go)
+    }
+
+    /// The rest of a part's reply will not come. `false` if the client has the beginning of a value whose end is lost.
+    pub(super) fn failed(&mut self, part: u16, to: &mut To<'_>) -> bool {
+        if self.current == Some(part) {
+            to.unhold(self.parts.iter().chain([&self.kept]).map(Part::waiting).sum());
+            return false;
+        }
+        let part = self.part(part);
+        if std::mem::take(&mut part.within_item) {
+            let len = part.lens.pop_back().unwrap_or_default();
+            part.held.truncate(part.held.len() - len);
+            to.unhold(len);
+        }
+        true
+    }
+
+    /// `backend` is not read until what is held of the part is passed on.
+    pub(super) fn pause(&mut self, part: u16, backend: BackendId) {
+        self.part(part).paused = Some(backend);
+    }
+
+    /// Forgets everything but its memory. Returns the connections that are not read.
+    pub(crate) fn clear(&mut self) -> impl Iterator<Item = BackendId> {
+        self.order.clear();
+        self.current = None;
+        self.parts.iter_mut().chain([&mut self.kept]).for_each(Part::clear);
+        self.parts.iter_mut().filter_map(|part| part.paused.take())
+    }
+}
+
+/// Values that are passed on together: their parts, and where they are.
+#[derive(Default)]
+struct Run(arrayvec::ArrayVec<(u16, usize, usize), MAX_PARTS>);
+
+impl Run {
+    fn push(&mut self, part: u16, start: usize, len: usize) {
+        match self.0.last_mut() {
+            Some((last, at, bytes)) if *last == part && *at + *bytes == start => *bytes += len,
+            _ => self.0.push((part, start, len)),
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.is_full()
+    }
+}

@@ -1,0 +1,325 @@
+//! Health of servers: probes, failures and deadlines, and what follows from them.
+//!
+//! A server is up or down; that is its [`Health`]. Whether it is ejected from the ring follows from it, and is decided in
+//! [`members`](memcached_bridge::members): `auto_eject` may forbid it, and the last server stays. With `flush_on_return` a server that was down is
+//! emptied before it is up again: see `emptying`.
+
+mod emptying;
+mod shared;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST};
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Protocol, Verb};
+
+use super::backend::{Backend, BackendId, Phase, Role, ServerId};
+use super::client::{Client, ClientId, Reading, Transmit, Wait};
+use super::failure::Failure;
+use super::in_flight::{InFlight, Owner, Writes};
+use super::{Action, Proxy};
+
+pub use shared::Health;
+pub(super) use shared::{InUse, Use};
+
+/// How often clients that stand still are looked for.
+const STALL_CHECK: Duration = Duration::from_secs(1);
+
+/// A question of the node's own without a key, and the shape of its reply.
+fn question(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
+    let (line, opcode) = match verb {
+        Verb::FlushAll => ("flush_all\r\n", 0x08),
+        _ => ("version\r\n", 0x0b),
+    };
+    match protocol {
+        Protocol::Text => (line.into(), Shape::Line),
+        Protocol::Binary => {
+            let mut request = vec![0; HEADER_LEN];
+            (request[0], request[1]) = (MAGIC_REQUEST, opcode);
+            (request, Shape::Binary)
+        }
+    }
+}
+
+/// Pauses of uneven length, so that many nodes do not ask at once (xorshift64*, Vigna 2016).
+#[derive(Debug)]
+pub(super) struct Jitter(u64);
+
+impl Jitter {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(seed | 1)
+    }
+
+    /// Between half of `pause` and one and a half.
+    fn around(&mut self, pause: Duration) -> Duration {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        let part = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32;
+        let nanos = pause.as_nanos() as u64;
+        Duration::from_nanos(nanos / 2 + ((u128::from(nanos) * u128::from(part)) >> 32) as u64)
+    }
+}
+
+/// What is due on a connection.
+enum Due {
+    Nothing,
+    Unreachable,
+    TimedOut,
+}
+
+impl Proxy {
+    /// A request of a client to a server failed, or a connection for one.
+    pub(super) fn server_failed(&mut self, server: ServerId, failure: Failure) {
+        let fails_often = self.count_failure(server, failure);
+        let probing = self.pools[usize::from(server.pool)].shared.pool().probing;
+        // A server that closed its connection is asked on another one at once.
+        if failure == Failure::Unreachable || fails_often && probing.auto_eject {
+            let (now, retry_at) = (self.now, self.now + self.jitter.around(probing.interval));
+            let seen = self.server_mut(server);
+            (seen.paused_at, seen.retry_at) = (now, retry_at);
+        }
+    }
+
+    /// Returns whether the server has failed so often in a row that it is down.
+    fn count_failure(&mut self, server: ServerId, failure: Failure) -> bool {
+        let part = &mut self.pools[usize::from(server.pool)];
+        let index = usize::from(server.server);
+        let (seen, returns) = (&mut part.servers[index], part.shared.health().returns(index));
+        if std::mem::replace(&mut seen.returns, returns) != returns {
+            // Another thread has found it up again.
+            seen.failures = 0;
+        }
+        seen.failures = seen.failures.saturating_add(1);
+        if seen.failures < part.shared.pool().probing.failures {
+            return false;
+        }
+        part.shared.members().mark(index, false);
+        if part.shared.health().is_up(index) {
+            self.server_down(server, failure.of_server());
+        }
+        self.apply_marks(server.pool);
+        true
+    }
+
+    /// A server is known to be down.
+    pub(super) fn server_down(&mut self, server: ServerId, why: &str) {
+        let health = self.pools[usize::from(server.pool)].shared.health();
+        let why = Arc::from(why);
+        if health.set_down(usize::from(server.server), Arc::clone(&why)).is_none() {
+            self.commons.actions.push_back(Action::Health(server, Some(why)));
+        }
+    }
+
+    fn apply_marks(&mut self, pool: u16) {
+        let part = &mut self.pools[usize::from(pool)];
+        let shared = &part.shared;
+        for change in shared.members().apply(shared.pool(), shared.coherence(), self.now, || ()) {
+            self.commons.actions.push_back(Action::Changed { pool, change });
+        }
+        part.adopt_ring();
+    }
+
+    /// Asks each server now and then whether it answers. Each is asked by one thread.
+    pub(super) fn watch_servers(&mut self, pool: usize) {
+        if self.commons.retired {
+            return;
+        }
+        let threads = self.pools[pool].shared.threads().len();
+        for index in (usize::from(self.thread)..self.pools[pool].servers.len()).step_by(threads) {
+            let part = &mut self.pools[pool];
+            let seen = &mut part.servers[index];
+            let asked = |probe| self.backends.get(probe).is_some_and(|probe| !probe.in_flight.is_empty());
+            if self.now < seen.probe_at || seen.probe.is_some_and(asked) {
+                continue;
+            }
+            seen.probe_at = self.now + self.jitter.around(part.shared.pool().probing.interval);
+            part.counters.probes_sent += 1;
+            let keeps = seen.answers_since.is_some() || part.shared.health().is_up(index);
+            let kept = seen.probe.filter(|_| keeps);
+            self.probe(ServerId { pool: pool as u16, server: index as u16 }, kept);
+        }
+    }
+
+    /// Asks a server for its version: over the connection that was `kept`, or else over a new one. A server that is down has to
+    /// take a new one: it may have too many.
+    fn probe(&mut self, server: ServerId, kept: Option<BackendId>) {
+        let probe = kept.unwrap_or_else(|| {
+            if let Some(old) = self.server_mut(server).probe {
+                self.close_backend(old);
+            }
+            let protocol = self.pools[usize::from(server.pool)].shared.probe_protocol();
+            self.connect(server, protocol, Role::Probe)
+        });
+        self.server_mut(server).probe = Some(probe);
+        if self.empty(server, probe) {
+            return;
+        }
+        let Some(backend) = self.backends.get_mut(probe) else { return };
+        let (question, shape) = question(backend.protocol, Verb::Version);
+        backend.outgoing.tail().extend_from_slice(&question);
+        self.post(probe, InFlight::new(Owner::Probe, Verb::Version, shape, self.now));
+    }
+
+    /// A server answered the probe `asked` with `reply`.
+    pub(super) fn probe_answered(&mut self, id: BackendId, asked: &InFlight, reply: &[u8]) {
+        let Some(server) = self.backends.get(id).map(|probe| probe.server) else { return };
+        let index = usize::from(server.server);
+        let health = self.pools[usize::from(server.pool)].shared.health();
+        health.probe_answered(index, self.now);
+        let is_ready = match asked.verb {
+            Verb::FlushAll => self.flush_answered(id, server, reply),
+            _ => self.may_return(server),
+        };
+        let shared = &self.pools[usize::from(server.pool)].shared;
+        if !is_ready || !shared.health().set_up(index) {
+            return;
+        }
+        shared.members().mark(index, true);
+        self.commons.actions.push_back(Action::Health(server, None));
+        self.apply_marks(server.pool);
+    }
+
+    /// Whether a server that answers probes may get requests again. One that hung executes the writes first that it had not read, so that they do
+    /// not overwrite later ones. If they take longer than a reply may, it is not waited for.
+    fn may_return(&mut self, server: ServerId) -> bool {
+        let (now, index) = (self.now, usize::from(server.server));
+        let part = &mut self.pools[usize::from(server.pool)];
+        let (health, seen) = (part.shared.health(), &mut part.servers[index]);
+        let since = *seen.answers_since.get_or_insert(now);
+        if health.awaits_flush(index) {
+            return false;
+        }
+        let patience = part.shared.pool().deadlines.reply;
+        let waits = health.hangs(index) && health.has(index, Use::GivenUp) && now.since(since) < patience;
+        if waits {
+            seen.probe_at = now;
+        } else {
+            seen.answers_since = None;
+        }
+        !waits
+    }
+
+    /// A server that takes no connection for a probe is down. One that takes no further connection of a client may be up.
+    pub(super) fn probe_refused(&mut self, id: BackendId, why: &str) {
+        if let Some(probe) = self.backends.get(id).filter(|backend| backend.role == Role::Probe) {
+            self.server_down(probe.server, why);
+        }
+    }
+
+    /// The connection ended over which a server is watched.
+    pub(super) fn probe_lost(&mut self, probe: &Backend, failure: Failure) {
+        self.server_mut(probe.server).answers_since = None;
+        if probe.in_flight.is_empty() {
+            // The server may have ended, too.
+            self.server_mut(probe.server).probe_at = self.now;
+            return;
+        }
+        let part = &mut self.pools[usize::from(probe.server.pool)];
+        part.counters.probes_lost += 1;
+        let index = usize::from(probe.server.server);
+        part.shared.health().probe_lost(index, failure == Failure::TimedOut);
+        if failure == Failure::Unreachable && part.shared.health().is_up(index) {
+            self.server_down(probe.server, failure.of_server());
+        }
+        self.count_failure(probe.server, failure);
+    }
+
+    /// Looks at every connection to a server.
+    pub(super) fn check_backends(&mut self, sink: &mut dyn Transmit) {
+        let ids: Vec<BackendId> = self.backends.keys().collect();
+        for id in ids {
+            self.leave_if_emptied(id, sink);
+            let Some(backend) = self.backends.get_mut(id) else { continue };
+            backend.wasted = 0;
+            let Some(backend) = self.backends.get(id) else { continue };
+            let pool = usize::from(backend.server.pool);
+            match self.due(backend) {
+                Due::Nothing => self.hold_long_writes(id),
+                Due::Unreachable => {
+                    let (server, probes) = (backend.server, backend.role == Role::Probe);
+                    self.probe_refused(id, "takes no connection in time");
+                    self.lose(id, Failure::Unreachable, sink);
+                    if probes {
+                        self.pools[pool].shared.health().probe_lost(usize::from(server.server), true);
+                    }
+                }
+                Due::TimedOut => {
+                    self.pools[pool].counters.replies_timed_out += backend.in_flight.len() as u64;
+                    self.give_up(id, Failure::TimedOut, sink);
+                }
+            }
+        }
+    }
+
+    fn due(&self, backend: &Backend) -> Due {
+        let deadlines = self.pools[usize::from(backend.server.pool)].shared.pool().deadlines;
+        if let Phase::Connecting(since) = backend.phase {
+            let late = self.now.since(since) >= deadlines.connect;
+            return if late { Due::Unreachable } else { Due::Nothing };
+        }
+        match backend.waits_since() {
+            Some(since) if self.now.since(since) >= deadlines.reply => Due::TimedOut,
+            _ => Due::Nothing,
+        }
+    }
+
+    /// Keeps the keys of writes from being cached that are under way for longer than a write is waited for.
+    fn hold_long_writes(&mut self, id: BackendId) {
+        let Some(backend) = self.backends.get(id) else { return };
+        let part = &self.pools[usize::from(backend.server.pool)];
+        let Some(cache) = &part.cache else { return };
+        let (coherence, lease) = (part.shared.coherence(), cache.lease());
+        for entry in &backend.in_flight {
+            if self.now.since(entry.sent) < lease / 4 {
+                break;
+            }
+            let held = match entry.writes {
+                Some(Writes { hash: Some(hash), .. }) if !entry.begun => {
+                    coherence.begin_write_without_reply(hash, self.now)
+                }
+                Some(Writes { hash: None, .. }) if !entry.begun => coherence.begin_write_all(None, self.now),
+                _ => Ok(()),
+            };
+            if held.is_err() {
+                coherence.close(self.now, self.now + lease);
+                coherence.bump_pool();
+            }
+        }
+    }
+
+    /// Closes clients that stand still for too long.
+    pub(super) fn check_clients(&mut self) {
+        if self.now < self.next_stall_check {
+            return;
+        }
+        self.next_stall_check = self.now + STALL_CHECK;
+        let now = self.now;
+        let stalled = |client: &Client| {
+            let owes = client.reading != Reading::Requests || !client.input.is_empty();
+            let waits_for_it = !client.unsent().is_empty() || owes && client.wait == Wait::No;
+            waits_for_it && client.progress.age(now) >= self.frontend_of(client).limits.stall
+        };
+        let stalled: Vec<ClientId> =
+            self.clients.iter().filter(|(_, client)| stalled(client)).map(|(id, _)| id).collect();
+        for id in stalled {
+            self.cut_for(id, |counters| &mut counters.cut_stalled);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_differ_and_stay_around_what_was_asked() {
+        let mut jitter = Jitter::new(7);
+        let pause = Duration::from_millis(200);
+        let pauses: Vec<Duration> = (0..1000).map(|_| jitter.around(pause)).collect();
+        assert!(pauses.iter().all(|other| (pause / 2..=pause * 3 / 2).contains(other)));
+        let (least, most) = (pauses.iter().min().unwrap(), pauses.iter().max().unwrap());
+        assert!(*least < pause * 6 / 10 && *most > pause * 14 / 10, "{least:?} {most:?}");
+    }
+}

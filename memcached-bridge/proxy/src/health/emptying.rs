@@ -1,0 +1,97 @@
+//! Servers that were down are emptied before they are used again, if the pool has `flush_on_return`: they have missed writes.
+//!
+//! 1. A server that is down gets no requests of clients.
+//! 2. Connections to it are closed, in all threads. Those with unanswered writes stay open until the server has answered the writes or
+//!    closed the connection. After that, no write from before can be executed.
+//! 3. When the server has answered a probe and no connection is left, the next probe is `flush_all`.
+//! 4. The reply `OK` brings the server back.
+//!
+//! The flush is a write to all keys, also for the caches of this node and of others that serve the pool.
+
+use memcached_bridge::protocol::Verb;
+use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
+
+use super::super::backend::{BackendId, Phase, Role, ServerId};
+use super::super::client::Transmit;
+use super::super::failure::Failure;
+use super::super::in_flight::{InFlight, Owner};
+use super::super::{Action, Proxy};
+use super::{Use, question};
+
+/// Why a server stays down that answers probes.
+const REFUSES: &str = "does not execute `flush_all`, which `flush_on_return` needs";
+
+impl Proxy {
+    /// Sends `flush_all` in place of a probe if it is time for that.
+    pub(super) fn empty(&mut self, server: ServerId, probe: BackendId) -> bool {
+        let (part, index) = (&self.pools[usize::from(server.pool)], usize::from(server.server));
+        let health = part.shared.health();
+        let answers = part.servers[index].answers_since.is_some();
+        let is_left = !health.has(index, Use::Open) && !health.has(index, Use::GivenUp);
+        if !answers || !is_left || !health.awaits_flush(index) {
+            return false;
+        }
+        let (in_use, shared) = (health.count_connection(index, Use::GivenUp), part.shared.clone());
+        if shared.coherence().announce(None, self.now).is_err() {
+            shared.coherence().hurry();
+            return false;
+        }
+        let begun = self.begin_flush(probe, true);
+        if let (Ok(writes), Some(backend)) = (&begun, self.backends.get_mut(probe)) {
+            let (question, shape) = question(backend.protocol, Verb::FlushAll);
+            backend.outgoing.tail().extend_from_slice(&question);
+            backend.in_use = Some(in_use);
+            let mut asked = InFlight::new(Owner::Probe, Verb::FlushAll, shape, self.now);
+            asked.writes = *writes;
+            self.post(probe, asked);
+        }
+        shared.coherence().retract(None);
+        begun.is_ok()
+    }
+
+    /// Returns whether the server was emptied, as its `reply` to the flush says.
+    pub(super) fn flush_answered(&mut self, probe: BackendId, server: ServerId, reply: &[u8]) -> bool {
+        if let Some(backend) = self.backends.get_mut(probe) {
+            backend.in_use = None;
+        }
+        self.server_mut(server).answers_since = None;
+        let part = &mut self.pools[usize::from(server.pool)];
+        let is_done = |reply: Header| reply.magic == MAGIC_RESPONSE && reply.status == 0;
+        if reply == b"OK\r\n" || Header::parse(reply).is_some_and(is_done) {
+            part.counters.servers_emptied += 1;
+            return true;
+        }
+        let before = part.shared.health().set_down(usize::from(server.server), REFUSES.into());
+        if before.as_deref() != Some(REFUSES) {
+            self.commons.actions.push_back(Action::Health(server, Some(REFUSES.into())));
+        }
+        false
+    }
+
+    /// Leaves a connection to a server that is to be emptied, unless it has requests that may be answered.
+    pub(super) fn leave_if_emptied(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        let Some(backend) = self.backends.get(id) else { return };
+        let health = self.pools[usize::from(backend.server.pool)].shared.health();
+        let serves_clients = !matches!(backend.role, Role::Probe | Role::Spent) && backend.phase == Phase::Up;
+        if !serves_clients || !health.awaits_flush(usize::from(backend.server.server)) {
+            return;
+        }
+        if backend.in_flight.is_empty() || backend.uploader.is_some() {
+            // The server does not store a value that has not come to its end.
+            self.lose(id, Failure::Closed, sink);
+        } else if backend.paused_for.is_some() {
+            // A slow client does not hold the server up.
+            self.give_up(id, Failure::Closed, sink);
+            self.go_on_reading(id, sink);
+        }
+    }
+
+    /// Whether connections with unanswered writes are kept, however many they are. Then the server counts as down, and there will be no more.
+    pub(crate) fn keeps_unanswered(&mut self, server: ServerId, failure: Failure) -> bool {
+        let empties = self.pools[usize::from(server.pool)].shared.pool().probing.flush_on_return;
+        if empties {
+            self.server_down(server, failure.of_server());
+        }
+        empties
+    }
+}

@@ -1,0 +1,146 @@
+//! The health of a pool's servers, which all threads share.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use fabric_dataplane::time::Nanos;
+
+use crate::pool::{Pool, Server};
+
+/// Which servers of a pool are up, as all threads know it. A server counts as up until it fails.
+#[derive(Debug)]
+pub struct Health {
+    servers: Box<[Arc<ServerHealth>]>,
+    /// Whether a server that was down is emptied before it is used again.
+    flush_on_return: bool,
+}
+
+#[derive(Debug, Default)]
+struct ServerHealth {
+    /// The same as `down.is_some()`, for threads that route requests.
+    is_down: AtomicBool,
+    /// Whether its last probe got no answer in time, or no connection.
+    hangs: AtomicBool,
+    /// Why it is down.
+    down: Mutex<Option<Arc<str>>>,
+    /// When it last answered a probe, in nanoseconds.
+    answered_at: AtomicU64,
+    /// How often it was up again after it was down.
+    returns: AtomicU32,
+    /// Connections on which it may have requests of clients, by [`Use`].
+    connections: [AtomicUsize; 2],
+}
+
+/// What a connection is to its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    /// It may get requests.
+    Open,
+    /// It was given up. The server may still execute writes on it.
+    GivenUp,
+}
+
+/// Counts a connection to a server until it is dropped.
+#[derive(Debug)]
+pub(crate) struct InUse(Arc<ServerHealth>, Use);
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.0.connections[self.1 as usize].fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl Health {
+    /// The health of the servers of `pool`, of which nothing is known.
+    pub(crate) fn new(pool: &Pool) -> Self {
+        let servers = pool.servers.iter().map(|_| Arc::default()).collect();
+        Self { servers, flush_on_return: pool.probing.flush_on_return }
+    }
+
+    /// The health of the servers of `pool`, which takes the place of `old` after a reload. A server that is in both pools keeps its
+    /// health: it may have requests from before.
+    pub(crate) fn of_successor(&self, old: &Pool, pool: &Pool) -> Self {
+        let health = |server: &Server| {
+            let is_same = |old: &Server| (&old.name, &old.address) == (&server.name, &server.address);
+            let known = old.servers.iter().position(is_same);
+            known.map_or_else(Arc::default, |index| Arc::clone(&self.servers[index]))
+        };
+        let servers = pool.servers.iter().map(health).collect();
+        Self { servers, flush_on_return: pool.probing.flush_on_return }
+    }
+
+    /// Whether server `index` is up.
+    pub fn is_up(&self, index: usize) -> bool {
+        !self.servers[index].is_down.load(Ordering::Relaxed)
+    }
+
+    /// Why server `index` is down, such as "connection refused". `None` if it is up.
+    pub fn why_down(&self, index: usize) -> Option<Arc<str>> {
+        self.servers[index].down.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether server `index` gets no requests of clients until it was emptied.
+    #[inline]
+    pub(crate) fn awaits_flush(&self, index: usize) -> bool {
+        self.flush_on_return && !self.is_up(index)
+    }
+
+    /// Whether server `index` is down, and clients would wait in vain for a connection to it or for a reply.
+    pub(crate) fn hangs(&self, index: usize) -> bool {
+        !self.is_up(index) && self.servers[index].hangs.load(Ordering::Relaxed)
+    }
+
+    /// When server `index` last answered a probe.
+    pub(crate) fn answered_at(&self, index: usize) -> Nanos {
+        Nanos(self.servers[index].answered_at.load(Ordering::Relaxed))
+    }
+
+    /// How often server `index` has come back.
+    pub(super) fn returns(&self, index: usize) -> u32 {
+        self.servers[index].returns.load(Ordering::Relaxed)
+    }
+
+    /// Counts a connection to server `index` as long as the result lives.
+    pub(crate) fn count_connection(&self, index: usize, to: Use) -> InUse {
+        let server = &self.servers[index];
+        server.connections[to as usize].fetch_add(1, Ordering::AcqRel);
+        InUse(Arc::clone(server), to)
+    }
+
+    /// Whether server `index` has connections of this kind, in any thread.
+    pub(crate) fn has(&self, index: usize, kind: Use) -> bool {
+        self.servers[index].connections[kind as usize].load(Ordering::Acquire) > 0
+    }
+
+    /// Notes that server `index` answered a probe at `now`.
+    pub(super) fn probe_answered(&self, index: usize, now: Nanos) {
+        self.servers[index].answered_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Notes that server `index` did not answer a probe. `hangs` says that it was silent, and refused nothing.
+    pub(super) fn probe_lost(&self, index: usize, hangs: bool) {
+        self.servers[index].hangs.store(hangs, Ordering::Relaxed);
+    }
+
+    /// Notes that server `index` is down. Returns why it was down before; `None` if it was up.
+    pub(super) fn set_down(&self, index: usize, why: Arc<str>) -> Option<Arc<str>> {
+        self.set(index, Some(why))
+    }
+
+    /// Notes that server `index` is up. Returns whether it was down.
+    pub(super) fn set_up(&self, index: usize) -> bool {
+        let is_back = !self.is_up(index) && self.set(index, None).is_some();
+        self.servers[index].returns.fetch_add(is_back.into(), Ordering::Relaxed);
+        is_back
+    }
+
+    fn set(&self, index: usize, down: Option<Arc<str>>) -> Option<Arc<str>> {
+        let server = &self.servers[index];
+        let mut before = server.down.lock().unwrap_or_else(PoisonError::into_inner);
+        server.is_down.store(down.is_some(), Ordering::Relaxed);
+        if down.is_none() {
+            server.hangs.store(false, Ordering::Relaxed);
+        }
+        std::mem::replace(&mut *before, down)
+    }
+}

@@ -1,0 +1,165 @@
+//! Gets with a line that is too long to be held.
+//!
+//! memcached takes a `get` of any length, and clients make use of it: a thousand keys or a hundred thousand are one line. Of such a line
+//! the node asks servers for the keys that have come, waits for their values, and goes on with the next keys. `END` comes behind the last.
+//!
+//! What goes wrong on the way, such as a server that is down, is said in place of `END`. After a key that is too long nothing more is
+//! asked for.
+
+use std::borrow::Cow;
+
+use memcached_bridge::protocol::{
+    Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render,
+};
+
+use super::client::{ClientId, Reading, Transmit, Wait};
+use super::request::Asked;
+use super::{MAX_HELD_LINE, Proxy};
+
+const END: &[u8] = b"END\r\n";
+/// Bytes of a line of `gat` or `gats` that are asked for at a time. Each key is a write, and the table of writes in flight is bounded.
+pub(super) const MAX_HELD_GAT: usize = 4 << 10;
+
+/// A get whose keys are asked for part by part.
+#[derive(Debug)]
+pub(super) struct LongGet {
+    verb: Verb,
+    exptime: i64,
+    /// Bytes of keys that are asked for at a time.
+    part_len: usize,
+    /// What is said in place of `END`.
+    failure: Option<Vec<u8>>,
+    /// The other keys are not asked for.
+    is_refused: bool,
+    /// The keys that are being asked for are the last ones.
+    is_last: bool,
+}
+
+impl LongGet {
+    fn refuse(&mut self, why: Vec<u8>) {
+        self.failure.get_or_insert(why);
+        self.is_refused = true;
+    }
+}
+
+impl super::Client {
+    /// The last line of a reply with values, which would be `end`. Empty if more keys of the same request follow.
+    pub(super) fn end_of_items(&mut self, end: Cow<'static, [u8]>) -> Cow<'static, [u8]> {
+        let Some(long) = &mut self.long_get else { return end };
+        if *end != *END {
+            long.failure.get_or_insert(end.into_owned());
+        }
+        if !long.is_last {
+            return Cow::Borrowed(b"");
+        }
+        self.long_get.take().and_then(|long| long.failure).map_or(Cow::Borrowed(END), Cow::Owned)
+    }
+}
+
+impl Proxy {
+    /// Begins to read the get at the front of `rest` if its line is too long to be held. Returns the length of what stands before its
+    /// keys.
+    pub(super) fn begin_long_get(&mut self, id: ClientId, rest: &[u8]) -> Option<usize> {
+        let touches = rest.trim_ascii_start().starts_with(b"gat");
+        let part_len = if touches { MAX_HELD_GAT } else { MAX_HELD_LINE };
+        let beginning = rest.get(..part_len)?;
+        if beginning.contains(&b'\n') {
+            return None;
+        }
+        let before = ascii::before_keys(beginning)?;
+        let head = [before, b" k\r\n"].concat();
+        let lowered = match Protocol::Text.parse_head(&head) {
+            Head::Complete { request, .. } => self.lower_ttl(id, &request, &head),
+            _ => None,
+        };
+        let (request, refusal) = match Protocol::Text.parse_head(lowered.as_deref().unwrap_or(&head)) {
+            Head::Complete { request, .. } => (request, None),
+            // The time of a `gat` is none.
+            Head::Invalid(invalid) => (Request::new(Verb::Gat, Dialect::Ascii), Some(invalid.error)),
+            Head::Incomplete => return None,
+        };
+        let (verb, exptime) = (request.verb, request.exptime);
+        let mut long = LongGet { verb, exptime, part_len, failure: None, is_refused: false, is_last: false };
+        if let Some(error) = refusal {
+            long.refuse(line(error));
+        }
+        let client = &mut self.clients[id];
+        (client.reading, client.long_get) = (Reading::Keys, Some(Box::new(long)));
+        Some(before.len())
+    }
+
+    /// Asks for the next keys of a long get. Returns how many bytes of `rest` are done with.
+    pub(super) fn go_on_with_keys(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
+        let client = &mut self.clients[id];
+        if client.waiting() > 0 {
+            client.wait = Wait::Turn;
+            return 0;
+        }
+        let Some(long) = &mut client.long_get else { return 0 };
+        let held = &rest[..rest.len().min(long.part_len)];
+        let end = held.iter().position(|&byte| byte == b'\n');
+        let space = held.iter().rposition(|&byte| byte == b' ').filter(|at| *at > 0);
+        let len = match end {
+            Some(end) => end + 1,
+            None if held.len() < long.part_len => return 0,
+            None => space.unwrap_or(held.len()),
+        };
+        long.is_last = end.is_some();
+        let part = held[..len].strip_suffix(b"\n").unwrap_or(&held[..len]);
+        let part = part.strip_suffix(b"\r").unwrap_or(part);
+        let list = part.split(|&byte| byte == 0).next().unwrap_or_default();
+        let keys = if long.is_refused { None } else { Some(ascii::keys_of(list)) };
+        let refusal = match keys {
+            Some(Ok(keys)) if !self.ask_for_part(id, keys, sink) => return 0,
+            Some(Err(error)) => Some(line(error)),
+            _ => None,
+        };
+        let client = &mut self.clients[id];
+        if let Some(long) = &mut client.long_get {
+            if let Some(refusal) = refusal {
+                long.refuse(refusal);
+            }
+            // memcached reads a line up to its first NUL.
+            long.is_refused |= list.len() < part.len();
+            if long.is_refused && long.is_last && client.waiting() == 0 {
+                let place = client.ask();
+                let last = client.end_of_items(Cow::Borrowed(END));
+                self.reply(id, place, &last, sink);
+            }
+        }
+        let client = &mut self.clients[id];
+        client.is_through_with_request(self.now);
+        if end.is_some() {
+            client.reading = Reading::Requests;
+            if client.waiting() > 0 {
+                client.wait = Wait::Turn;
+            }
+        }
+        len
+    }
+
+    /// Asks servers for `keys`. `false` if that cannot be done yet.
+    fn ask_for_part(&mut self, id: ClientId, keys: Keys<'_>, sink: &mut dyn Transmit) -> bool {
+        let Some(long) = &self.clients[id].long_get else { return true };
+        let request = Request { keys, exptime: long.exptime, ..Request::new(long.verb, Dialect::Ascii) };
+        if let Some(failure) = self.beyond_limit(id, &request, 0) {
+            if let Some(long) = &mut self.clients[id].long_get {
+                long.refuse(failure.line());
+            }
+            return true;
+        }
+        let asked = Asked { client: id, request, head: &[], block: &[] };
+        if self.announce_writes(&asked).is_err() {
+            return false;
+        }
+        let taken = self.retrieve(asked, sink) == super::request::Taken::Yes;
+        self.retract_writes(taken);
+        taken
+    }
+}
+
+fn line(error: ProtocolError) -> Vec<u8> {
+    let mut line = Vec::new();
+    render::error(&mut line, error);
+    line
+}

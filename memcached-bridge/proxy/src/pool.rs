@@ -1,0 +1,257 @@
+//! A pool of memcached servers behind an address of the node's own, and what its threads share.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fabric_dataplane::counters::Published;
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
+use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Member, Ring, RingError};
+use memcached_bridge::hot::CacheLimits;
+use memcached_bridge::hot::WorkerStatus;
+use memcached_bridge::login::credentials::Credentials;
+use memcached_bridge::members::Probing;
+use memcached_bridge::members::{MemberPool, Members};
+use memcached_bridge::protocol::Protocol;
+
+use super::counters::{ProxyCounters, RequestCounts};
+use super::frontend::Frontend;
+use super::health::Health;
+use super::latency::{self, Latencies};
+use super::limits::ClientLimits;
+
+/// One memcached server of a pool.
+#[derive(Clone, Debug)]
+pub struct Server {
+    /// The name the key distribution hashes (`host:port` or an alias, as twemproxy has it).
+    pub name: String,
+    /// Where the shell reaches it. Servers of two pools with the same address are one server. A URL, such as
+    /// `dns://memcached.example:11211`, is the place of a list that has not come yet.
+    pub address: String,
+    /// Its share of the keys, relative to the others'.
+    pub weight: u32,
+}
+
+impl Server {
+    /// Whether this stands for a list of servers that has not come yet: it cannot be reached.
+    pub fn is_awaited(&self) -> bool {
+        self.address.contains("://")
+    }
+}
+
+/// How long a server may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadlines {
+    /// Until it has taken a connection.
+    pub connect: Duration,
+    /// Until it answers, or goes on answering.
+    pub reply: Duration,
+}
+
+/// A pool served over connections. Every field is valid: the node's config has checked it.
+#[derive(Clone, Debug)]
+pub struct Pool {
+    /// Its name in counters and on the admin page.
+    pub name: String,
+    /// At least one server.
+    pub servers: Vec<Server>,
+    /// How hashed keys are spread over servers.
+    pub distribution: Distribution,
+    /// How keys are hashed for the distribution.
+    pub key_hash: KeyHash,
+    /// What of a key is hashed, if not all of it.
+    pub hash_tag: Option<HashedPart>,
+    /// The hot-key cache; `None` switches it off, and with it all tracking of writes.
+    pub cache: Option<CacheLimits>,
+    /// Whether other nodes may serve the pool, too. Then somebody has to keep an [`Agreement`](memcached_bridge::coherence::Agreement) with them.
+    pub shared: bool,
+    /// How long servers may take.
+    pub deadlines: Deadlines,
+    /// When a server is ejected, and when it is asked whether it is back.
+    pub probing: Probing,
+    /// Connections of each thread to each server, at least 1; clients are spread over them.
+    pub lanes: u8,
+    /// What clients may do.
+    pub limits: ClientLimits,
+    /// Who is served, if not everybody: clients speak binary then, and authenticate themselves first.
+    pub credentials: Option<Arc<Credentials>>,
+}
+
+impl MemberPool for Pool {
+    fn servers(&self) -> usize {
+        self.servers.len()
+    }
+
+    fn ring(&self, alive: &[bool]) -> Result<Ring, RingError> {
+        let member = |(server, alive): (&Server, &bool)| Member {
+            name: server.name.clone(),
+            weight: server.weight,
+            alive: *alive,
+        };
+        let members: Vec<Member> = self.servers.iter().zip(alive).map(member).collect();
+        Ring::build(self.distribution, self.key_hash, self.hash_tag.clone(), &members)
+    }
+
+    fn auto_eject(&self) -> bool {
+        self.probing.auto_eject
+    }
+
+    fn lease(&self) -> Option<Duration> {
+        self.cache.map(|cache| cache.lease)
+    }
+}
+
+/// A pool as its threads share it.
+#[derive(Debug)]
+pub struct SharedPool {
+    pool: Pool,
+    tracking: Tracking,
+    members: Arc<Members>,
+    health: Health,
+    threads: Vec<ThreadView>,
+    frontend: Frontend,
+    /// Whether servers are probed by the binary protocol.
+    probes_binary: AtomicBool,
+}
+
+/// What one thread shows of a pool.
+#[derive(Clone, Debug)]
+pub struct ThreadView {
+    /// Its counters: [`ProxyCounters`].
+    pub counters: Arc<Published>,
+    /// Requests by verb and outcome.
+    pub requests: Arc<RequestCounts>,
+    /// How long each server took to answer.
+    pub latencies: Arc<Latencies>,
+    /// Requests by server, and the cache.
+    pub status: Arc<WorkerStatus>,
+}
+
+impl SharedPool {
+    /// The shared state of `pool` for `threads` threads. `seed` keys the hash of keys, so that clients cannot choose
+    /// colliding ones; take it from the system's random numbers.
+    ///
+    /// # Errors
+    /// If no ring can be built over the pool's servers.
+    pub fn new(pool: Pool, threads: usize, seed: u64) -> Result<Arc<Self>, RingError> {
+        let (tracking, health) = (Self::own_tracking(&pool, seed), Health::new(&pool));
+        Self::with(pool, threads, tracking, health)
+    }
+
+    fn own_tracking(pool: &Pool, seed: u64) -> Tracking {
+        let mut limits = CoherenceLimits { seed, ..CoherenceLimits::default() };
+        match pool.cache {
+            Some(cache) => (limits.lease, limits.quarantine) = (cache.lease, 4 * cache.lease),
+            // Nothing is tracked then.
+            None => (limits.buckets, limits.in_flight) = (1, 1),
+        }
+        limits.shared = pool.shared && pool.cache.is_some();
+        Tracking::new(&pool.name, limits, None)
+    }
+
+    /// The shared state of `pool`, which takes this one's place from `now` on; until `apart`, clients of both are served.
+    /// Writes of either void what the other has cached; where that cannot be, nothing is cached until `apart`.
+    ///
+    /// # Errors
+    /// If no ring can be built over the pool's servers.
+    pub fn successor(&self, pool: Pool, seed: u64, now: Nanos, apart: Nanos) -> Result<Arc<Self>, RingError> {
+        let (threads, health) = (self.threads.len(), self.health.of_successor(&self.pool, &pool));
+        let lease = |pool: &Pool| pool.cache.map(|cache| cache.lease);
+        let (was_shared, keeps_lease) = (self.coherence().is_shared(), lease(&pool) == lease(&self.pool));
+        if lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease) {
+            return Self::with(pool, threads, self.tracking.clone(), health);
+        }
+        let tracking = Self::own_tracking(&pool, seed);
+        let successor = Self::with(pool, threads, tracking, health)?;
+        successor.coherence().close(now, apart);
+        Ok(successor)
+    }
+
+    /// The shared state of `pool` for `threads` threads, whose writes void what others that share `tracking` have cached, and
+    /// theirs what it has. All go by one clock.
+    ///
+    /// # Errors
+    /// If no ring can be built over the pool's servers.
+    pub fn tracked(pool: Pool, threads: usize, tracking: Tracking) -> Result<Arc<Self>, RingError> {
+        let health = Health::new(&pool);
+        Self::with(pool, threads, tracking, health)
+    }
+
+    fn with(pool: Pool, threads: usize, tracking: Tracking, health: Health) -> Result<Arc<Self>, RingError> {
+        let ends = latency::ends(pool.deadlines.reply);
+        let view = |_| ThreadView {
+            counters: Published::new::<ProxyCounters>(),
+            requests: Arc::default(),
+            latencies: Arc::new(Latencies::new(pool.servers.len(), Arc::clone(&ends))),
+            status: Arc::new(WorkerStatus::new(pool.servers.len())),
+        };
+        Ok(Arc::new(Self {
+            members: Members::new(&pool)?,
+            health,
+            tracking,
+            threads: (0..threads).map(view).collect(),
+            frontend: Frontend::new(pool.limits, pool.credentials.clone()),
+            probes_binary: AtomicBool::new(false),
+            pool,
+        }))
+    }
+
+    /// The pool's configuration.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// What others on the node need to touch the pool, too.
+    pub fn tracking(&self) -> &Tracking {
+        &self.tracking
+    }
+
+    /// Epochs and writes in flight.
+    pub fn coherence(&self) -> &Arc<Coherence> {
+        &self.tracking.coherence
+    }
+
+    /// Which servers are up. A server that is down is in the ring until it is ejected.
+    pub fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// Which servers are ejected, and the ring of the others.
+    pub fn members(&self) -> &Arc<Members> {
+        &self.members
+    }
+
+    /// The protocol by which servers are probed.
+    pub(super) fn probe_protocol(&self) -> Protocol {
+        if self.probes_binary.load(Ordering::Relaxed) { Protocol::Binary } else { Protocol::Text }
+    }
+
+    /// Notes that a server does not answer a login by `protocol`. The next probes use the other one: a memcached with passwords takes
+    /// only one of them.
+    pub(super) fn probe_without(&self, protocol: Protocol) {
+        self.probes_binary.store(protocol == Protocol::Text, Ordering::Relaxed);
+    }
+
+    /// What each thread shows.
+    pub fn threads(&self) -> &[ThreadView] {
+        &self.threads
+    }
+
+    /// What the pool's own clients pass.
+    pub(super) fn frontend(&self) -> &Frontend {
+        &self.frontend
+    }
+
+    #[inline]
+    pub(super) fn hash(&self, key: &[u8]) -> u64 {
+        self.tracking.hasher.hash(0, key)
+    }
+
+    /// The id of a write by its number, in a thread. No UDP request has an id of the same protocol.
+    pub(super) fn write_id(&self, thread: u16, number: u64) -> WriteId {
+        const PROTOCOL: u8 = 1;
+        self.coherence().write_id(IpAddr::V4(Ipv4Addr::UNSPECIFIED), thread, number, PROTOCOL)
+    }
+}

@@ -1,0 +1,272 @@
+//! Copies that may differ, and how they agree again. Only for destinations whose reads are [balanced](super::balance).
+//!
+//! A key is in doubt in a copy that may have an old value of it:
+//!
+//! - after two writes at the same time, in all copies but the deciding one: they may have been carried out in another order there;
+//! - after a write that did not reach the copy, or that it did not answer;
+//! - after a `flush_all` while the key was written, in all copies but the deciding one.
+//!
+//! The copy is not read while the key is in doubt. The node deletes the key there, as soon as nobody writes it.
+//!
+//! **No two writes overlap unseen.** A write is counted in the pools of all copies before it leaves for any, and a copy's count ends with its
+//! answer. If two copies carry two writes out in different order, then both writes were counted in one of the pools at the same time: the
+//! later one sees the other. A write that one copy decides has no count in the others before they follow, so it is held in
+//! the destination's first pool from its beginning until they are counted.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Verb};
+
+use super::attempt::{Attempt, AttemptId, DestinationId};
+use super::balance::Rule;
+use super::warm::Step;
+use super::{RoutePart, form};
+use crate::backend::Backend;
+use crate::in_flight::{InFlight, Owner, Writes};
+use crate::{ClientId, Proxy};
+
+/// Keys that a thread deletes in a copy at each tick.
+const DELETED_AT_A_TICK: usize = 256;
+
+/// A key that is being deleted in a copy that may have an old value.
+#[derive(Debug)]
+pub(super) struct Doubt {
+    pool: u16,
+    hash: u64,
+    key: Arc<[u8]>,
+    /// Somebody else writes the key: it has to be deleted once more.
+    is_contested: bool,
+    /// The copy says that it is not there any more.
+    is_deleted: bool,
+}
+
+impl Doubt {
+    pub(super) fn answered(&mut self, reply: &[u8]) {
+        self.is_deleted = reply.starts_with(b"HD") || reply.starts_with(b"NF");
+    }
+}
+
+impl Proxy {
+    /// A number that changes when a write of `key` begins or ends in one of its copies. `None` while one is under way.
+    pub(super) fn agreement(&self, id: DestinationId, key: &[u8]) -> Option<u64> {
+        let mut sum = 0u64;
+        for (at, pool) in self.destination(id).copies().enumerate() {
+            if self.is_repeated(id, key, at) {
+                continue;
+            }
+            let part = &self.pools[usize::from(pool)];
+            // Without a cache nobody counts writes.
+            part.cache.as_ref()?;
+            let coherence = part.shared.coherence();
+            let stamp = coherence.stamp(&coherence.snapshot(self.now), part.shared.hash(key))?;
+            // Both only grow.
+            sum = sum.wrapping_add(stamp.bucket_epoch).wrapping_add(stamp.pool_epoch);
+        }
+        Some(sum)
+    }
+
+    /// Whether the copy in `pool` may have an old value of `key`.
+    pub(super) fn is_in_doubt(&self, id: DestinationId, key: &[u8], pool: u16) -> bool {
+        let shared = &self.pools[usize::from(pool)].shared;
+        self.is_balanced(id) && shared.tracking().doubts.has(shared.hash(key))
+    }
+
+    /// A write of `key` is about to leave for the copies in the pools `sent`. It was begun in the pools `begun`, in some perhaps twice. `decides` is the
+    /// pool whose copy decides, and `replaces` says whether the write replaces the whole item.
+    pub(super) fn doubt_others(
+        &self,
+        id: DestinationId,
+        key: &[u8],
+        decides: u16,
+        begun: &[u16],
+        sent: &[u16],
+        replaces: bool,
+    ) {
+        if !self.is_balanced(id) || self.is_without(id, Rule::Doubts) {
+            return;
+        }
+        let copies = self.copies_of(id, key);
+        let under_way = |pool: u16| {
+            let shared = &self.pools[usize::from(pool)].shared;
+            let own = begun.iter().filter(|other| **other == pool).count() as u64;
+            shared.coherence().writes_under_way(shared.hash(key)) > own
+        };
+        let is_contested = copies.iter().any(|pool| under_way(*pool));
+        for pool in copies {
+            let shared = &self.pools[usize::from(pool)].shared;
+            let (doubts, hash) = (&shared.tracking().doubts, shared.hash(key));
+            if !sent.contains(&pool) || is_contested && pool != decides {
+                doubts.add(hash, key);
+            } else if replaces {
+                doubts.overwritten(hash, key);
+            }
+        }
+    }
+
+    /// An attempt to write has left for one copy, and if it touches its key, for all.
+    pub(super) fn doubt_if_contested(&self, id: AttemptId) {
+        let Some(attempt) = self.attempts.get(id).filter(|attempt| self.is_balanced(attempt.destination))
+        else {
+            return;
+        };
+        let destination = attempt.destination;
+        let (Some(key), Some(decides)) =
+            (attempt.key(), self.destination(destination).chain_pool(attempt.at))
+        else {
+            return;
+        };
+        let copies = self.copies_of(destination, &key);
+        let held = attempt.held.map(|_| self.destination(destination).pool);
+        let begun: Vec<u16> = match attempt.decides {
+            true => held.into_iter().chain([decides]).collect(),
+            false => copies.clone(),
+        };
+        self.doubt_others(destination, &key, decides, &begun, &copies, false);
+    }
+
+    /// Begins to hold a write that one copy decides.
+    pub(super) fn hold(&mut self, id: DestinationId, request: &Request<'_>) -> Option<Writes> {
+        if !self.is_balanced(id) {
+            return None;
+        }
+        let pool = usize::from(self.destination(id).pool);
+        let key = request.key()?;
+        self.begin_write_anyway(pool, request, &key).ok().flatten()
+    }
+
+    /// A write was lost on its way to a server, or its answer was: its key is in doubt there.
+    pub(crate) fn doubt_lost(&self, from: &Backend, entry: &InFlight, begins: u64) {
+        self.doubt_write(from, entry, begins, |_, _| true);
+    }
+
+    /// The key of a write on its way to a copy is in doubt there if `is_doubtful` says so of its route and the key.
+    fn doubt_write(
+        &self,
+        from: &Backend,
+        entry: &InFlight,
+        begins: u64,
+        is_doubtful: impl Fn(u16, &[u8]) -> bool,
+    ) {
+        let pool = from.server.pool;
+        let Some(Writes { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
+        let is_balanced = |(_, route): &(u16, &RoutePart)| route.shared.balanced.contains(&pool);
+        let Some((route, _)) = (0..).zip(&self.routes).find(is_balanced) else { return };
+        let doubts = &self.pools[usize::from(pool)].shared.tracking().doubts;
+        let request = from.outgoing.range(begins, entry.end).map(|bytes| from.protocol.parse_head(bytes));
+        match request {
+            Some(Head::Complete { request, .. }) if request.key().is_some() => {
+                let key = request.key();
+                key.iter().filter(|key| is_doubtful(route, key)).for_each(|key| doubts.add(hash, key));
+            }
+            _ => doubts.add_unknown(hash),
+        }
+    }
+
+    /// A client's `flush_all` is counted in all pools of its route, and is about to leave for their servers.
+    pub(crate) fn flush_has_begun(&mut self, client: ClientId) {
+        let Some(route) = self.clients.get(client).and_then(|client| client.route) else { return };
+        if self.shares_servers(client) {
+            // A server gets the flush from each of its pools. The client's next write must not overtake one of them.
+            self.clients[client].is_apart = true;
+        }
+        let shared = &self.routes[usize::from(route)].shared;
+        if shared.is_balanced() {
+            shared.flushes.fetch_add(1, Ordering::AcqRel);
+            self.heed_flushes();
+        }
+    }
+
+    /// Doubts the keys of writes that are on their way while a thread flushes all: copies may carry out one before the other or after it. To be
+    /// called before the answer to a write is read.
+    pub(crate) fn heed_flushes(&mut self) {
+        let mut is_flushed = false;
+        for route in &mut self.routes {
+            let flushes = route.shared.flushes.load(Ordering::Acquire);
+            is_flushed |= std::mem::replace(&mut route.flushes, flushes) != flushes;
+        }
+        if is_flushed {
+            for from in self.backends.values() {
+                let follows = |route: u16, key: &[u8]| {
+                    let index = self.routes[usize::from(route)].shared.destination_of(key) as u16;
+                    let id = DestinationId { route, index };
+                    self.destination(id).chain_pool(self.first_up(id, key)) != Some(from.server.pool)
+                };
+                let mut begins = 0;
+                for entry in &from.in_flight {
+                    let start = std::mem::replace(&mut begins, entry.end);
+                    self.doubt_write(from, entry, start, follows);
+                }
+            }
+        }
+    }
+
+    /// Deletes keys in copies that may have old values of them.
+    pub(crate) fn settle_doubts(&mut self) {
+        for route in 0..self.routes.len() as u16 {
+            for pool in self.routes[usize::from(route)].shared.balanced.clone() {
+                let shared = &self.pools[usize::from(pool)].shared;
+                for key in shared.tracking().doubts.take(DELETED_AT_A_TICK) {
+                    let index = self.routes[usize::from(route)].shared.destination_of(&key) as u16;
+                    self.settle_doubt(DestinationId { route, index }, pool, key);
+                }
+            }
+        }
+    }
+
+    fn settle_doubt(&mut self, destination: DestinationId, pool: u16, key: Arc<[u8]>) {
+        let shared = &self.pools[usize::from(pool)].shared;
+        let hash = shared.hash(&key);
+        let doubt = Doubt { pool, hash, key, is_contested: false, is_deleted: false };
+        if self.is_down(pool, &doubt.key) || self.agreement(destination, &doubt.key).is_none() {
+            return self.keep_doubt(doubt);
+        }
+        let home = self.home_in(pool, 0);
+        let server = self.pools[home.index()].ring.locate(&doubt.key);
+        let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
+        let Ok(backend) = self.lane(home, server, Protocol::Text) else { return self.keep_doubt(doubt) };
+        let Ok(writes) = self.begin_write_anyway(home.index(), &request, &doubt.key) else {
+            return self.keep_doubt(doubt);
+        };
+        let is_contested = self.pools[home.index()].shared.coherence().writes_under_way(hash) > 1;
+        let Some(to) = self.backends.get_mut(backend) else { return self.keep_doubt(doubt) };
+        form::push_delete(to.outgoing.tail(), &doubt.key, None);
+        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.now);
+        let attempt = self.attempts.insert(Attempt {
+            to: Owner::Nobody,
+            client: ClientId::default(),
+            destination,
+            at: 0,
+            lane: 0,
+            protocol: Protocol::Text,
+            bytes: Vec::new(),
+            like,
+            leads_on: false,
+            decides: false,
+            reply: Vec::new(),
+            step: Step::Settle(Doubt { is_contested, ..doubt }),
+            elsewhere: None,
+            held: None,
+        });
+        self.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..like });
+    }
+
+    /// The copy has answered the delete of a key that was in doubt.
+    pub(super) fn doubt_answered(&mut self, id: AttemptId) {
+        let Some(attempt) = self.attempts.get_mut(id) else { return };
+        if let Step::Settle(doubt) = &attempt.step
+            && doubt.is_deleted
+            && !doubt.is_contested
+        {
+            self.pools[usize::from(doubt.pool)].shared.tracking().doubts.settled(doubt.hash);
+            attempt.step = Step::Ask;
+        }
+        self.forget_attempt(id);
+    }
+
+    /// The key has to be deleted later.
+    pub(super) fn keep_doubt(&self, Doubt { pool, hash, key, .. }: Doubt) {
+        self.pools[usize::from(pool)].shared.tracking().doubts.put_back(hash, key);
+    }
+}

@@ -1,0 +1,368 @@
+//! Reads for the copy that answers fastest.
+//!
+//! Of two copies at random, a read goes to the one with the lower *cost*: how long its server takes to answer, times the requests that
+//! wait there. A slow answer raises the cost at once, faster ones lower it bit by bit (known as "peak EWMA" from finagle and linkerd). So
+//! copies of different strength get what they can carry.
+//!
+//! # No read returns an older value than the one before
+//!
+//! One copy decides the order of writes: the first that is up. Another copy's answer counts only if it is the same as what the deciding
+//! copy would say. For that:
+//!
+//! 1. No write of the key was under way in any copy when the read left, and none has begun when the answer is here. The counts of
+//!    [`coherence`](memcached_bridge::coherence) tell.
+//! 2. The copies were equal before. Two writes at the same time may leave them different, and so does a write that one of them
+//!    misses. Then the key is in doubt in all copies but the deciding one, and is read there, until the node has deleted it in the others.
+//!    See [`agree`](super::agree).
+//! 3. The other copy has the key. It may have been deleted there by the node.
+//!
+//! Otherwise the deciding copy is asked, too. Reads that return a CAS unique always go to it.
+//!
+//! # The order of a client's requests
+//!
+//! A read may be asked twice, so a later request for the same key could overtake it. Hence a request waits while an earlier one for its
+//! key is at another copy, and a key with a request under way is not read from another copy.
+
+use std::time::Duration;
+
+use arrayvec::ArrayVec;
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::protocol::delimit::{Piece, Shape};
+use memcached_bridge::protocol::{Class, Dialect, Protocol, Request, Verb};
+use slotmap::SecondaryMap;
+
+use super::attempt::{Attempt, AttemptId, DestinationId};
+use super::{Reads, form};
+use crate::client::{Transmit, Wait};
+use crate::in_flight::{InFlight, Place};
+use crate::request::Asked;
+use crate::{ClientId, Proxy};
+
+/// How long a slow answer counts: after this time its weight is a third.
+const MEMORY: Duration = Duration::from_millis(250);
+/// Shorter times count as equal.
+const SHORT: Duration = Duration::from_micros(20);
+/// Copies among which is chosen.
+const MAX_COPIES: usize = 16;
+/// Flags of `mg` whose replies all copies agree on.
+const SAME_EVERYWHERE: &[u8] = b"vfskOqbt";
+
+/// How long a server takes to answer reads, as one thread sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pace {
+    nanos: f64,
+    at: Nanos,
+}
+
+impl Pace {
+    /// An answer took so long.
+    fn took(&mut self, nanos: f64, now: Nanos) {
+        let weight = self.weight(now);
+        let smoothed = self.nanos * weight + nanos * (1.0 - weight);
+        (self.nanos, self.at) = (smoothed.max(nanos), now);
+    }
+
+    /// What is left of the time: a server that is not asked any more gets another try.
+    fn at(&self, now: Nanos) -> f64 {
+        self.nanos * self.weight(now)
+    }
+
+    fn weight(&self, now: Nanos) -> f64 {
+        (-now.since(self.at).as_secs_f64() / MEMORY.as_secs_f64()).exp()
+    }
+}
+
+/// What a thread knows of the copies of a route.
+#[derive(Debug)]
+pub(crate) struct Balance {
+    /// By pool and server.
+    paces: Vec<Vec<Pace>>,
+    /// By client: its requests for keys with copies that are not answered yet, and maybe some that are.
+    asked: SecondaryMap<ClientId, Vec<Outstanding>>,
+    random: u64,
+    #[cfg(test)]
+    pub(crate) without: Option<Rule>,
+}
+
+/// A request for a key with copies.
+#[derive(Clone, Copy, Debug)]
+struct Outstanding {
+    place: Place,
+    key: u64,
+    /// It is a read, and went to another copy than the one that decides.
+    is_elsewhere: bool,
+}
+
+/// A read that is answered by another copy than the one that decides.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Elsewhere {
+    /// The place of the copy's pool in the chain of its destination.
+    pub(super) at: usize,
+    /// What [`Proxy::agreement`] said when the read left.
+    agreement: u64,
+}
+
+/// What keeps reads of the fastest copy right. Tests switch one off, to see that it is missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// An answer counts only if no write has begun meanwhile.
+    Agreement,
+    /// Copies that may differ are not read.
+    Doubts,
+}
+
+impl Balance {
+    pub(super) fn new(servers: impl Iterator<Item = usize>, seed: u64) -> Self {
+        let paces = servers.map(|servers| vec![Pace::default(); servers]).collect();
+        Self {
+            paces,
+            asked: SecondaryMap::new(),
+            random: seed | 1,
+            #[cfg(test)]
+            without: None,
+        }
+    }
+
+    /// Two different numbers below `bound`, which is at least 2 (xorshift64*, Vigna 2016).
+    fn two_below(&mut self, bound: usize) -> (usize, usize) {
+        self.random ^= self.random >> 12;
+        self.random ^= self.random << 25;
+        self.random ^= self.random >> 27;
+        let random = (self.random.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32) as usize;
+        let first = random % bound;
+        (first, (first + 1 + random / bound % (bound - 1)) % bound)
+    }
+}
+
+impl Proxy {
+    /// Whether reads of a destination go to the copy that answers fastest.
+    pub(super) fn is_balanced(&self, id: DestinationId) -> bool {
+        self.destination(id).reads == Reads::Fastest
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_without(&self, id: DestinationId, rule: Rule) -> bool {
+        self.routes[usize::from(id.route)].balance.without == Some(rule)
+    }
+
+    #[cfg(not(test))]
+    #[expect(clippy::unused_self, reason = "tests look there")]
+    pub(super) fn is_without(&self, _: DestinationId, _: Rule) -> bool {
+        false
+    }
+
+    /// Chooses the copy that answers a read. `None` if that is the copy that decides.
+    pub(super) fn elsewhere(
+        &mut self,
+        asked: &Asked<'_>,
+        key: &[u8],
+        id: DestinationId,
+    ) -> Option<Elsewhere> {
+        if !self.is_balanced(id) || !is_same_everywhere(&asked.request) {
+            return None;
+        }
+        let agreement = self.agreement(id, key)?;
+        let copies = self.destination(id).copies().enumerate();
+        let can_answer = |&(at, pool): &(usize, u16)| {
+            !self.is_down(pool, key) && !self.is_repeated(id, key, at) && !self.is_in_doubt(id, key, pool)
+        };
+        let copies: ArrayVec<(usize, u16), MAX_COPIES> = copies.filter(can_answer).take(MAX_COPIES).collect();
+        let &(decides, _) = copies.first()?;
+        let number = self.key_number(id, key);
+        let waiting = self.clients[asked.client].waiting();
+        let outstanding = self.outstanding(asked.client, id.route);
+        // Requests that are not listed may be for this key, too.
+        let may_overtake = outstanding.len() < waiting || outstanding.iter().any(|other| other.key == number);
+        if copies.len() < 2 || may_overtake {
+            return None;
+        }
+        let (one, other) = self.balance_mut(id).two_below(copies.len());
+        let lane = self.clients[asked.client].lane;
+        let cost = |index: usize| self.cost(id, key, copies[index].1, lane, asked.protocol());
+        let (at, _) = copies[if cost(one) <= cost(other) { one } else { other }];
+        (at != decides).then_some(Elsewhere { at, agreement })
+    }
+
+    /// What it costs to ask a copy.
+    fn cost(&self, id: DestinationId, key: &[u8], pool: u16, lane: u8, protocol: Protocol) -> f64 {
+        let home = self.home_in(pool, lane);
+        let part = &self.pools[home.index()];
+        let server = usize::from(part.ring.locate(key).0);
+        let connection = part.servers[server].open_lane(protocol, home.lane);
+        let waiting = connection.and_then(|id| self.backends.get(id)).map_or(0, |to| to.in_flight.len());
+        let pace = &self.routes[usize::from(id.route)].balance.paces[home.index()][server];
+        pace.at(self.now).max(SHORT.as_nanos() as f64) * (waiting + 1) as f64
+    }
+
+    fn note_pace(&mut self, id: DestinationId, key: &[u8], pool: u16, sent: Nanos) {
+        let (now, pool) = (self.now, usize::from(pool));
+        let server = usize::from(self.pools[pool].ring.locate(key).0);
+        self.balance_mut(id).paces[pool][server].took(now.since(sent).as_nanos() as f64, now);
+    }
+
+    /// The server that an attempt has asked has answered it, or has not in time. The request was sent at `sent`.
+    pub(super) fn note_answer(&mut self, id: AttemptId, sent: Nanos) {
+        let Some(attempt) = self.attempts.get(id) else { return };
+        let (destination, at) = (attempt.destination, attempt.at);
+        if !self.is_balanced(destination) || !attempt.like.repeatable {
+            return;
+        }
+        let pool = self.destination(destination).chain_pool(at);
+        if let (Some(key), Some(pool)) = (attempt.key(), pool) {
+            self.note_pace(destination, &key, pool, sent);
+        }
+    }
+
+    /// Another copy's answer did not count.
+    pub(super) fn ask_deciding_copy(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
+        let Some(destination) = self.attempts.get(id).map(|attempt| attempt.destination) else { return };
+        self.route_counters(destination).read_again += 1;
+        if self.ask_from(id, None).is_err() {
+            self.settle_for_kept(id, sink);
+        }
+    }
+
+    /// Whether the answer of another copy is what the deciding copy would say.
+    pub(super) fn is_agreed(
+        &self,
+        attempt: &Attempt,
+        elsewhere: Elsewhere,
+        front: &InFlight,
+        piece: &Piece,
+        bytes: &[u8],
+    ) -> bool {
+        let destination = attempt.destination;
+        let (Some(key), Some(pool)) = (attempt.key(), self.destination(destination).chain_pool(attempt.at))
+        else {
+            return false;
+        };
+        let is_unwritten = self.agreement(destination, &key) == Some(elsewhere.agreement);
+        (is_unwritten || self.is_without(destination, Rule::Agreement))
+            && !self.is_in_doubt(destination, &key, pool)
+            && !form::is_miss(front, piece, bytes)
+            && !(front.shape != Shape::Items && is_stale(bytes))
+    }
+
+    /// Whether a client's request for `key` has to wait until an earlier one is answered.
+    pub(super) fn must_wait_for_copy(&mut self, client: ClientId, id: DestinationId, key: &[u8]) -> bool {
+        if !self.is_balanced(id) {
+            return false;
+        }
+        let key = self.key_number(id, key);
+        self.must_wait_for(client, id.route, |other| other.key == key)
+    }
+
+    /// The same for a request for many keys or all.
+    pub(crate) fn must_wait_for_copies(&mut self, asked: &Asked<'_>) -> bool {
+        let (client, request) = (asked.client, &asked.request);
+        let route = self.clients[client].route;
+        if route.is_none() || request.class() != Class::WriteAll && request.keys().nth(1).is_none() {
+            return false;
+        }
+        let balanced = route.filter(|route| self.routes[usize::from(*route)].shared.is_balanced());
+        balanced.is_some_and(|route| self.must_wait_for(client, route, |_| true))
+    }
+
+    fn must_wait_for(&mut self, client: ClientId, route: u16, is_for: impl Fn(&Outstanding) -> bool) -> bool {
+        let waits = self.outstanding(client, route).iter().any(|other| other.is_elsewhere && is_for(other));
+        if waits {
+            self.clients[client].wait = Wait::Turn;
+        }
+        waits
+    }
+
+    /// A client's request for `key` has this place in its queue.
+    pub(super) fn note_outstanding(
+        &mut self,
+        client: ClientId,
+        place: Place,
+        id: DestinationId,
+        key: &[u8],
+        is_elsewhere: bool,
+    ) {
+        if self.is_balanced(id) {
+            let key = self.key_number(id, key);
+            self.outstanding(client, id.route).push(Outstanding { place, key, is_elsewhere });
+        }
+    }
+
+    fn outstanding(&mut self, client: ClientId, route: u16) -> &mut Vec<Outstanding> {
+        let of = &self.clients[client];
+        let front = Place(of.next_place().0.wrapping_sub(of.waiting() as u32));
+        let asked = &mut self.routes[usize::from(route)].balance.asked;
+        if !asked.contains_key(client) {
+            asked.insert(client, Vec::new());
+        }
+        let asked = &mut asked[client];
+        asked.retain(|other| !other.place.is_before(front));
+        asked
+    }
+
+    fn key_number(&self, id: DestinationId, key: &[u8]) -> u64 {
+        self.pools[usize::from(self.destination(id).pool)].shared.hash(key)
+    }
+
+    fn balance_mut(&mut self, id: DestinationId) -> &mut Balance {
+        &mut self.routes[usize::from(id.route)].balance
+    }
+}
+
+/// Whether all copies with the same item answer a request alike.
+fn is_same_everywhere(request: &Request<'_>) -> bool {
+    match request.dialect {
+        _ if request.class() != Class::Read => false,
+        Dialect::Ascii => request.verb == Verb::Get,
+        Dialect::Meta(flags) if request.verb == Verb::MetaGet => {
+            flags.iter().all(|(flag, _)| SAME_EVERYWHERE.contains(&flag))
+        }
+        // Each binary reply has a CAS unique.
+        _ => false,
+    }
+}
+
+/// Whether a reply to `mg` tells one of several clients to renew the item: the deciding copy chooses that one.
+fn is_stale(reply: &[u8]) -> bool {
+    let line = reply.split(|byte| *byte == b'\r').next().unwrap_or_default();
+    line.split(|byte| *byte == b' ').skip(1).any(|word| matches!(word, b"W" | b"X" | b"Z"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: f64 = 1e6;
+
+    #[test]
+    fn a_slow_answer_counts_at_once_and_is_forgotten_within_a_second() {
+        let mut pace = Pace::default();
+        let mut now = Nanos(1_000_000_000);
+        for _ in 0..100 {
+            now = now + Duration::from_millis(10);
+            pace.took(MS, now);
+        }
+        assert!((0.9 * MS..=MS).contains(&pace.at(now)), "{pace:?}");
+        pace.took(5.0 * MS, now);
+        assert!(pace.at(now) >= 5.0 * MS);
+        assert!(pace.at(now + Duration::from_secs(1)) < 0.1 * MS, "it gets another try");
+        for _ in 0..100 {
+            now = now + Duration::from_millis(10);
+            pace.took(MS, now);
+        }
+        assert!(pace.at(now) < 1.2 * MS, "{pace:?}");
+    }
+
+    #[test]
+    fn two_copies_are_drawn_alike() {
+        for bound in 2..5 {
+            let mut balance = Balance::new(std::iter::empty(), 7);
+            let mut drawn = vec![0; bound];
+            for _ in 0..1000 * bound {
+                let (one, other) = balance.two_below(bound);
+                assert!(one != other && one < bound && other < bound);
+                drawn[one] += 1;
+                drawn[other] += 1;
+            }
+            assert!(drawn.iter().all(|times| (1800..2200).contains(times)), "{drawn:?}");
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Servers that several pools of a destination have.
+//!
+//! Pools may share servers, as when a third server joins two and the new pool is filled from the old one. So the pools of a destination may
+//! have a key on the same server. That server is then asked once, over the connection of the first of these pools: a write that
+//! is sent twice counts double, and a delete for the old pool removes what the new one has just stored.
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
+
+use super::attempt::DestinationId;
+use super::{Destination, SharedRoute};
+use crate::pool::Pool;
+use crate::{ClientId, Proxy, ServerId};
+
+/// Port of an address that names none.
+const DEFAULT_PORT: u16 = 11_211;
+
+/// Returns the address of a server in a form that is the same for all spellings: `LocalHost`, `localhost:11211` and `127.0.0.1:11211` are
+/// one server. Host names are not resolved.
+pub fn canonical_address(address: &str) -> String {
+    let path = address.strip_prefix("unix:").unwrap_or(address);
+    if path.starts_with('/') {
+        return path.to_owned();
+    }
+    let address = address.to_ascii_lowercase();
+    if let Ok(ip) = address.parse::<IpAddr>() {
+        return SocketAddr::new(ip, DEFAULT_PORT).to_string();
+    }
+    let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let (host, port) = split.unwrap_or((&address, DEFAULT_PORT));
+    let host = match host.trim_end_matches('.') {
+        "localhost" => "127.0.0.1",
+        host => host,
+    };
+    let address = format!("{host}:{port}");
+    address.parse::<SocketAddr>().map_or(address, |ip| ip.to_string())
+}
+
+/// Which servers of a thread's pools are the same, and which destinations of a route that matters to.
+#[derive(Debug)]
+pub(super) struct Overlap {
+    /// By pool and server: a number that all entries with the same address have.
+    servers: Vec<Vec<u32>>,
+    /// By destination: whether two of its pools share a server.
+    destinations: Vec<bool>,
+}
+
+impl Overlap {
+    pub(super) fn new<'a>(route: &SharedRoute, pools: impl Iterator<Item = &'a Pool>) -> Self {
+        let mut known: HashMap<String, u32> = HashMap::new();
+        let mut number = |address: &str| {
+            let next = known.len() as u32;
+            *known.entry(canonical_address(address)).or_insert(next)
+        };
+        let servers: Vec<Vec<u32>> =
+            pools.map(|pool| pool.servers.iter().map(|server| number(&server.address)).collect()).collect();
+        let shares = |to: &Destination| {
+            let pools: Vec<u16> = to.pools().chain(to.shadow.map(|shadow| shadow.pool)).collect();
+            let has = |pool: &u16, server: &u32| servers[usize::from(*pool)].contains(server);
+            pools.iter().enumerate().any(|(index, pool)| {
+                let before = &pools[..index];
+                servers[usize::from(*pool)].iter().any(|server| before.iter().any(|other| has(other, server)))
+            })
+        };
+        let destinations = route.destinations.iter().map(shares).collect();
+        Self { servers, destinations }
+    }
+}
+
+impl Proxy {
+    fn overlap(&self, id: DestinationId) -> Option<&Overlap> {
+        let overlap = &self.routes[usize::from(id.route)].overlap;
+        overlap.destinations[usize::from(id.index)].then_some(overlap)
+    }
+
+    /// Whether `key` is on the same server in two pools of a destination.
+    pub(super) fn is_same_server(&self, id: DestinationId, key: &[u8], one: u16, other: u16) -> bool {
+        let Some(overlap) = self.overlap(id) else { return one == other };
+        let server = |pool: u16| {
+            let pool = usize::from(pool);
+            overlap.servers[pool][usize::from(self.pools[pool].ring.locate(key).0)]
+        };
+        server(one) == server(other)
+    }
+
+    /// Whether `key` is on the same server in the pool at `at` of a destination's chain and in one before it. Then the pool at `at` is
+    /// not asked.
+    pub(super) fn is_repeated(&self, id: DestinationId, key: &[u8], at: usize) -> bool {
+        if at == 0 || self.overlap(id).is_none() {
+            return false;
+        }
+        let destination = self.destination(id);
+        let Some(pool) = destination.chain_pool(at) else { return false };
+        destination.chain().take(at).any(|before| self.is_same_server(id, key, before, pool))
+    }
+
+    /// Whether pools of a client's route share servers.
+    pub(super) fn shares_servers(&self, client: ClientId) -> bool {
+        let pools = self.pools_of(client);
+        let Some(route) = self.clients[client].route else { return false };
+        let servers = &self.routes[usize::from(route)].overlap.servers;
+        let mut all: Vec<u32> = pools.iter().flat_map(|pool| &servers[usize::from(*pool)]).copied().collect();
+        let count = all.len();
+        all.sort_unstable();
+        all.dedup();
+        all.len() < count
+    }
+
+    /// Leaves each server once in `all`, so that its statistics are not added up with themselves.
+    pub(crate) fn count_servers_once(&self, client: ClientId, all: &mut Vec<ServerId>) {
+        let Some(route) = self.clients[client].route else { return };
+        let servers = &self.routes[usize::from(route)].overlap.servers;
+        let mut counted = HashSet::new();
+        all.retain(|server| counted.insert(servers[usize::from(server.pool)][usize::from(server.server)]));
+    }
+
+    /// Keeps `key` out of the caches of pools that share the server on which the first of them writes it.
+    pub(super) fn void_repeated(&self, id: DestinationId, key: &[u8]) {
+        if self.overlap(id).is_none() {
+            return;
+        }
+        let pools: Vec<u16> = self.destination(id).pools().collect();
+        for (index, &pool) in pools.iter().enumerate() {
+            if pools[..index].iter().any(|before| self.is_same_server(id, key, *before, pool)) {
+                self.void(pool, key);
+            }
+        }
+    }
+
+    /// Keeps `key` out of the cache of a pool for a lease: it is written on its server by way of another pool.
+    pub(super) fn void(&self, pool: u16, key: &[u8]) {
+        let part = &self.pools[usize::from(pool)];
+        if part.cache.is_none() {
+            return;
+        }
+        let (coherence, hash) = (part.shared.coherence(), part.shared.hash(key));
+        if coherence.begin_write_without_reply(hash, self.now).is_err() {
+            coherence.bump_pool();
+        }
+        coherence.recall(hash, self.now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_an_address_are_one_server() {
+        for (one, other, are_same) in [
+            ("localhost:11211", "127.0.0.1:11211", true),
+            ("LocalHost.", "127.0.0.1", true),
+            ("Cache1.Example:11211", "cache1.example", true),
+            ("[::1]:11211", "0:0::1", true),
+            ("10.0.0.1:11211", "10.0.0.1:11212", false),
+            ("10.0.0.1:11211", "10.0.0.11:11211", false),
+            ("127.0.0.1", "127.0.0.2", false),
+            ("/run/Memcached", "/run/memcached", false),
+            ("unix:/run/mc", "/run/mc", true),
+        ] {
+            assert_eq!(canonical_address(one) == canonical_address(other), are_same, "{one} {other}");
+            assert_eq!(canonical_address(&canonical_address(one)), canonical_address(one), "{one}");
+        }
+    }
+}

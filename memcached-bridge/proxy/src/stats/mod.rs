@@ -1,0 +1,218 @@
+//! `stats`, `lru_crawler metadump` and `cache_memlimit`: every server is asked, and the client gets one reply.
+//!
+//! | request | reply of several servers |
+//! |---|---|
+//! | `stats`, `stats items`, `stats slabs`, `stats sizes`, `stats detail dump` | their numbers added up (see `listing`) |
+//! | `stats settings` | that of the first |
+//! | `stats reset`, `stats detail on`, `stats detail off`, `cache_memlimit` | the usual word, if all say it |
+//! | `stats conns`, `stats cachedump`, `lru_crawler metadump`, `lru_crawler mgdump` | all lines, and one end |
+//! | anything else | their numbers added up, or what the first says |
+//!
+//! One server's reply is passed on as it comes.
+//!
+//! Some of these replies have no end that is certain: keys with line ends in them stand there as they are, and
+//! `stats sizes_enable` of memcached 1.6.18 has no `END`. Such a command has a connection to itself, which is closed behind it.
+
+mod listing;
+
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Dialect, Invalid, ProtocolError, Request, Verb};
+
+use super::Proxy;
+use super::backend::{BackendId, ServerId};
+use super::client::{Transmit, Wait};
+use super::failure::Failure;
+use super::gather::Merge;
+use super::quiet::Quiet;
+use super::request::{Asked, Taken};
+use super::spelling::{has_plain_words, words};
+
+pub(super) use listing::Listing;
+
+/// What is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    /// `STAT` lines with numbers.
+    Numbers,
+    /// The same, but those of one server stand for all.
+    Settings,
+    /// An action, with this reply when it is done.
+    Action(&'static [u8]),
+    /// `STAT` lines about connections.
+    Connections,
+    /// `PREFIX` lines.
+    Prefixes,
+    /// A line for each item.
+    Items,
+    /// Something that is not known here.
+    Other,
+}
+
+impl Form {
+    fn of(asked: &Asked<'_>) -> Self {
+        if asked.tag().is_some() {
+            return if asked.request.value == b"settings" { Form::Settings } else { Form::Numbers };
+        }
+        let mut words = words(asked.head);
+        match (words.next(), words.next().unwrap_or_default(), words.next().unwrap_or_default()) {
+            (Some(b"lru_crawler"), ..) | (_, b"cachedump", _) => Form::Items,
+            (Some(b"cache_memlimit"), ..) => Form::Action(b"OK\r\n"),
+            (_, b"" | b"items" | b"slabs" | b"sizes", _) => Form::Numbers,
+            (_, b"settings", _) => Form::Settings,
+            (_, b"conns", _) => Form::Connections,
+            (_, b"detail", b"dump") => Form::Prefixes,
+            (_, b"detail", _) => Form::Action(b"OK\r\n"),
+            (_, b"reset", _) => Form::Action(b"RESET\r\n"),
+            _ => Form::Other,
+        }
+    }
+
+    /// What one server's reply looks like.
+    fn shape(self, is_binary: bool) -> Shape {
+        match self {
+            _ if is_binary => Shape::BinaryListing,
+            Form::Numbers | Form::Settings | Form::Connections => Shape::Listing,
+            Form::Action(_) => Shape::Line,
+            Form::Prefixes | Form::Items => Shape::Dump,
+            Form::Other => Shape::Text,
+        }
+    }
+
+    /// How replies of several servers become one.
+    fn merge(self, asked: &Asked<'_>, parts: usize) -> Merge {
+        match self {
+            Form::Action(reply) => Merge::Done { reply: reply.to_vec(), quiet: Quiet::No },
+            Form::Connections | Form::Items => Merge::Lines { end: Vec::new(), has_begun: false },
+            Form::Numbers | Form::Settings | Form::Prefixes | Form::Other => {
+                let word: &[u8] = if self == Form::Prefixes { b"PREFIX " } else { b"STAT " };
+                Merge::Statistics(Listing::new(parts, asked.tag(), word, self == Form::Settings))
+            }
+        }
+    }
+}
+
+/// A line that the parser does not know, if it asks for all keys or sets the memory of the servers.
+pub(super) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'static>> {
+    if invalid.error != ProtocolError::UnknownCommand {
+        return None;
+    }
+    // The server has to reply.
+    if !has_plain_words(&input[..invalid.consumed]) || words(input).any(|word| word == b"noreply") {
+        return None;
+    }
+    let mut words = words(input);
+    let arguments = match (words.next(), words.next()) {
+        (Some(b"lru_crawler"), Some(b"metadump" | b"mgdump")) => 1,
+        (Some(b"cache_memlimit"), Some(_)) => 0,
+        _ => return None,
+    };
+    (words.count() == arguments).then(|| Request::new(Verb::Stats, Dialect::Ascii))
+}
+
+impl Proxy {
+    pub(super) fn ask_statistics(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        let form = Form::of(&asked);
+        let shape = form.shape(asked.tag().is_some());
+        let mut servers = self.servers_up(asked.client);
+        self.count_servers_once(asked.client, &mut servers);
+        let (backends, failure) = match shape {
+            Shape::Dump | Shape::Text => match self.connections_for(&asked, &servers) {
+                Some(connections) => connections,
+                None => return Taken::NotYet,
+            },
+            _ => self.lanes_to(&asked, &servers),
+        };
+        let merge = form.merge(&asked, backends.len());
+        let parts = backends.into_iter().map(|backend| (backend, None)).collect();
+        self.post_parts(&asked, shape, parts, failure, merge, sink);
+        let client = &mut self.clients[asked.client];
+        if matches!(shape, Shape::Dump | Shape::Text) && client.waiting() > 0 {
+            // What is asked for behind a long listing would have to be held.
+            client.wait = Wait::Turn;
+        }
+        Taken::Yes
+    }
+
+    /// The servers that are not known to be down; all if none is up.
+    fn servers_up(&self, client: super::ClientId) -> Vec<ServerId> {
+        let all = self.servers_of(client);
+        let is_up =
+            |id: &&ServerId| self.pools[usize::from(id.pool)].shared.health().is_up(usize::from(id.server));
+        let up: Vec<ServerId> = all.iter().filter(is_up).copied().collect();
+        if up.is_empty() { all } else { up }
+    }
+
+    /// A connection to each server that is closed behind its next reply. `None` if the client has to wait: for its earlier
+    /// replies, since the request overtakes others, or for room.
+    fn connections_for(
+        &mut self,
+        asked: &Asked<'_>,
+        servers: &[ServerId],
+    ) -> Option<(Vec<BackendId>, Option<Failure>)> {
+        let client = &mut self.clients[asked.client];
+        if client.waiting() > 0 {
+            client.wait = Wait::Turn;
+            return None;
+        }
+        if !servers.iter().all(|server| self.has_upload_room(*server, asked.client)) {
+            return None;
+        }
+        let (mut backends, mut failure) = (Vec::with_capacity(servers.len()), None);
+        for server in servers {
+            match self.upload_connection(*server, asked.protocol(), asked.client) {
+                Ok(Some(id)) => {
+                    if let Some(backend) = self.backends.get_mut(id) {
+                        backend.is_single_use = true;
+                    }
+                    backends.push(id);
+                }
+                Ok(None) => {}
+                Err(unreachable) => failure = Some(unreachable),
+            }
+        }
+        Some((backends, failure))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientId;
+    use memcached_bridge::protocol::{Head, Protocol};
+
+    fn form(line: &str) -> Option<Form> {
+        let head = line.as_bytes();
+        let request = match Protocol::Text.parse_head(head) {
+            Head::Complete { request, .. } => request,
+            Head::Invalid(invalid) => dump_request(head, &invalid)?,
+            Head::Incomplete => panic!("{line}"),
+        };
+        Some(Form::of(&Asked { client: ClientId::default(), request, head, block: &[] }))
+    }
+
+    #[test]
+    fn a_reply_without_a_certain_end_is_known() {
+        for (line, expected) in [
+            ("stats\r\n", Some(Form::Numbers)),
+            ("stats  slabs \n", Some(Form::Numbers)),
+            ("stats settings x\r\n", Some(Form::Settings)),
+            ("stats reset\r\n", Some(Form::Action(b"RESET\r\n"))),
+            ("stats detail\r\n", Some(Form::Action(b"OK\r\n"))),
+            ("stats detail dump\r\n", Some(Form::Prefixes)),
+            ("stats cachedump 1 0\r\n", Some(Form::Items)),
+            ("stats sizes_enable\r\n", Some(Form::Other)),
+            ("stats settings\0\r\n", Some(Form::Settings)),
+            ("lru_crawler metadump all\r\n", Some(Form::Items)),
+            ("lru_crawler mgdump hash\r\n", Some(Form::Items)),
+            ("cache_memlimit 64\r\n", Some(Form::Action(b"OK\r\n"))),
+            ("cache_memlimit 64 noreply\r\n", None),
+            ("cache_memlimit\r\n", None),
+            ("lru_crawler metadump\r\n", None),
+            ("lru_crawler metadump all x\r\n", None),
+            ("lru_crawler crawl all\r\n", None),
+            ("slabs reassign 1 2\r\n", None),
+        ] {
+            assert_eq!(form(line), expected, "{line}");
+        }
+    }
+}
