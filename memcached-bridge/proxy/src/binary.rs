@@ -3,11 +3,10 @@
 use memcached_bridge::protocol::ProtocolError;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE, Status};
 
-use super::failure::Failure;
-use super::in_flight::Tag;
+use crate::in_flight::Tag;
 
 /// Appends a reply with `status` and `value`.
-pub(super) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], value: &[u8]) {
+pub(crate) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], value: &[u8]) {
     let header = Header {
         magic: MAGIC_RESPONSE,
         opcode: tag.opcode,
@@ -24,14 +23,8 @@ pub(super) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], v
     out.extend_from_slice(value);
 }
 
-pub(super) fn failure(tag: Tag, failure: Failure) -> Vec<u8> {
-    let mut reply = Vec::new();
-    push_reply(&mut reply, tag, failure.status(), b"", failure.to_string().as_bytes());
-    reply
-}
-
 /// Appends the reply to `request`, which is none. Nothing if it has not even a header.
-pub(super) fn push_error(out: &mut Vec<u8>, request: &[u8], error: ProtocolError) {
+pub(crate) fn push_error(out: &mut Vec<u8>, request: &[u8], error: ProtocolError) {
     let (Some(header), Some(status)) = (Header::parse(request), Status::of(error)) else { return };
     let tag = Tag { opcode: header.opcode, opaque: header.opaque };
     push_reply(out, tag, status.code(), b"", status.text().as_bytes());

@@ -6,14 +6,14 @@ const KEPT_BYTES: usize = 256 * 1024;
 
 /// Empty buffers. An idle connection owns none.
 #[derive(Debug, Default)]
-pub(super) struct Spares(Vec<Vec<u8>>);
+pub(crate) struct Spares(Vec<Vec<u8>>);
 
 impl Spares {
-    pub(super) fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         self.0.pop().unwrap_or_default()
     }
 
-    pub(super) fn put(&mut self, mut bytes: Vec<u8>) {
+    pub(crate) fn put(&mut self, mut bytes: Vec<u8>) {
         if self.0.len() < KEPT && (1..=KEPT_BYTES).contains(&bytes.capacity()) {
             bytes.clear();
             self.0.push(bytes);
@@ -21,14 +21,14 @@ impl Spares {
     }
 
     /// Gives the memory of `bytes` back if it is empty.
-    pub(super) fn collect(&mut self, bytes: &mut Vec<u8>) {
+    pub(crate) fn collect(&mut self, bytes: &mut Vec<u8>) {
         if bytes.is_empty() && bytes.capacity() > 0 {
             self.put(std::mem::take(bytes));
         }
     }
 
     /// `bytes` behind what `into` has, which gets memory if it has none.
-    pub(super) fn append(&mut self, into: &mut Vec<u8>, bytes: &[u8]) {
+    pub(crate) fn append(&mut self, into: &mut Vec<u8>, bytes: &[u8]) {
         if into.capacity() == 0 && !bytes.is_empty() {
             *into = self.take();
         }
@@ -38,25 +38,25 @@ impl Spares {
 
 /// Bytes in the order in which they are sent.
 #[derive(Debug, Default)]
-pub(super) struct Buffer {
+pub(crate) struct Buffer {
     bytes: Vec<u8>,
     sent: usize,
 }
 
 impl Buffer {
-    pub(super) fn as_slice(&self) -> &[u8] {
+    pub(crate) fn as_slice(&self) -> &[u8] {
         &self.bytes[self.sent..]
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() - self.sent
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8], spares: &mut Spares) {
+    pub(crate) fn push(&mut self, bytes: &[u8], spares: &mut Spares) {
         if self.sent > KEPT_BYTES && self.sent > self.bytes.len() / 2 {
             self.bytes.drain(..self.sent);
             self.sent = 0;
@@ -65,7 +65,7 @@ impl Buffer {
     }
 
     /// Appends `bytes` and takes their memory over if that saves a copy.
-    pub(super) fn push_whole(&mut self, bytes: Vec<u8>, spares: &mut Spares) {
+    pub(crate) fn push_whole(&mut self, bytes: Vec<u8>, spares: &mut Spares) {
         if self.is_empty() {
             spares.put(std::mem::replace(&mut self.bytes, bytes));
             self.sent = 0;
@@ -76,12 +76,12 @@ impl Buffer {
     }
 
     /// Keeps the first `len` bytes.
-    pub(super) fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         self.bytes.truncate(self.sent + len);
     }
 
     /// `len` bytes were sent.
-    pub(super) fn advance(&mut self, len: usize, spares: &mut Spares) {
+    pub(crate) fn advance(&mut self, len: usize, spares: &mut Spares) {
         self.sent += len;
         debug_assert!(self.sent <= self.bytes.len(), "more was sent than there was");
         if self.is_empty() {

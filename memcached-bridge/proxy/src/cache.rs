@@ -5,33 +5,52 @@
 
 use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::hot::CacheLimits;
-use memcached_bridge::hot::HOT_WINDOW;
-use memcached_bridge::hot::SHOWN_HOT_KEYS;
-use memcached_bridge::hot::WorkerStatus;
 use memcached_bridge::hot::{
-    Attempts, Fill, Filled, Hit, HotTable, Hottest, ItemPlace, KeyBytes, Sketch, refresh_window,
+    Attempts, CacheLimits, Fill, Filled, HOT_WINDOW, Hit, HotTable, Hottest, ItemPlace, KeyBytes,
+    SHOWN_HOT_KEYS, Sketch, refresh_window,
 };
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 use memcached_bridge::protocol::delimit::{Piece, Shape};
 use memcached_bridge::protocol::reply::parse_meta_get_reply;
 use memcached_bridge::protocol::{Class, Dialect, Keys, MetaFlags, Protocol, Verb, render};
 
-use super::backend::BackendId;
-use super::client::{ClientId, MAX_PARTS, Transmit};
-use super::gather::Ordered;
-use super::in_flight::{InFlight, Owner, Place, Tag};
-use super::request::Asked;
-use super::route::Home;
-use super::{Outcome, PoolPart, Proxy};
+use crate::asked::Asked;
+use crate::buffer::Spares;
+use crate::clients::client::MAX_PARTS;
+use crate::counters::Outcome;
+use crate::in_flight::{InFlight, Owner, Tag};
+use crate::servers::backend::{Arriving, BackendId};
+use crate::servers::server::PoolPart;
+use crate::servers::{Home, Servers};
+use crate::token::give_token_back;
 
 /// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
 const MAX_FILL: usize = 1 << 20;
 /// Keys that one request may make the node ask for.
 const MAX_WANTED: usize = 64;
+/// Writes in flight that a tick looks at.
+const SWEPT_WRITES: usize = 4096;
+
+/// The caches of a thread's pools. They return values, and ask [`Servers`] for those of hot keys.
+#[derive(Debug)]
+pub(crate) struct Caches {
+    by_pool: Vec<Option<Cache>>,
+    /// Keys of the current request that are worth a fill.
+    wanted: Vec<Wanted>,
+    spares: Spares,
+}
+
+/// A read of one key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lookup<'a> {
+    pub(crate) home: Home,
+    pub(crate) verb: Verb,
+    pub(crate) key: &'a [u8],
+    pub(crate) hash: u64,
+}
 
 #[derive(Debug)]
-pub(super) struct Cache {
+struct Cache {
     table: HotTable,
     sketch: Sketch,
     attempts: Attempts,
@@ -41,16 +60,9 @@ pub(super) struct Cache {
     scratch: Vec<u8>,
 }
 
-/// A fill under way, and the part of its reply that has arrived.
-#[derive(Debug)]
-pub(super) struct Arriving {
-    fill: Fill,
-    reply: Vec<u8>,
-}
-
 /// A key that is worth asking for.
 #[derive(Debug)]
-pub(super) struct Wanted {
+struct Wanted {
     home: Home,
     key: KeyBytes,
     hash: u64,
@@ -58,7 +70,7 @@ pub(super) struct Wanted {
 
 /// Values that are passed on together, straight from the hot table.
 #[derive(Debug, Default)]
-pub(super) struct Items {
+pub(crate) struct Items {
     /// Whose they are.
     pool: u16,
     places: ArrayVec<ItemPlace, MAX_ITEMS>,
@@ -71,19 +83,19 @@ const MUCH: usize = 1 << 20;
 
 impl Items {
     /// They are to be passed on before there are some of this pool.
-    pub(super) fn are_of_another(&self, home: Home) -> bool {
+    pub(crate) fn are_of_another(&self, home: Home) -> bool {
         self.pool != home.pool && !self.places.is_empty()
     }
 
     /// They are to be passed on before there are more.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.places.is_full() || self.bytes >= MUCH
     }
 }
 
 /// How a value is told.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Form<'a> {
+pub(crate) enum Form<'a> {
     /// One of several items.
     Item {
         cas: bool,
@@ -102,15 +114,16 @@ pub(super) enum Form<'a> {
 
 /// What a look into the cache brought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Looked {
-    Answered,
+pub(crate) enum Looked<'a> {
+    /// The whole reply.
+    Hit(&'a [u8]),
     /// A get that could have been answered if its key, with this hash, were there.
     Missed(u64),
     NotCacheable,
 }
 
 impl Cache {
-    pub(super) fn new(limits: &CacheLimits) -> Self {
+    fn new(limits: &CacheLimits) -> Self {
         Self {
             table: HotTable::new(limits.capacity_bytes),
             sketch: Sketch::new(HOT_WINDOW),
@@ -120,169 +133,106 @@ impl Cache {
             scratch: Vec::new(),
         }
     }
-
-    pub(super) fn lease(&self) -> std::time::Duration {
-        self.limits.lease
-    }
-
-    pub(super) fn tick(&mut self, now: Nanos, status: &WorkerStatus) {
-        self.sketch.tick(now);
-        status.publish_cache(&self.table, &mut self.hottest);
-    }
 }
 
-impl PoolPart {
-    /// The value of `key` if it is there and current, which counts as an answer to `verb`. Notes the key as `wanted` if its
-    /// value will soon run out.
-    fn hit(
-        &mut self,
-        now: Nanos,
-        home: Home,
-        verb: Verb,
-        key: &[u8],
-        hash: u64,
-        wanted: &mut Vec<Wanted>,
-    ) -> Option<(Hit<'_>, ItemPlace, &mut Vec<u8>)> {
-        let cache = self.cache.as_mut()?;
-        let coherence = self.shared.coherence();
-        let (hit, place) = cache.table.find_item(hash, key)?;
-        if hit.expires() <= now || !coherence.is_current(&coherence.snapshot(now), hash, hit.stamp()) {
-            return None;
-        }
-        if now + refresh_window(cache.limits.lease) >= hit.expires() && hit.refresh_not_before() <= now {
-            want(wanted, home, key, hash);
-        }
-        self.counters.hits += 1;
-        self.view.requests.count(verb, Outcome::Cached);
-        Some((hit, place, &mut cache.scratch))
+impl Caches {
+    pub(crate) fn new(pools: &[PoolPart]) -> Self {
+        let by_pool = pools.iter().map(|pool| pool.cache.as_ref().map(Cache::new)).collect();
+        Self { by_pool, wanted: Vec::new(), spares: Spares::default() }
     }
-}
 
-impl Proxy {
-    /// Answers `asked`, which names one key of `pool`, if its value is there and current.
-    pub(super) fn answer_cached(
+    /// Ages the counts of a pool's keys and its writes in flight, and publishes its hottest keys.
+    pub(crate) fn tick(&mut self, pool: usize, part: &PoolPart, now: Nanos) {
+        let Some(cache) = &mut self.by_pool[pool] else { return };
+        cache.sketch.tick(now);
+        part.view.status.publish_cache(&cache.table, &mut cache.hottest);
+        part.shared.coherence().sweep(now, SWEPT_WRITES);
+    }
+
+    /// Returns the values in `items`.
+    pub(crate) fn values(&self, items: &Items) -> ArrayVec<&[u8], MAX_PARTS> {
+        let cache = self.by_pool[usize::from(items.pool)].as_ref();
+        items.places.iter().filter_map(|place| Some(cache?.table.item(*place))).collect()
+    }
+
+    /// Looks for the reply to `asked`, which names one key.
+    #[inline]
+    pub(crate) fn look(
         &mut self,
+        servers: &mut Servers,
         asked: &Asked<'_>,
         home: Home,
         key: &[u8],
-        sink: &mut dyn Transmit,
-    ) -> Looked {
-        let pool = home.index();
-        if self.pools[pool].cache.is_none() {
+    ) -> Looked<'_> {
+        let Some(form) = self.by_pool[home.index()].as_ref().and_then(|_| form(asked)) else {
             return Looked::NotCacheable;
-        }
-        let Some(form) = form(asked) else { return Looked::NotCacheable };
-        let hash = self.pools[pool].shared.hash(key);
-        let mut wanted = Vec::new();
-        if !self.pass_hit(asked.client, None, home, asked.request.verb, key, hash, form, &mut wanted, sink) {
-            return Looked::Missed(hash);
-        }
-        self.fill_wanted(&mut wanted);
-        Looked::Answered
-    }
-
-    /// Passes the value of `key` on to the client if it is there and current: as the reply at `place`, or as the whole
-    /// reply to its next request. Notes the key as `wanted` if its value will soon run out.
-    #[expect(clippy::too_many_arguments, reason = "whose key it is, and how its value is told")]
-    pub(super) fn pass_hit(
-        &mut self,
-        id: ClientId,
-        place: Option<Place>,
-        home: Home,
-        verb: Verb,
-        key: &[u8],
-        hash: u64,
-        form: Form<'_>,
-        wanted: &mut Vec<Wanted>,
-        sink: &mut dyn Transmit,
-    ) -> bool {
-        let client = &mut self.clients[id];
-        let part = &mut self.pools[home.index()];
-        let Some((hit, _, scratch)) = part.hit(self.now, home, verb, key, hash, wanted) else { return false };
-        let done = !matches!(form, Form::Item { .. });
-        let place = place.unwrap_or_else(|| client.ask());
-        self.commons.tracer.hits(id, place, 1);
-        let bytes = rendered(&hit, form, scratch);
-        client.deliver(id, place, &[bytes], done, &mut self.commons, sink);
-        true
-    }
-
-    /// Notes in `items` where the value of `key` is, if it is there and current, to be passed on with others; `wanted` as for
-    /// [`pass_hit`](Self::pass_hit).
-    pub(super) fn note_hit(
-        &mut self,
-        home: Home,
-        verb: Verb,
-        key: &[u8],
-        hash: u64,
-        items: &mut Items,
-        wanted: &mut Vec<Wanted>,
-    ) -> bool {
-        let part = &mut self.pools[home.index()];
-        let Some((hit, place, _)) = part.hit(self.now, home, verb, key, hash, wanted) else {
-            return false;
         };
-        items.pool = home.pool;
+        let hash = servers.pools[home.index()].shared.hash(key);
+        let lookup = Lookup { home, verb: asked.request.verb, key, hash };
+        self.value(servers, lookup, form).map_or(Looked::Missed(hash), Looked::Hit)
+    }
+
+    /// Returns a current value in this form.
+    pub(crate) fn value(
+        &mut self,
+        servers: &mut Servers,
+        lookup: Lookup<'_>,
+        form: Form<'_>,
+    ) -> Option<&[u8]> {
+        self.hit(servers, lookup).map(|(hit, _, scratch)| rendered(&hit, form, scratch))
+    }
+
+    /// Notes in `items` where a current value is, to be passed on with others. `false` if there is none.
+    pub(crate) fn note_hit(&mut self, servers: &mut Servers, lookup: Lookup<'_>, items: &mut Items) -> bool {
+        let Some((hit, place, _)) = self.hit(servers, lookup) else { return false };
+        items.pool = lookup.home.pool;
         items.bytes += hit.get_entry().len();
         items.places.push(place);
         true
     }
 
-    /// Keeps the value of `key` in `ordered` until its turn, if it is there and current; `wanted` as for [`pass_hit`](Self::pass_hit).
-    #[expect(clippy::too_many_arguments, reason = "whose key it is, and where its value goes")]
-    pub(super) fn keep_hit(
+    /// Finds a current value, and counts it as an answer. Its key is wanted if the value will soon run out.
+    #[inline]
+    fn hit(
         &mut self,
-        home: Home,
-        verb: Verb,
-        key: &[u8],
-        hash: u64,
-        cas: bool,
-        ordered: &mut Ordered,
-        wanted: &mut Vec<Wanted>,
-    ) -> bool {
-        let part = &mut self.pools[home.index()];
-        let Some((hit, _, scratch)) = part.hit(self.now, home, verb, key, hash, wanted) else { return false };
-        ordered.keep(rendered(&hit, Form::Item { cas }, scratch));
-        true
-    }
-
-    /// Passes the values in `items` on to the client, as parts of the reply at `place`, and the reply's `end` if that is all.
-    pub(super) fn pass_items(
-        &mut self,
-        id: ClientId,
-        place: Place,
-        items: &mut Items,
-        end: Option<&[u8]>,
-        sink: &mut dyn Transmit,
-    ) {
-        let client = &mut self.clients[id];
-        let cache = &self.pools[usize::from(items.pool)].cache;
-        self.commons.tracer.hits(id, place, items.places.len());
-        let values = items.places.iter().filter_map(|place| Some(cache.as_ref()?.table.item(*place)));
-        let parts: ArrayVec<&[u8], MAX_PARTS> = values.chain(end).collect();
-        client.deliver(id, place, &parts, end.is_some(), &mut self.commons, sink);
-        *items = Items::default();
+        servers: &mut Servers,
+        Lookup { home, verb, key, hash }: Lookup<'_>,
+    ) -> Option<(Hit<'_>, ItemPlace, &mut Vec<u8>)> {
+        let (now, part) = (servers.now, &mut servers.pools[home.index()]);
+        let cache = self.by_pool[home.index()].as_mut()?;
+        let coherence = part.shared.coherence();
+        let (hit, place) = cache.table.find_item(hash, key)?;
+        if hit.expires() <= now || !coherence.is_current(&coherence.snapshot(now), hash, hit.stamp()) {
+            return None;
+        }
+        if now + refresh_window(cache.limits.lease) >= hit.expires() && hit.refresh_not_before() <= now {
+            want(&mut self.wanted, home, key, hash);
+        }
+        part.counters.hits += 1;
+        part.view.requests.count(verb, Outcome::Cached);
+        Some((hit, place, &mut cache.scratch))
     }
 
     /// Counts a get that a server answers. Notes its key as `wanted` if it is hot now.
-    pub(super) fn observe(&mut self, home: Home, key: &[u8], hash: u64, wanted: &mut Vec<Wanted>) {
-        let Some(cache) = &mut self.pools[home.index()].cache else { return };
+    pub(crate) fn observe(&mut self, home: Home, key: &[u8], hash: u64) {
+        let Some(cache) = &mut self.by_pool[home.index()] else { return };
         if cache.sketch.observe(hash, 1) >= cache.limits.hot_threshold {
-            want(wanted, home, key, hash);
+            want(&mut self.wanted, home, key, hash);
         }
     }
 
-    /// Asks the servers of these keys for their values, with all that it takes to answer for them.
-    pub(super) fn fill_wanted(&mut self, wanted: &mut Vec<Wanted>) {
-        for Wanted { home, key, hash } in wanted.drain(..) {
-            self.fill(home, key, hash);
+    /// Asks the servers of the wanted keys for their values. To be called after each request that has used the cache.
+    #[inline]
+    pub(crate) fn fill_wanted(&mut self, servers: &mut Servers) {
+        for Wanted { home, key, hash } in std::mem::take(&mut self.wanted) {
+            self.fill(servers, home, key, hash);
         }
     }
 
-    fn fill(&mut self, home: Home, key: KeyBytes, hash: u64) {
-        let (now, pool) = (self.now, home.index());
-        let part = &mut self.pools[pool];
-        let Some(cache) = &mut part.cache else { return };
+    fn fill(&mut self, servers: &mut Servers, home: Home, key: KeyBytes, hash: u64) {
+        let (now, pool) = (servers.now, home.index());
+        let part = &mut servers.pools[pool];
+        let Some(cache) = &mut self.by_pool[pool] else { return };
         if !cache.attempts.allowed(hash, now) {
             return;
         }
@@ -296,19 +246,19 @@ impl Proxy {
         cache.attempts.note(hash, until);
         cache.table.note_refresh(hash, &key, until);
         let server = part.ring.locate(&key);
-        let Ok(backend) = self.lane(home, server, Protocol::Text) else { return };
-        let Some(to) = self.backends.get_mut(backend) else { return };
+        let Ok(backend) = servers.lane(home, server, Protocol::Text) else { return };
+        let Some(to) = servers.backends.get_mut(backend) else { return };
         render::meta_get(to.outgoing.tail(), &key);
-        let reply = self.commons.spares.take();
+        let reply = self.spares.take();
         to.fills
             .push_back(Arriving { fill: Fill { key, hash, stamp, sent: now, until: leased_until }, reply });
-        self.post(backend, InFlight::new(Owner::Fill, Verb::MetaGet, Shape::Meta, now));
-        self.pools[pool].counters.fills_sent += 1;
+        servers.post(backend, InFlight::new(Owner::Fill, Verb::MetaGet, Shape::Meta, now));
+        servers.pools[pool].counters.fills_sent += 1;
     }
 
     /// Takes a piece of the reply to a fill.
-    pub(super) fn fill_arrived(&mut self, id: BackendId, piece: &Piece, bytes: &[u8]) {
-        let Some(from) = self.backends.get_mut(id) else { return };
+    pub(crate) fn fill_arrived(&mut self, servers: &mut Servers, id: BackendId, piece: &Piece, bytes: &[u8]) {
+        let Some(from) = servers.backends.get_mut(id) else { return };
         let Some(Arriving { reply, .. }) = from.fills.front_mut() else { return };
         if reply.len() + bytes.len() <= MAX_FILL {
             reply.extend_from_slice(bytes);
@@ -322,20 +272,20 @@ impl Proxy {
         let Some(Arriving { fill, reply }) = from.fills.pop_front() else { return };
         let pool = usize::from(from.server.pool);
         let parsed = parse_meta_get_reply(&reply);
-        let part = &mut self.pools[pool];
-        if let Some(cache) = &mut part.cache {
+        let part = &mut servers.pools[pool];
+        if let Some(cache) = &mut self.by_pool[pool] {
             let coherence = part.shared.coherence();
-            let is_current = coherence.is_current(&coherence.snapshot(self.now), fill.hash, fill.stamp);
+            let is_current = coherence.is_current(&coherence.snapshot(servers.now), fill.hash, fill.stamp);
             let (table, attempts) = (&mut cache.table, &mut cache.attempts);
-            match fill.install(parsed, is_current, table, attempts, cache.limits.lease, self.now) {
+            match fill.install(parsed, is_current, table, attempts, cache.limits.lease, servers.now) {
                 Filled::Installed => part.counters.fills_installed += 1,
                 Filled::Missed => part.counters.fills_missed += 1,
                 Filled::Unfit => part.counters.fills_unfit += 1,
                 Filled::Overtaken => part.counters.fills_overtaken += 1,
             }
         }
-        self.give_token_back(id, &fill, parsed);
-        self.commons.spares.put(reply);
+        give_token_back(servers, id, &fill, parsed);
+        self.spares.put(reply);
     }
 }
 

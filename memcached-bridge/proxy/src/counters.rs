@@ -158,7 +158,7 @@ impl RequestCounts {
 
     /// One thread alone counts here, so a load and a store do.
     #[inline]
-    pub(super) fn count(&self, verb: Verb, outcome: Outcome) {
+    pub(crate) fn count(&self, verb: Verb, outcome: Outcome) {
         let count = &self.counts[verb as usize][outcome as usize];
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }

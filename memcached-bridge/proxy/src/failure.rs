@@ -1,10 +1,12 @@
 //! What a client is told when a server does not answer.
 
-use super::Outcome;
+use crate::binary;
+use crate::counters::Outcome;
+use crate::in_flight::Tag;
 
 /// Why a request has no reply of a server. Displays as the text behind `SERVER_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     #[error("the server of this key cannot be reached")]
     Unreachable,
     #[error("the list of the pool's servers has not come yet")]
@@ -40,12 +42,20 @@ const TOO_LARGE: u16 = 0x03;
 
 impl Failure {
     /// The line for a text client.
-    pub(super) fn line(self) -> Vec<u8> {
+    pub(crate) fn line(self) -> Vec<u8> {
         format!("SERVER_ERROR {self}\r\n").into_bytes()
     }
 
+    /// The reply in the client's protocol. Binary requests have a `tag`.
+    pub(crate) fn reply(self, tag: Option<Tag>) -> Vec<u8> {
+        let Some(tag) = tag else { return self.line() };
+        let mut reply = Vec::new();
+        binary::push_reply(&mut reply, tag, self.status(), b"", self.to_string().as_bytes());
+        reply
+    }
+
     /// The status for a binary client.
-    pub(super) fn status(self) -> u16 {
+    fn status(self) -> u16 {
         match self {
             Failure::ClientRate | Failure::PoolRate => BUSY,
             Failure::TooLarge => TOO_LARGE,
@@ -54,7 +64,7 @@ impl Failure {
     }
 
     /// What is wrong with the server, for the log and the admin page.
-    pub(super) fn of_server(self) -> &'static str {
+    pub(crate) fn of_server(self) -> &'static str {
         match self {
             Failure::TimedOut => "no answer in time",
             Failure::Closed => "closes its connections",
@@ -64,7 +74,7 @@ impl Failure {
     }
 
     /// What it is counted as.
-    pub(super) fn outcome(self) -> Outcome {
+    pub(crate) fn outcome(self) -> Outcome {
         match self {
             Failure::ClientRate | Failure::PoolRate | Failure::TooLarge | Failure::TooManyFlags => {
                 Outcome::Refused

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use memcached_bridge::login::credentials::Credentials;
 use node_part::limits::TokenBucket;
 
-use super::limits::ClientLimits;
+use crate::limits::ClientLimits;
 
 /// The frontend of a pool or of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -24,16 +24,16 @@ impl From<u16> for FrontendId {
 
 /// Which clients may use a frontend, and how much.
 #[derive(Debug)]
-pub(super) struct Frontend {
-    pub(super) limits: ClientLimits,
+pub(crate) struct Frontend {
+    pub(crate) limits: ClientLimits,
     /// The passwords, if clients must log in.
-    pub(super) credentials: Option<Arc<Credentials>>,
+    pub(crate) credentials: Option<Arc<Credentials>>,
     /// Limits the requests of all clients together.
-    pub(super) bucket: Option<TokenBucket>,
+    pub(crate) bucket: Option<TokenBucket>,
 }
 
 impl Frontend {
-    pub(super) fn new(limits: ClientLimits, credentials: Option<Arc<Credentials>>) -> Self {
-        Self { limits, credentials, bucket: limits.rate.map(TokenBucket::new) }
+    pub(crate) fn new(limits: ClientLimits, credentials: Option<Arc<Credentials>>) -> Arc<Self> {
+        Arc::new(Self { limits, credentials, bucket: limits.rate.map(TokenBucket::new) })
     }
 }

@@ -11,9 +11,10 @@ use memcached_bridge::login::sasl::SaslState;
 use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
-use super::client::{ClientId, Reading, Transmit};
-use super::frontend::FrontendId;
-use super::{Action, PoolPart, Proxy};
+use crate::Proxy;
+use crate::clients::client::{ClientId, Transmit};
+use crate::frontend::FrontendId;
+use crate::servers::server::PoolPart;
 
 /// A client between two proxies.
 #[derive(Debug)]
@@ -37,23 +38,25 @@ impl Handover {
 impl Proxy {
     /// Another proxy takes over: no further requests are read. The connections to servers stay until this is dropped.
     pub fn retire(&mut self, now: Nanos) {
-        self.now = now;
-        self.commons.retired = true;
-        self.commons.finished.extend(self.clients.keys());
-        self.close_finished();
+        self.set_time(now);
+        self.clients.commons.retired = true;
+        self.clients.commons.finished.extend(self.clients.table.keys());
+        self.clients.close_finished();
+        self.count_departed();
     }
 
     /// Gives a client up to its successor. `None` if it is gone, or something of it is under way.
     pub fn hand_over(&mut self, id: ClientId, now: Nanos) -> Option<Handover> {
-        self.now = now;
+        self.set_time(now);
         let client = self.clients.get_mut(id).filter(|client| client.may_leave())?;
         let input = std::mem::take(&mut client.input);
         let sasl = std::mem::take(&mut client.sasl);
         let frontend = client.route.map_or(FrontendId::Pool(client.pool), FrontendId::Route);
         let (protocol, bucket) = (client.protocol, client.bucket.take());
         let handover = Handover { frontend, protocol, input, sasl, bucket };
-        self.commons.tracer.forget(id);
-        self.remove_client(id);
+        self.clients.commons.tracer.forget(id);
+        self.clients.remove(id, None);
+        self.count_departed();
         Some(handover)
     }
 
@@ -66,7 +69,7 @@ impl Proxy {
         sink: &mut dyn Transmit,
     ) -> ClientId {
         let id = self.client_opened(frontend, now);
-        self.pools.iter_mut().for_each(PoolPart::adopt_ring);
+        self.servers.pools.iter_mut().for_each(PoolPart::adopt_ring);
         let client = &mut self.clients[id];
         client.protocol = handover.protocol;
         client.input = handover.input;
@@ -75,17 +78,8 @@ impl Proxy {
             self.read_kept(id, sink);
         }
         // While this one drains, too.
-        self.commons.finished.push(id);
+        self.clients.commons.finished.push(id);
         self.settle(sink);
         id
-    }
-
-    /// Whether the client's next request is left to a successor.
-    pub(super) fn leaves_requests(&self, reading: Reading) -> bool {
-        self.commons.retired && reading == Reading::Requests
-    }
-
-    pub(super) fn offer(&mut self, id: ClientId) {
-        self.commons.actions.push_back(Action::HandOver(id));
     }
 }

@@ -2,16 +2,20 @@
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::Verb;
+use memcached_bridge::protocol::binary::HEADER_LEN;
 use memcached_bridge::protocol::delimit::Shape;
 
-use super::client::ClientId;
-use super::gather::PartId;
-use super::quiet::Quiet;
-use super::route::AttemptId;
+use crate::clients::client::ClientId;
+use crate::clients::gather::PartId;
+use crate::quiet::{Quiet, loud_opcode};
+use crate::route::AttemptId;
+
+/// How often a request is asked again.
+pub(crate) const MAX_REPEATS: u8 = 2;
 
 /// Whom the reply is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(crate) enum Owner {
     /// The reply at this place of a client's queue.
     Client { client: ClientId, place: Place },
     /// One part of a reply that several servers give.
@@ -28,68 +32,68 @@ pub(super) enum Owner {
 
 /// A place in a client's queue of replies: a count of its requests, which wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place(pub(super) u32);
+pub(crate) struct Place(pub(crate) u32);
 
 impl Place {
-    pub(super) fn next(self) -> Place {
+    pub(crate) fn next(self) -> Place {
         Place(self.0.wrapping_add(1))
     }
 
     /// How far behind `front` it is.
-    pub(super) fn behind(self, front: Place) -> usize {
+    pub(crate) fn behind(self, front: Place) -> usize {
         self.0.wrapping_sub(front.0) as usize
     }
 
-    pub(super) fn is_before(self, other: Place) -> bool {
+    pub(crate) fn is_before(self, other: Place) -> bool {
         (self.0.wrapping_sub(other.0) as i32) < 0
     }
 }
 
 /// What tells a binary reply from others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Tag {
+pub(crate) struct Tag {
     /// As the client sent it.
-    pub(super) opcode: u8,
-    pub(super) opaque: u32,
+    pub(crate) opcode: u8,
+    pub(crate) opaque: u32,
 }
 
 /// The writes that a request stands for: so many in a row, by the thread's count of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Writes {
-    pub(super) first: u64,
-    pub(super) count: u32,
+pub(crate) struct Writes {
+    pub(crate) first: u64,
+    pub(crate) count: u32,
     /// The key's hash if it is one write of one key.
-    pub(super) hash: Option<u64>,
+    pub(crate) hash: Option<u64>,
 }
 
 /// A request on its way.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct InFlight {
-    pub(super) owner: Owner,
-    pub(super) verb: Verb,
-    pub(super) shape: Shape,
-    pub(super) quiet: Quiet,
-    pub(super) tag: Option<Tag>,
-    pub(super) writes: Option<Writes>,
+pub(crate) struct InFlight {
+    pub(crate) owner: Owner,
+    pub(crate) verb: Verb,
+    pub(crate) shape: Shape,
+    pub(crate) quiet: Quiet,
+    pub(crate) tag: Option<Tag>,
+    pub(crate) writes: Option<Writes>,
     /// It changes nothing: it may be asked again if the connection breaks before any of its reply has come.
-    pub(super) repeatable: bool,
+    pub(crate) repeatable: bool,
     /// How many keys it asks for; 0 if they are not counted.
-    pub(super) keys: u32,
+    pub(crate) keys: u32,
     /// A line of gets of a route, some of whose keys other pools may have.
-    pub(super) splits: bool,
+    pub(crate) splits: bool,
     /// How often it was asked again.
-    pub(super) repeats: u8,
-    pub(super) sent: Nanos,
+    pub(crate) repeats: u8,
+    pub(crate) sent: Nanos,
     /// Where the request ends in the stream to the server.
-    pub(super) end: u64,
+    pub(crate) end: u64,
     /// Its reply has begun.
-    pub(super) begun: bool,
+    pub(crate) begun: bool,
     /// The rest of its reply is not passed on.
-    pub(super) hidden: bool,
+    pub(crate) hidden: bool,
 }
 
 impl InFlight {
-    pub(super) fn new(owner: Owner, verb: Verb, shape: Shape, sent: Nanos) -> Self {
+    pub(crate) fn new(owner: Owner, verb: Verb, shape: Shape, sent: Nanos) -> Self {
         Self {
             owner,
             verb,
@@ -107,4 +111,14 @@ impl InFlight {
             hidden: false,
         }
     }
+}
+
+/// The header of a binary reply with the opcode that the client sent, if it is not the one that the server got, and what
+/// is behind it.
+pub(crate) fn renamed<'b>(front: &InFlight, bytes: &'b [u8]) -> Option<([u8; HEADER_LEN], &'b [u8])> {
+    let tag = front.tag.filter(|tag| loud_opcode(tag.opcode) != tag.opcode)?;
+    let (header, rest) = bytes.split_first_chunk::<HEADER_LEN>()?;
+    let mut header = *header;
+    header[1] = tag.opcode;
+    Some((header, rest))
 }

@@ -41,7 +41,7 @@ pub struct Latency {
 }
 
 /// The upper ends of the buckets for a pool, in microseconds.
-pub(super) fn ends(reply_timeout: Duration) -> Arc<[u64]> {
+pub(crate) fn ends(reply_timeout: Duration) -> Arc<[u64]> {
     let timeout = reply_timeout.as_micros() as u64;
     let doubled = std::iter::successors(Some(FIRST_US), |start| Some(2 * start));
     let steps = doubled.flat_map(|start| STEPS.map(|step| start * step / 8));
@@ -53,7 +53,7 @@ pub(super) fn ends(reply_timeout: Duration) -> Arc<[u64]> {
 }
 
 impl Latencies {
-    pub(super) fn new(servers: usize, ends_us: Arc<[u64]>) -> Self {
+    pub(crate) fn new(servers: usize, ends_us: Arc<[u64]>) -> Self {
         let counts = |_| Counts {
             buckets: (0..=ends_us.len()).map(|_| AtomicU64::new(0)).collect(),
             sum_us: AtomicU64::new(0),
@@ -72,7 +72,7 @@ impl Latencies {
 
     /// Counts an answer. One thread alone counts here, so a load and a store do.
     #[inline]
-    pub(super) fn took(&self, server: MemberIndex, time: Duration) {
+    pub(crate) fn took(&self, server: MemberIndex, time: Duration) {
         let us = time.as_micros() as u64;
         let counts = &self.servers[usize::from(server.0)];
         let add = |counter: &AtomicU64, count| {

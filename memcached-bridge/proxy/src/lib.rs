@@ -3,16 +3,26 @@
 //! A [`Proxy`] is all of it for one thread; threads share nothing but [`SharedPool`]. It has no sockets and no clock: the
 //! shell hands it bytes, events and the time, and carries out its [`Action`]s.
 //!
+//! Four types own its state. Each calls only those below it, and none calls the proxy.
+//!
+//! | type | owns |
+//! |---|---|
+//! | `route::Routes` | routes, and requests that may be asked of another pool |
+//! | `cache::Caches` | the values of hot keys |
+//! | `servers::Servers` | connections to servers, their health, and writes in flight |
+//! | `clients::Clients` | clients, and their replies in order |
+//!
+//! The proxy carries values between them: `request` toward servers, and `reply` back. This is the way of a get that misses the cache:
+//!
 //! ```text
-//!  client_received ─► read a request ─► what becomes of it?                                  (request)
-//!                                       │   of a route's client: which pool's is the key?    (route)
-//!                                       ├─ get family ──► hot table ─► reply              (retrieval, cache)
-//!                                       │        └► ring ─► each server's line ─► merge   (gather)
-//!                                       ├─ one key ─────► ring ─► its server              (keyed)
-//!                                       ├─ large value ─► a connection of its own         (upload)
-//!                                       ├─ whole pool ──► every server ─► merge           (broadcast)
-//!                                       └─ no key ──────► the node                        (local)
-//!  backend_received ─► whose reply? ─► end its write ─► the client's queue ─► its output     (answered, client)
+//!  Proxy::client_received          lib.rs
+//!    read_request, ask_one         request/mod.rs      several keys, large values and whole pools branch off here
+//!      Caches::look                cache.rs
+//!      Servers::lane_of, send      servers/mod.rs      the ring names a server
+//!        Asked::push               asked.rs
+//!  Proxy::backend_received         reply/mod.rs        the oldest request of the connection owns the reply
+//!    Clients::pass_piece           clients/mod.rs
+//!      Client::deliver             clients/client.rs   in the order of the client's requests
 //! ```
 //!
 //! # Calls and actions
@@ -77,40 +87,26 @@
 //! A connection that was given up with writes on it stays open, unused, until they are answered or the server
 //! closes it: as long as one of them may still be carried out its key is not cached.
 
-mod announced;
-mod answered;
-mod apart;
-mod backend;
+mod asked;
 mod binary;
-mod broadcast;
 mod buffer;
 mod cache;
-mod client;
+mod clients;
 mod counters;
 mod failure;
 mod frontend;
-mod gather;
 pub mod handover;
-mod health;
 mod in_flight;
-mod keyed;
 mod latency;
 pub mod limits;
-mod local;
-mod long_get;
-mod lost;
 pub mod pool;
 mod quiet;
+mod reply;
 mod request;
-mod retrieval;
 pub mod route;
-mod sasl;
-mod server;
-mod spelling;
-mod stats;
+mod servers;
 mod token;
 pub mod trace;
-mod upload;
 
 #[cfg(test)]
 mod simulation;
@@ -121,28 +117,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::hashing::Ring;
 use memcached_bridge::members::Change;
-use slotmap::SlotMap;
+use memcached_bridge::protocol::Protocol;
+use node_part::limits::TokenBucket;
 
-use announced::Announced;
-use backend::Backend;
-use cache::Cache;
-use client::{Client, Commons};
-use gather::Gathers;
-use retrieval::Lines;
-use route::{Attempt, AttemptId, RoutePart};
-use server::Server;
+use cache::Caches;
+use clients::client::{Client, Reading, Wait};
+use clients::{Clients, Cut, Departed};
+use request::announced::Announced;
+use request::retrieval::Lines;
+use route::{RoutePart, Router, Routes};
+use servers::Servers;
+use servers::backend::Phase;
+use servers::server::PoolPart;
 
-pub use backend::{BackendId, ServerId};
-pub use client::{ClientId, MAX_PARTS, Transmit};
+pub use clients::client::{ClientId, MAX_PARTS, Transmit};
 pub use counters::{Outcome, ProxyCounters, RequestCounts};
 pub use frontend::FrontendId;
-pub use health::Health;
 pub use latency::{Latencies, Latency};
-pub use lost::LoginRefusal;
 pub use pool::{Pool, SharedPool, ThreadView};
 pub use route::SharedRoute;
+pub use servers::backend::{BackendId, ServerId};
+pub use servers::ending::LoginRefusal;
+pub use servers::health::Health;
 
 /// Requests of a client that may wait for their replies.
 pub const MAX_PIPELINE: usize = 1024;
@@ -205,87 +202,16 @@ pub enum Action {
 /// One thread's proxy for some pools.
 #[derive(Debug)]
 pub struct Proxy {
-    thread: u16,
-    now: Nanos,
-    pools: Vec<PoolPart>,
-    routes: Vec<RoutePart>,
-    clients: SlotMap<ClientId, Client>,
-    backends: SlotMap<BackendId, Backend>,
-    /// Requests in flight on all of them.
-    in_flight: usize,
-    gathers: Gathers,
-    attempts: SlotMap<AttemptId, Attempt>,
-    /// Attempts that wait for an older pool.
-    warming: usize,
-    commons: Commons,
-    /// The number of the next write.
-    writes: u64,
+    clients: Clients,
+    servers: Servers,
+    caches: Caches,
+    routes: Routes,
     /// Whether other nodes serve one of the pools, too.
     shares_pools: bool,
     /// Announced writes of the request that is being read.
     announced_writes: Vec<Announced>,
     /// The request that is being read, if it is for several keys.
     lines: Lines,
-    jitter: health::Jitter,
-    next_stall_check: Nanos,
-}
-
-/// A thread's part of a pool.
-#[derive(Debug)]
-struct PoolPart {
-    shared: Arc<SharedPool>,
-    ring: Arc<Ring>,
-    ring_generation: u64,
-    servers: Vec<Server>,
-    cache: Option<Cache>,
-    clients: u32,
-    counters: ProxyCounters,
-    view: ThreadView,
-}
-
-impl PoolPart {
-    fn new(shared: Arc<SharedPool>, thread: u16) -> Self {
-        let pool = shared.pool();
-        let view = shared.threads()[usize::from(thread)].clone();
-        Self {
-            ring: shared.members().ring(),
-            ring_generation: shared.members().generation(),
-            servers: pool.servers.iter().map(|_| Server::new(usize::from(pool.lanes))).collect(),
-            cache: pool.cache.as_ref().map(Cache::new),
-            clients: 0,
-            counters: ProxyCounters::default(),
-            view,
-            shared,
-        }
-    }
-
-    /// Whether no connection to a server is to be tried yet, because the last one failed or the server hangs.
-    fn is_paused(&self, server: usize, now: Nanos) -> bool {
-        let (seen, health) = (&self.servers[server], self.shared.health());
-        health.hangs(server) || now < seen.retry_at && health.answered_at(server) <= seen.paused_at
-    }
-
-    /// Adopts the ring in force.
-    fn adopt_ring(&mut self) {
-        let generation = self.shared.members().generation();
-        if generation != self.ring_generation {
-            self.ring_generation = generation;
-            self.ring = self.shared.members().ring();
-            let probing = self.shared.pool().probing;
-            for (index, server) in self.servers.iter_mut().enumerate() {
-                // A server that is back begins anew.
-                if self.shared.members().is_alive(index) && server.failures >= probing.failures {
-                    (server.failures, server.retry_at) = (0, Nanos(0));
-                }
-            }
-        }
-    }
-}
-
-/// Where the numbers of writes begin, so that those of different seeds do not meet: Fibonacci hashing, with a bit to spare
-/// for counting on.
-fn spread(seed: u64) -> u64 {
-    seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1
 }
 
 impl Proxy {
@@ -295,51 +221,45 @@ impl Proxy {
     /// # Panics
     /// If a pool was made for fewer threads.
     pub fn new(pools: Vec<Arc<SharedPool>>, thread: u16, seed: u64) -> Self {
-        let pools: Vec<PoolPart> = pools.into_iter().map(|pool| PoolPart::new(pool, thread)).collect();
+        let servers = Servers::new(pools, thread, seed);
         Self {
-            thread,
-            now: Nanos(0),
-            shares_pools: pools.iter().any(PoolPart::is_shared),
+            clients: Clients::new(servers.pools.iter().map(|pool| Arc::clone(&pool.view.requests)).collect()),
+            caches: Caches::new(&servers.pools),
+            routes: Routes::default(),
+            shares_pools: servers.pools.iter().any(PoolPart::is_shared),
             announced_writes: Vec::new(),
-            pools,
-            routes: Vec::new(),
-            clients: SlotMap::with_key(),
-            backends: SlotMap::with_key(),
-            in_flight: 0,
-            gathers: Gathers::default(),
-            attempts: SlotMap::with_key(),
-            warming: 0,
-            commons: Commons::default(),
-            writes: spread(seed),
             lines: Lines::default(),
-            jitter: health::Jitter::new(seed),
-            next_stall_check: Nanos(0),
+            servers,
         }
     }
 
     /// A client has connected at `frontend`: a pool's index, or a route.
     pub fn client_opened(&mut self, frontend: impl Into<FrontendId>, now: Nanos) -> ClientId {
-        self.now = now;
-        let (pool, route) = match frontend.into() {
-            FrontendId::Pool(pool) => (pool, None),
-            FrontendId::Route(route) => (self.routes[usize::from(route)].shared.default_pool(), Some(route)),
+        self.set_time(now);
+        let (pool, route, frontend) = match frontend.into() {
+            FrontendId::Pool(pool) => (pool, None, self.servers.pools[usize::from(pool)].shared.frontend()),
+            FrontendId::Route(route) => {
+                let shared = &self.routes.table[usize::from(route)].shared;
+                (shared.default_pool(), Some(route), shared.frontend())
+            }
         };
-        let part = &mut self.pools[usize::from(pool)];
+        let frontend = Arc::clone(frontend);
+        let part = &mut self.servers.pools[usize::from(pool)];
         part.counters.clients_opened += 1;
         // A route's other pools may have more connections, or fewer.
         let lanes = if route.is_some() { MAX_LANES } else { part.shared.pool().lanes };
         let lane = (part.clients % u32::from(lanes)) as u8;
         part.clients = part.clients.wrapping_add(1);
-        self.clients.insert(Client::new(pool, route, lane, now))
+        self.clients.table.insert(Client::new(pool, route, frontend, lane, now))
     }
 
     /// How many bytes to read from the client at most; 0 if none before [`Action::ReadClient`].
     pub fn client_wants(&self, id: ClientId) -> usize {
         match self.clients.get(id) {
-            Some(client) if client.wait != client::Wait::No || client.ending => 0,
-            Some(client) if self.leaves_requests(client.reading) => 0,
+            Some(client) if client.wait != Wait::No || client.ending => 0,
+            Some(client) if self.clients.leaves_requests(client.reading) => 0,
             Some(client) => match client.reading {
-                client::Reading::Requests if client.awaited == 0 => READ_BYTES,
+                Reading::Requests if client.awaited == 0 => READ_BYTES,
                 _ => READ_VALUE_BYTES,
             },
             None => 0,
@@ -348,43 +268,45 @@ impl Proxy {
 
     /// `bytes` came from the client.
     pub fn client_received(&mut self, id: ClientId, bytes: &[u8], now: Nanos, sink: &mut dyn Transmit) {
-        self.now = now;
+        self.set_time(now);
         let Some(client) = self.clients.get_mut(id) else { return };
         client.received(bytes.len(), now);
-        let part = &mut self.pools[usize::from(client.pool)];
+        let part = &mut self.servers.pools[usize::from(client.pool)];
         part.counters.bytes_from_clients += bytes.len() as u64;
         match client.route {
             None => part.adopt_ring(),
-            Some(route) => self.routes[usize::from(route)].adopt_rings(&mut self.pools),
+            Some(route) => self.routes.table[usize::from(route)].adopt_rings(&mut self.servers.pools),
         }
         if client.input.is_empty() {
             let done = self.read_requests(id, bytes, sink);
-            self.keep_input(id, &bytes[done..]);
+            self.clients.keep_input(id, &bytes[done..]);
         } else {
             client.input.extend_from_slice(bytes);
             self.read_kept(id, sink);
         }
-        if self.commons.retired {
-            self.commons.finished.push(id);
+        if self.clients.commons.retired {
+            self.clients.commons.finished.push(id);
         }
         self.settle(sink);
     }
 
     /// The client will send nothing more. What it asked for is answered, then its connection is closed.
     pub fn client_ended(&mut self, id: ClientId, now: Nanos) {
-        self.now = now;
+        self.set_time(now);
         match self.clients.get(id).map(|client| client.reading) {
             // What it was sending has no end.
-            Some(client::Reading::Value { .. }) => self.cut(id),
-            _ => self.end_client(id),
+            Some(Reading::Value { .. }) => self.clients.cut(id, None),
+            _ => self.clients.end(id),
         }
-        self.close_finished();
+        self.clients.close_finished();
+        self.count_departed();
     }
 
     /// The client's connection is gone.
     pub fn client_closed(&mut self, id: ClientId, now: Nanos) {
-        self.now = now;
-        self.remove_client(id);
+        self.set_time(now);
+        self.clients.remove(id, None);
+        self.count_departed();
     }
 
     /// What is to be sent to the client.
@@ -394,117 +316,162 @@ impl Proxy {
 
     /// The first `len` bytes of it were sent.
     pub fn client_sent(&mut self, id: ClientId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
-        self.now = now;
-        let Some(client) = self.clients.get_mut(id) else { return };
-        client.sent(id, len, now, &mut self.commons);
+        self.set_time(now);
+        let Some(client) = self.clients.table.get_mut(id) else { return };
+        client.sent(id, len, now, &mut self.clients.commons);
         self.settle(sink);
     }
 
     /// What is to be sent to the server.
     pub fn backend_output(&self, id: BackendId) -> &[u8] {
-        match self.backends.get(id) {
-            Some(backend) if !matches!(backend.phase, backend::Phase::Connecting(_)) => {
-                backend.outgoing.unsent()
-            }
+        match self.servers.backends.get(id) {
+            Some(backend) if !matches!(backend.phase, Phase::Connecting(_)) => backend.outgoing.unsent(),
             _ => &[],
         }
     }
 
     /// The first `len` bytes of it were sent.
     pub fn backend_sent(&mut self, id: BackendId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
-        self.now = now;
-        let Some(backend) = self.backends.get_mut(id) else { return };
-        backend.outgoing.advance(len);
-        if backend.role == backend::Role::Upload {
-            let sent = backend.outgoing.end() - backend.outgoing.unsent().len() as u64;
-            backend.outgoing.answered(sent);
-        }
-        self.give_room(id);
+        self.set_time(now);
+        self.servers.sent(id, len);
         self.settle(sink);
     }
 
     /// What is to be done next.
     pub fn next_action(&mut self) -> Option<Action> {
-        if let Some(id) = self.commons.to_backends.pop_front() {
-            if let Some(backend) = self.backends.get_mut(id) {
-                backend.announced = false;
-            }
-            return Some(Action::SendToBackend(id));
-        }
-        let action = self.commons.actions.pop_front()?;
-        if let Action::SendToClient(id) = action
-            && let Some(client) = self.clients.get_mut(id)
-        {
-            client.announced = false;
-        }
-        Some(action)
+        self.servers.next_action().or_else(|| self.clients.next_action())
     }
 
     /// No more clients will come: those that are idle are closed, others when what they have begun is done.
     pub fn drain(&mut self, now: Nanos) {
-        self.now = now;
-        self.commons.draining = true;
-        self.close_idle_clients();
-    }
-
-    fn close_idle_clients(&mut self) {
-        self.commons.finished.extend(self.clients.keys());
-        self.close_finished();
+        self.set_time(now);
+        self.clients.commons.draining = true;
+        self.clients.close_idle();
+        self.count_departed();
     }
 
     /// Requests that servers have not answered yet.
     pub fn in_flight(&self) -> usize {
-        self.in_flight
+        self.servers.in_flight
     }
 
     /// Clients that are connected.
     pub fn clients(&self) -> usize {
-        self.clients.len()
+        self.clients.table.len()
     }
 
     /// Does what is due at `now`: deadlines, probes, ejections, the hot keys' window; publishes the counters.
     pub fn tick(&mut self, now: Nanos, sink: &mut dyn Transmit) {
-        self.now = now;
-        debug_assert_eq!(self.in_flight, self.backends.values().map(|to| to.in_flight.len()).sum::<usize>());
+        self.set_time(now);
+        debug_assert_eq!(
+            self.servers.in_flight,
+            self.servers.backends.values().map(|to| to.in_flight.len()).sum::<usize>()
+        );
         self.check_backends(sink);
-        self.check_clients();
-        if self.commons.draining {
-            self.close_idle_clients();
+        self.clients.cut_stalled();
+        if self.clients.commons.draining {
+            self.clients.close_idle();
         }
-        self.try_announced();
-        for pool in 0..self.pools.len() {
-            self.watch_servers(pool);
-            let part = &mut self.pools[pool];
-            part.adopt_ring();
-            if let Some(cache) = &mut part.cache {
-                cache.tick(now, &part.view.status);
-                part.shared.coherence().sweep(now, SWEPT_WRITES);
+        self.count_departed();
+        self.clients.try_announced();
+        for pool in 0..self.servers.pools.len() {
+            if !self.clients.commons.retired {
+                self.servers.watch(pool);
             }
+            let part = &mut self.servers.pools[pool];
+            part.adopt_ring();
+            self.caches.tick(pool, part, now);
             part.view.counters.publish(&part.counters);
         }
-        self.settle_doubts();
-        self.routes.iter().for_each(RoutePart::publish);
+        self.routes.settle_doubts(&mut self.servers);
+        self.routes.table.iter().for_each(RoutePart::publish);
         self.settle(sink);
     }
 
     /// Lets everything go on that was held up and need not be any longer.
     fn settle(&mut self, sink: &mut dyn Transmit) {
-        self.limit_held();
+        self.clients.limit_held();
         loop {
-            if let Some(id) = self.commons.released.pop() {
+            self.count_departed();
+            if let Some(id) = self.servers.woken.pop_front() {
+                self.clients.wake(id, Wait::Room);
+            } else if let Some(id) = self.clients.commons.released.pop() {
                 self.go_on_reading(id, sink);
-            } else if let Some(id) = self.commons.resumable.pop_front() {
+            } else if let Some(id) = self.clients.commons.resumable.pop_front() {
                 self.resume_client(id, sink);
             } else {
                 break;
             }
         }
-        if !self.commons.tracer.is_idle() {
-            self.commons.tracer.settle(self.now);
+        if !self.clients.commons.tracer.is_idle() {
+            self.clients.commons.tracer.settle(self.servers.now);
         }
-        self.close_finished();
+        self.clients.close_finished();
+        self.count_departed();
+    }
+
+    /// The connection is made.
+    pub fn backend_connected(&mut self, id: BackendId, now: Nanos) {
+        self.set_time(now);
+        self.servers.connected(id);
+    }
+
+    /// The shell has closed all connections to servers, and will not use this proxy any more.
+    pub fn forget_servers(&mut self) {
+        // Other proxies wait for connections that may still have requests.
+        self.servers.backends.clear();
+        self.servers.in_flight = 0;
+    }
+
+    /// The protocol of a connection that is being made. `None` if the proxy has given it up.
+    pub fn backend_protocol(&self, id: BackendId) -> Option<Protocol> {
+        self.servers.backends.get(id).map(|backend| backend.protocol)
+    }
+
+    /// Serves `routes`, too, which lead to its pools.
+    ///
+    /// # Panics
+    /// If a route leads to a pool that is not there, or was made for fewer threads.
+    #[must_use]
+    pub fn with_routes(mut self, routes: Vec<Arc<SharedRoute>>) -> Self {
+        let pools = self.servers.pools.len();
+        let leads_nowhere =
+            |route: &Arc<SharedRoute>| route.all().iter().any(|pool| usize::from(*pool) >= pools);
+        assert!(!routes.iter().any(leads_nowhere), "a route leads to a pool that is not there");
+        let part = |shared| RoutePart::new(shared, self.servers.thread, &self.servers.pools);
+        self.routes.table = routes.into_iter().map(part).collect();
+        self
+    }
+
+    /// Has `bucket`, which other connections of the same client may share, limit the client's requests; none does without.
+    pub fn limit_client(&mut self, id: ClientId, bucket: Option<Arc<TokenBucket>>) {
+        if let Some(client) = self.clients.get_mut(id) {
+            client.bucket = bucket;
+        }
+    }
+
+    /// Counts the clients that are gone, and closes the connections of their unfinished values.
+    #[inline]
+    fn count_departed(&mut self) {
+        while let Some(Departed { pool, cut, uploads }) = self.clients.departed.pop() {
+            let counters = &mut self.servers.pools[usize::from(pool)].counters;
+            counters.clients_closed += 1;
+            match cut {
+                Some(Cut::Slow) => counters.cut_slow += 1,
+                Some(Cut::Stalled) => counters.cut_stalled += 1,
+                Some(Cut::HalfReply) => counters.cut_half_reply += 1,
+                None => {}
+            }
+            uploads.into_iter().for_each(|backend| self.servers.abandon(backend));
+        }
+    }
+
+    fn set_time(&mut self, now: Nanos) {
+        (self.servers.now, self.clients.now) = (now, now);
+    }
+
+    fn router<'a>(&'a mut self, sink: &'a mut dyn Transmit) -> Router<'a> {
+        let Self { routes, servers, clients, caches, .. } = self;
+        Router { routes, servers, clients, caches, sink }
     }
 }
-
-/// Writes in flight that a tick looks at.
-const SWEPT_WRITES: usize = 4096;

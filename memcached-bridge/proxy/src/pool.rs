@@ -9,18 +9,17 @@ use fabric_dataplane::counters::Published;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
 use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Member, Ring, RingError};
-use memcached_bridge::hot::CacheLimits;
-use memcached_bridge::hot::WorkerStatus;
+use memcached_bridge::hot::{CacheLimits, WorkerStatus};
 use memcached_bridge::login::credentials::Credentials;
-use memcached_bridge::members::Probing;
-use memcached_bridge::members::{MemberPool, Members};
+use memcached_bridge::members::{MemberPool, Members, Probing};
 use memcached_bridge::protocol::Protocol;
 
-use super::counters::{ProxyCounters, RequestCounts};
-use super::frontend::Frontend;
-use super::health::Health;
-use super::latency::{self, Latencies};
-use super::limits::ClientLimits;
+use crate::counters::{ProxyCounters, RequestCounts};
+use crate::frontend::Frontend;
+use crate::latency;
+use crate::latency::Latencies;
+use crate::limits::ClientLimits;
+use crate::servers::health::Health;
 
 /// One memcached server of a pool.
 #[derive(Clone, Debug)]
@@ -111,7 +110,7 @@ pub struct SharedPool {
     members: Arc<Members>,
     health: Health,
     threads: Vec<ThreadView>,
-    frontend: Frontend,
+    frontend: Arc<Frontend>,
     /// Whether servers are probed by the binary protocol.
     probes_binary: AtomicBool,
 }
@@ -224,13 +223,13 @@ impl SharedPool {
     }
 
     /// The protocol by which servers are probed.
-    pub(super) fn probe_protocol(&self) -> Protocol {
+    pub(crate) fn probe_protocol(&self) -> Protocol {
         if self.probes_binary.load(Ordering::Relaxed) { Protocol::Binary } else { Protocol::Text }
     }
 
     /// Notes that a server does not answer a login by `protocol`. The next probes use the other one: a memcached with passwords takes
     /// only one of them.
-    pub(super) fn probe_without(&self, protocol: Protocol) {
+    pub(crate) fn probe_without(&self, protocol: Protocol) {
         self.probes_binary.store(protocol == Protocol::Text, Ordering::Relaxed);
     }
 
@@ -240,17 +239,17 @@ impl SharedPool {
     }
 
     /// What the pool's own clients pass.
-    pub(super) fn frontend(&self) -> &Frontend {
+    pub(crate) fn frontend(&self) -> &Arc<Frontend> {
         &self.frontend
     }
 
     #[inline]
-    pub(super) fn hash(&self, key: &[u8]) -> u64 {
+    pub(crate) fn hash(&self, key: &[u8]) -> u64 {
         self.tracking.hasher.hash(0, key)
     }
 
     /// The id of a write by its number, in a thread. No UDP request has an id of the same protocol.
-    pub(super) fn write_id(&self, thread: u16, number: u64) -> WriteId {
+    pub(crate) fn write_id(&self, thread: u16, number: u64) -> WriteId {
         const PROTOCOL: u8 = 1;
         self.coherence().write_id(IpAddr::V4(Ipv4Addr::UNSPECIFIED), thread, number, PROTOCOL)
     }

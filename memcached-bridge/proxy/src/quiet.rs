@@ -5,7 +5,7 @@ use memcached_bridge::protocol::{Dialect, MetaFlags, Request, Verb};
 
 /// Which replies the client did not ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Quiet {
+pub(crate) enum Quiet {
     /// It wants each.
     No,
     /// None, not even errors: `noreply`.
@@ -22,7 +22,7 @@ const KEY_NOT_FOUND: u16 = 1;
 
 impl Quiet {
     /// What is not to be told of `request`. As memcached 1.6.18 does it.
-    pub(super) fn of(request: &Request<'_>) -> Quiet {
+    pub(crate) fn of(request: &Request<'_>) -> Quiet {
         if !request.quiet {
             return Quiet::No;
         }
@@ -37,7 +37,7 @@ impl Quiet {
     }
 
     /// Whether the client is not told of a reply that begins so.
-    pub(super) fn hides(self, reply: &[u8]) -> bool {
+    pub(crate) fn hides(self, reply: &[u8]) -> bool {
         match self {
             Quiet::No => false,
             Quiet::Always => true,
@@ -50,13 +50,13 @@ impl Quiet {
 
 /// A counter that is made if it is missing says so in spite of `q`, and nothing in a loud reply tells that it was made. And nobody
 /// here knows what `q` does beside an unknown flag. Such a command is sent as it is, with `mn` behind it.
-pub(super) fn needs_noop(request: &Request<'_>) -> bool {
+pub(crate) fn needs_noop(request: &Request<'_>) -> bool {
     let Dialect::Meta(flags) = request.dialect else { return false };
     request.quiet && (request.unknown.is_some() || request.verb == Verb::MetaArithmetic && flags.has(b'N'))
 }
 
 /// Appends the head of a text request that is `quiet` in its loud form.
-pub(super) fn push_loud(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8]) {
+pub(crate) fn push_loud(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8]) {
     let line = line(head);
     match request.dialect {
         Dialect::Meta(flags) => push_without_q(out, line, flags),
@@ -97,7 +97,7 @@ impl TrimSpaces for [u8] {
 }
 
 /// The opcode that asks the same as `opcode`, and for a reply in any case.
-pub(super) fn loud_opcode(opcode: u8) -> u8 {
+pub(crate) fn loud_opcode(opcode: u8) -> u8 {
     match opcode {
         0x09 => 0x00,
         0x0d => 0x0c,

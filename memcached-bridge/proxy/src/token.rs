@@ -9,28 +9,26 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::reply::MetaGetReply;
 use memcached_bridge::protocol::{Verb, render};
 
-use super::Proxy;
-use super::backend::BackendId;
-use super::in_flight::{InFlight, Owner, Writes};
+use crate::in_flight::{InFlight, Owner, Writes};
+use crate::servers::Servers;
+use crate::servers::backend::BackendId;
 
-impl Proxy {
-    /// Gives back what `fill` has won by its reply, over the connection that it came by.
-    pub(super) fn give_token_back(&mut self, id: BackendId, fill: &Fill, reply: MetaGetReply<'_>) {
-        let MetaGetReply::Hit { won: true, cas, .. } = reply else { return };
-        let Some(to) = self.backends.get_mut(id) else { return };
-        let pool = usize::from(to.server.pool);
-        // It changes the CAS: a write like any other.
-        if self.begin_numbered_write(pool, self.writes, fill.hash).is_err() {
-            return;
-        }
-        self.pools[pool].shared.coherence().recall(fill.hash, self.now);
-        let writes = Writes { first: self.writes, count: 1, hash: Some(fill.hash) };
-        self.writes += 1;
-        let Some(to) = self.backends.get_mut(id) else { return };
-        render::mark_stale(to.outgoing.tail(), &fill.key, cas);
-        let mut in_flight = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.now);
-        in_flight.writes = Some(writes);
-        self.post(id, in_flight);
-        self.pools[pool].counters.tokens_given_back += 1;
+/// Gives back what `fill` has won by its reply, over the connection that it came by.
+pub(crate) fn give_token_back(servers: &mut Servers, id: BackendId, fill: &Fill, reply: MetaGetReply<'_>) {
+    let MetaGetReply::Hit { won: true, cas, .. } = reply else { return };
+    let Some(to) = servers.backends.get_mut(id) else { return };
+    let pool = usize::from(to.server.pool);
+    // It changes the CAS: a write like any other.
+    if servers.begin_numbered_write(pool, servers.writes, fill.hash).is_err() {
+        return;
     }
+    servers.pools[pool].shared.coherence().recall(fill.hash, servers.now);
+    let writes = Writes { first: servers.writes, count: 1, hash: Some(fill.hash) };
+    servers.writes += 1;
+    let Some(to) = servers.backends.get_mut(id) else { return };
+    render::mark_stale(to.outgoing.tail(), &fill.key, cas);
+    let mut in_flight = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
+    in_flight.writes = Some(writes);
+    servers.post(id, in_flight);
+    servers.pools[pool].counters.tokens_given_back += 1;
 }

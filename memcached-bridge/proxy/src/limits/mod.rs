@@ -11,20 +11,18 @@
 mod progress;
 mod ttl;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::{Request, Verb};
 use node_part::limits::{Rate, TokenBucket};
 
+use crate::clients::client::ClientId;
+use crate::failure::Failure;
+use crate::{MAX_STALL, Proxy};
+
 pub use progress::{ENOUGH_BYTES, FIRST_REQUEST, Progress};
 pub use ttl::{MAX_TTL_SECONDS, MaxTtl};
-
-use super::client::{ClientId, Transmit};
-use super::failure::Failure;
-use super::request::Asked;
-use super::{MAX_STALL, Proxy};
 
 /// The limits of a pool. None unless told.
 #[derive(Clone, Copy, Debug)]
@@ -48,22 +46,15 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
-    pub(super) fn unix(&self, now: Nanos) -> u64 {
+    pub(crate) fn unix(&self, now: Nanos) -> u64 {
         self.unix_at_zero + now.0 / 1_000_000_000
     }
 }
 
 impl Proxy {
-    /// Has `bucket`, which other connections of the same client may share, limit the client's requests; none does without.
-    pub fn limit_client(&mut self, id: ClientId, bucket: Option<Arc<TokenBucket>>) {
-        if let Some(client) = self.clients.get_mut(id) {
-            client.bucket = bucket;
-        }
-    }
-
     /// Why the request that stands at the front of the client's input is not carried out, if it is beyond a limit. Asked
     /// again for the same request, it says the same and counts it once.
-    pub(super) fn beyond_limit(
+    pub(crate) fn beyond_limit(
         &mut self,
         id: ClientId,
         request: &Request<'_>,
@@ -73,13 +64,10 @@ impl Proxy {
         if std::mem::replace(&mut client.is_counted, true) {
             return None;
         }
-        let part = &mut self.pools[usize::from(client.pool)];
-        let frontend = match client.route {
-            None => part.shared.frontend(),
-            Some(route) => self.routes[usize::from(route)].shared.frontend(),
-        };
+        let (frontend, counters) =
+            (&client.frontend, &mut self.servers.pools[usize::from(client.pool)].counters);
         if frontend.limits.max_value.is_some_and(|most| value_len > most) {
-            part.counters.refused_too_large += 1;
+            counters.refused_too_large += 1;
             return Some(Failure::TooLarge);
         }
         if client.bucket.is_none() && frontend.bucket.is_none() {
@@ -87,38 +75,23 @@ impl Proxy {
         }
         let tokens = tokens(request);
         let lets_pass = |bucket: Option<&TokenBucket>| {
-            tokens == 0 || bucket.is_none_or(|bucket| bucket.take(tokens, self.now.0))
+            tokens == 0 || bucket.is_none_or(|bucket| bucket.take(tokens, self.servers.now.0))
         };
         if !lets_pass(client.bucket.as_deref()) {
-            part.counters.refused_client_rate += 1;
+            counters.refused_client_rate += 1;
             return Some(Failure::ClientRate);
         }
         if !lets_pass(frontend.bucket.as_ref()) {
-            part.counters.refused_pool_rate += 1;
+            counters.refused_pool_rate += 1;
             return Some(Failure::PoolRate);
         }
         None
     }
 
-    /// Refuses a request beyond a limit; its data block of `len` bytes is swallowed. Returns the length of its head.
-    pub(super) fn refuse_beyond_limit(
-        &mut self,
-        asked: &Asked<'_>,
-        len: usize,
-        failure: Failure,
-        sink: &mut dyn Transmit,
-    ) -> usize {
-        let client = &mut self.clients[asked.client];
-        client.swallow(len);
-        let place = client.ask();
-        self.refuse(asked, place, failure, sink);
-        asked.head.len()
-    }
-
     /// The head of `request` with a shorter life for its item, if it asks for a longer one than the pool allows.
-    pub(super) fn lower_ttl(&self, id: ClientId, request: &Request<'_>, head: &[u8]) -> Option<Vec<u8>> {
-        let limits = &self.frontend_of(&self.clients[id]).limits;
-        limits.max_ttl?.lower(request, head, limits.unix(self.now))
+    pub(crate) fn lower_ttl(&self, id: ClientId, request: &Request<'_>, head: &[u8]) -> Option<Vec<u8>> {
+        let limits = &self.clients[id].frontend.limits;
+        limits.max_ttl?.lower(request, head, limits.unix(self.servers.now))
     }
 }
 

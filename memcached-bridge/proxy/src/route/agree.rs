@@ -22,10 +22,11 @@ use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Ve
 use super::attempt::{Attempt, AttemptId, DestinationId};
 use super::balance::Rule;
 use super::warm::Step;
-use super::{RoutePart, form};
-use crate::backend::Backend;
+use super::{RoutePart, Router, Routes, form};
+use crate::clients::client::ClientId;
 use crate::in_flight::{InFlight, Owner, Writes};
-use crate::{ClientId, Proxy};
+use crate::servers::Servers;
+use crate::servers::backend::Backend;
 
 /// Keys that a thread deletes in a copy at each tick.
 const DELETED_AT_A_TICK: usize = 256;
@@ -48,31 +49,7 @@ impl Doubt {
     }
 }
 
-impl Proxy {
-    /// A number that changes when a write of `key` begins or ends in one of its copies. `None` while one is under way.
-    pub(super) fn agreement(&self, id: DestinationId, key: &[u8]) -> Option<u64> {
-        let mut sum = 0u64;
-        for (at, pool) in self.destination(id).copies().enumerate() {
-            if self.is_repeated(id, key, at) {
-                continue;
-            }
-            let part = &self.pools[usize::from(pool)];
-            // Without a cache nobody counts writes.
-            part.cache.as_ref()?;
-            let coherence = part.shared.coherence();
-            let stamp = coherence.stamp(&coherence.snapshot(self.now), part.shared.hash(key))?;
-            // Both only grow.
-            sum = sum.wrapping_add(stamp.bucket_epoch).wrapping_add(stamp.pool_epoch);
-        }
-        Some(sum)
-    }
-
-    /// Whether the copy in `pool` may have an old value of `key`.
-    pub(super) fn is_in_doubt(&self, id: DestinationId, key: &[u8], pool: u16) -> bool {
-        let shared = &self.pools[usize::from(pool)].shared;
-        self.is_balanced(id) && shared.tracking().doubts.has(shared.hash(key))
-    }
-
+impl Router<'_> {
     /// A write of `key` is about to leave for the copies in the pools `sent`. It was begun in the pools `begun`, in some perhaps twice. `decides` is the
     /// pool whose copy decides, and `replaces` says whether the write replaces the whole item.
     pub(super) fn doubt_others(
@@ -84,18 +61,18 @@ impl Proxy {
         sent: &[u16],
         replaces: bool,
     ) {
-        if !self.is_balanced(id) || self.is_without(id, Rule::Doubts) {
+        if !self.routes.is_balanced(id) || self.routes.is_without(id, Rule::Doubts) {
             return;
         }
-        let copies = self.copies_of(id, key);
+        let copies = self.routes.copies_of(self.servers, id, key);
         let under_way = |pool: u16| {
-            let shared = &self.pools[usize::from(pool)].shared;
+            let shared = &self.servers.pools[usize::from(pool)].shared;
             let own = begun.iter().filter(|other| **other == pool).count() as u64;
             shared.coherence().writes_under_way(shared.hash(key)) > own
         };
         let is_contested = copies.iter().any(|pool| under_way(*pool));
         for pool in copies {
-            let shared = &self.pools[usize::from(pool)].shared;
+            let shared = &self.servers.pools[usize::from(pool)].shared;
             let (doubts, hash) = (&shared.tracking().doubts, shared.hash(key));
             if !sent.contains(&pool) || is_contested && pool != decides {
                 doubts.add(hash, key);
@@ -107,18 +84,19 @@ impl Proxy {
 
     /// An attempt to write has left for one copy, and if it touches its key, for all.
     pub(super) fn doubt_if_contested(&self, id: AttemptId) {
-        let Some(attempt) = self.attempts.get(id).filter(|attempt| self.is_balanced(attempt.destination))
+        let Some(attempt) =
+            self.routes.attempts.get(id).filter(|attempt| self.routes.is_balanced(attempt.destination))
         else {
             return;
         };
         let destination = attempt.destination;
         let (Some(key), Some(decides)) =
-            (attempt.key(), self.destination(destination).chain_pool(attempt.at))
+            (attempt.key(), self.routes.destination(destination).chain_pool(attempt.at))
         else {
             return;
         };
-        let copies = self.copies_of(destination, &key);
-        let held = attempt.held.map(|_| self.destination(destination).pool);
+        let copies = self.routes.copies_of(self.servers, destination, &key);
+        let held = attempt.held.map(|_| self.routes.destination(destination).pool);
         let begun: Vec<u16> = match attempt.decides {
             true => held.into_iter().chain([decides]).collect(),
             false => copies.clone(),
@@ -126,24 +104,70 @@ impl Proxy {
         self.doubt_others(destination, &key, decides, &begun, &copies, false);
     }
 
+    /// A client's `flush_all` is counted in all pools of its route, and is about to leave for their servers.
+    pub(crate) fn flush_has_begun(&mut self, client: ClientId) {
+        let Some(route) = self.clients.get(client).and_then(|client| client.route) else { return };
+        if self.routes.shares_servers(&self.clients[client]) {
+            // A server gets the flush from each of its pools. The client's next write must not overtake one of them.
+            self.clients[client].is_apart = true;
+        }
+        let shared = &self.routes.table[usize::from(route)].shared;
+        if shared.is_balanced() {
+            shared.flushes.fetch_add(1, Ordering::AcqRel);
+            self.routes.heed_flushes(self.servers);
+        }
+    }
+}
+
+impl Routes {
+    /// A number that changes when a write of `key` begins or ends in one of its copies. `None` while one is under way.
+    pub(super) fn agreement(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u64> {
+        let mut sum = 0u64;
+        for (at, pool) in self.destination(id).copies().enumerate() {
+            if self.is_repeated(servers, id, key, at) {
+                continue;
+            }
+            let part = &servers.pools[usize::from(pool)];
+            // Without a cache nobody counts writes.
+            part.cache.as_ref()?;
+            let coherence = part.shared.coherence();
+            let stamp = coherence.stamp(&coherence.snapshot(servers.now), part.shared.hash(key))?;
+            // Both only grow.
+            sum = sum.wrapping_add(stamp.bucket_epoch).wrapping_add(stamp.pool_epoch);
+        }
+        Some(sum)
+    }
+
+    /// Whether the copy in `pool` may have an old value of `key`.
+    pub(super) fn is_in_doubt(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
+        let shared = &servers.pools[usize::from(pool)].shared;
+        self.is_balanced(id) && shared.tracking().doubts.has(shared.hash(key))
+    }
+
     /// Begins to hold a write that one copy decides.
-    pub(super) fn hold(&mut self, id: DestinationId, request: &Request<'_>) -> Option<Writes> {
+    pub(super) fn hold(
+        &mut self,
+        servers: &mut Servers,
+        id: DestinationId,
+        request: &Request<'_>,
+    ) -> Option<Writes> {
         if !self.is_balanced(id) {
             return None;
         }
         let pool = usize::from(self.destination(id).pool);
         let key = request.key()?;
-        self.begin_write_anyway(pool, request, &key).ok().flatten()
+        servers.begin_write_anyway(pool, request, &key).ok().flatten()
     }
 
     /// A write was lost on its way to a server, or its answer was: its key is in doubt there.
-    pub(crate) fn doubt_lost(&self, from: &Backend, entry: &InFlight, begins: u64) {
-        self.doubt_write(from, entry, begins, |_, _| true);
+    pub(crate) fn doubt_lost(&self, servers: &Servers, from: &Backend, entry: &InFlight, begins: u64) {
+        self.doubt_write(servers, from, entry, begins, |_, _| true);
     }
 
     /// The key of a write on its way to a copy is in doubt there if `is_doubtful` says so of its route and the key.
     fn doubt_write(
         &self,
+        servers: &Servers,
         from: &Backend,
         entry: &InFlight,
         begins: u64,
@@ -152,8 +176,8 @@ impl Proxy {
         let pool = from.server.pool;
         let Some(Writes { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
         let is_balanced = |(_, route): &(u16, &RoutePart)| route.shared.balanced.contains(&pool);
-        let Some((route, _)) = (0..).zip(&self.routes).find(is_balanced) else { return };
-        let doubts = &self.pools[usize::from(pool)].shared.tracking().doubts;
+        let Some((route, _)) = (0..).zip(&self.table).find(is_balanced) else { return };
+        let doubts = &servers.pools[usize::from(pool)].shared.tracking().doubts;
         let request = from.outgoing.range(begins, entry.end).map(|bytes| from.protocol.parse_head(bytes));
         match request {
             Some(Head::Complete { request, .. }) if request.key().is_some() => {
@@ -164,109 +188,82 @@ impl Proxy {
         }
     }
 
-    /// A client's `flush_all` is counted in all pools of its route, and is about to leave for their servers.
-    pub(crate) fn flush_has_begun(&mut self, client: ClientId) {
-        let Some(route) = self.clients.get(client).and_then(|client| client.route) else { return };
-        if self.shares_servers(client) {
-            // A server gets the flush from each of its pools. The client's next write must not overtake one of them.
-            self.clients[client].is_apart = true;
-        }
-        let shared = &self.routes[usize::from(route)].shared;
-        if shared.is_balanced() {
-            shared.flushes.fetch_add(1, Ordering::AcqRel);
-            self.heed_flushes();
-        }
-    }
-
     /// Doubts the keys of writes that are on their way while a thread flushes all: copies may carry out one before the other or after it. To be
     /// called before the answer to a write is read.
-    pub(crate) fn heed_flushes(&mut self) {
+    pub(crate) fn heed_flushes(&mut self, servers: &Servers) {
         let mut is_flushed = false;
-        for route in &mut self.routes {
+        for route in &mut self.table {
             let flushes = route.shared.flushes.load(Ordering::Acquire);
             is_flushed |= std::mem::replace(&mut route.flushes, flushes) != flushes;
         }
         if is_flushed {
-            for from in self.backends.values() {
+            for from in servers.backends.values() {
                 let follows = |route: u16, key: &[u8]| {
-                    let index = self.routes[usize::from(route)].shared.destination_of(key) as u16;
+                    let index = self.table[usize::from(route)].shared.destination_of(key) as u16;
                     let id = DestinationId { route, index };
-                    self.destination(id).chain_pool(self.first_up(id, key)) != Some(from.server.pool)
+                    self.destination(id).chain_pool(self.first_up(servers, id, key)) != Some(from.server.pool)
                 };
                 let mut begins = 0;
                 for entry in &from.in_flight {
                     let start = std::mem::replace(&mut begins, entry.end);
-                    self.doubt_write(from, entry, start, follows);
+                    self.doubt_write(servers, from, entry, start, follows);
                 }
             }
         }
     }
 
     /// Deletes keys in copies that may have old values of them.
-    pub(crate) fn settle_doubts(&mut self) {
-        for route in 0..self.routes.len() as u16 {
-            for pool in self.routes[usize::from(route)].shared.balanced.clone() {
-                let shared = &self.pools[usize::from(pool)].shared;
+    pub(crate) fn settle_doubts(&mut self, servers: &mut Servers) {
+        for route in 0..self.table.len() as u16 {
+            for pool in self.table[usize::from(route)].shared.balanced.clone() {
+                let shared = &servers.pools[usize::from(pool)].shared;
                 for key in shared.tracking().doubts.take(DELETED_AT_A_TICK) {
-                    let index = self.routes[usize::from(route)].shared.destination_of(&key) as u16;
-                    self.settle_doubt(DestinationId { route, index }, pool, key);
+                    let index = self.table[usize::from(route)].shared.destination_of(&key) as u16;
+                    self.settle_doubt(servers, DestinationId { route, index }, pool, key);
                 }
             }
         }
     }
 
-    fn settle_doubt(&mut self, destination: DestinationId, pool: u16, key: Arc<[u8]>) {
-        let shared = &self.pools[usize::from(pool)].shared;
+    fn settle_doubt(&mut self, servers: &mut Servers, destination: DestinationId, pool: u16, key: Arc<[u8]>) {
+        let shared = &servers.pools[usize::from(pool)].shared;
         let hash = shared.hash(&key);
         let doubt = Doubt { pool, hash, key, is_contested: false, is_deleted: false };
-        if self.is_down(pool, &doubt.key) || self.agreement(destination, &doubt.key).is_none() {
-            return self.keep_doubt(doubt);
+        if servers.is_down(pool, &doubt.key) || self.agreement(servers, destination, &doubt.key).is_none() {
+            return keep_doubt(servers, doubt);
         }
-        let home = self.home_in(pool, 0);
-        let server = self.pools[home.index()].ring.locate(&doubt.key);
+        let home = servers.home_in(pool, 0);
         let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
-        let Ok(backend) = self.lane(home, server, Protocol::Text) else { return self.keep_doubt(doubt) };
-        let Ok(writes) = self.begin_write_anyway(home.index(), &request, &doubt.key) else {
-            return self.keep_doubt(doubt);
+        let Ok(backend) = servers.lane_of(home, &doubt.key, Protocol::Text) else {
+            return keep_doubt(servers, doubt);
         };
-        let is_contested = self.pools[home.index()].shared.coherence().writes_under_way(hash) > 1;
-        let Some(to) = self.backends.get_mut(backend) else { return self.keep_doubt(doubt) };
+        let Ok(writes) = servers.begin_write_anyway(home.index(), &request, &doubt.key) else {
+            return keep_doubt(servers, doubt);
+        };
+        let is_contested = servers.pools[home.index()].shared.coherence().writes_under_way(hash) > 1;
+        let Some(to) = servers.backends.get_mut(backend) else { return keep_doubt(servers, doubt) };
         form::push_delete(to.outgoing.tail(), &doubt.key, None);
-        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.now);
-        let attempt = self.attempts.insert(Attempt {
-            to: Owner::Nobody,
-            client: ClientId::default(),
-            destination,
-            at: 0,
-            lane: 0,
-            protocol: Protocol::Text,
-            bytes: Vec::new(),
-            like,
-            leads_on: false,
-            decides: false,
-            reply: Vec::new(),
-            step: Step::Settle(Doubt { is_contested, ..doubt }),
-            elsewhere: None,
-            held: None,
-        });
-        self.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..like });
+        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
+        let step = Step::Settle(Doubt { is_contested, ..doubt });
+        let attempt = self.attempts.insert(Attempt::new(destination, like, step));
+        servers.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..like });
     }
 
     /// The copy has answered the delete of a key that was in doubt.
-    pub(super) fn doubt_answered(&mut self, id: AttemptId) {
+    pub(super) fn doubt_answered(&mut self, servers: &mut Servers, id: AttemptId) {
         let Some(attempt) = self.attempts.get_mut(id) else { return };
         if let Step::Settle(doubt) = &attempt.step
             && doubt.is_deleted
             && !doubt.is_contested
         {
-            self.pools[usize::from(doubt.pool)].shared.tracking().doubts.settled(doubt.hash);
+            servers.pools[usize::from(doubt.pool)].shared.tracking().doubts.settled(doubt.hash);
             attempt.step = Step::Ask;
         }
-        self.forget_attempt(id);
+        self.forget_attempt(servers, id);
     }
+}
 
-    /// The key has to be deleted later.
-    pub(super) fn keep_doubt(&self, Doubt { pool, hash, key, .. }: Doubt) {
-        self.pools[usize::from(pool)].shared.tracking().doubts.put_back(hash, key);
-    }
+/// The key has to be deleted later.
+pub(super) fn keep_doubt(servers: &Servers, Doubt { pool, hash, key, .. }: Doubt) {
+    servers.pools[usize::from(pool)].shared.tracking().doubts.put_back(hash, key);
 }

@@ -8,21 +8,21 @@
 //! begun. Whatever a server answers is an answer; only a miss leads on, where that is configured.
 
 use memcached_bridge::protocol::delimit::{Kind, Piece, Shape};
-use memcached_bridge::protocol::{Class, Head, Protocol, Request};
+use memcached_bridge::protocol::{Head, Protocol, Request};
 
-use super::Destination;
+use super::agree::keep_doubt;
 use super::balance::Elsewhere;
-use super::form::{self, Effect};
+use super::counters::RouteCounters;
+use super::form::Effect;
 use super::warm::Step;
-use crate::Proxy;
-use crate::answered::renamed;
-use crate::backend::BackendId;
-use crate::client::{ClientId, Transmit};
+use super::{Destination, Router, Routes, form};
+use crate::asked::Asked;
+use crate::clients::client::ClientId;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Writes};
-use crate::keyed::{push_head, shape};
-use crate::quiet::{self, Quiet};
-use crate::request::Asked;
+use crate::in_flight::{InFlight, Owner, Writes, renamed};
+use crate::quiet::Quiet;
+use crate::servers::Servers;
+use crate::servers::backend::BackendId;
 
 slotmap::new_key_type! {
     /// A request that may be asked elsewhere.
@@ -67,11 +67,31 @@ pub(crate) struct Attempt {
 pub(crate) enum Arrived {
     /// It is for this owner.
     Passes(Owner),
-    /// It was kept; with the last piece the attempt [goes on](Proxy::attempt_goes_on).
+    /// It was kept; with the last piece the attempt [goes on](Router::attempt_goes_on).
     Kept,
 }
 
 impl Attempt {
+    /// Returns an attempt of the node's own, in text, that is not sent yet.
+    pub(super) fn new(destination: DestinationId, like: InFlight, step: Step) -> Self {
+        Self {
+            to: Owner::Nobody,
+            client: ClientId::default(),
+            destination,
+            at: 0,
+            lane: 0,
+            protocol: Protocol::Text,
+            bytes: Vec::new(),
+            like,
+            leads_on: false,
+            decides: false,
+            reply: Vec::new(),
+            step,
+            elsewhere: None,
+            held: None,
+        }
+    }
+
     pub(super) fn key(&self) -> Option<Vec<u8>> {
         match self.protocol.parse_head(&self.bytes) {
             Head::Complete { request, .. } => request.key().map(|key| key.to_vec()),
@@ -104,51 +124,16 @@ impl Destination {
     }
 }
 
-impl Proxy {
-    pub(crate) fn destination(&self, id: DestinationId) -> &Destination {
-        &self.routes[usize::from(id.route)].shared.destinations[usize::from(id.index)]
-    }
-
-    pub(super) fn route_counters(&mut self, id: DestinationId) -> &mut super::RouteCounters {
-        &mut self.routes[usize::from(id.route)].counters
-    }
-
-    /// Whether the server of `key` in `pool` is known to be down.
-    pub(super) fn is_down(&self, pool: u16, key: &[u8]) -> bool {
-        let part = &self.pools[usize::from(pool)];
-        let server = usize::from(part.ring.locate(key).0);
-        !part.shared.health().is_up(server) || part.is_paused(server, self.now)
-    }
-
-    /// Which of the destination's pools is to be asked first for `key`: the first if all are down. Copies that may have an old value come last.
-    pub(crate) fn first_up(&self, id: DestinationId, key: &[u8]) -> usize {
-        let chain = || self.destination(id).chain().enumerate();
-        let is_up = |(at, pool)| !self.is_down(pool, key) && !self.is_repeated(id, key, at);
-        let is_sure = |(at, pool)| is_up((at, pool)) && !self.is_in_doubt(id, key, pool);
-        chain().position(is_sure).or_else(|| chain().position(is_up)).unwrap_or(0)
-    }
-
+impl Router<'_> {
     /// An attempt to have `asked` answered. It is not sent yet.
-    pub(crate) fn attempt(&mut self, asked: &Asked<'_>, destination: DestinationId, to: Owner) -> AttemptId {
-        let request = &asked.request;
-        let mut like = InFlight::new(Owner::Nobody, request.verb, shape(request), self.now);
-        (like.quiet, like.tag) = (Quiet::of(request), asked.tag());
-        like.repeatable = request.class() == Class::Read;
-        let mut bytes = self.commons.spares.take();
-        if request.quiet && quiet::needs_noop(request) {
-            (like.shape, like.quiet) = (Shape::MetaThenNoop, Quiet::No);
-            bytes.extend_from_slice(asked.head);
-            bytes.extend_from_slice(asked.block);
-            bytes.extend_from_slice(b"mn\r\n");
-        } else {
-            push_head(&mut bytes, asked);
-            bytes.extend_from_slice(asked.block);
-        }
-        self.attempt_of(asked, destination, to, bytes, like)
+    pub(super) fn attempt(&mut self, asked: &Asked<'_>, destination: DestinationId, to: Owner) -> AttemptId {
+        let mut bytes = self.routes.spares.take();
+        asked.push(&mut bytes);
+        self.attempt_of(asked, destination, to, bytes, asked.in_flight(Owner::Nobody, self.servers.now))
     }
 
     /// The same with `bytes` in place of the request's own.
-    pub(crate) fn attempt_of(
+    pub(super) fn attempt_of(
         &mut self,
         asked: &Asked<'_>,
         destination: DestinationId,
@@ -158,26 +143,108 @@ impl Proxy {
     ) -> AttemptId {
         let lane = self.clients[asked.client].lane;
         let (client, protocol) = (asked.client, asked.protocol());
-        let (at, leads_on, reply, step) = (0, false, Vec::new(), Step::Ask);
-        let decides = self.has_legs(destination) && Effect::of(&asked.request) == Effect::Decides;
-        let held = if decides { self.hold(destination, &asked.request) } else { None };
-        let attempt = Attempt {
-            to,
-            client,
-            destination,
-            at,
-            lane,
-            protocol,
-            bytes,
-            like,
-            leads_on,
-            decides,
-            reply,
-            step,
-            elsewhere: None,
-            held,
-        };
-        self.attempts.insert(attempt)
+        let decides = self.routes.has_legs(destination) && Effect::of(&asked.request) == Effect::Decides;
+        let held = if decides { self.routes.hold(self.servers, destination, &asked.request) } else { None };
+        let new = Attempt::new(destination, like, Step::Ask);
+        self.routes.attempts.insert(Attempt { to, client, lane, protocol, bytes, decides, held, ..new })
+    }
+
+    /// The reply that led on is all there.
+    pub(crate) fn attempt_goes_on(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        if attempt.step.is_warming() {
+            return self.warming_goes_on(id);
+        }
+        if matches!(attempt.step, Step::Settle(_)) {
+            return self.routes.doubt_answered(self.servers, id);
+        }
+        if attempt.elsewhere.take().is_some() {
+            return self.ask_deciding_copy(id);
+        }
+        let Some(attempt) = self.routes.attempts.get(id) else { return };
+        if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
+            return self.follow(id);
+        }
+        if self.routes.destination(attempt.destination).warm_from.is_some() {
+            if !self.routes.fetch(self.servers, id) {
+                self.settle_for_kept(id);
+            }
+            return;
+        }
+        let (next, destination) = (attempt.at + 1, attempt.destination);
+        match self.routes.ask_from(self.servers, id, Some(next)) {
+            Ok(_) => self.routes.counters(destination).missed_over += 1,
+            Err(_) => self.settle_for_kept(id),
+        }
+    }
+
+    /// The reply that was kept is the answer after all.
+    pub(super) fn settle_for_kept(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.forget_attempt(self.servers, id) else { return };
+        let bytes = attempt.reply_as_asked();
+        let kind = if attempt.like.shape == Shape::Items { Kind::End } else { Kind::Status };
+        let hidden = attempt.like.quiet != Quiet::No && attempt.like.quiet.hides(&bytes);
+        let front = InFlight { owner: attempt.to, hidden, begun: true, ..attempt.like };
+        let piece = Piece { len: bytes.len(), kind, within_item: false, last: true };
+        self.clients.pass_piece(&front, &piece, &bytes, self.sink);
+        self.routes.spares.put(bytes);
+    }
+
+    /// A server will not answer an attempt. Returns whether it is asked elsewhere; if not, the failure is for its owner.
+    pub(crate) fn attempt_failed(
+        &mut self,
+        id: AttemptId,
+        entry: &InFlight,
+        failure: Failure,
+    ) -> Result<(), Owner> {
+        self.routes.note_answer(self.servers, id, entry.sent);
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return Ok(()) };
+        let (to, client, destination) = (attempt.to, attempt.client, attempt.destination);
+        // After another copy the one that decides is asked.
+        let next = if attempt.elsewhere.take().is_some() { None } else { Some(attempt.at + 1) };
+        let nobody_waits = !self.clients.table.contains_key(client);
+        if attempt.step.is_warming() {
+            self.warming_failed(id);
+            return Ok(());
+        }
+        // What may have been done is not done twice: the next copy would pass it on to this one.
+        let may_be_done = attempt.decides && failure != Failure::Unreachable;
+        let begun = entry.begun && !attempt.leads_on;
+        if nobody_waits || begun || may_be_done {
+            self.routes.forget_attempt(self.servers, id);
+            return if nobody_waits { Ok(()) } else { Err(to) };
+        }
+        if self.routes.ask_from(self.servers, id, next).is_ok() {
+            self.routes.counters(destination).failed_over += 1;
+            return Ok(());
+        }
+        self.routes.counters(destination).out_of_pools += 1;
+        let has_kept = self.routes.attempts.get(id).is_some_and(|attempt| !attempt.reply.is_empty());
+        if has_kept {
+            // A miss that was not believed is still an answer.
+            self.settle_for_kept(id);
+            return Ok(());
+        }
+        self.routes.forget_attempt(self.servers, id);
+        Err(to)
+    }
+}
+
+impl Routes {
+    pub(crate) fn destination(&self, id: DestinationId) -> &Destination {
+        &self.table[usize::from(id.route)].shared.destinations[usize::from(id.index)]
+    }
+
+    pub(super) fn counters(&mut self, id: DestinationId) -> &mut RouteCounters {
+        &mut self.table[usize::from(id.route)].counters
+    }
+
+    /// Which of the destination's pools is to be asked first for `key`: the first if all are down. Copies that may have an old value come last.
+    pub(crate) fn first_up(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> usize {
+        let chain = || self.destination(id).chain().enumerate();
+        let is_up = |(at, pool)| !servers.is_down(pool, key) && !self.is_repeated(servers, id, key, at);
+        let is_sure = |(at, pool)| is_up((at, pool)) && !self.is_in_doubt(servers, id, key, pool);
+        chain().position(is_sure).or_else(|| chain().position(is_up)).unwrap_or(0)
     }
 
     /// Whose the attempt's reply is.
@@ -187,10 +254,15 @@ impl Proxy {
 
     /// Asks the destination's pools in turn until one can be: from the one at `from` on, or from the first that is not known
     /// to be down. Returns which it was; if there is none the attempt is left as it was.
-    pub(crate) fn ask_from(&mut self, id: AttemptId, from: Option<usize>) -> Result<usize, Failure> {
+    pub(super) fn ask_from(
+        &mut self,
+        servers: &mut Servers,
+        id: AttemptId,
+        from: Option<usize>,
+    ) -> Result<usize, Failure> {
         let Some(attempt) = self.attempts.get_mut(id) else { return Err(Failure::Unreachable) };
         let bytes = std::mem::take(&mut attempt.bytes);
-        let asked = self.ask_in_turn(id, &bytes, from);
+        let asked = self.ask_in_turn(servers, id, &bytes, from);
         if let Some(attempt) = self.attempts.get_mut(id) {
             attempt.bytes = bytes;
             attempt.at = asked.unwrap_or(attempt.at);
@@ -198,25 +270,31 @@ impl Proxy {
         asked
     }
 
-    fn ask_in_turn(&mut self, id: AttemptId, bytes: &[u8], from: Option<usize>) -> Result<usize, Failure> {
+    fn ask_in_turn(
+        &mut self,
+        servers: &mut Servers,
+        id: AttemptId,
+        bytes: &[u8],
+        from: Option<usize>,
+    ) -> Result<usize, Failure> {
         let Some(attempt) = self.attempts.get(id) else { return Err(Failure::Unreachable) };
         let &Attempt { destination, lane, protocol, like, .. } = attempt;
         let Head::Complete { request, consumed, .. } = protocol.parse_head(bytes) else {
             return Err(Failure::Unreachable);
         };
         let Some(key) = request.key() else { return Err(Failure::Unreachable) };
-        let first = from.unwrap_or_else(|| self.first_up(destination, &key));
+        let first = from.unwrap_or_else(|| self.first_up(servers, destination, &key));
         let mut why = Failure::Unreachable;
         for at in first.. {
             let Some(pool) = self.destination(destination).chain_pool(at) else { break };
             // The first is asked even if all are down: somebody has to find out that it is back.
-            let is_known_to_be_down = (at > first || from.is_some()) && self.is_down(pool, &key);
-            if is_known_to_be_down || self.is_repeated(destination, &key, at) {
+            let is_known_to_be_down = (at > first || from.is_some()) && servers.is_down(pool, &key);
+            if is_known_to_be_down || self.is_repeated(servers, destination, &key, at) {
                 continue;
             }
             let to = Leg { pool, lane, protocol, at };
             let parts = bytes.split_at(consumed);
-            match self.post_leg(to, destination, Owner::Attempt(id), &request, &key, parts, like) {
+            match self.post_leg(servers, to, destination, Owner::Attempt(id), &request, &key, parts, like) {
                 Ok(_) => return Ok(at),
                 Err(failure) => why = failure,
             }
@@ -228,6 +306,7 @@ impl Proxy {
     #[expect(clippy::too_many_arguments, reason = "a request, where it goes, and whose it is")]
     pub(super) fn post_leg(
         &mut self,
+        servers: &mut Servers,
         to: Leg,
         destination: DestinationId,
         owner: Owner,
@@ -236,35 +315,34 @@ impl Proxy {
         (head, rest): (&[u8], &[u8]),
         like: InFlight,
     ) -> Result<BackendId, Failure> {
-        let home = self.home_in(to.pool, to.lane);
-        let server = self.pools[home.index()].ring.locate(key);
-        let backend = self.lane(home, server, to.protocol)?;
-        let writes = self.begin_write(home.index(), request, key)?;
-        let lowered = self.short_lived(destination, to.at, request, head);
-        if let Some(backend) = self.backends.get_mut(backend) {
-            let out = backend.outgoing.tail();
+        let home = servers.home_in(to.pool, to.lane);
+        let backend = servers.lane_of(home, key, to.protocol)?;
+        let writes = servers.begin_write(home.index(), request, key)?;
+        let lowered = self.short_lived(servers, destination, to.at, request, head);
+        servers.send(backend, InFlight { owner, writes, sent: servers.now, ..like }, |out| {
             out.extend_from_slice(lowered.as_deref().unwrap_or(head));
             out.extend_from_slice(rest);
-        }
-        self.post(backend, InFlight { owner, writes, sent: self.now, ..like });
+        });
         Ok(backend)
     }
 
     /// The head of `request` with a shorter life for its item, if it goes to a pool that is failed over to.
     pub(crate) fn short_lived(
         &self,
+        servers: &Servers,
         id: DestinationId,
         at: usize,
         request: &Request<'_>,
         head: &[u8],
     ) -> Option<Vec<u8>> {
         let ttl = self.destination(id).failover_ttl.filter(|_| at > self.destination(id).replicas.len())?;
-        ttl.lower(request, head, self.routes[usize::from(id.route)].shared.frontend().limits.unix(self.now))
+        ttl.lower(request, head, self.table[usize::from(id.route)].shared.frontend().limits.unix(servers.now))
     }
 
     /// A piece of the reply to an attempt has come.
     pub(crate) fn attempt_arrived(
         &mut self,
+        servers: &mut Servers,
         id: AttemptId,
         front: &InFlight,
         begins: bool,
@@ -276,10 +354,11 @@ impl Proxy {
             return Arrived::Kept;
         }
         if piece.last {
-            self.note_answer(id, front.sent);
+            self.note_answer(servers, id, front.sent);
         }
         let Some(attempt) = self.attempts.get(id) else { return Arrived::Passes(Owner::Nobody) };
-        let leads_on = if begins { self.leads_on(attempt, front, piece, bytes) } else { attempt.leads_on };
+        let leads_on =
+            if begins { self.leads_on(servers, attempt, front, piece, bytes) } else { attempt.leads_on };
         let Some(attempt) = self.attempts.get_mut(id) else { return Arrived::Passes(Owner::Nobody) };
         attempt.leads_on = leads_on;
         if leads_on {
@@ -291,15 +370,22 @@ impl Proxy {
         }
         let to = attempt.to;
         if piece.last {
-            self.forget_attempt(id);
+            self.forget_attempt(servers, id);
         }
         Arrived::Passes(to)
     }
 
     /// Whether a reply that begins so is not the last word.
-    fn leads_on(&self, attempt: &Attempt, front: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
+    fn leads_on(
+        &self,
+        servers: &Servers,
+        attempt: &Attempt,
+        front: &InFlight,
+        piece: &Piece,
+        bytes: &[u8],
+    ) -> bool {
         if let Some(elsewhere) = attempt.elsewhere {
-            return !self.is_agreed(attempt, elsewhere, front, piece, bytes);
+            return !self.is_agreed(servers, attempt, elsewhere, front, piece, bytes);
         }
         if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, bytes) {
             return true;
@@ -314,96 +400,16 @@ impl Proxy {
             && form::is_miss(front, piece, bytes)
     }
 
-    /// The reply that led on is all there.
-    pub(crate) fn attempt_goes_on(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
-        if attempt.step.is_warming() {
-            return self.warming_goes_on(id, sink);
-        }
-        if matches!(attempt.step, Step::Settle(_)) {
-            return self.doubt_answered(id);
-        }
-        if attempt.elsewhere.take().is_some() {
-            return self.ask_deciding_copy(id, sink);
-        }
-        let Some(attempt) = self.attempts.get(id) else { return };
-        if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
-            return self.follow(id, sink);
-        }
-        if self.destination(attempt.destination).warm_from.is_some() {
-            if !self.fetch(id) {
-                self.settle_for_kept(id, sink);
-            }
-            return;
-        }
-        let (next, destination) = (attempt.at + 1, attempt.destination);
-        match self.ask_from(id, Some(next)) {
-            Ok(_) => self.route_counters(destination).missed_over += 1,
-            Err(_) => self.settle_for_kept(id, sink),
-        }
-    }
-
-    /// The reply that was kept is the answer after all.
-    pub(super) fn settle_for_kept(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.forget_attempt(id) else { return };
-        let bytes = attempt.reply_as_asked();
-        let kind = if attempt.like.shape == Shape::Items { Kind::End } else { Kind::Status };
-        let hidden = attempt.like.quiet != Quiet::No && attempt.like.quiet.hides(&bytes);
-        let front = InFlight { owner: attempt.to, hidden, begun: true, ..attempt.like };
-        self.pass_on_kept(&front, kind, &bytes, sink);
-        self.commons.spares.put(bytes);
-    }
-
-    /// A server will not answer an attempt. Returns whether it is asked elsewhere; if not, the failure is for its owner.
-    pub(crate) fn attempt_failed(
-        &mut self,
-        id: AttemptId,
-        entry: &InFlight,
-        failure: Failure,
-        sink: &mut dyn Transmit,
-    ) -> Result<(), Owner> {
-        self.note_answer(id, entry.sent);
-        let Some(attempt) = self.attempts.get_mut(id) else { return Ok(()) };
-        let (to, client, destination) = (attempt.to, attempt.client, attempt.destination);
-        // After another copy the one that decides is asked.
-        let next = if attempt.elsewhere.take().is_some() { None } else { Some(attempt.at + 1) };
-        let nobody_waits = !self.clients.contains_key(client);
-        if attempt.step.is_warming() {
-            self.warming_failed(id, sink);
-            return Ok(());
-        }
-        // What may have been done is not done twice: the next copy would pass it on to this one.
-        let may_be_done = attempt.decides && failure != Failure::Unreachable;
-        let begun = entry.begun && !attempt.leads_on;
-        if nobody_waits || begun || may_be_done {
-            self.forget_attempt(id);
-            return if nobody_waits { Ok(()) } else { Err(to) };
-        }
-        if self.ask_from(id, next).is_ok() {
-            self.route_counters(destination).failed_over += 1;
-            return Ok(());
-        }
-        self.route_counters(destination).out_of_pools += 1;
-        let has_kept = self.attempts.get(id).is_some_and(|attempt| !attempt.reply.is_empty());
-        if has_kept {
-            // A miss that was not believed is still an answer.
-            self.settle_for_kept(id, sink);
-            return Ok(());
-        }
-        self.forget_attempt(id);
-        Err(to)
-    }
-
-    pub(crate) fn forget_attempt(&mut self, id: AttemptId) -> Option<Attempt> {
+    pub(crate) fn forget_attempt(&mut self, servers: &mut Servers, id: AttemptId) -> Option<Attempt> {
         let mut attempt = self.attempts.remove(id)?;
         self.warming -= usize::from(attempt.step.is_warming());
         if let Some(held) = attempt.held.take() {
-            self.end_writes(usize::from(self.destination(attempt.destination).pool), held);
+            servers.end_writes(usize::from(self.destination(attempt.destination).pool), held);
         }
         if let Step::Settle(doubt) = std::mem::take(&mut attempt.step) {
-            self.keep_doubt(doubt);
+            keep_doubt(servers, doubt);
         }
-        self.commons.spares.put(std::mem::take(&mut attempt.bytes));
+        self.spares.put(std::mem::take(&mut attempt.bytes));
         Some(attempt)
     }
 }

@@ -29,14 +29,15 @@ use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::delimit::{Piece, Shape};
 use memcached_bridge::protocol::{Class, Dialect, Protocol, Request, Verb};
+use memcached_bridge::random::Random;
 use slotmap::SecondaryMap;
 
 use super::attempt::{Attempt, AttemptId, DestinationId};
-use super::{Reads, form};
-use crate::client::{Transmit, Wait};
+use super::{Reads, Router, Routes, form};
+use crate::asked::Asked;
+use crate::clients::client::{ClientId, Wait};
 use crate::in_flight::{InFlight, Place};
-use crate::request::Asked;
-use crate::{ClientId, Proxy};
+use crate::servers::Servers;
 
 /// How long a slow answer counts: after this time its weight is a third.
 const MEMORY: Duration = Duration::from_millis(250);
@@ -79,7 +80,7 @@ pub(crate) struct Balance {
     paces: Vec<Vec<Pace>>,
     /// By client: its requests for keys with copies that are not answered yet, and maybe some that are.
     asked: SecondaryMap<ClientId, Vec<Outstanding>>,
-    random: u64,
+    random: Random,
     #[cfg(test)]
     pub(crate) without: Option<Rule>,
 }
@@ -98,7 +99,7 @@ struct Outstanding {
 pub(super) struct Elsewhere {
     /// The place of the copy's pool in the chain of its destination.
     pub(super) at: usize,
-    /// What [`Proxy::agreement`] said when the read left.
+    /// What [`Routes::agreement`] said when the read left.
     agreement: u64,
 }
 
@@ -117,40 +118,21 @@ impl Balance {
         Self {
             paces,
             asked: SecondaryMap::new(),
-            random: seed | 1,
+            random: Random(seed),
             #[cfg(test)]
             without: None,
         }
     }
 
-    /// Two different numbers below `bound`, which is at least 2 (xorshift64*, Vigna 2016).
+    /// Two different numbers below `bound`, which is at least 2.
     fn two_below(&mut self, bound: usize) -> (usize, usize) {
-        self.random ^= self.random >> 12;
-        self.random ^= self.random << 25;
-        self.random ^= self.random >> 27;
-        let random = (self.random.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32) as usize;
+        let random = self.random.word() as usize;
         let first = random % bound;
         (first, (first + 1 + random / bound % (bound - 1)) % bound)
     }
 }
 
-impl Proxy {
-    /// Whether reads of a destination go to the copy that answers fastest.
-    pub(super) fn is_balanced(&self, id: DestinationId) -> bool {
-        self.destination(id).reads == Reads::Fastest
-    }
-
-    #[cfg(test)]
-    pub(super) fn is_without(&self, id: DestinationId, rule: Rule) -> bool {
-        self.routes[usize::from(id.route)].balance.without == Some(rule)
-    }
-
-    #[cfg(not(test))]
-    #[expect(clippy::unused_self, reason = "tests look there")]
-    pub(super) fn is_without(&self, _: DestinationId, _: Rule) -> bool {
-        false
-    }
-
+impl Router<'_> {
     /// Chooses the copy that answers a read. `None` if that is the copy that decides.
     pub(super) fn elsewhere(
         &mut self,
@@ -158,17 +140,19 @@ impl Proxy {
         key: &[u8],
         id: DestinationId,
     ) -> Option<Elsewhere> {
-        if !self.is_balanced(id) || !is_same_everywhere(&asked.request) {
+        if !self.routes.is_balanced(id) || !is_same_everywhere(&asked.request) {
             return None;
         }
-        let agreement = self.agreement(id, key)?;
-        let copies = self.destination(id).copies().enumerate();
+        let agreement = self.routes.agreement(self.servers, id, key)?;
+        let copies = self.routes.destination(id).copies().enumerate();
         let can_answer = |&(at, pool): &(usize, u16)| {
-            !self.is_down(pool, key) && !self.is_repeated(id, key, at) && !self.is_in_doubt(id, key, pool)
+            !self.servers.is_down(pool, key)
+                && !self.routes.is_repeated(self.servers, id, key, at)
+                && !self.routes.is_in_doubt(self.servers, id, key, pool)
         };
         let copies: ArrayVec<(usize, u16), MAX_COPIES> = copies.filter(can_answer).take(MAX_COPIES).collect();
         let &(decides, _) = copies.first()?;
-        let number = self.key_number(id, key);
+        let number = self.routes.key_number(self.servers, id, key);
         let waiting = self.clients[asked.client].waiting();
         let outstanding = self.outstanding(asked.client, id.route);
         // Requests that are not listed may be for this key, too.
@@ -176,79 +160,31 @@ impl Proxy {
         if copies.len() < 2 || may_overtake {
             return None;
         }
-        let (one, other) = self.balance_mut(id).two_below(copies.len());
+        let (one, other) = self.routes.balance_mut(id).two_below(copies.len());
         let lane = self.clients[asked.client].lane;
-        let cost = |index: usize| self.cost(id, key, copies[index].1, lane, asked.protocol());
+        let cost =
+            |index: usize| self.routes.cost(self.servers, id, key, copies[index].1, lane, asked.protocol());
         let (at, _) = copies[if cost(one) <= cost(other) { one } else { other }];
         (at != decides).then_some(Elsewhere { at, agreement })
     }
 
-    /// What it costs to ask a copy.
-    fn cost(&self, id: DestinationId, key: &[u8], pool: u16, lane: u8, protocol: Protocol) -> f64 {
-        let home = self.home_in(pool, lane);
-        let part = &self.pools[home.index()];
-        let server = usize::from(part.ring.locate(key).0);
-        let connection = part.servers[server].open_lane(protocol, home.lane);
-        let waiting = connection.and_then(|id| self.backends.get(id)).map_or(0, |to| to.in_flight.len());
-        let pace = &self.routes[usize::from(id.route)].balance.paces[home.index()][server];
-        pace.at(self.now).max(SHORT.as_nanos() as f64) * (waiting + 1) as f64
-    }
-
-    fn note_pace(&mut self, id: DestinationId, key: &[u8], pool: u16, sent: Nanos) {
-        let (now, pool) = (self.now, usize::from(pool));
-        let server = usize::from(self.pools[pool].ring.locate(key).0);
-        self.balance_mut(id).paces[pool][server].took(now.since(sent).as_nanos() as f64, now);
-    }
-
-    /// The server that an attempt has asked has answered it, or has not in time. The request was sent at `sent`.
-    pub(super) fn note_answer(&mut self, id: AttemptId, sent: Nanos) {
-        let Some(attempt) = self.attempts.get(id) else { return };
-        let (destination, at) = (attempt.destination, attempt.at);
-        if !self.is_balanced(destination) || !attempt.like.repeatable {
-            return;
-        }
-        let pool = self.destination(destination).chain_pool(at);
-        if let (Some(key), Some(pool)) = (attempt.key(), pool) {
-            self.note_pace(destination, &key, pool, sent);
-        }
-    }
-
     /// Another copy's answer did not count.
-    pub(super) fn ask_deciding_copy(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(destination) = self.attempts.get(id).map(|attempt| attempt.destination) else { return };
-        self.route_counters(destination).read_again += 1;
-        if self.ask_from(id, None).is_err() {
-            self.settle_for_kept(id, sink);
-        }
-    }
-
-    /// Whether the answer of another copy is what the deciding copy would say.
-    pub(super) fn is_agreed(
-        &self,
-        attempt: &Attempt,
-        elsewhere: Elsewhere,
-        front: &InFlight,
-        piece: &Piece,
-        bytes: &[u8],
-    ) -> bool {
-        let destination = attempt.destination;
-        let (Some(key), Some(pool)) = (attempt.key(), self.destination(destination).chain_pool(attempt.at))
-        else {
-            return false;
+    pub(super) fn ask_deciding_copy(&mut self, id: AttemptId) {
+        let Some(destination) = self.routes.attempts.get(id).map(|attempt| attempt.destination) else {
+            return;
         };
-        let is_unwritten = self.agreement(destination, &key) == Some(elsewhere.agreement);
-        (is_unwritten || self.is_without(destination, Rule::Agreement))
-            && !self.is_in_doubt(destination, &key, pool)
-            && !form::is_miss(front, piece, bytes)
-            && !(front.shape != Shape::Items && is_stale(bytes))
+        self.routes.counters(destination).read_again += 1;
+        if self.routes.ask_from(self.servers, id, None).is_err() {
+            self.settle_for_kept(id);
+        }
     }
 
     /// Whether a client's request for `key` has to wait until an earlier one is answered.
     pub(super) fn must_wait_for_copy(&mut self, client: ClientId, id: DestinationId, key: &[u8]) -> bool {
-        if !self.is_balanced(id) {
+        if !self.routes.is_balanced(id) {
             return false;
         }
-        let key = self.key_number(id, key);
+        let key = self.routes.key_number(self.servers, id, key);
         self.must_wait_for(client, id.route, |other| other.key == key)
     }
 
@@ -259,7 +195,7 @@ impl Proxy {
         if route.is_none() || request.class() != Class::WriteAll && request.keys().nth(1).is_none() {
             return false;
         }
-        let balanced = route.filter(|route| self.routes[usize::from(*route)].shared.is_balanced());
+        let balanced = route.filter(|route| self.routes.table[usize::from(*route)].shared.is_balanced());
         balanced.is_some_and(|route| self.must_wait_for(client, route, |_| true))
     }
 
@@ -280,8 +216,8 @@ impl Proxy {
         key: &[u8],
         is_elsewhere: bool,
     ) {
-        if self.is_balanced(id) {
-            let key = self.key_number(id, key);
+        if self.routes.is_balanced(id) {
+            let key = self.routes.key_number(self.servers, id, key);
             self.outstanding(client, id.route).push(Outstanding { place, key, is_elsewhere });
         }
     }
@@ -289,7 +225,7 @@ impl Proxy {
     fn outstanding(&mut self, client: ClientId, route: u16) -> &mut Vec<Outstanding> {
         let of = &self.clients[client];
         let front = Place(of.next_place().0.wrapping_sub(of.waiting() as u32));
-        let asked = &mut self.routes[usize::from(route)].balance.asked;
+        let asked = &mut self.routes.table[usize::from(route)].balance.asked;
         if !asked.contains_key(client) {
             asked.insert(client, Vec::new());
         }
@@ -297,13 +233,91 @@ impl Proxy {
         asked.retain(|other| !other.place.is_before(front));
         asked
     }
+}
 
-    fn key_number(&self, id: DestinationId, key: &[u8]) -> u64 {
-        self.pools[usize::from(self.destination(id).pool)].shared.hash(key)
+impl Routes {
+    /// Whether reads of a destination go to the copy that answers fastest.
+    pub(super) fn is_balanced(&self, id: DestinationId) -> bool {
+        self.destination(id).reads == Reads::Fastest
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_without(&self, id: DestinationId, rule: Rule) -> bool {
+        self.table[usize::from(id.route)].balance.without == Some(rule)
+    }
+
+    #[cfg(not(test))]
+    #[expect(clippy::unused_self, reason = "tests look there")]
+    pub(super) fn is_without(&self, _: DestinationId, _: Rule) -> bool {
+        false
+    }
+
+    /// What it costs to ask a copy.
+    fn cost(
+        &self,
+        servers: &Servers,
+        id: DestinationId,
+        key: &[u8],
+        pool: u16,
+        lane: u8,
+        protocol: Protocol,
+    ) -> f64 {
+        let home = servers.home_in(pool, lane);
+        let part = &servers.pools[home.index()];
+        let server = usize::from(part.ring.locate(key).0);
+        let connection = part.servers[server].open_lane(protocol, home.lane);
+        let waiting = connection.and_then(|id| servers.backends.get(id)).map_or(0, |to| to.in_flight.len());
+        let pace = &self.table[usize::from(id.route)].balance.paces[home.index()][server];
+        pace.at(servers.now).max(SHORT.as_nanos() as f64) * (waiting + 1) as f64
+    }
+
+    fn note_pace(&mut self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16, sent: Nanos) {
+        let (now, pool) = (servers.now, usize::from(pool));
+        let server = usize::from(servers.pools[pool].ring.locate(key).0);
+        self.balance_mut(id).paces[pool][server].took(now.since(sent).as_nanos() as f64, now);
+    }
+
+    /// The server that an attempt has asked has answered it, or has not in time. The request was sent at `sent`.
+    pub(super) fn note_answer(&mut self, servers: &Servers, id: AttemptId, sent: Nanos) {
+        let Some(attempt) = self.attempts.get(id) else { return };
+        let (destination, at) = (attempt.destination, attempt.at);
+        if !self.is_balanced(destination) || !attempt.like.repeatable {
+            return;
+        }
+        let pool = self.destination(destination).chain_pool(at);
+        if let (Some(key), Some(pool)) = (attempt.key(), pool) {
+            self.note_pace(servers, destination, &key, pool, sent);
+        }
+    }
+
+    /// Whether the answer of another copy is what the deciding copy would say.
+    pub(super) fn is_agreed(
+        &self,
+        servers: &Servers,
+        attempt: &Attempt,
+        elsewhere: Elsewhere,
+        front: &InFlight,
+        piece: &Piece,
+        bytes: &[u8],
+    ) -> bool {
+        let destination = attempt.destination;
+        let (Some(key), Some(pool)) = (attempt.key(), self.destination(destination).chain_pool(attempt.at))
+        else {
+            return false;
+        };
+        let is_unwritten = self.agreement(servers, destination, &key) == Some(elsewhere.agreement);
+        (is_unwritten || self.is_without(destination, Rule::Agreement))
+            && !self.is_in_doubt(servers, destination, &key, pool)
+            && !form::is_miss(front, piece, bytes)
+            && !(front.shape != Shape::Items && is_stale(bytes))
+    }
+
+    fn key_number(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> u64 {
+        servers.pools[usize::from(self.destination(id).pool)].shared.hash(key)
     }
 
     fn balance_mut(&mut self, id: DestinationId) -> &mut Balance {
-        &mut self.routes[usize::from(id.route)].balance
+        &mut self.table[usize::from(id.route)].balance
     }
 }
 

@@ -7,19 +7,17 @@
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Verb};
 
-use super::acks::Acknowledged;
 use super::attempt::{AttemptId, DestinationId, Leg};
-use super::form::{self, Effect};
-use super::{Home, Lead};
-use crate::Proxy;
-use crate::backend::{BackendId, Phase};
-use crate::client::{Client, Transmit};
+use super::form::Effect;
+use super::{Lead, Router, Routes, form};
+use crate::asked::{Asked, Taken, push_head, shape};
+use crate::clients::client::Client;
+use crate::clients::gather::{Acknowledged, Merge, PartId};
 use crate::failure::Failure;
-use crate::gather::{Merge, PartId};
 use crate::in_flight::{InFlight, Owner, Place, Writes};
-use crate::keyed::{push_head, shape};
 use crate::quiet::Quiet;
-use crate::request::{Asked, Taken};
+use crate::servers::backend::{BackendId, Phase};
+use crate::servers::{Home, Servers};
 
 /// What a copy is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,54 +36,172 @@ pub(super) struct Copy {
     writes: Option<Writes>,
 }
 
-impl Proxy {
+impl Router<'_> {
     /// Sends `asked`, which does the same everywhere, to all copies of its key.
-    pub(super) fn write_copies(
-        &mut self,
-        asked: Asked<'_>,
-        key: &[u8],
-        id: DestinationId,
-        sink: &mut dyn Transmit,
-    ) -> Taken {
+    pub(super) fn write_copies(&mut self, asked: Asked<'_>, key: &[u8], id: DestinationId) -> Taken {
         let lane = self.clients[asked.client].lane;
-        let (legs, needed) = self.legs(id, key, None);
-        let mut copies = self.reach(&legs, lane, asked.protocol(), key);
+        let (legs, needed) = self.routes.legs(self.servers, id, key, None);
+        let mut copies = reach(self.servers, &legs, lane, asked.protocol(), key);
         let needed = needed + deletes(&copies);
         for copy in &copies {
-            if !self.has_room(copy.backend, asked.client) {
-                return Taken::NotYet;
+            if !self.servers.has_room(copy.backend, asked.client) {
+                return self.clients.wait_for_room(asked.client);
             }
         }
-        if copies.len() < needed || !self.begin_copies(&mut copies, &asked.request, key) {
-            self.route_counters(id).copies_missing += 1;
-            return self.refuse_now(&asked, Failure::TooFewCopies, sink);
+        if copies.len() < needed || !begin_copies(self.servers, &mut copies, &asked.request, key) {
+            self.routes.counters(id).copies_missing += 1;
+            return self.clients.refuse(&asked, Failure::TooFewCopies, self.sink);
         }
-        self.route_counters(id).copies_missing += u64::from(copies.len() < legs.len());
-        self.void_repeated(id, key);
+        self.routes.counters(id).copies_missing += u64::from(copies.len() < legs.len());
+        self.routes.void_repeated(self.servers, id, key);
         self.doubt_without(id, &asked, key, &copies);
         self.shadow(&asked, key, id);
         let place = self.clients[asked.client].ask();
         self.note_outstanding(asked.client, place, id, key, false);
         let merge = Merge::Acks(Acknowledged::new(needed, copies.len(), None, Quiet::of(&asked.request)));
-        let gather = self.gathers.begin(asked.client, place, merge, copies.len(), None);
-        let mut like = InFlight::new(Owner::Nobody, asked.request.verb, shape(&asked.request), self.now);
+        let gather = self.clients.gathers.begin(asked.client, place, merge, copies.len(), None);
+        let mut like =
+            InFlight::new(Owner::Nobody, asked.request.verb, shape(&asked.request), self.servers.now);
         like.tag = asked.tag();
         // It does the same if it is done twice.
         like.repeatable = true;
-        let mut bytes = self.commons.spares.take();
+        let mut bytes = self.routes.spares.take();
         push_head(&mut bytes, &asked);
         bytes.extend_from_slice(asked.block);
         for (part, copy) in (0u16..).zip(copies) {
             let owner = Owner::Part(PartId { gather, part });
-            self.post_copy(&copy, key, &bytes, InFlight { owner, ..like });
+            post_copy(self.servers, &copy, key, &bytes, InFlight { owner, ..like });
         }
-        self.commons.spares.put(bytes);
+        self.routes.spares.put(bytes);
         Taken::Yes
     }
 
+    /// Deletes a key in the other pools that are to follow a large value which one pool alone decides: nobody holds the value
+    /// until it has.
+    pub(crate) fn drop_other_copies(
+        &mut self,
+        id: DestinationId,
+        decides: Home,
+        asked: &Asked<'_>,
+        key: &[u8],
+    ) {
+        if !self.routes.has_legs(id) {
+            return;
+        }
+        self.routes.void_repeated(self.servers, id, key);
+        let (legs, _) = self.routes.legs(self.servers, id, key, Some(decides.pool));
+        let legs: Vec<(u16, What)> = legs.into_iter().map(|(pool, _)| (pool, What::Delete)).collect();
+        let lane = self.clients[asked.client].lane;
+        let mut copies = reach(self.servers, &legs, lane, Protocol::Text, key);
+        begin_copies(self.servers, &mut copies, &asked.request, key);
+        let begun: Vec<u16> = copies.iter().map(|copy| copy.pool).chain([decides.pool]).collect();
+        self.doubt_others(id, key, decides.pool, &begun, &begun, false);
+        copies.iter().for_each(|copy| post_delete(self.servers, copy, key, Owner::Nobody));
+    }
+
+    /// A write of `key` is about to leave for these copies.
+    fn doubt_without(&self, id: DestinationId, asked: &Asked<'_>, key: &[u8], copies: &[Copy]) {
+        if self.routes.is_balanced(id) {
+            let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
+            self.doubt_unsent(id, key, &sent, form::replaces_item(&asked.request, asked.block));
+        }
+    }
+
+    /// The same for copies in these pools. A write that `replaces` the item ends earlier doubts about its key.
+    pub(super) fn doubt_unsent(&self, id: DestinationId, key: &[u8], sent: &[u16], replaces: bool) {
+        let decides = self.routes.destination(id).chain_pool(self.routes.first_up(self.servers, id, key));
+        self.doubt_others(id, key, decides.unwrap_or_default(), sent, sent, replaces);
+    }
+
+    /// The copy that decides has done what was asked: the others follow, and then the client is told.
+    pub(super) fn follow(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        let (destination, at, lane, protocol) =
+            (attempt.destination, attempt.at, attempt.lane, attempt.protocol);
+        let Owner::Client { client, place } = attempt.to else { return self.settle_for_kept(id) };
+        let (bytes, like, is_held) =
+            (std::mem::take(&mut attempt.bytes), attempt.like, attempt.held.is_some());
+        let decided = self.routes.destination(destination).chain_pool(at);
+        if let Head::Complete { request, consumed, .. } = protocol.parse_head(&bytes)
+            && let Some(key) = request.key()
+        {
+            self.routes.void_repeated(self.servers, destination, &key);
+            let (legs, needed) = self.routes.legs(self.servers, destination, &key, decided);
+            let mut copies = reach(self.servers, &legs, lane, protocol, &key);
+            let needed = needed + deletes(&copies);
+            let all_begun = begin_copies(self.servers, &mut copies, &request, &key);
+            self.routes.counters(destination).copies_missing += u64::from(copies.len() < legs.len());
+            if let Some(decided) = decided.filter(|_| self.routes.is_balanced(destination)) {
+                let followers: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
+                let held = is_held.then(|| self.routes.destination(destination).pool);
+                let begun: Vec<u16> = followers.iter().copied().chain(held).collect();
+                let sent = [&followers[..], &[decided]].concat();
+                self.doubt_others(destination, &key, decided, &begun, &sent, false);
+            }
+            let mut followed = self.routes.spares.take();
+            form::push_followed(&mut followed, &request, &bytes[..consumed], &bytes[consumed..]);
+            // A copy that is up and does not follow is old: the client is told.
+            let needed = if all_begun { needed } else { usize::MAX };
+            let owner = self.wait_for_copies(id, client, place, &copies, needed);
+            for (part, copy) in (0u16..).zip(&copies) {
+                let owner = owner(part);
+                post_copy(self.servers, copy, &key, &followed, InFlight { owner, quiet: Quiet::No, ..like });
+            }
+            self.routes.spares.put(followed);
+        } else {
+            self.settle_for_kept(id);
+        }
+        self.routes.spares.put(bytes);
+    }
+
+    /// Has the client told what the copy that decided said, once the others have followed. Returns the owner of their replies.
+    fn wait_for_copies(
+        &mut self,
+        id: AttemptId,
+        client: crate::ClientId,
+        place: Place,
+        copies: &[Copy],
+        needed: usize,
+    ) -> impl Fn(u16) -> Owner + use<> {
+        let gather = if needed == 0 && copies.is_empty() {
+            self.settle_for_kept(id);
+            None
+        } else if copies.len() < needed {
+            if let Some(attempt) = self.routes.forget_attempt(self.servers, id) {
+                let like = InFlight { owner: attempt.to, ..attempt.like };
+                self.clients.tell_failure(&like, Failure::TooFewCopies, self.sink);
+            }
+            None
+        } else {
+            self.routes.forget_attempt(self.servers, id).map(|attempt| {
+                let (reply, quiet) = (attempt.reply_as_asked(), attempt.like.quiet);
+                let merge = Merge::Acks(Acknowledged::new(needed, copies.len(), Some(reply), quiet));
+                self.clients.gathers.begin(client, place, merge, copies.len(), None)
+            })
+        };
+        move |part| gather.map_or(Owner::Nobody, |gather| Owner::Part(PartId { gather, part }))
+    }
+
+    /// The older pool, if there is one and it is up, about to be told to delete `key` since it is written.
+    pub(super) fn reach_older(&mut self, id: DestinationId, asked: &Asked<'_>, key: &[u8]) -> Vec<Copy> {
+        let Some(pool) = self.routes.older_of(self.servers, id, key) else { return Vec::new() };
+        let lane = self.clients[asked.client].lane;
+        let mut older = reach(self.servers, &[(pool, What::Delete)], lane, Protocol::Text, key);
+        begin_copies(self.servers, &mut older, &asked.request, key);
+        older
+    }
+}
+
+impl Routes {
     /// Returns the pools that get a write only after the first copy has accepted it.
-    pub(crate) fn followers(&self, client: &Client, request: &Request<'_>, key: &[u8]) -> Vec<u16> {
-        match self.lead_of(client, key) {
+    pub(crate) fn followers(
+        &self,
+        servers: &Servers,
+        client: &Client,
+        request: &Request<'_>,
+        key: &[u8],
+    ) -> Vec<u16> {
+        match self.lead_of(servers, client, key) {
             Lead::Several(id) if Effect::of(request) == Effect::Decides => {
                 let destination = self.destination(id);
                 destination.copies().skip(1).chain(destination.warm_from).collect()
@@ -100,221 +216,39 @@ impl Proxy {
         !destination.replicas.is_empty() || destination.warm_from.is_some()
     }
 
-    /// Deletes a key in the other pools that are to follow a large value which one pool alone decides: nobody holds the value
-    /// until it has.
-    pub(crate) fn drop_other_copies(
-        &mut self,
-        id: DestinationId,
-        decides: Home,
-        asked: &Asked<'_>,
-        key: &[u8],
-    ) {
-        if !self.has_legs(id) {
-            return;
-        }
-        self.void_repeated(id, key);
-        let (legs, _) = self.legs(id, key, Some(decides.pool));
-        let legs: Vec<(u16, What)> = legs.into_iter().map(|(pool, _)| (pool, What::Delete)).collect();
-        let lane = self.clients[asked.client].lane;
-        let mut copies = self.reach(&legs, lane, Protocol::Text, key);
-        self.begin_copies(&mut copies, &asked.request, key);
-        let begun: Vec<u16> = copies.iter().map(|copy| copy.pool).chain([decides.pool]).collect();
-        self.doubt_others(id, key, decides.pool, &begun, &begun, false);
-        copies.iter().for_each(|copy| self.post_delete(copy, key, Owner::Nobody));
-    }
-
-    /// A write of `key` is about to leave for these copies.
-    fn doubt_without(&self, id: DestinationId, asked: &Asked<'_>, key: &[u8], copies: &[Copy]) {
-        if self.is_balanced(id) {
-            let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
-            self.doubt_unsent(id, key, &sent, form::replaces_item(&asked.request, asked.block));
-        }
-    }
-
-    /// The same for copies in these pools. A write that `replaces` the item ends earlier doubts about its key.
-    pub(super) fn doubt_unsent(&self, id: DestinationId, key: &[u8], sent: &[u16], replaces: bool) {
-        let decides = self.destination(id).chain_pool(self.first_up(id, key));
-        self.doubt_others(id, key, decides.unwrap_or_default(), sent, sent, replaces);
-    }
-
     /// What is to be sent where when a key of the destination is written, but for the pool that has `decided`, and how many
     /// of them have to acknowledge it.
-    fn legs(&self, id: DestinationId, key: &[u8], decided: Option<u16>) -> (Vec<(u16, What)>, usize) {
-        let copies = self.copies_of(id, key);
+    fn legs(
+        &self,
+        servers: &Servers,
+        id: DestinationId,
+        key: &[u8],
+        decided: Option<u16>,
+    ) -> (Vec<(u16, What)>, usize) {
+        let copies = self.copies_of(servers, id, key);
         let needed = self.destination(id).acks_needed(copies.len()) - usize::from(decided.is_some());
-        let has_decided = |pool| decided.is_some_and(|decided| self.is_same_server(id, key, decided, pool));
+        let has_decided =
+            |pool| decided.is_some_and(|decided| self.is_same_server(servers, id, key, decided, pool));
         let same = copies.into_iter().filter(|pool| !has_decided(*pool)).map(|pool| (pool, What::Same));
-        let deletes = self.older_of(id, key).map(|pool| (pool, What::Delete));
+        let deletes = self.older_of(servers, id, key).map(|pool| (pool, What::Delete));
         (same.chain(deletes).collect(), needed)
     }
 
     /// The pools that have copies of `key`, each on a server of its own.
-    pub(super) fn copies_of(&self, id: DestinationId, key: &[u8]) -> Vec<u16> {
+    pub(super) fn copies_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Vec<u16> {
         let copies = self.destination(id).copies().enumerate();
-        copies.filter(|(at, _)| !self.is_repeated(id, key, *at)).map(|(_, pool)| pool).collect()
+        copies.filter(|(at, _)| !self.is_repeated(servers, id, key, *at)).map(|(_, pool)| pool).collect()
     }
 
     /// The older pool in which `key` has to be deleted when it is written, so that it does not come back.
-    fn older_of(&self, id: DestinationId, key: &[u8]) -> Option<u16> {
+    fn older_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u16> {
         let destination = self.destination(id);
-        destination.warm_from.filter(|older| !self.is_same_server(id, key, destination.pool, *older))
-    }
-
-    /// Connections to those that are up.
-    fn reach(&mut self, legs: &[(u16, What)], lane: u8, protocol: Protocol, key: &[u8]) -> Vec<Copy> {
-        let mut copies = Vec::with_capacity(legs.len());
-        for &(pool, what) in legs {
-            let home = self.home_in(pool, lane);
-            let protocol = if what == What::Delete { Protocol::Text } else { protocol };
-            let part = &mut self.pools[home.index()];
-            let server = part.ring.locate(key);
-            let open = *part.servers[usize::from(server.0)].lane(protocol, home.lane);
-            let is_open = open.and_then(|id| self.backends.get(id)).is_some_and(|to| to.phase == Phase::Up);
-            // A server that takes no further connections, since it has too many, is written over those it has.
-            if !is_open && self.is_down(pool, key) {
-                continue;
-            }
-            if let Ok(backend) = self.lane(home, server, protocol) {
-                copies.push(Copy { pool, what, backend, writes: None });
-            }
-        }
-        copies
-    }
-
-    /// Counts the write in every pool that it goes to, before it leaves for any. Copies of pools with too many writes in flight
-    /// are left out. Returns whether there are none of these.
-    fn begin_copies(&mut self, copies: &mut Vec<Copy>, request: &Request<'_>, key: &[u8]) -> bool {
-        let up = copies.len();
-        copies.retain_mut(|copy| {
-            let pool = usize::from(copy.pool);
-            let begun = match copy.what {
-                What::Same => self.begin_write(pool, request, key),
-                What::Delete => {
-                    let begun = self.begin_write_anyway(pool, request, key);
-                    let shared = &self.pools[pool].shared;
-                    shared.coherence().recall(shared.hash(key), self.now);
-                    begun
-                }
-            };
-            begun.map(|writes| copy.writes = writes).is_ok()
-        });
-        copies.len() == up
-    }
-
-    fn post_copy(&mut self, copy: &Copy, key: &[u8], bytes: &[u8], like: InFlight) {
-        let Some(backend) = self.backends.get_mut(copy.backend) else { return };
-        let out = backend.outgoing.tail();
-        let mut in_flight = InFlight { writes: copy.writes, sent: self.now, ..like };
-        match copy.what {
-            What::Same => out.extend_from_slice(bytes),
-            What::Delete => {
-                form::push_delete(out, key, None);
-                (in_flight.shape, in_flight.tag) = (Shape::Meta, None);
-            }
-        }
-        self.post(copy.backend, in_flight);
-    }
-
-    /// The copy that decides has done what was asked: the others follow, and then the client is told.
-    pub(super) fn follow(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
-        let (destination, at, lane, protocol) =
-            (attempt.destination, attempt.at, attempt.lane, attempt.protocol);
-        let Owner::Client { client, place } = attempt.to else { return self.settle_for_kept(id, sink) };
-        let (bytes, like, is_held) =
-            (std::mem::take(&mut attempt.bytes), attempt.like, attempt.held.is_some());
-        let decided = self.destination(destination).chain_pool(at);
-        if let Head::Complete { request, consumed, .. } = protocol.parse_head(&bytes)
-            && let Some(key) = request.key()
-        {
-            self.void_repeated(destination, &key);
-            let (legs, needed) = self.legs(destination, &key, decided);
-            let mut copies = self.reach(&legs, lane, protocol, &key);
-            let needed = needed + deletes(&copies);
-            let all_begun = self.begin_copies(&mut copies, &request, &key);
-            self.route_counters(destination).copies_missing += u64::from(copies.len() < legs.len());
-            if let Some(decided) = decided.filter(|_| self.is_balanced(destination)) {
-                let followers: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
-                let held = is_held.then(|| self.destination(destination).pool);
-                let begun: Vec<u16> = followers.iter().copied().chain(held).collect();
-                let sent = [&followers[..], &[decided]].concat();
-                self.doubt_others(destination, &key, decided, &begun, &sent, false);
-            }
-            let mut followed = self.commons.spares.take();
-            form::push_followed(&mut followed, &request, &bytes[..consumed], &bytes[consumed..]);
-            // A copy that is up and does not follow is old: the client is told.
-            let needed = if all_begun { needed } else { usize::MAX };
-            let owner = self.wait_for_copies(id, client, place, &copies, needed, sink);
-            for (part, copy) in (0u16..).zip(&copies) {
-                let owner = owner(part);
-                self.post_copy(copy, &key, &followed, InFlight { owner, quiet: Quiet::No, ..like });
-            }
-            self.commons.spares.put(followed);
-        } else {
-            self.settle_for_kept(id, sink);
-        }
-        self.commons.spares.put(bytes);
-    }
-
-    /// Has the client told what the copy that decided said, once the others have followed. Returns the owner of their replies.
-    fn wait_for_copies(
-        &mut self,
-        id: AttemptId,
-        client: crate::ClientId,
-        place: Place,
-        copies: &[Copy],
-        needed: usize,
-        sink: &mut dyn Transmit,
-    ) -> impl Fn(u16) -> Owner + use<> {
-        let gather = if needed == 0 && copies.is_empty() {
-            self.settle_for_kept(id, sink);
-            None
-        } else if copies.len() < needed {
-            if let Some(attempt) = self.forget_attempt(id) {
-                let like = InFlight { owner: attempt.to, ..attempt.like };
-                self.tell_failure(&like, Failure::TooFewCopies, sink);
-            }
-            None
-        } else {
-            self.forget_attempt(id).map(|attempt| {
-                let (reply, quiet) = (attempt.reply_as_asked(), attempt.like.quiet);
-                let merge = Merge::Acks(Acknowledged::new(needed, copies.len(), Some(reply), quiet));
-                self.gathers.begin(client, place, merge, copies.len(), None)
-            })
-        };
-        move |part| gather.map_or(Owner::Nobody, |gather| Owner::Part(PartId { gather, part }))
-    }
-
-    /// The older pool, if there is one and it is up, about to be told to delete `key` since it is written.
-    pub(super) fn reach_older(&mut self, id: DestinationId, asked: &Asked<'_>, key: &[u8]) -> Vec<Copy> {
-        let Some(pool) = self.older_of(id, key) else { return Vec::new() };
-        let lane = self.clients[asked.client].lane;
-        let mut older = self.reach(&[(pool, What::Delete)], lane, Protocol::Text, key);
-        self.begin_copies(&mut older, &asked.request, key);
-        older
-    }
-
-    pub(super) fn post_delete(&mut self, copy: &Copy, key: &[u8], owner: Owner) {
-        let like = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, self.now);
-        self.post_copy(copy, key, &[], like);
-    }
-
-    /// Deletes `key` in a pool, whatever comes of it: the item with the CAS unique `cas` alone if there is one.
-    pub(super) fn delete_in(&mut self, pool: u16, lane: u8, key: &[u8], cas: Option<u64>) {
-        let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
-        let mut copies = self.reach(&[(pool, What::Delete)], lane, Protocol::Text, key);
-        self.begin_copies(&mut copies, &request, key);
-        for copy in copies {
-            let Some(backend) = self.backends.get_mut(copy.backend) else { continue };
-            form::push_delete(backend.outgoing.tail(), key, cas);
-            let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.now);
-            self.post(copy.backend, InFlight { writes: copy.writes, ..like });
-        }
+        destination.warm_from.filter(|older| !self.is_same_server(servers, id, key, destination.pool, *older))
     }
 
     /// Has others do what an attempt has one pool do, whatever comes of it: a delete in all pools that may have its key, and
     /// a read that touches in all copies.
-    pub(super) fn spread(&mut self, id: AttemptId, effect: Effect) {
+    pub(super) fn spread(&mut self, servers: &mut Servers, id: AttemptId, effect: Effect) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (destination, at, lane, protocol, like) =
             (attempt.destination, attempt.at, attempt.lane, attempt.protocol, attempt.like);
@@ -328,19 +262,92 @@ impl Proxy {
             && let Some(key) = request.key()
         {
             for (at, pool) in others {
-                if self.is_down(pool, &key) || self.is_repeated(destination, &key, at) {
+                if servers.is_down(pool, &key) || self.is_repeated(servers, destination, &key, at) {
                     continue;
                 }
                 let to = Leg { pool, lane, protocol, at };
                 let parts = bytes.split_at(consumed);
-                let posted = self.post_leg(to, destination, Owner::Nobody, &request, &key, parts, like);
-                self.route_counters(destination).spread += u64::from(posted.is_ok());
+                let posted =
+                    self.post_leg(servers, to, destination, Owner::Nobody, &request, &key, parts, like);
+                self.counters(destination).spread += u64::from(posted.is_ok());
             }
         }
         match self.attempts.get_mut(id) {
             Some(attempt) => attempt.bytes = bytes,
-            None => self.commons.spares.put(bytes),
+            None => self.spares.put(bytes),
         }
+    }
+}
+
+/// Connections to those that are up.
+fn reach(servers: &mut Servers, legs: &[(u16, What)], lane: u8, protocol: Protocol, key: &[u8]) -> Vec<Copy> {
+    let mut copies = Vec::with_capacity(legs.len());
+    for &(pool, what) in legs {
+        let home = servers.home_in(pool, lane);
+        let protocol = if what == What::Delete { Protocol::Text } else { protocol };
+        let part = &mut servers.pools[home.index()];
+        let server = part.ring.locate(key);
+        let open = *part.servers[usize::from(server.0)].lane(protocol, home.lane);
+        let is_open = open.and_then(|id| servers.backends.get(id)).is_some_and(|to| to.phase == Phase::Up);
+        // A server that takes no further connections, since it has too many, is written over those it has.
+        if !is_open && servers.is_down(pool, key) {
+            continue;
+        }
+        if let Ok(backend) = servers.lane(home, server, protocol) {
+            copies.push(Copy { pool, what, backend, writes: None });
+        }
+    }
+    copies
+}
+
+/// Counts the write in every pool that it goes to, before it leaves for any. Copies of pools with too many writes in flight
+/// are left out. Returns whether there are none of these.
+fn begin_copies(servers: &mut Servers, copies: &mut Vec<Copy>, request: &Request<'_>, key: &[u8]) -> bool {
+    let up = copies.len();
+    copies.retain_mut(|copy| {
+        let pool = usize::from(copy.pool);
+        let begun = match copy.what {
+            What::Same => servers.begin_write(pool, request, key),
+            What::Delete => {
+                let begun = servers.begin_write_anyway(pool, request, key);
+                let shared = &servers.pools[pool].shared;
+                shared.coherence().recall(shared.hash(key), servers.now);
+                begun
+            }
+        };
+        begun.map(|writes| copy.writes = writes).is_ok()
+    });
+    copies.len() == up
+}
+
+fn post_copy(servers: &mut Servers, copy: &Copy, key: &[u8], bytes: &[u8], like: InFlight) {
+    let Some(backend) = servers.backends.get_mut(copy.backend) else { return };
+    let out = backend.outgoing.tail();
+    let mut in_flight = InFlight { writes: copy.writes, sent: servers.now, ..like };
+    match copy.what {
+        What::Same => out.extend_from_slice(bytes),
+        What::Delete => {
+            form::push_delete(out, key, None);
+            (in_flight.shape, in_flight.tag) = (Shape::Meta, None);
+        }
+    }
+    servers.post(copy.backend, in_flight);
+}
+
+pub(super) fn post_delete(servers: &mut Servers, copy: &Copy, key: &[u8], owner: Owner) {
+    let like = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, servers.now);
+    post_copy(servers, copy, key, &[], like);
+}
+
+/// Deletes `key` in a pool, whatever comes of it: the item with the CAS unique `cas` alone if there is one.
+pub(super) fn delete_in(servers: &mut Servers, pool: u16, lane: u8, key: &[u8], cas: Option<u64>) {
+    let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
+    let mut copies = reach(servers, &[(pool, What::Delete)], lane, Protocol::Text, key);
+    begin_copies(servers, &mut copies, &request, key);
+    for copy in copies {
+        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
+        let in_flight = InFlight { writes: copy.writes, ..like };
+        servers.send(copy.backend, in_flight, |out| form::push_delete(out, key, cas));
     }
 }
 

@@ -27,7 +27,7 @@
 //! | `prefixes` | the longest prefix of a key |
 //! | `several` | a request whose key several pools may have |
 //! | `attempt` | a request that is asked of several pools in turn |
-//! | `copies`, `acks`, `form` | writes to several copies, what acknowledges them, and what those get that follow |
+//! | `copies`, `form` | writes to several copies, and what those get that follow |
 //! | `uploads` | large values to several copies |
 //! | `balance` | reads for the copy that answers fastest |
 //! | `agree` | copies that may differ, and how they agree again |
@@ -36,7 +36,6 @@
 //! | `shadow` | a sample of requests for another pool |
 //! | `counters` | what is counted |
 
-mod acks;
 mod agree;
 mod attempt;
 mod balance;
@@ -56,24 +55,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_dataplane::counters::Published;
 use memcached_bridge::login::credentials::Credentials;
+use slotmap::SlotMap;
 
-use super::client::{Client, ClientId};
-use super::frontend::Frontend;
-use super::limits::{ClientLimits, MaxTtl};
-use super::{PoolPart, Proxy};
-pub(super) use acks::Acknowledged;
+use crate::buffer::Spares;
+use crate::cache::Caches;
+use crate::clients::Clients;
+use crate::clients::client::{Client, Transmit};
+use crate::frontend::Frontend;
+use crate::limits::{ClientLimits, MaxTtl};
+use crate::servers::server::PoolPart;
+use crate::servers::{Home, Servers};
 use attempt::DestinationId;
-pub(super) use attempt::{Arrived, Attempt, AttemptId};
 use balance::Balance;
-#[cfg(test)]
-pub(super) use balance::Rule;
-pub use counters::RouteCounters;
 use overlap::Overlap;
-pub use overlap::canonical_address;
 use prefixes::Prefixes;
+
+pub(crate) use attempt::{Arrived, Attempt, AttemptId};
+#[cfg(test)]
+pub(crate) use balance::Rule;
+pub use counters::RouteCounters;
+pub use overlap::canonical_address;
 pub use shadow::{Shadow, Share};
 
-/// Where a route's keys go. Pools go by their index in the order in which the [`Proxy`] is given them.
+/// Where a route's keys go. Pools go by their index in the order in which the [`Proxy`](crate::Proxy) is given them.
 #[derive(Clone, Debug)]
 pub struct Route {
     /// Its name in counters and on the admin page.
@@ -153,7 +157,7 @@ impl Destination {
     }
 
     /// Whether a get of several keys may ask a server for several of them in one line: a miss is the end of it.
-    pub(super) fn reads_in_lines(&self) -> bool {
+    pub(crate) fn reads_in_lines(&self) -> bool {
         self.warm_from.is_none() && !self.failover_on_miss
     }
 
@@ -181,7 +185,7 @@ pub struct SharedRoute {
     balanced: Vec<u16>,
     /// How often all threads together have flushed them.
     flushes: AtomicU64,
-    frontend: Frontend,
+    frontend: Arc<Frontend>,
     /// By thread: [`RouteCounters`].
     threads: Vec<Arc<Published>>,
 }
@@ -234,12 +238,12 @@ impl SharedRoute {
         self.frontend.credentials.as_ref()
     }
 
-    pub(super) fn frontend(&self) -> &Frontend {
+    pub(crate) fn frontend(&self) -> &Arc<Frontend> {
         &self.frontend
     }
 
     /// The pool of keys of no prefix.
-    pub(super) fn default_pool(&self) -> u16 {
+    pub(crate) fn default_pool(&self) -> u16 {
         self.destinations[self.destinations.len() - 1].pool
     }
 
@@ -255,48 +259,34 @@ impl SharedRoute {
 
 /// Where a key goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lead {
+pub(crate) enum Lead {
     /// To one pool.
     One(Home),
     /// To this destination of several.
     Several(DestinationId),
 }
 
-/// The pool of a key, and which of each server's connections its client uses there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Home {
-    pub(super) pool: u16,
-    pub(super) lane: u8,
-}
-
-impl Home {
-    #[inline]
-    pub(super) fn index(self) -> usize {
-        usize::from(self.pool)
-    }
-}
-
 /// A thread's part of a route.
 #[derive(Debug)]
-pub(super) struct RoutePart {
-    pub(super) shared: Arc<SharedRoute>,
-    pub(super) counters: RouteCounters,
+pub(crate) struct RoutePart {
+    pub(crate) shared: Arc<SharedRoute>,
+    pub(crate) counters: RouteCounters,
     view: Arc<Published>,
     overlap: Overlap,
-    pub(super) balance: Balance,
+    pub(crate) balance: Balance,
     /// The flushes that this thread has heeded.
     flushes: u64,
 }
 
 impl SharedRoute {
     /// All pools that its requests may reach, none twice.
-    pub(super) fn all(&self) -> &[u16] {
+    pub(crate) fn all(&self) -> &[u16] {
         &self.all
     }
 }
 
 impl RoutePart {
-    fn new(shared: Arc<SharedRoute>, thread: u16, pools: &[PoolPart]) -> Self {
+    pub(crate) fn new(shared: Arc<SharedRoute>, thread: u16, pools: &[PoolPart]) -> Self {
         let view = Arc::clone(&shared.threads[usize::from(thread)]);
         let overlap = Overlap::new(&shared, pools.iter().map(|part| part.shared.pool()));
         let servers = pools.iter().map(|part| part.servers.len());
@@ -305,70 +295,60 @@ impl RoutePart {
         Self { shared, counters: RouteCounters::default(), view, overlap, balance, flushes }
     }
 
-    pub(super) fn publish(&self) {
+    pub(crate) fn publish(&self) {
         self.view.publish(&self.counters);
     }
 
     /// Adopts the rings in force of the pools that it leads to.
-    pub(super) fn adopt_rings(&self, pools: &mut [PoolPart]) {
+    pub(crate) fn adopt_rings(&self, pools: &mut [PoolPart]) {
         self.shared.all.iter().for_each(|pool| pools[usize::from(*pool)].adopt_ring());
     }
 }
 
-impl Proxy {
-    /// Serves `routes`, too, which lead to its pools.
-    ///
-    /// # Panics
-    /// If a route leads to a pool that is not there, or was made for fewer threads.
-    #[must_use]
-    pub fn with_routes(mut self, routes: Vec<Arc<SharedRoute>>) -> Self {
-        let pools = self.pools.len();
-        let leads_nowhere =
-            |route: &Arc<SharedRoute>| route.all.iter().any(|pool| usize::from(*pool) >= pools);
-        assert!(!routes.iter().any(leads_nowhere), "a route leads to a pool that is not there");
-        let part = |shared| RoutePart::new(shared, self.thread, &self.pools);
-        self.routes = routes.into_iter().map(part).collect();
-        self
-    }
+/// The routes of a thread, and its requests that may be asked elsewhere.
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    pub(crate) table: Vec<RoutePart>,
+    pub(crate) attempts: SlotMap<AttemptId, Attempt>,
+    /// Attempts that wait for an older pool.
+    pub(crate) warming: usize,
+    spares: Spares,
+}
 
-    /// What the client came in by.
-    pub(super) fn frontend_of(&self, client: &Client) -> &Frontend {
-        match client.route {
-            None => self.pools[usize::from(client.pool)].shared.frontend(),
-            Some(route) => self.routes[usize::from(route)].shared.frontend(),
-        }
-    }
+/// [`Routes`] with the parts that they borrow for a step that concerns a client.
+pub(crate) struct Router<'a> {
+    pub(crate) routes: &'a mut Routes,
+    pub(crate) servers: &'a mut Servers,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) caches: &'a mut Caches,
+    pub(crate) sink: &'a mut dyn Transmit,
+}
 
+impl Routes {
     /// Where a client's `key` goes.
     #[inline]
-    pub(super) fn lead_of(&self, client: &Client, key: &[u8]) -> Lead {
+    pub(crate) fn lead_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Lead {
         match client.route {
             None => Lead::One(Home { pool: client.pool, lane: client.lane }),
-            Some(route) => self.routed_lead(route, client.lane, key),
+            Some(route) => self.routed_lead(servers, route, client.lane, key),
         }
     }
 
-    fn routed_lead(&self, route: u16, lane: u8, key: &[u8]) -> Lead {
-        let shared = &self.routes[usize::from(route)].shared;
+    fn routed_lead(&self, servers: &Servers, route: u16, lane: u8, key: &[u8]) -> Lead {
+        let shared = &self.table[usize::from(route)].shared;
         let index = shared.destination_of(key);
         let destination = &shared.destinations[index];
         if destination.is_plain() {
-            return Lead::One(self.home_in(destination.pool, lane));
+            return Lead::One(servers.home_in(destination.pool, lane));
         }
         Lead::Several(DestinationId { route, index: index as u16 })
     }
 
-    /// `pool` as a client in `lane` of a route uses it.
-    pub(super) fn home_in(&self, pool: u16, lane: u8) -> Home {
-        Home { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
-    }
-
     /// All pools that a client may ask.
-    pub(super) fn pools_of(&self, id: ClientId) -> Vec<u16> {
-        let client = &self.clients[id];
+    pub(crate) fn pools_of(&self, client: &Client) -> Vec<u16> {
         match client.route {
             None => vec![client.pool],
-            Some(route) => self.routes[usize::from(route)].shared.pools.clone(),
+            Some(route) => self.table[usize::from(route)].shared.pools.clone(),
         }
     }
 }

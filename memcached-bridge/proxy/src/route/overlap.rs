@@ -8,9 +8,11 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::attempt::DestinationId;
-use super::{Destination, SharedRoute};
+use super::{Destination, Routes, SharedRoute};
+use crate::clients::client::Client;
 use crate::pool::Pool;
-use crate::{ClientId, Proxy, ServerId};
+use crate::servers::Servers;
+use crate::servers::backend::ServerId;
 
 /// Port of an address that names none.
 const DEFAULT_PORT: u16 = 11_211;
@@ -67,38 +69,45 @@ impl Overlap {
     }
 }
 
-impl Proxy {
+impl Routes {
     fn overlap(&self, id: DestinationId) -> Option<&Overlap> {
-        let overlap = &self.routes[usize::from(id.route)].overlap;
+        let overlap = &self.table[usize::from(id.route)].overlap;
         overlap.destinations[usize::from(id.index)].then_some(overlap)
     }
 
     /// Whether `key` is on the same server in two pools of a destination.
-    pub(super) fn is_same_server(&self, id: DestinationId, key: &[u8], one: u16, other: u16) -> bool {
+    pub(super) fn is_same_server(
+        &self,
+        servers: &Servers,
+        id: DestinationId,
+        key: &[u8],
+        one: u16,
+        other: u16,
+    ) -> bool {
         let Some(overlap) = self.overlap(id) else { return one == other };
         let server = |pool: u16| {
             let pool = usize::from(pool);
-            overlap.servers[pool][usize::from(self.pools[pool].ring.locate(key).0)]
+            overlap.servers[pool][usize::from(servers.pools[pool].ring.locate(key).0)]
         };
         server(one) == server(other)
     }
 
     /// Whether `key` is on the same server in the pool at `at` of a destination's chain and in one before it. Then the pool at `at` is
     /// not asked.
-    pub(super) fn is_repeated(&self, id: DestinationId, key: &[u8], at: usize) -> bool {
+    pub(super) fn is_repeated(&self, servers: &Servers, id: DestinationId, key: &[u8], at: usize) -> bool {
         if at == 0 || self.overlap(id).is_none() {
             return false;
         }
         let destination = self.destination(id);
         let Some(pool) = destination.chain_pool(at) else { return false };
-        destination.chain().take(at).any(|before| self.is_same_server(id, key, before, pool))
+        destination.chain().take(at).any(|before| self.is_same_server(servers, id, key, before, pool))
     }
 
     /// Whether pools of a client's route share servers.
-    pub(super) fn shares_servers(&self, client: ClientId) -> bool {
+    pub(super) fn shares_servers(&self, client: &Client) -> bool {
         let pools = self.pools_of(client);
-        let Some(route) = self.clients[client].route else { return false };
-        let servers = &self.routes[usize::from(route)].overlap.servers;
+        let Some(route) = client.route else { return false };
+        let servers = &self.table[usize::from(route)].overlap.servers;
         let mut all: Vec<u32> = pools.iter().flat_map(|pool| &servers[usize::from(*pool)]).copied().collect();
         let count = all.len();
         all.sort_unstable();
@@ -107,37 +116,24 @@ impl Proxy {
     }
 
     /// Leaves each server once in `all`, so that its statistics are not added up with themselves.
-    pub(crate) fn count_servers_once(&self, client: ClientId, all: &mut Vec<ServerId>) {
-        let Some(route) = self.clients[client].route else { return };
-        let servers = &self.routes[usize::from(route)].overlap.servers;
+    pub(crate) fn count_servers_once(&self, client: &Client, all: &mut Vec<ServerId>) {
+        let Some(route) = client.route else { return };
+        let servers = &self.table[usize::from(route)].overlap.servers;
         let mut counted = HashSet::new();
         all.retain(|server| counted.insert(servers[usize::from(server.pool)][usize::from(server.server)]));
     }
 
     /// Keeps `key` out of the caches of pools that share the server on which the first of them writes it.
-    pub(super) fn void_repeated(&self, id: DestinationId, key: &[u8]) {
+    pub(super) fn void_repeated(&self, servers: &Servers, id: DestinationId, key: &[u8]) {
         if self.overlap(id).is_none() {
             return;
         }
         let pools: Vec<u16> = self.destination(id).pools().collect();
         for (index, &pool) in pools.iter().enumerate() {
-            if pools[..index].iter().any(|before| self.is_same_server(id, key, *before, pool)) {
-                self.void(pool, key);
+            if pools[..index].iter().any(|before| self.is_same_server(servers, id, key, *before, pool)) {
+                servers.void(pool, key);
             }
         }
-    }
-
-    /// Keeps `key` out of the cache of a pool for a lease: it is written on its server by way of another pool.
-    pub(super) fn void(&self, pool: u16, key: &[u8]) {
-        let part = &self.pools[usize::from(pool)];
-        if part.cache.is_none() {
-            return;
-        }
-        let (coherence, hash) = (part.shared.coherence(), part.shared.hash(key));
-        if coherence.begin_write_without_reply(hash, self.now).is_err() {
-            coherence.bump_pool();
-        }
-        coherence.recall(hash, self.now);
     }
 }
 

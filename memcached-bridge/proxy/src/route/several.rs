@@ -3,53 +3,44 @@
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Class, Verb};
 
-use super::Home;
 use super::attempt::{AttemptId, DestinationId};
-use super::form::{self, Effect};
-use crate::Proxy;
+use super::form::Effect;
+use super::{Router, Routes, form};
+use crate::asked::{Asked, Taken};
 use crate::cache::Looked;
-use crate::client::{ClientId, Transmit};
+use crate::clients::client::Client;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
-use crate::request::{Asked, Taken};
+use crate::servers::{Home, Servers};
 
-impl Proxy {
-    /// Where a client's `key` is asked for first.
-    pub(crate) fn home_up(&self, client: ClientId, id: DestinationId, key: &[u8]) -> Home {
-        let at = self.first_up(id, key);
-        let destination = self.destination(id);
-        self.home_in(destination.chain_pool(at).unwrap_or(destination.pool), self.clients[client].lane)
-    }
-
+impl Router<'_> {
     /// Has `asked`, which names one key, answered by the pools of a destination.
-    pub(crate) fn ask_several(
-        &mut self,
-        asked: Asked<'_>,
-        key: &[u8],
-        destination: DestinationId,
-        sink: &mut dyn Transmit,
-    ) -> Taken {
+    pub(crate) fn ask_several(&mut self, asked: Asked<'_>, key: &[u8], destination: DestinationId) -> Taken {
         if self.must_wait_for_copy(asked.client, destination, key) {
             return Taken::NotYet;
         }
         let effect = Effect::of(&asked.request);
-        if effect == Effect::Sets && self.has_legs(destination) {
-            return self.write_copies(asked, key, destination, sink);
+        if effect == Effect::Sets && self.routes.has_legs(destination) {
+            return self.write_copies(asked, key, destination);
         }
-        let home = self.home_up(asked.client, destination, key);
-        let looked = self.answer_cached(&asked, home, key, sink);
-        if looked == Looked::Answered {
-            self.shadow(&asked, key, destination);
-            return Taken::Yes;
-        }
+        let home = self.routes.home_up(self.servers, &self.clients[asked.client], destination, key);
+        let missed = match self.caches.look(self.servers, &asked, home, key) {
+            Looked::Hit(reply) => {
+                self.clients.reply_cached(asked.client, reply, self.sink);
+                self.caches.fill_wanted(self.servers);
+                self.shadow(&asked, key, destination);
+                return Taken::Yes;
+            }
+            Looked::Missed(hash) => Some(hash),
+            Looked::NotCacheable => None,
+        };
         let elsewhere = self.elsewhere(&asked, key, destination);
-        let pool = elsewhere.and_then(|copy| self.destination(destination).chain_pool(copy.at));
-        let to = pool.map_or(home, |pool| self.home_in(pool, self.clients[asked.client].lane));
-        let server = self.pools[to.index()].ring.locate(key);
-        if let Ok(backend) = self.lane(to, server, asked.protocol())
-            && !self.has_room(backend, asked.client)
+        let pool = elsewhere.and_then(|copy| self.routes.destination(destination).chain_pool(copy.at));
+        let to = pool.map_or(home, |pool| self.servers.home_in(pool, self.clients[asked.client].lane));
+        if let Ok(backend) = self.servers.lane_of(to, key, asked.protocol())
+            && !self.servers.has_room(backend, asked.client)
         {
-            return Taken::NotYet;
+            return self.clients.wait_for_room(asked.client);
         }
         self.shadow(&asked, key, destination);
         let client = &mut self.clients[asked.client];
@@ -58,14 +49,13 @@ impl Proxy {
         self.note_outstanding(asked.client, place, destination, key, elsewhere.is_some());
         let to = Owner::Client { client: asked.client, place };
         let attempt = self.attempt(&asked, destination, to);
-        if let Some(attempt) = self.attempts.get_mut(attempt) {
+        if let Some(attempt) = self.routes.attempts.get_mut(attempt) {
             attempt.elsewhere = elsewhere;
         }
-        self.begin_attempt(attempt, to, sink);
-        if let Looked::Missed(hash) = looked {
-            let mut wanted = Vec::new();
-            self.observe(home, key, hash, &mut wanted);
-            self.fill_wanted(&mut wanted);
+        self.begin_attempt(attempt, to);
+        if let Some(hash) = missed {
+            self.caches.observe(home, key, hash);
+            self.caches.fill_wanted(self.servers);
         }
         Taken::Yes
     }
@@ -78,73 +68,70 @@ impl Proxy {
         key: &[u8],
     ) -> AttemptId {
         let request = &asked.request;
-        let mut like = InFlight::new(Owner::Nobody, request.verb, Shape::Items, self.now);
+        let mut like = InFlight::new(Owner::Nobody, request.verb, Shape::Items, self.servers.now);
         like.repeatable = request.class() == Class::Read;
-        let mut bytes = self.commons.spares.take();
+        let mut bytes = self.routes.spares.take();
         form::push_get(&mut bytes, request, key);
         self.attempt_of(asked, destination, Owner::Nobody, bytes, like)
     }
 
     /// Asks the pools of an attempt's destination for the first time; its reply is for `to`.
-    pub(crate) fn begin_attempt(&mut self, id: AttemptId, to: Owner, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
+    pub(crate) fn begin_attempt(&mut self, id: AttemptId, to: Owner) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.to = to;
         let like = InFlight { owner: to, ..attempt.like };
         let destination = attempt.destination;
         if let Some(copy) = attempt.elsewhere {
-            if self.ask_from(id, Some(copy.at)).is_ok() {
-                self.route_counters(destination).read_elsewhere += 1;
+            if self.routes.ask_from(self.servers, id, Some(copy.at)).is_ok() {
+                self.routes.counters(destination).read_elsewhere += 1;
                 return;
             }
-            if let Some(attempt) = self.attempts.get_mut(id) {
+            if let Some(attempt) = self.routes.attempts.get_mut(id) {
                 attempt.elsewhere = None;
             }
         }
-        match self.ask_from(id, None) {
+        match self.routes.ask_from(self.servers, id, None) {
             Ok(at) => {
-                self.route_counters(destination).failed_over += u64::from(at > 0);
+                self.routes.counters(destination).failed_over += u64::from(at > 0);
                 match like.verb {
-                    Verb::Delete | Verb::MetaDelete => self.spread(id, Effect::Sets),
-                    Verb::Gat | Verb::Gats => self.spread(id, Effect::Touches),
-                    Verb::MetaGet if !like.repeatable => self.spread(id, Effect::Touches),
+                    Verb::Delete | Verb::MetaDelete => self.routes.spread(self.servers, id, Effect::Sets),
+                    Verb::Gat | Verb::Gats => self.routes.spread(self.servers, id, Effect::Touches),
+                    Verb::MetaGet if !like.repeatable => {
+                        self.routes.spread(self.servers, id, Effect::Touches)
+                    }
                     _ => {}
                 }
                 if !like.repeatable {
                     self.doubt_if_contested(id);
                 }
             }
-            Err(failure) => self.out_of_pools(id, destination, &like, failure, sink),
+            Err(failure) => self.out_of_pools(id, destination, &like, failure),
         }
     }
 
     /// Asks the pools of an attempt's destination from the one at `next` on; its reply is for `to`.
-    pub(super) fn go_on_with(
-        &mut self,
-        id: AttemptId,
-        to: Owner,
-        next: usize,
-        failure: Failure,
-        sink: &mut dyn Transmit,
-    ) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
+    pub(super) fn go_on_with(&mut self, id: AttemptId, to: Owner, next: usize, failure: Failure) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.to = to;
         let (like, destination) = (InFlight { owner: to, ..attempt.like }, attempt.destination);
-        match self.ask_from(id, Some(next)) {
-            Ok(_) => self.route_counters(destination).failed_over += 1,
-            Err(_) => self.out_of_pools(id, destination, &like, failure, sink),
+        match self.routes.ask_from(self.servers, id, Some(next)) {
+            Ok(_) => self.routes.counters(destination).failed_over += 1,
+            Err(_) => self.out_of_pools(id, destination, &like, failure),
         }
     }
 
-    fn out_of_pools(
-        &mut self,
-        id: AttemptId,
-        destination: DestinationId,
-        like: &InFlight,
-        failure: Failure,
-        sink: &mut dyn Transmit,
-    ) {
-        self.route_counters(destination).out_of_pools += 1;
-        self.forget_attempt(id);
-        self.tell_failure(like, failure, sink);
+    fn out_of_pools(&mut self, id: AttemptId, destination: DestinationId, like: &InFlight, failure: Failure) {
+        self.routes.counters(destination).out_of_pools += 1;
+        self.routes.forget_attempt(self.servers, id);
+        self.clients.tell_failure(like, failure, self.sink);
+    }
+}
+
+impl Routes {
+    /// Where a client's `key` is asked for first.
+    pub(crate) fn home_up(&self, servers: &Servers, client: &Client, id: DestinationId, key: &[u8]) -> Home {
+        let at = self.first_up(servers, id, key);
+        let destination = self.destination(id);
+        servers.home_in(destination.chain_pool(at).unwrap_or(destination.pool), client.lane)
     }
 }

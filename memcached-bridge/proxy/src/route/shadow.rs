@@ -9,10 +9,9 @@ use memcached_bridge::hashing::KeyHash;
 use memcached_bridge::protocol::{Class, Head, Protocol};
 
 use super::attempt::DestinationId;
-use super::form;
-use crate::Proxy;
+use super::{Router, Routes, form};
+use crate::asked::Asked;
 use crate::in_flight::Owner;
-use crate::request::Asked;
 
 /// Bytes on their way to a server of the shadow beyond which nothing more is sent to it.
 const MAX_ON_THE_WAY: usize = 256 << 10;
@@ -42,57 +41,62 @@ pub struct Shadow {
     pub share: Share,
 }
 
-impl Proxy {
+impl Router<'_> {
     /// Sends `asked`, which names `key` alone, to the shadow of its destination, too, if the key is in the sample.
     pub(super) fn shadow(&mut self, asked: &Asked<'_>, key: &[u8], id: DestinationId) {
-        let Some(shadow) = self.destination(id).shadow.filter(|shadow| shadow.share.has(key)) else { return };
-        let has_key = |pool| self.is_same_server(id, key, pool, shadow.pool);
+        let Some(shadow) = self.routes.destination(id).shadow.filter(|shadow| shadow.share.has(key)) else {
+            return;
+        };
+        let has_key = |pool| self.routes.is_same_server(self.servers, id, key, pool, shadow.pool);
         match asked.request.class() {
             Class::Keyless => return,
             Class::Read => {}
-            _ if self.destination(id).pools().any(has_key) => return self.void(shadow.pool, key),
+            _ if self.routes.destination(id).pools().any(has_key) => {
+                return self.servers.void(shadow.pool, key);
+            }
             _ => {}
         }
         match self.post_shadow(asked, key, shadow.pool) {
-            Some(()) => self.route_counters(id).shadowed += 1,
-            None => self.route_counters(id).shadow_dropped += 1,
+            Some(()) => self.routes.counters(id).shadowed += 1,
+            None => self.routes.counters(id).shadow_dropped += 1,
         }
     }
 
     /// The same with one key of a get of several.
     pub(crate) fn shadow_key(&mut self, asked: &Asked<'_>, id: DestinationId, key: &[u8]) {
-        if self.destination(id).shadow.is_none() {
+        if self.routes.destination(id).shadow.is_none() {
             return;
         }
-        let mut head = self.commons.spares.take();
+        let mut head = self.routes.spares.take();
         form::push_get(&mut head, &asked.request, key);
         if let Head::Complete { request, .. } = Protocol::Text.parse_head(&head) {
             self.shadow(&Asked { client: asked.client, request, head: &head, block: &[] }, key, id);
         }
-        self.commons.spares.put(head);
-    }
-
-    /// Notes that a large value is not sent to the shadow: it is never held as a whole.
-    pub(crate) fn shadow_leaves_out(&mut self, id: DestinationId, key: &[u8]) {
-        if self.destination(id).shadow.is_some_and(|shadow| shadow.share.has(key)) {
-            self.route_counters(id).shadow_dropped += 1;
-        }
+        self.routes.spares.put(head);
     }
 
     fn post_shadow(&mut self, asked: &Asked<'_>, key: &[u8], pool: u16) -> Option<()> {
-        if self.is_down(pool, key) {
+        if self.servers.is_down(pool, key) {
             return None;
         }
-        let home = self.home_in(pool, self.clients[asked.client].lane);
-        let server = self.pools[home.index()].ring.locate(key);
-        let backend = self.lane(home, server, asked.protocol()).ok()?;
-        let on_the_way = self.backends.get(backend)?.outgoing.len();
+        let home = self.servers.home_in(pool, self.clients[asked.client].lane);
+        let backend = self.servers.lane_of(home, key, asked.protocol()).ok()?;
+        let on_the_way = self.servers.backends.get(backend)?.outgoing.len();
         if on_the_way + asked.head.len() + asked.block.len() > MAX_ON_THE_WAY {
             return None;
         }
-        let writes = self.begin_write(home.index(), &asked.request, key).ok()?;
-        self.post_request(backend, asked, Owner::Nobody, writes);
+        let writes = self.servers.begin_write(home.index(), &asked.request, key).ok()?;
+        self.servers.post_request(backend, asked, Owner::Nobody, writes);
         Some(())
+    }
+}
+
+impl Routes {
+    /// Notes that a large value is not sent to the shadow: it is never held as a whole.
+    pub(crate) fn shadow_leaves_out(&mut self, id: DestinationId, key: &[u8]) {
+        if self.destination(id).shadow.is_some_and(|shadow| shadow.share.has(key)) {
+            self.counters(id).shadow_dropped += 1;
+        }
     }
 }
 

@@ -2,25 +2,19 @@
 
 use memcached_bridge::protocol::Request;
 
-use super::acks::Acknowledged;
 use super::attempt::DestinationId;
+use super::copies::post_delete;
 use super::form::Effect;
-use crate::Proxy;
-use crate::backend::{BackendId, ServerId};
-use crate::client::{Reading, Transmit};
+use super::{Router, Routes};
+use crate::asked::{Asked, shape};
+use crate::clients::client::Reading;
+use crate::clients::gather::{Acknowledged, Merge, PartId};
 use crate::failure::Failure;
-use crate::gather::{Merge, PartId};
 use crate::in_flight::{InFlight, Owner, Writes};
-use crate::keyed::shape;
 use crate::quiet::Quiet;
-use crate::request::Asked;
+use crate::servers::backend::{BackendId, ServerId};
 
-impl Proxy {
-    /// Whether a large value goes to all copies at once. What one copy decides is streamed to that one.
-    pub(crate) fn goes_to_copies(&self, id: DestinationId, request: &Request<'_>) -> bool {
-        self.has_legs(id) && Effect::of(request) == Effect::Sets
-    }
-
+impl Router<'_> {
     /// Begins to forward a large value to all copies of its key. Returns the length of its head, 0 if it cannot be done yet.
     pub(crate) fn begin_upload_to_copies(
         &mut self,
@@ -28,28 +22,29 @@ impl Proxy {
         key: &[u8],
         id: DestinationId,
         len: usize,
-        sink: &mut dyn Transmit,
     ) -> usize {
         let Some((mut copies, all)) = self.upload_connections(asked, key, id) else { return 0 };
         let up = copies.len();
-        copies.retain_mut(|copy| match self.begin_write(usize::from(copy.pool), &asked.request, key) {
-            Ok(writes) => {
-                copy.writes = writes;
-                true
-            }
-            Err(_) => {
-                self.upload_is_idle(copy.backend);
-                false
+        copies.retain_mut(|copy| {
+            match self.servers.begin_write(usize::from(copy.pool), &asked.request, key) {
+                Ok(writes) => {
+                    copy.writes = writes;
+                    true
+                }
+                Err(_) => {
+                    self.servers.upload_is_idle(copy.backend);
+                    false
+                }
             }
         });
-        let needed = self.destination(id).acks_needed(all);
-        self.route_counters(id).copies_missing += u64::from(up < all);
+        let needed = self.routes.destination(id).acks_needed(all);
+        self.routes.counters(id).copies_missing += u64::from(up < all);
         if copies.len() < needed.max(up) {
-            copies.iter().for_each(|copy| self.upload_is_idle(copy.backend));
-            return self.refuse_upload(asked, len, Some(Failure::TooFewCopies), sink);
+            copies.iter().for_each(|copy| self.servers.upload_is_idle(copy.backend));
+            return self.clients.refuse_value(asked, len, Failure::TooFewCopies, self.sink);
         }
-        self.void_repeated(id, key);
-        if self.is_balanced(id) {
+        self.routes.void_repeated(self.servers, id, key);
+        if self.routes.is_balanced(id) {
             let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
             // The value may never come to its end, and then the old item stays.
             self.doubt_unsent(id, key, &sent, false);
@@ -62,15 +57,16 @@ impl Proxy {
         let deletes = self.reach_older(id, asked, key);
         let (needed, parts) = (needed + deletes.len(), copies.len() + deletes.len());
         let merge = Merge::Acks(Acknowledged::new(needed, parts, None, quiet));
-        let gather = self.gathers.begin(asked.client, place, merge, parts, None);
+        let gather = self.clients.gathers.begin(asked.client, place, merge, parts, None);
         for (part, copy) in (0u16..).zip(&copies) {
             let owner = Owner::Part(PartId { gather, part });
-            let mut in_flight = InFlight::new(owner, asked.request.verb, shape(&asked.request), self.now);
+            let mut in_flight =
+                InFlight::new(owner, asked.request.verb, shape(&asked.request), self.servers.now);
             (in_flight.tag, in_flight.writes) = (asked.tag(), copy.writes);
-            self.post_upload(copy.backend, asked, in_flight);
+            self.servers.post_upload(copy.backend, asked, in_flight);
         }
         for (part, delete) in (copies.len() as u16..).zip(&deletes) {
-            self.post_delete(delete, key, Owner::Part(PartId { gather, part }));
+            post_delete(self.servers, delete, key, Owner::Part(PartId { gather, part }));
         }
         asked.head.len()
     }
@@ -82,23 +78,31 @@ impl Proxy {
         key: &[u8],
         id: DestinationId,
     ) -> Option<(Vec<Copy>, usize)> {
-        let pools = self.copies_of(id, key);
+        let pools = self.routes.copies_of(self.servers, id, key);
         let mut copies: Vec<Copy> = Vec::with_capacity(pools.len());
         for &pool in &pools {
-            if self.is_down(pool, key) {
+            if self.servers.is_down(pool, key) {
                 continue;
             }
-            let server = ServerId { pool, server: self.pools[usize::from(pool)].ring.locate(key).0 };
-            match self.upload_connection(server, asked.protocol(), asked.client) {
+            let server = ServerId { pool, server: self.servers.pools[usize::from(pool)].ring.locate(key).0 };
+            match self.servers.upload_connection(server, asked.protocol(), asked.client) {
                 Ok(Some(backend)) => copies.push(Copy { pool, backend, writes: None }),
                 Ok(None) => {
-                    copies.iter().for_each(|copy| self.upload_is_idle(copy.backend));
+                    copies.iter().for_each(|copy| self.servers.upload_is_idle(copy.backend));
+                    self.clients.wait_for_room(asked.client);
                     return None;
                 }
                 Err(_) => {}
             }
         }
         Some((copies, pools.len()))
+    }
+}
+
+impl Routes {
+    /// Whether a large value goes to all copies at once. What one copy decides is streamed to that one.
+    pub(crate) fn goes_to_copies(&self, id: DestinationId, request: &Request<'_>) -> bool {
+        self.has_legs(id) && Effect::of(request) == Effect::Sets
     }
 }
 

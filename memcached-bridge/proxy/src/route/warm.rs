@@ -20,11 +20,11 @@ use memcached_bridge::protocol::{Protocol, Verb, render};
 
 use super::agree::Doubt;
 use super::attempt::{AttemptId, DestinationId};
-use super::form;
-use crate::Proxy;
-use crate::client::Transmit;
+use super::copies::delete_in;
+use super::{Router, Routes, form};
 use crate::in_flight::{InFlight, Owner};
 use crate::limits::MAX_TTL_SECONDS;
+use crate::servers::Servers;
 
 /// Keys that are being fetched, in a thread. The misses of others are passed on.
 const MAX_WARMING: usize = 256;
@@ -82,84 +82,111 @@ impl Step {
     }
 }
 
-impl Proxy {
+impl Router<'_> {
+    /// A reply that an attempt waited for on its way has come.
+    pub(super) fn warming_goes_on(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        let destination = attempt.destination;
+        match std::mem::take(&mut attempt.step) {
+            Step::Fetch(warming) => match self.routes.add(self.servers, id, destination, warming) {
+                Added::OnItsWay => {}
+                Added::No => self.settle_for_kept(id),
+                Added::Overtaken => self.ask_again_here(id),
+            },
+            Step::Add(warming) => {
+                self.routes.warming -= 1;
+                if let Some(unique) = form::added(&warming.reply)
+                    && !self.routes.is_unwritten(self.servers, destination, &warming)
+                {
+                    self.routes.undo(self.servers, id, destination, unique);
+                }
+                self.routes.spares.put(warming.reply);
+                self.ask_again_here(id);
+            }
+            Step::Ask | Step::Again | Step::Settle(_) => {}
+        }
+    }
+
+    fn ask_again_here(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        attempt.step = Step::Again;
+        attempt.leads_on = false;
+        let at = attempt.at;
+        if self.routes.ask_from(self.servers, id, Some(at)).is_err() {
+            self.settle_for_kept(id);
+        }
+    }
+
+    /// A reply that an attempt waits for on its way will not come: the client has its miss.
+    pub(super) fn warming_failed(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        let destination = attempt.destination;
+        if let Step::Fetch(warming) | Step::Add(warming) = std::mem::take(&mut attempt.step) {
+            self.routes.warming -= 1;
+            self.routes.spares.put(warming.reply);
+        }
+        self.routes.counters(destination).warm_lost += 1;
+        self.settle_for_kept(id);
+    }
+}
+
+impl Routes {
     /// Asks the older pool for the key that an attempt missed. `false` if that cannot be.
-    pub(super) fn fetch(&mut self, id: AttemptId) -> bool {
+    pub(super) fn fetch(&mut self, servers: &mut Servers, id: AttemptId) -> bool {
         let Some(attempt) = self.attempts.get(id) else { return false };
         let Some(from) = self.destination(attempt.destination).warm_from else { return false };
         let (destination, lane) = (attempt.destination, attempt.lane);
         let Some(key) = attempt.key() else { return false };
         let pool = usize::from(self.destination(destination).pool);
-        if self.is_same_server(destination, &key, from, pool as u16) {
-            self.route_counters(destination).warm_misses += 1;
+        if self.is_same_server(servers, destination, &key, from, pool as u16) {
+            self.counters(destination).warm_misses += 1;
             return false;
         }
-        let shared = &self.pools[pool].shared;
+        let shared = &servers.pools[pool].shared;
         let (hash, coherence) = (shared.hash(&key), shared.coherence());
-        let stamp = coherence.stamp(&coherence.snapshot(self.now), hash);
-        let Some(stamp) = stamp.filter(|_| self.warming < MAX_WARMING && !self.is_down(from, &key)) else {
-            self.route_counters(destination).warm_skipped += 1;
+        let stamp = coherence.stamp(&coherence.snapshot(servers.now), hash);
+        let Some(stamp) = stamp.filter(|_| self.warming < MAX_WARMING && !servers.is_down(from, &key)) else {
+            self.counters(destination).warm_skipped += 1;
             return false;
         };
-        let home = self.home_in(from, lane);
-        let server = self.pools[home.index()].ring.locate(&key);
-        let Ok(backend) = self.lane(home, server, Protocol::Text) else { return false };
-        let Some(to) = self.backends.get_mut(backend) else { return false };
-        render::meta_get(to.outgoing.tail(), &key);
-        let mut in_flight = InFlight::new(Owner::Attempt(id), Verb::MetaGet, Shape::Meta, self.now);
+        let home = servers.home_in(from, lane);
+        let Ok(backend) = servers.lane_of(home, &key, Protocol::Text) else { return false };
+        let mut in_flight = InFlight::new(Owner::Attempt(id), Verb::MetaGet, Shape::Meta, servers.now);
         in_flight.repeatable = true;
-        self.post(backend, in_flight);
+        servers.send(backend, in_flight, |out| render::meta_get(out, &key));
         self.warming += 1;
-        let reply = self.commons.spares.take();
+        let reply = self.spares.take();
         if let Some(attempt) = self.attempts.get_mut(id) {
             attempt.step = Step::Fetch(Warming { hash, stamp, reply });
         }
         true
     }
 
-    /// A reply that an attempt waited for on its way has come.
-    pub(super) fn warming_goes_on(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
-        let destination = attempt.destination;
-        match std::mem::take(&mut attempt.step) {
-            Step::Fetch(warming) => match self.add(id, destination, warming) {
-                Added::OnItsWay => {}
-                Added::No => self.settle_for_kept(id, sink),
-                Added::Overtaken => self.ask_again_here(id, sink),
-            },
-            Step::Add(warming) => {
-                self.warming -= 1;
-                if let Some(unique) = form::added(&warming.reply)
-                    && !self.is_unwritten(destination, &warming)
-                {
-                    self.undo(id, destination, unique);
-                }
-                self.commons.spares.put(warming.reply);
-                self.ask_again_here(id, sink);
-            }
-            Step::Ask | Step::Again | Step::Settle(_) => {}
-        }
-    }
-
     /// Whether no write of the key has begun since the older pool was asked.
-    fn is_unwritten(&self, id: DestinationId, warming: &Warming) -> bool {
-        let coherence = self.pools[usize::from(self.destination(id).pool)].shared.coherence();
-        coherence.is_current(&coherence.snapshot(self.now), warming.hash, warming.stamp)
+    fn is_unwritten(&self, servers: &Servers, id: DestinationId, warming: &Warming) -> bool {
+        let coherence = servers.pools[usize::from(self.destination(id).pool)].shared.coherence();
+        coherence.is_current(&coherence.snapshot(servers.now), warming.hash, warming.stamp)
     }
 
     /// Adds what the older pool has said to the newer one.
-    fn add(&mut self, id: AttemptId, destination: DestinationId, warming: Warming) -> Added {
+    fn add(
+        &mut self,
+        servers: &mut Servers,
+        id: AttemptId,
+        destination: DestinationId,
+        warming: Warming,
+    ) -> Added {
         self.warming -= 1;
         let MetaGetReply::Hit { value, flags, ttl, stale: false, .. } = parse_meta_get_reply(&warming.reply)
         else {
-            self.route_counters(destination).warm_misses += 1;
-            self.commons.spares.put(warming.reply);
+            self.counters(destination).warm_misses += 1;
+            self.spares.put(warming.reply);
             return Added::No;
         };
-        self.route_counters(destination).warm_hits += 1;
-        let is_unwritten = self.is_unwritten(destination, &warming);
+        self.counters(destination).warm_hits += 1;
+        let is_unwritten = self.is_unwritten(servers, destination, &warming);
         if !is_unwritten {
-            self.route_counters(destination).warm_overtaken += 1;
+            self.counters(destination).warm_overtaken += 1;
         }
         let left = match ttl {
             None => Some(0),
@@ -167,21 +194,18 @@ impl Proxy {
             Some(0) => None,
             Some(ttl) if ttl <= MAX_TTL_SECONDS => Some(u64::from(ttl)),
             // Beyond this, a number is a point in time.
-            Some(ttl) => Some(self.unix(destination) + u64::from(ttl)),
+            Some(ttl) => Some(self.unix(servers, destination) + u64::from(ttl)),
         };
         let (Some(attempt), Some(left), true) = (self.attempts.get(id), left, is_unwritten) else {
-            self.commons.spares.put(warming.reply);
+            self.spares.put(warming.reply);
             return if is_unwritten { Added::No } else { Added::Overtaken };
         };
         let (lane, Some(key)) = (attempt.lane, attempt.key()) else { return Added::No };
-        let home = self.home_in(self.destination(destination).pool, lane);
-        let server = self.pools[home.index()].ring.locate(&key);
-        let Ok(backend) = self.lane(home, server, Protocol::Text) else { return Added::No };
-        let Some(to) = self.backends.get_mut(backend) else { return Added::No };
-        form::push_add(to.outgoing.tail(), &key, flags, left, value);
+        let home = servers.home_in(self.destination(destination).pool, lane);
+        let Ok(backend) = servers.lane_of(home, &key, Protocol::Text) else { return Added::No };
         // No cache has what is not there: an addition voids nothing.
-        let in_flight = InFlight::new(Owner::Attempt(id), Verb::MetaSet, Shape::Meta, self.now);
-        self.post(backend, in_flight);
+        let in_flight = InFlight::new(Owner::Attempt(id), Verb::MetaSet, Shape::Meta, servers.now);
+        servers.send(backend, in_flight, |out| form::push_add(out, &key, flags, left, value));
         self.warming += 1;
         let Warming { hash, stamp, mut reply } = warming;
         reply.clear();
@@ -191,38 +215,22 @@ impl Proxy {
         Added::OnItsWay
     }
 
-    fn unix(&self, id: DestinationId) -> u64 {
-        self.routes[usize::from(id.route)].shared.frontend().limits.unix(self.now)
+    fn unix(&self, servers: &Servers, id: DestinationId) -> u64 {
+        self.table[usize::from(id.route)].shared.frontend().limits.unix(servers.now)
     }
 
     /// Deletes the item that was added while somebody wrote the key, and no later one.
-    fn undo(&mut self, id: AttemptId, destination: DestinationId, unique: Option<u64>) {
-        self.route_counters(destination).warm_overtaken += 1;
+    fn undo(
+        &mut self,
+        servers: &mut Servers,
+        id: AttemptId,
+        destination: DestinationId,
+        unique: Option<u64>,
+    ) {
+        self.counters(destination).warm_overtaken += 1;
         let Some(attempt) = self.attempts.get(id) else { return };
         let (lane, Some(key)) = (attempt.lane, attempt.key()) else { return };
-        self.delete_in(self.destination(destination).pool, lane, &key, unique);
-    }
-
-    fn ask_again_here(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
-        attempt.step = Step::Again;
-        attempt.leads_on = false;
-        let at = attempt.at;
-        if self.ask_from(id, Some(at)).is_err() {
-            self.settle_for_kept(id, sink);
-        }
-    }
-
-    /// A reply that an attempt waits for on its way will not come: the client has its miss.
-    pub(super) fn warming_failed(&mut self, id: AttemptId, sink: &mut dyn Transmit) {
-        let Some(attempt) = self.attempts.get_mut(id) else { return };
-        let destination = attempt.destination;
-        if let Step::Fetch(warming) | Step::Add(warming) = std::mem::take(&mut attempt.step) {
-            self.warming -= 1;
-            self.commons.spares.put(warming.reply);
-        }
-        self.route_counters(destination).warm_lost += 1;
-        self.settle_for_kept(id, sink);
+        delete_in(servers, self.destination(destination).pool, lane, &key, unique);
     }
 }
 

@@ -221,20 +221,20 @@ impl World {
     }
 
     pub(super) fn hits(&self) -> u64 {
-        let pools = self.threads.iter().flat_map(|thread| &thread.proxy.pools);
+        let pools = self.threads.iter().flat_map(|thread| &thread.proxy.servers.pools);
         pools.map(|pool| pool.counters.hits).sum()
     }
 
     /// Switches a rule for reads of the fastest copy off.
     pub(super) fn switch_off(&mut self, rule: Rule) {
-        for route in self.threads.iter_mut().flat_map(|thread| &mut thread.proxy.routes) {
+        for route in self.threads.iter_mut().flat_map(|thread| &mut thread.proxy.routes.table) {
             route.balance.without = Some(rule);
         }
     }
 
     /// Reads that another copy was asked than the one that decides, and those that the deciding copy was asked, too.
     pub(super) fn elsewhere(&self) -> (u64, u64) {
-        let routes = self.threads.iter().flat_map(|thread| &thread.proxy.routes);
+        let routes = self.threads.iter().flat_map(|thread| &thread.proxy.routes.table);
         routes.map(|route| &route.counters).fold((0, 0), |(elsewhere, again), counters| {
             (elsewhere + counters.read_elsewhere, again + counters.read_again)
         })
@@ -242,7 +242,7 @@ impl World {
 
     /// How often a server's connection was set apart.
     pub(super) fn set_apart(&self) -> u64 {
-        let pools = self.threads.iter().flat_map(|thread| &thread.proxy.pools);
+        let pools = self.threads.iter().flat_map(|thread| &thread.proxy.servers.pools);
         pools.map(|pool| pool.counters.set_apart).sum()
     }
 
@@ -418,7 +418,7 @@ impl World {
             link.to_server.extend(&output[..len]);
             thread.proxy.backend_sent(*id, len, self.now, &mut thread.wires);
         }
-        let ids: Vec<ClientId> = thread.proxy.clients.keys().collect();
+        let ids: Vec<ClientId> = thread.proxy.clients.table.keys().collect();
         for id in ids {
             let sent = thread.wires.put(id, thread.proxy.client_output(id));
             if sent > 0 {

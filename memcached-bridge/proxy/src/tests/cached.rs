@@ -250,7 +250,7 @@ fn a_hot_key_is_asked_for_again_before_its_lease_ends() {
         rig.pass(Duration::from_millis(30));
         assert_eq!(rig.ask(one, "get k\r\n"), format!("{ITEM}END\r\n"));
     }
-    let counters = &rig.proxy.pools[0].counters;
+    let counters = &rig.proxy.servers.pools[0].counters;
     assert!(counters.hits >= 98, "{counters:?}");
     assert!((3..=5).contains(&counters.fills_installed), "{counters:?}");
 }
@@ -266,7 +266,7 @@ fn a_fill_that_a_write_overtook_is_not_installed() {
     rig.send(other, b"set k 7 0 2\r\n11\r\n");
     rig.silent.clear();
     rig.run();
-    let counters = &rig.proxy.pools[0].counters;
+    let counters = &rig.proxy.servers.pools[0].counters;
     assert_eq!((counters.fills_sent, counters.fills_overtaken, counters.fills_installed), (1, 1, 0));
 }
 

@@ -151,9 +151,9 @@ fn a_copy_that_takes_no_further_connections_is_written_over_those_it_has() {
     let (mut rig, client) = copied(2);
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
     for _ in 0..3 {
-        rig.proxy.server_failed(ServerId { pool: 1, server: 0 }, Failure::Unreachable);
+        rig.proxy.servers.server_failed(ServerId { pool: 1, server: 0 }, Failure::Unreachable);
     }
-    assert!(!rig.proxy.pools[1].shared.health().is_up(0));
+    assert!(!rig.proxy.servers.pools[1].shared.health().is_up(0));
     assert_eq!(rig.ask(client, "delete a\r\n"), "DELETED\r\n");
     assert_eq!(each(&mut rig, "get a\r\n"), ["END\r\n"; 2]);
 }
@@ -196,7 +196,7 @@ fn no_request_fails_when_one_of_three_copies_dies() {
         assert_eq!(rig.ask(client, "set a 0 0 2\r\nok\r\n"), "STORED\r\n");
     }
     rig.run();
-    assert!(rig.proxy.attempts.is_empty());
+    assert!(rig.proxy.routes.attempts.is_empty());
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_cached_value_is_voided_in_every_pool_that_a_write_goes_to() {
         assert_eq!(rig.ask(client, "get a\r\n"), "VALUE a 0 1\r\n1\r\nEND\r\n");
         assert_eq!(rig.ask(far, "get a\r\n"), "VALUE a 0 1\r\n1\r\nEND\r\n");
     }
-    assert!(rig.proxy.pools.iter().all(|pool| pool.counters.hits > 0));
+    assert!(rig.proxy.servers.pools.iter().all(|pool| pool.counters.hits > 0));
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n2\r\n"), "STORED\r\n");
     assert_eq!(rig.ask(far, "get a\r\n"), "VALUE a 0 1\r\n2\r\nEND\r\n");
     assert_eq!(rig.ask(client, "incr a 1\r\n"), "3\r\n");

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::rig::{Rig, pool};
-use crate::backend::Role;
-use crate::health::Use;
 use crate::pool::Pool;
+use crate::servers::backend::Role;
+use crate::servers::health::Use;
 
 const UNREACHABLE: &str = "SERVER_ERROR the server of this key cannot be reached\r\n";
 const TIMED_OUT: &str = "SERVER_ERROR the server of this key did not answer in time\r\n";
@@ -37,7 +37,7 @@ fn a_server_that_was_down_is_empty_when_it_is_used_again() {
         assert_eq!(rig.home(&keys[1]), 1);
         assert_eq!(rig.ask(client, format!("get {}\r\n", keys[1])), "END\r\n", "cache {cache}");
         assert!(rig.ask(client, format!("get {}\r\n", keys[0])).contains("old"), "the other server");
-        assert_eq!(rig.proxy.pools[0].counters.servers_emptied, 1);
+        assert_eq!(rig.proxy.servers.pools[0].counters.servers_emptied, 1);
     }
 }
 
@@ -53,7 +53,7 @@ fn a_write_from_before_is_executed_before_the_flush_or_never() {
         assert_eq!(rig.take(client), TIMED_OUT);
         assert!(!rig.shared.health().is_up(0));
         // The server goes on, but has not come to that connection.
-        let is_spent = |id: &_| rig.proxy.backends.get(*id).is_some_and(|to| to.role == Role::Spent);
+        let is_spent = |id: &_| rig.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Spent);
         let spent: Vec<_> = rig.connections_of(0).into_iter().filter(is_spent).collect();
         assert_eq!(spent.len(), 1);
         rig.deaf_connections = spent;
@@ -78,7 +78,7 @@ fn a_server_is_emptied_though_a_client_leaves_its_replies_or_its_value_unfinishe
     rig.run();
     rig.send(writer, format!("set b 0 0 400000\r\n{}", &value[..200_000]).as_bytes());
     rig.run();
-    rig.proxy.server_down(crate::ServerId { pool: 0, server: 0 }, "a test");
+    rig.proxy.servers.server_down(crate::ServerId { pool: 0, server: 0 }, "a test");
     rig.pass(Duration::from_secs(2));
     assert!(rig.shared.health().is_up(0));
     let client = rig.open();

@@ -6,7 +6,7 @@ use memcached_bridge::members::Change;
 
 use super::rig::Rig;
 use crate::ServerId;
-use crate::backend::Role;
+use crate::servers::backend::Role;
 
 const UNREACHABLE: &str = "SERVER_ERROR the server of this key cannot be reached\r\n";
 const TIMED_OUT: &str = "SERVER_ERROR the server of this key did not answer in time\r\n";
@@ -239,7 +239,7 @@ fn a_server_that_hung_executes_its_old_writes_before_new_ones() {
         rig.send(client, b"set a 0 0 3\r\nold\r\n");
         rig.pass(Duration::from_secs(6));
         assert_eq!(rig.take(client), TIMED_OUT);
-        let is_spent = |id: &_| rig.proxy.backends.get(*id).is_some_and(|to| to.role == Role::Spent);
+        let is_spent = |id: &_| rig.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Spent);
         rig.deaf_connections = rig.connections_of(0).into_iter().filter(is_spent).collect();
         assert_eq!(rig.deaf_connections.len(), 1);
         rig.silent.clear();

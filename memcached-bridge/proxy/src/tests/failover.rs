@@ -31,7 +31,7 @@ fn spared(on_miss: bool) -> (Rig, ClientId) {
 }
 
 fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes[0].counters
+    &rig.proxy.routes.table[0].counters
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn keys_of_one_line_are_asked_for_one_by_one_when_it_fails() {
         let spare = rig.open_at(1);
         assert_eq!(rig.ask(spare, "set a 0 0 1\r\n1\r\nset c 0 0 1\r\n3\r\n"), "STORED\r\nSTORED\r\n");
         assert_eq!(rig.ask(client, "get a b c\r\n"), "END\r\n");
-        let requests = rig.proxy.pools[HOME].view.status.server_requests().next().unwrap();
+        let requests = rig.proxy.servers.pools[HOME].view.status.server_requests().next().unwrap();
         assert_eq!(requests, 1, "one line");
         rig.silent = vec![HOME];
         assert_eq!(rig.ask(client, format!("get a b c\r\n{write}get b\r\nget c none\r\n")), "");
@@ -86,7 +86,7 @@ fn keys_of_one_line_are_asked_for_one_by_one_when_it_fails() {
         rig.reset(SPARE);
         let reply = rig.ask(client, "get a b c\r\nmn\r\n");
         assert!(reply.starts_with("SERVER_ERROR") && reply.ends_with("\r\nMN\r\n"), "{reply}");
-        assert!(rig.proxy.attempts.is_empty());
+        assert!(rig.proxy.routes.attempts.is_empty());
     }
 }
 
@@ -166,7 +166,7 @@ fn when_no_pool_is_left_the_client_is_told() {
     rig.refusing.clear();
     rig.pass(Duration::from_secs(1));
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
-    assert!(rig.proxy.attempts.is_empty());
+    assert!(rig.proxy.routes.attempts.is_empty());
 }
 
 #[test]
@@ -190,6 +190,6 @@ fn a_hot_key_is_answered_of_the_pool_that_is_asked() {
         rig.refusing = vec![HOME];
         rig.reset(HOME);
     }
-    let hits: Vec<u64> = rig.proxy.pools.iter().map(|pool| pool.counters.hits).collect();
+    let hits: Vec<u64> = rig.proxy.servers.pools.iter().map(|pool| pool.counters.hits).collect();
     assert!(hits[HOME] > 0 && hits[SPARE] > 0, "{hits:?}");
 }

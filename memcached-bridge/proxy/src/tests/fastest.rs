@@ -26,7 +26,7 @@ fn balanced() -> (Rig, ClientId) {
 }
 
 fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes[0].counters
+    &rig.proxy.routes.table[0].counters
 }
 
 /// How many of `reads` the second copy answers.

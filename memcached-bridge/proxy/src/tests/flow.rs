@@ -93,7 +93,7 @@ fn a_long_pipeline_is_read_as_far_as_it_may_be() {
 
 /// What the proxy has read from servers.
 fn fetched(rig: &Rig) -> usize {
-    rig.proxy.pools[0].counters.bytes_from_servers as usize
+    rig.proxy.servers.pools[0].counters.bytes_from_servers as usize
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_client_that_takes_nothing_is_not_read_and_nobody_waits_for_it() {
     rig.run();
     assert!(rig.take(deaf) == format!("{}END\r\n", item("a", MAX_UNSENT / 4)).repeat(200));
     rig.pass(Duration::from_secs(1));
-    assert_eq!(rig.proxy.commons.held, 0);
+    assert_eq!(rig.proxy.clients.commons.held, 0);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn what_is_held_for_all_clients_is_bounded() {
         rig.deafen(deaf);
         rig.send(deaf, b"get a\r\n");
         rig.run();
-        assert!(rig.proxy.commons.held <= MAX_HELD_REPLIES);
+        assert!(rig.proxy.clients.commons.held <= MAX_HELD_REPLIES);
     }
     assert!(!rig.closed.is_empty());
     assert_eq!(rig.ask(other, "get b\r\n"), "END\r\n");
@@ -299,7 +299,7 @@ fn a_server_that_reads_nothing_is_not_sent_without_bound() {
         assert_eq!(rig.send(*client, request.as_bytes()).len(), 0);
         rig.act();
     }
-    let on_the_way: usize = rig.proxy.backends.values().map(|backend| backend.outgoing.len()).sum();
+    let on_the_way: usize = rig.proxy.servers.backends.values().map(|backend| backend.outgoing.len()).sum();
     assert!(on_the_way < MAX_ON_THE_WAY + request.len(), "{on_the_way} bytes");
     let waiting = clients.iter().filter(|client| rig.proxy.client_wants(**client) == 0).count();
     assert_eq!(waiting, clients.len() - on_the_way / request.len());
@@ -338,6 +338,6 @@ fn a_get_of_many_keys_has_its_own_connection_if_their_values_are_long() {
             assert!(rig.ask(client, format!("get {}\r\n", keys.join(" "))) == format!("{items}END\r\n"));
         }
         // Nobody knows before the first reply how long it will be.
-        assert_eq!(rig.proxy.pools[0].counters.set_apart, of_their_own, "values of {len} bytes");
+        assert_eq!(rig.proxy.servers.pools[0].counters.set_apart, of_their_own, "values of {len} bytes");
     }
 }

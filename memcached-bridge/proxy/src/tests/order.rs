@@ -106,5 +106,5 @@ fn long_replies_of_two_servers_are_fetched_once() {
     }
     rig.run();
     assert!(clients.iter().all(|client| rig.take(*client) == expected));
-    assert_eq!(rig.proxy.pools[0].counters.requests_repeated, 0);
+    assert_eq!(rig.proxy.servers.pools[0].counters.requests_repeated, 0);
 }

@@ -78,7 +78,7 @@ fn a_write_does_not_overtake_a_flush() {
     let to = Destination { warm_from: Some(1), ..Destination::of(0) };
     let (mut rig, client) = routed(&[&[0], &[0, 1]], to);
     assert_eq!(rig.ask(client, "flush_all\r\n"), "OK\r\n");
-    let is_old = |id: &BackendId| rig.proxy.backends[*id].server.pool == 1;
+    let is_old = |id: &BackendId| rig.proxy.servers.backends[*id].server.pool == 1;
     rig.deaf_connections = rig.connections_of(0).into_iter().filter(is_old).collect();
     assert_eq!(rig.ask(client, "flush_all noreply\r\nset a 0 0 1\r\n2\r\nget a\r\n"), "");
     rig.deaf_connections.clear();
@@ -162,6 +162,6 @@ fn a_route_over_shared_servers_is_like_one_server() {
                 assert!(holds == held || holds == "EN\r\n", "{about}: {asked} server {server} has {holds}");
             }
         }
-        assert!(rig.proxy.attempts.is_empty());
+        assert!(rig.proxy.routes.attempts.is_empty());
     }
 }

@@ -185,7 +185,7 @@ fn a_value_behind_a_flag_that_is_no_letter_reaches_no_server() {
     }
 }
 
-/// memcached 1.6.45 answers each of these lines not at all, or twice. See [`spelling`](crate::spelling).
+/// memcached 1.6.45 answers each of these lines not at all, or twice. See [`spelling`](crate::request::spelling).
 #[test]
 fn servers_get_lines_that_all_versions_read_alike() {
     for (asked, sent) in [
@@ -204,7 +204,8 @@ fn servers_get_lines_that_all_versions_read_alike() {
         let mut rig = Rig::new(1);
         let client = rig.open();
         rig.send(client, asked.as_bytes());
-        let output = rig.proxy.backends.values().map(|to| String::from_utf8_lossy(to.outgoing.unsent()));
+        let output =
+            rig.proxy.servers.backends.values().map(|to| String::from_utf8_lossy(to.outgoing.unsent()));
         assert_eq!(output.collect::<String>(), sent, "{asked:?}");
     }
 }

@@ -12,10 +12,10 @@ use memcached_server::session::stats::ServerFacts;
 use memcached_server::session::{Needs, Server, Session};
 use memcached_server::store::{Limits, Now, Store};
 
-use crate::backend::Role;
 use crate::limits::ClientLimits;
 use crate::pool::{Deadlines, Pool, Server as PoolServer};
 use crate::route::{Route, canonical_address};
+use crate::servers::backend::Role;
 use crate::{Action, BackendId, ClientId, FrontendId, Proxy, ServerId, SharedPool, SharedRoute, Transmit};
 
 /// What clients have taken, and whether they take more.
@@ -288,7 +288,8 @@ impl Rig {
 
     /// Connections that are open to a server, but for the one by which it is watched.
     pub(crate) fn open_connections(&self, server: usize) -> usize {
-        let is_probe = |id: &BackendId| self.proxy.backends.get(*id).is_some_and(|to| to.role == Role::Probe);
+        let is_probe =
+            |id: &BackendId| self.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Probe);
         self.connections_of(server).iter().filter(|id| !is_probe(id)).count()
     }
 

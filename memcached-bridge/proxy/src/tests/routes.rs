@@ -96,7 +96,7 @@ fn a_pools_cache_is_one_for_its_frontend_and_for_routes() {
     let mut rig = split(true);
     let (routed, direct) = (rig.open(), rig.open_at(1));
     assert_eq!(rig.ask(routed, "set user:1 0 0 1\r\n1\r\n"), "STORED\r\n");
-    let hits = |rig: &Rig| rig.proxy.pools[1].counters.hits;
+    let hits = |rig: &Rig| rig.proxy.servers.pools[1].counters.hits;
     for _ in 0..10 {
         assert_eq!(rig.ask(routed, "get user:1\r\n"), "VALUE user:1 0 1\r\n1\r\nEND\r\n");
     }

@@ -17,7 +17,7 @@ fn shadowed(share: f64) -> (Rig, ClientId) {
 }
 
 fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes[0].counters
+    &rig.proxy.routes.table[0].counters
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn warming() -> (Rig, ClientId, ClientId) {
 }
 
 fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes[0].counters
+    &rig.proxy.routes.table[0].counters
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn every_request_that_needs_its_key_finds_it() {
         assert_eq!(rig.ask(client, request), reply, "{request}");
         let expected = rig.ask(client, "get a\r\n");
         assert!(expected.contains(&format!("\r\n{held}\r\n")), "{request}: {expected}");
-        assert!(rig.proxy.attempts.is_empty() && rig.proxy.warming == 0);
+        assert!(rig.proxy.routes.attempts.is_empty() && rig.proxy.routes.warming == 0);
     }
 }
 
@@ -92,7 +92,7 @@ fn a_key_that_is_deleted_while_it_is_fetched_stays_deleted() {
     // The warm pool has answered, and its answer is on its way.
     rig.send(client, b"get a\r\n");
     for _ in 0..100 {
-        if rig.proxy.warming == 1 {
+        if rig.proxy.routes.warming == 1 {
             rig.send(other, b"delete a\r\n");
             while rig.act() {}
         }
@@ -142,7 +142,7 @@ fn without_the_warm_pool_a_miss_is_a_miss() {
     assert_eq!(rig.ask(client, "get a\r\n"), "");
     rig.pass(Duration::from_millis(1100));
     assert_eq!(rig.take(client), "END\r\n");
-    assert_eq!(rig.proxy.warming, 0);
+    assert_eq!(rig.proxy.routes.warming, 0);
 }
 
 #[test]

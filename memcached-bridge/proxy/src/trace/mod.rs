@@ -20,10 +20,10 @@ use std::collections::VecDeque;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::Verb;
 
-use super::backend::ServerId;
-use super::client::ClientId;
-use super::counters::Outcome;
-use super::in_flight::Place;
+use crate::clients::client::ClientId;
+use crate::counters::Outcome;
+use crate::in_flight::Place;
+use crate::servers::backend::ServerId;
 use sample::Sample;
 
 /// Traces of a thread that are under way or were not taken yet. While there are so many no request is traced.
@@ -81,7 +81,7 @@ pub struct Share {
 
 /// The traces of a thread.
 #[derive(Debug, Default)]
-pub(super) struct Tracer {
+pub(crate) struct Tracer {
     sample: Sample,
     open: Vec<Open>,
     ended: VecDeque<Trace>,
@@ -103,7 +103,7 @@ struct Open {
 impl Tracer {
     /// Nothing is under way.
     #[inline]
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.open.is_empty()
     }
 
@@ -117,7 +117,7 @@ impl Tracer {
 
     /// `parts` of the reply at `place`, the last ones if `done`.
     #[inline]
-    pub(super) fn delivered(&mut self, client: ClientId, place: Place, parts: &[&[u8]], done: bool) {
+    pub(crate) fn delivered(&mut self, client: ClientId, place: Place, parts: &[&[u8]], done: bool) {
         if !self.is_idle()
             && let Some(open) = self.open(client, place)
         {
@@ -127,7 +127,7 @@ impl Tracer {
     }
 
     /// What was delivered at `place` was taken back.
-    pub(super) fn took_back(&mut self, client: ClientId, place: Place) {
+    pub(crate) fn took_back(&mut self, client: ClientId, place: Place) {
         if let Some(open) = self.open(client, place) {
             open.trace.reply_bytes = 0;
         }
@@ -135,7 +135,7 @@ impl Tracer {
 
     /// So many keys were answered from the hot table.
     #[inline]
-    pub(super) fn hits(&mut self, client: ClientId, place: Place, count: usize) {
+    pub(crate) fn hits(&mut self, client: ClientId, place: Place, count: usize) {
         if !self.is_idle()
             && let Some(open) = self.open(client, place)
         {
@@ -144,25 +144,25 @@ impl Tracer {
     }
 
     /// No server has answered, or could be asked.
-    pub(super) fn failed(&mut self, client: ClientId, place: Place, outcome: Outcome) {
+    pub(crate) fn failed(&mut self, client: ClientId, place: Place, outcome: Outcome) {
         if let Some(open) = self.open(client, place) {
             open.failure.get_or_insert(outcome);
         }
     }
 
     /// The client goes on elsewhere, and with it what it had begun to ask.
-    pub(super) fn forget(&mut self, client: ClientId) {
+    pub(crate) fn forget(&mut self, client: ClientId) {
         self.open.retain(|open| open.trace.client != client);
     }
 
     /// The client is gone.
-    pub(super) fn left(&mut self, client: ClientId, now: Nanos) {
+    pub(crate) fn left(&mut self, client: ClientId, now: Nanos) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         ended.extend(open.extract_if(.., |open| open.trace.client == client).map(|open| open.end(now)));
     }
 
     /// Ends the traces whose replies are complete.
-    pub(super) fn settle(&mut self, now: Nanos) {
+    pub(crate) fn settle(&mut self, now: Nanos) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         ended.extend(open.extract_if(.., |open| open.done).map(|open| open.end(now)));
     }

@@ -1,38 +1,38 @@
 //! What is added to traces, where it is known.
 
-use super::super::Proxy;
-use super::super::backend::ServerId;
-use super::super::counters::Outcome;
-use super::super::in_flight::{InFlight, Owner};
-use super::super::request::Asked;
 use super::sample::Sample;
 use super::{MAX_SHARES, Open, Share, Trace};
+use crate::Proxy;
+use crate::asked::Asked;
+use crate::counters::Outcome;
+use crate::in_flight::{InFlight, Owner};
+use crate::servers::backend::{BackendId, ServerId};
 
 impl Proxy {
     /// Traces one of `period` requests on average from now on, chosen by `seed`; none if `period` is 0.
     pub fn trace(&mut self, period: u32, seed: u64) {
-        self.commons.tracer.sample = Sample::new(period, seed);
+        self.clients.commons.tracer.sample = Sample::new(period, seed);
     }
 
     /// The next trace that has ended.
     pub fn next_trace(&mut self) -> Option<Trace> {
-        self.commons.tracer.ended.pop_front()
+        self.clients.commons.tracer.ended.pop_front()
     }
 
     /// Begins a trace of `asked`, with a data block of `value_len` bytes, if it is read for the first time and in the sample.
     #[inline]
     pub(crate) fn sample(&mut self, asked: &Asked<'_>, value_len: usize) {
-        if !self.clients[asked.client].is_counted && self.commons.tracer.sample.picks() {
+        if !self.clients[asked.client].is_counted && self.clients.commons.tracer.sample.picks() {
             self.begin_trace(asked, value_len);
         }
     }
 
     #[cold]
     fn begin_trace(&mut self, asked: &Asked<'_>, value_len: usize) {
-        let (id, now) = (asked.client, self.now);
-        let (client, tracer) = (&self.clients[id], &mut self.commons.tracer);
+        let (id, now) = (asked.client, self.servers.now);
+        let (client, tracer) = (&self.clients.table[id], &mut self.clients.commons.tracer);
         let (pool, place) = (client.pool, client.next_place());
-        let part = &mut self.pools[usize::from(pool)];
+        let part = &mut self.servers.pools[usize::from(pool)];
         if tracer.is_full() {
             part.counters.traces_skipped += 1;
             return;
@@ -62,19 +62,11 @@ impl Proxy {
     /// The trace of the request that `owner` waits for.
     #[inline]
     fn traced(&mut self, owner: Owner) -> Option<&mut Open> {
-        if self.commons.tracer.is_idle() {
+        if self.clients.commons.tracer.is_idle() {
             return None;
         }
-        let owner = match owner {
-            Owner::Attempt(id) => self.attempt_owner(id)?,
-            owner => owner,
-        };
-        let (client, place) = match owner {
-            Owner::Client { client, place } => (client, place),
-            Owner::Part(part) => self.gathers.get(part.gather).map(|gather| (gather.client, gather.place))?,
-            Owner::Attempt(_) | Owner::Fill | Owner::Probe | Owner::Nobody => return None,
-        };
-        self.commons.tracer.open(client, place)
+        let (client, place) = self.asker(owner)?;
+        self.clients.commons.tracer.open(client, place)
     }
 
     /// The reply of `server` to `entry` begins, and says this.
@@ -87,8 +79,14 @@ impl Proxy {
 
     /// It is complete.
     #[inline]
-    pub(crate) fn trace_reply_end(&mut self, server: ServerId, entry: &InFlight) {
-        let now = self.now;
+    pub(crate) fn trace_reply_end(&mut self, id: BackendId, entry: &InFlight) {
+        if self.clients.commons.tracer.is_idle() {
+            return;
+        }
+        let (now, Some(server)) = (self.servers.now, self.servers.backends.get(id).map(|from| from.server))
+        else {
+            return;
+        };
         if let Some(open) = self.traced(entry.owner) {
             open.done_by(server, now);
         }
@@ -96,11 +94,13 @@ impl Proxy {
 
     /// `server` will not answer `entry`.
     pub(crate) fn trace_loss(&mut self, server: ServerId, entry: &InFlight) {
-        let now = self.now;
+        let now = self.servers.now;
         // Whether nobody stands in is told when that is known.
         let others_may = match entry.owner {
             Owner::Attempt(_) => true,
-            Owner::Part(part) => self.gathers.get(part.gather).is_some_and(|gather| gather.needs_acks()),
+            Owner::Part(part) => {
+                self.clients.gathers.get(part.gather).is_some_and(|gather| gather.needs_acks())
+            }
             _ => entry.splits,
         };
         if let Some(open) = self.traced(entry.owner) {

@@ -1,19 +1,20 @@
 //! Which requests are traced.
 
+use memcached_bridge::random::Random;
+
 /// Picks one of `period` requests on average, at random distances: a fixed rhythm would show always the same requests of
 /// clients that repeat themselves.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     period: u32,
     left: u32,
-    /// xorshift64 (Marsaglia 2003).
-    state: u64,
+    random: Random,
 }
 
 impl Sample {
     /// None are picked if `period` is 0.
     pub(super) fn new(period: u32, seed: u64) -> Self {
-        let mut sample = Self { period, left: 0, state: seed | 1 };
+        let mut sample = Self { period, left: 0, random: Random(seed) };
         sample.left = sample.distance();
         sample
     }
@@ -32,11 +33,8 @@ impl Sample {
 
     /// 1 to `2 * period - 1`, each as likely as the others.
     fn distance(&mut self) -> u32 {
-        self.state ^= self.state << 13;
-        self.state ^= self.state >> 7;
-        self.state ^= self.state << 17;
         let choices = (2 * u64::from(self.period)).saturating_sub(1).min(u32::MAX.into());
-        (1 + (((self.state >> 32) * choices) >> 32)) as u32
+        (1 + (((self.random.word() >> 32) * choices) >> 32)) as u32
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Acknowledged {
 
 impl Acknowledged {
     /// A write to so many copies, done if `needed` acknowledge it. If one has `decided` already, what it said is the reply.
-    pub(super) fn new(needed: usize, copies: usize, decided: Option<Vec<u8>>, quiet: Quiet) -> Self {
+    pub(crate) fn new(needed: usize, copies: usize, decided: Option<Vec<u8>>, quiet: Quiet) -> Self {
         Self { needed, acks: 0, decided, replies: vec![Vec::new(); copies], done: vec![false; copies], quiet }
     }
 

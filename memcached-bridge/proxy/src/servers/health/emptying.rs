@@ -11,17 +11,18 @@
 use memcached_bridge::protocol::Verb;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 
-use super::super::backend::{BackendId, Phase, Role, ServerId};
-use super::super::client::Transmit;
-use super::super::failure::Failure;
-use super::super::in_flight::{InFlight, Owner};
-use super::super::{Action, Proxy};
-use super::{Use, question};
+use super::question;
+use super::shared::Use;
+use crate::Action;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner};
+use crate::servers::Servers;
+use crate::servers::backend::{BackendId, ServerId};
 
 /// Why a server stays down that answers probes.
 const REFUSES: &str = "does not execute `flush_all`, which `flush_on_return` needs";
 
-impl Proxy {
+impl Servers {
     /// Sends `flush_all` in place of a probe if it is time for that.
     pub(super) fn empty(&mut self, server: ServerId, probe: BackendId) -> bool {
         let (part, index) = (&self.pools[usize::from(server.pool)], usize::from(server.server));
@@ -63,27 +64,9 @@ impl Proxy {
         }
         let before = part.shared.health().set_down(usize::from(server.server), REFUSES.into());
         if before.as_deref() != Some(REFUSES) {
-            self.commons.actions.push_back(Action::Health(server, Some(REFUSES.into())));
+            self.actions.push_back(Action::Health(server, Some(REFUSES.into())));
         }
         false
-    }
-
-    /// Leaves a connection to a server that is to be emptied, unless it has requests that may be answered.
-    pub(super) fn leave_if_emptied(&mut self, id: BackendId, sink: &mut dyn Transmit) {
-        let Some(backend) = self.backends.get(id) else { return };
-        let health = self.pools[usize::from(backend.server.pool)].shared.health();
-        let serves_clients = !matches!(backend.role, Role::Probe | Role::Spent) && backend.phase == Phase::Up;
-        if !serves_clients || !health.awaits_flush(usize::from(backend.server.server)) {
-            return;
-        }
-        if backend.in_flight.is_empty() || backend.uploader.is_some() {
-            // The server does not store a value that has not come to its end.
-            self.lose(id, Failure::Closed, sink);
-        } else if backend.paused_for.is_some() {
-            // A slow client does not hold the server up.
-            self.give_up(id, Failure::Closed, sink);
-            self.go_on_reading(id, sink);
-        }
     }
 
     /// Whether connections with unanswered writes are kept, however many they are. Then the server counts as down, and there will be no more.

@@ -18,7 +18,7 @@ const MAX_DIGITS: usize = 9;
 
 /// Returns the line `head` of `request` in the common spelling; `None` if it can be sent as it is.
 #[inline]
-pub(super) fn respelled(request: &Request<'_>, head: &[u8], block: Option<DataBlock>) -> Option<Vec<u8>> {
+pub(crate) fn respelled(request: &Request<'_>, head: &[u8], block: Option<DataBlock>) -> Option<Vec<u8>> {
     if matches!(request.dialect, Dialect::Binary { .. }) {
         return None;
     }
@@ -47,11 +47,11 @@ pub(super) fn respelled(request: &Request<'_>, head: &[u8], block: Option<DataBl
 
 /// Returns whether all versions find the same command and the same words in the line `head`.
 #[inline]
-pub(super) fn has_plain_words(head: &[u8]) -> bool {
+pub(crate) fn has_plain_words(head: &[u8]) -> bool {
     !head.starts_with(b" ") && !head.starts_with(b"bget") && !head.contains(&0)
 }
 
 /// Returns the words of the line `head`.
-pub(super) fn words(head: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn words(head: &[u8]) -> impl Iterator<Item = &[u8]> {
     ascii::line_of(head).split(|&byte| byte == b' ').filter(|word| !word.is_empty())
 }

@@ -13,21 +13,17 @@
 //! Some of these replies have no end that is certain: keys with line ends in them stand there as they are, and
 //! `stats sizes_enable` of memcached 1.6.18 has no `END`. Such a command has a connection to itself, which is closed behind it.
 
-mod listing;
-
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Invalid, ProtocolError, Request, Verb};
 
-use super::Proxy;
-use super::backend::{BackendId, ServerId};
-use super::client::{Transmit, Wait};
-use super::failure::Failure;
-use super::gather::Merge;
-use super::quiet::Quiet;
-use super::request::{Asked, Taken};
 use super::spelling::{has_plain_words, words};
-
-pub(super) use listing::Listing;
+use crate::Proxy;
+use crate::asked::{Asked, Taken};
+use crate::clients::client::{ClientId, Transmit, Wait};
+use crate::clients::gather::{Listing, Merge};
+use crate::failure::Failure;
+use crate::quiet::Quiet;
+use crate::servers::backend::{BackendId, ServerId};
 
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +88,7 @@ impl Form {
 }
 
 /// A line that the parser does not know, if it asks for all keys or sets the memory of the servers.
-pub(super) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'static>> {
+pub(crate) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'static>> {
     if invalid.error != ProtocolError::UnknownCommand {
         return None;
     }
@@ -114,7 +110,7 @@ impl Proxy {
         let form = Form::of(&asked);
         let shape = form.shape(asked.tag().is_some());
         let mut servers = self.servers_up(asked.client);
-        self.count_servers_once(asked.client, &mut servers);
+        self.routes.count_servers_once(&self.clients[asked.client], &mut servers);
         let (backends, failure) = match shape {
             Shape::Dump | Shape::Text => match self.connections_for(&asked, &servers) {
                 Some(connections) => connections,
@@ -134,10 +130,11 @@ impl Proxy {
     }
 
     /// The servers that are not known to be down; all if none is up.
-    fn servers_up(&self, client: super::ClientId) -> Vec<ServerId> {
+    fn servers_up(&self, client: ClientId) -> Vec<ServerId> {
         let all = self.servers_of(client);
-        let is_up =
-            |id: &&ServerId| self.pools[usize::from(id.pool)].shared.health().is_up(usize::from(id.server));
+        let is_up = |id: &&ServerId| {
+            self.servers.pools[usize::from(id.pool)].shared.health().is_up(usize::from(id.server))
+        };
         let up: Vec<ServerId> = all.iter().filter(is_up).copied().collect();
         if up.is_empty() { all } else { up }
     }
@@ -154,19 +151,20 @@ impl Proxy {
             client.wait = Wait::Turn;
             return None;
         }
-        if !servers.iter().all(|server| self.has_upload_room(*server, asked.client)) {
+        if !servers.iter().all(|server| self.servers.has_upload_room(*server, asked.client)) {
+            self.clients.wait_for_room(asked.client);
             return None;
         }
         let (mut backends, mut failure) = (Vec::with_capacity(servers.len()), None);
         for server in servers {
-            match self.upload_connection(*server, asked.protocol(), asked.client) {
+            match self.servers.upload_connection(*server, asked.protocol(), asked.client) {
                 Ok(Some(id)) => {
-                    if let Some(backend) = self.backends.get_mut(id) {
+                    if let Some(backend) = self.servers.backends.get_mut(id) {
                         backend.is_single_use = true;
                     }
                     backends.push(id);
                 }
-                Ok(None) => {}
+                Ok(None) => _ = self.clients.wait_for_room(asked.client),
                 Err(unreachable) => failure = Some(unreachable),
             }
         }

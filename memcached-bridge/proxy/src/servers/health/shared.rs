@@ -118,7 +118,7 @@ impl Health {
     }
 
     /// Notes that server `index` did not answer a probe. `hangs` says that it was silent, and refused nothing.
-    pub(super) fn probe_lost(&self, index: usize, hangs: bool) {
+    pub(crate) fn probe_lost(&self, index: usize, hangs: bool) {
         self.servers[index].hangs.store(hangs, Ordering::Relaxed);
     }
 

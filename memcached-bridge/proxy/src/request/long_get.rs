@@ -12,49 +12,13 @@ use memcached_bridge::protocol::{
     Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render,
 };
 
-use super::client::{ClientId, Reading, Transmit, Wait};
-use super::request::Asked;
-use super::{MAX_HELD_LINE, Proxy};
+use crate::asked::{Asked, Taken};
+use crate::clients::client::{ClientId, Reading, Transmit, Wait};
+use crate::clients::long_get::{END, LongGet};
+use crate::{MAX_HELD_LINE, Proxy};
 
-const END: &[u8] = b"END\r\n";
 /// Bytes of a line of `gat` or `gats` that are asked for at a time. Each key is a write, and the table of writes in flight is bounded.
-pub(super) const MAX_HELD_GAT: usize = 4 << 10;
-
-/// A get whose keys are asked for part by part.
-#[derive(Debug)]
-pub(super) struct LongGet {
-    verb: Verb,
-    exptime: i64,
-    /// Bytes of keys that are asked for at a time.
-    part_len: usize,
-    /// What is said in place of `END`.
-    failure: Option<Vec<u8>>,
-    /// The other keys are not asked for.
-    is_refused: bool,
-    /// The keys that are being asked for are the last ones.
-    is_last: bool,
-}
-
-impl LongGet {
-    fn refuse(&mut self, why: Vec<u8>) {
-        self.failure.get_or_insert(why);
-        self.is_refused = true;
-    }
-}
-
-impl super::Client {
-    /// The last line of a reply with values, which would be `end`. Empty if more keys of the same request follow.
-    pub(super) fn end_of_items(&mut self, end: Cow<'static, [u8]>) -> Cow<'static, [u8]> {
-        let Some(long) = &mut self.long_get else { return end };
-        if *end != *END {
-            long.failure.get_or_insert(end.into_owned());
-        }
-        if !long.is_last {
-            return Cow::Borrowed(b"");
-        }
-        self.long_get.take().and_then(|long| long.failure).map_or(Cow::Borrowed(END), Cow::Owned)
-    }
-}
+pub(crate) const MAX_HELD_GAT: usize = 4 << 10;
 
 impl Proxy {
     /// Begins to read the get at the front of `rest` if its line is too long to be held. Returns the length of what stands before its
@@ -122,13 +86,12 @@ impl Proxy {
             // memcached reads a line up to its first NUL.
             long.is_refused |= list.len() < part.len();
             if long.is_refused && long.is_last && client.waiting() == 0 {
-                let place = client.ask();
                 let last = client.end_of_items(Cow::Borrowed(END));
-                self.reply(id, place, &last, sink);
+                self.clients.reply(id, &last, sink);
             }
         }
         let client = &mut self.clients[id];
-        client.is_through_with_request(self.now);
+        client.is_through_with_request(self.servers.now);
         if end.is_some() {
             client.reading = Reading::Requests;
             if client.waiting() > 0 {
@@ -152,7 +115,7 @@ impl Proxy {
         if self.announce_writes(&asked).is_err() {
             return false;
         }
-        let taken = self.retrieve(asked, sink) == super::request::Taken::Yes;
+        let taken = self.retrieve(asked, sink) == Taken::Yes;
         self.retract_writes(taken);
         taken
     }

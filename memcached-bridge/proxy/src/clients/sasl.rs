@@ -1,34 +1,34 @@
 //! Clients that have to authenticate themselves: by SASL PLAIN if they speak binary, as at a memcached with `-S`, and otherwise by the
 //! text protocol's [`login`]. Before that, a connection answers `version` in binary and nothing else.
 
+use memcached_bridge::login;
 use memcached_bridge::login::credentials::Credentials;
-use memcached_bridge::login::sasl;
-use memcached_bridge::login::{self, Attempt};
+use memcached_bridge::login::{Attempt, sasl};
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header, MAGIC_REQUEST, Reply, Status};
 use memcached_bridge::protocol::{Head, Protocol, Verb};
 
-use super::Proxy;
+use super::Clients;
 use super::client::{ClientId, Transmit};
 
 /// What becomes of the request at the front of a client's input.
-pub(super) enum Checked {
+pub(crate) enum Checked {
     /// It may be carried out.
     Pass,
     /// It was dealt with, and is so long; 0 if more of it has to come.
     Done(usize),
 }
 
-impl Proxy {
+impl Clients {
     /// Answers what has to do with authentication, and refuses what has to wait for it.
-    pub(super) fn check_authentication(
+    pub(crate) fn check_authentication(
         &mut self,
         id: ClientId,
         rest: &[u8],
         sink: &mut dyn Transmit,
     ) -> Checked {
-        let credentials = self.frontend_of(&self.clients[id]).credentials.clone();
+        let credentials = self.table[id].frontend.credentials.clone();
         let Some(credentials) = credentials.as_deref() else { return Checked::Pass };
-        let client = &mut self.clients[id];
+        let client = &mut self.table[id];
         if client.protocol == Some(Protocol::Text) {
             return self.check_text_login(id, rest, credentials, sink);
         }
@@ -43,9 +43,8 @@ impl Proxy {
         let mut out = Vec::new();
         if !client.sasl.admits(&header, Some(credentials)) {
             reply.failed(Status::AuthFailure).render(&mut out);
-            let place = client.ask();
-            self.reply(id, place, &out, sink);
-            self.end_client(id);
+            self.reply(id, &out, sink);
+            self.end(id);
             return Checked::Done(rest.len());
         }
         let Head::Complete { request, consumed: head, block } = Protocol::Binary.parse_head(rest) else {
@@ -56,7 +55,10 @@ impl Proxy {
         }
         let len = block.map_or(0, |block| block.wire_len());
         if let Some(status) = block.and_then(|_| sasl::refuse(&header, len, Some(credentials))) {
-            return Checked::Done(self.refuse_and_swallow(id, head, len, reply.failed(status), sink));
+            client.swallow(len);
+            reply.failed(status).render(&mut out);
+            self.reply(id, &out, sink);
+            return Checked::Done(head);
         }
         let Some(message) = rest[head..].get(..len) else {
             client.awaited = head + len;
@@ -64,8 +66,7 @@ impl Proxy {
         };
         client.awaited = 0;
         client.sasl.answer(reply, &rest[HEADER_LEN..head], message, Some(credentials), &mut out);
-        let place = client.ask();
-        self.reply(id, place, &out, sink);
+        self.reply(id, &out, sink);
         Checked::Done(head + len)
     }
 
@@ -76,7 +77,7 @@ impl Proxy {
         credentials: &Credentials,
         sink: &mut dyn Transmit,
     ) -> Checked {
-        let client = &mut self.clients[id];
+        let client = &mut self.table[id];
         if client.sasl.is_authenticated() {
             return Checked::Pass;
         }
@@ -89,31 +90,13 @@ impl Proxy {
             Attempt::Answered { len, accepted } => {
                 client.awaited = 0;
                 client.sasl.logged_in(accepted);
-                let place = client.ask();
-                self.reply(id, place, &out, sink);
+                self.reply(id, &out, sink);
                 Checked::Done(len)
             }
             Attempt::Garbage => {
-                self.end_client(id);
+                self.end(id);
                 Checked::Done(rest.len())
             }
         }
-    }
-
-    fn refuse_and_swallow(
-        &mut self,
-        id: ClientId,
-        head: usize,
-        len: usize,
-        reply: Reply<'_>,
-        sink: &mut dyn Transmit,
-    ) -> usize {
-        let client = &mut self.clients[id];
-        client.swallow(len);
-        let place = client.ask();
-        let mut out = Vec::new();
-        reply.render(&mut out);
-        self.reply(id, place, &out, sink);
-        head
     }
 }

@@ -1,20 +1,20 @@
 //! Replies of servers, on to whom they are for.
 
-use memcached_bridge::coherence::Ended;
-use memcached_bridge::hashing::MemberIndex;
+pub(crate) mod apart;
+mod lost;
+
 use memcached_bridge::protocol::Protocol;
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::delimit::{Garbled, Kind, Piece, Shape, is_asked_for};
 
-use super::apart::FEW_KEYS;
-use super::backend::{Backend, BackendId, Role};
-use super::client::{Flow, Transmit};
-use super::counters::Outcome;
-use super::failure::Failure;
-use super::in_flight::{InFlight, Owner, Writes};
-use super::quiet::{Quiet, loud_opcode};
-use super::route::Arrived;
-use super::{Action, Proxy};
+use crate::clients::client::{ClientId, Flow, Transmit};
+use crate::counters::Outcome;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner, Place, renamed};
+use crate::quiet::Quiet;
+use crate::route::Arrived;
+use crate::servers::backend::{Backend, BackendId};
+use crate::{Action, Proxy};
 
 /// What memcached says to a connection beyond its limit, whatever it asks, before it closes it.
 const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
@@ -22,7 +22,7 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
 impl Proxy {
     /// Whether to read from the server now; if not, not before [`Action::ReadBackend`].
     pub fn backend_wants(&self, id: BackendId) -> bool {
-        self.backends.get(id).is_some_and(|backend| backend.paused_for.is_none())
+        self.servers.backends.get(id).is_some_and(|backend| backend.paused_for.is_none())
     }
 
     /// `bytes` came from the server.
@@ -33,33 +33,33 @@ impl Proxy {
         now: fabric_dataplane::time::Nanos,
         sink: &mut dyn Transmit,
     ) {
-        self.now = now;
-        self.heed_flushes();
-        let Some(backend) = self.backends.get_mut(id) else { return };
+        self.set_time(now);
+        self.routes.heed_flushes(&self.servers);
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
         backend.progress = now;
         let pool = usize::from(backend.server.pool);
-        self.pools[pool].counters.bytes_from_servers += bytes.len() as u64;
+        self.servers.pools[pool].counters.bytes_from_servers += bytes.len() as u64;
         self.read_replies(id, bytes, sink);
         self.settle(sink);
     }
 
     /// Reads from a connection again that was paused.
-    pub(super) fn go_on_reading(&mut self, id: BackendId, sink: &mut dyn Transmit) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
+    pub(crate) fn go_on_reading(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.paused_for.take().is_none() {
             return;
         }
-        backend.progress = self.now;
+        backend.progress = self.servers.now;
         self.close_if_unused(id);
         self.read_replies(id, &[], sink);
         if self.backend_wants(id) {
-            self.commons.actions.push_back(Action::ReadBackend(id));
+            self.clients.commons.actions.push_back(Action::ReadBackend(id));
         }
     }
 
     /// Reads what was kept of the connection's input, and `bytes` behind it.
     fn read_replies(&mut self, id: BackendId, bytes: &[u8], sink: &mut dyn Transmit) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
         let mut at = 0;
         if !backend.input.is_empty() {
             let protocol = backend.protocol;
@@ -80,7 +80,7 @@ impl Proxy {
                 kept.extend_from_slice(&rest[..missing]);
                 at += missing;
             }
-            let Some(backend) = self.backends.get_mut(id) else { return };
+            let Some(backend) = self.servers.backends.get_mut(id) else { return };
             backend.input = kept;
             if !backend.input.is_empty() {
                 backend.input.extend_from_slice(&bytes[at..]);
@@ -88,8 +88,8 @@ impl Proxy {
             }
         }
         at += self.read_pieces(id, &bytes[at..], sink);
-        if let Some(backend) = self.backends.get_mut(id) {
-            self.commons.spares.append(&mut backend.input, &bytes[at..]);
+        if let Some(backend) = self.servers.backends.get_mut(id) {
+            backend.input.extend_from_slice(&bytes[at..]);
         }
     }
 
@@ -98,7 +98,7 @@ impl Proxy {
         let mut at = 0;
         loop {
             let rest = &input[at..];
-            let Some(backend) = self.backends.get_mut(id) else { return input.len() };
+            let Some(backend) = self.servers.backends.get_mut(id) else { return input.len() };
             if rest.is_empty() || backend.paused_for.is_some() {
                 return at;
             }
@@ -132,17 +132,17 @@ impl Proxy {
 
     /// Closes a connection whose next replies may answer what was no request. Reads on it are asked again.
     fn give_up_stream(&mut self, id: BackendId, sink: &mut dyn Transmit) {
-        let Some(backend) = self.backends.get(id) else { return };
+        let Some(backend) = self.servers.backends.get(id) else { return };
         if !backend.in_flight.is_empty() || backend.uploader.is_some() {
             self.lose(id, Failure::Closed, sink);
-        } else if let Some(backend) = self.close_backend(id) {
-            self.end_wait(backend.waiting);
+        } else {
+            self.servers.abandon(id);
         }
     }
 
     fn garbled(&mut self, id: BackendId, sink: &mut dyn Transmit) {
-        if let Some(backend) = self.backends.get(id) {
-            self.pools[usize::from(backend.server.pool)].counters.replies_garbled += 1;
+        if let Some(backend) = self.servers.backends.get(id) {
+            self.servers.pools[usize::from(backend.server.pool)].counters.replies_garbled += 1;
         }
         self.lose(id, Failure::Garbled, sink);
     }
@@ -165,12 +165,13 @@ impl Proxy {
             self.reply_begins(id, &mut front, piece, bytes);
         }
         if piece.last {
-            self.reply_ends(id, &front);
+            self.trace_reply_end(id, &front);
+            self.servers.reply_ends(id, &front);
         }
         if let Owner::Attempt(attempt) = front.owner {
-            match self.attempt_arrived(attempt, &front, begins, piece, bytes) {
+            match self.routes.attempt_arrived(&mut self.servers, attempt, &front, begins, piece, bytes) {
                 Arrived::Passes(owner) => front.owner = owner,
-                Arrived::Kept if piece.last => return self.attempt_goes_on(attempt, sink),
+                Arrived::Kept if piece.last => return self.router(sink).attempt_goes_on(attempt),
                 Arrived::Kept => return,
             }
         }
@@ -187,21 +188,9 @@ impl Proxy {
         self.heed(id, &front, piece.len, flow);
     }
 
-    /// Passes a whole reply on that was kept until now.
-    pub(super) fn pass_on_kept(
-        &mut self,
-        front: &InFlight,
-        kind: Kind,
-        bytes: &[u8],
-        sink: &mut dyn Transmit,
-    ) {
-        let piece = Piece { len: bytes.len(), kind, within_item: false, last: true };
-        self.pass_on(BackendId::default(), front, &piece, bytes, sink);
-    }
-
     /// The first piece: the server has carried the request out.
     fn reply_begins(&mut self, id: BackendId, front: &mut InFlight, piece: &Piece, bytes: &[u8]) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
         front.begun = true;
         front.hidden = front.quiet != Quiet::No && front.quiet.hides(bytes);
         let (begun, hidden) = (front.begun, front.hidden);
@@ -210,51 +199,12 @@ impl Proxy {
         }
         let (server, pool) = (backend.server, usize::from(backend.server.pool));
         if let Some(writes) = front.writes {
-            self.end_writes(pool, writes);
+            self.servers.end_writes(pool, writes);
         }
         if matches!(front.owner, Owner::Client { .. } | Owner::Part(_) | Owner::Attempt(_)) {
             let outcome = outcome(front, piece, bytes);
-            self.pools[pool].view.requests.count(front.verb, outcome);
+            self.servers.pools[pool].view.requests.count(front.verb, outcome);
             self.trace_reply(server, front, outcome);
-        }
-    }
-
-    pub(super) fn end_writes(&mut self, pool: usize, writes: Writes) {
-        let shared = &self.pools[pool].shared;
-        for number in writes.first..writes.first + u64::from(writes.count) {
-            let id = shared.write_id(self.thread, number);
-            if shared.coherence().end_write(id) == Ended::Unknown {
-                shared.coherence().bump_pool();
-            }
-        }
-    }
-
-    /// The last piece: the connection is free for the next reply.
-    fn reply_ends(&mut self, id: BackendId, front: &InFlight) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
-        self.in_flight -= usize::from(backend.in_flight.pop_front().is_some());
-        backend.outgoing.answered(front.end);
-        let len = std::mem::take(&mut backend.reply_len);
-        let (pool, server) = (usize::from(backend.server.pool), usize::from(backend.server.server));
-        let idle = backend.in_flight.is_empty();
-        let (role, uploading, is_apart) = (backend.role, backend.uploader.is_some(), backend.is_apart);
-        let asked = backend.server;
-        self.trace_reply_end(asked, front);
-        let part = &mut self.pools[pool];
-        if role != Role::Spent {
-            part.servers[server].failures = 0;
-        }
-        if front.keys > FEW_KEYS {
-            part.servers[server].item_len = Some(len / front.keys as usize);
-        }
-        if !matches!(role, Role::Spent | Role::Probe) {
-            part.view.latencies.took(MemberIndex(asked.server), self.now.since(front.sent));
-        }
-        match role {
-            Role::Upload if idle && !uploading => self.upload_is_idle(id),
-            Role::Spent if idle => _ = self.close_backend(id),
-            Role::Shared { .. } if idle && is_apart => self.rejoin(id),
-            _ => self.give_room(id),
         }
     }
 
@@ -266,40 +216,24 @@ impl Proxy {
         bytes: &[u8],
         sink: &mut dyn Transmit,
     ) -> Flow {
-        let is_marker = piece.kind == Kind::End && front.shape.ends_with_marker();
-        let bytes = if is_marker { &[][..] } else { bytes };
         match front.owner {
-            Owner::Client { client, place } => {
-                let Some(to) = self.clients.get_mut(client) else { return Flow::Gone };
-                let bytes = if front.hidden { &[][..] } else { bytes };
-                to.deliver(client, place, &[bytes], piece.last, &mut self.commons, sink)
-            }
-            Owner::Part(part) => {
-                let client = self.gathers.get(part.gather).map(|gather| gather.client);
-                let client = client.and_then(|client| self.clients.get_mut(client));
-                self.gathers.arrived(part, piece, bytes, client, &mut self.commons, sink)
-            }
-            Owner::Fill => {
-                self.fill_arrived(id, piece, bytes);
-                Flow::Go
-            }
-            Owner::Probe => {
-                self.probe_answered(id, front, bytes);
-                Flow::Go
-            }
-            Owner::Attempt(_) | Owner::Nobody => Flow::Go,
+            Owner::Fill => self.caches.fill_arrived(&mut self.servers, id, piece, bytes),
+            Owner::Probe => self.servers.probe_answered(id, front, bytes),
+            _ => return self.clients.pass_piece(front, piece, bytes, sink),
         }
+        Flow::Go
     }
 
-    /// Closes a client's connection and counts why.
-    pub(super) fn cut_for(
-        &mut self,
-        client: super::ClientId,
-        counter: impl FnOnce(&mut super::ProxyCounters) -> &mut u64,
-    ) {
-        let Some(pool) = self.clients.get(client).map(|client| usize::from(client.pool)) else { return };
-        *counter(&mut self.pools[pool].counters) += 1;
-        self.cut(client);
+    /// The client that a reply is for, and the reply's place in its queue.
+    pub(crate) fn asker(&self, owner: Owner) -> Option<(ClientId, Place)> {
+        match owner {
+            Owner::Client { client, place } => Some((client, place)),
+            Owner::Part(part) => {
+                self.clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place))
+            }
+            Owner::Attempt(attempt) => self.asker(self.routes.attempt_owner(attempt)?),
+            Owner::Fill | Owner::Probe | Owner::Nobody => None,
+        }
     }
 }
 
@@ -337,16 +271,6 @@ fn leaves_value(front: &InFlight, piece: &Piece, reply: &[u8]) -> bool {
         && front.tag.is_none()
         && front.verb.stores()
         && REFUSALS.iter().any(|refusal| reply.starts_with(refusal))
-}
-
-/// The header of a binary reply with the opcode that the client sent, if it is not the one that the server got, and what
-/// is behind it.
-pub(super) fn renamed<'b>(front: &InFlight, bytes: &'b [u8]) -> Option<([u8; HEADER_LEN], &'b [u8])> {
-    let tag = front.tag.filter(|tag| loud_opcode(tag.opcode) != tag.opcode)?;
-    let (header, rest) = bytes.split_first_chunk::<HEADER_LEN>()?;
-    let mut header = *header;
-    header[1] = tag.opcode;
-    Some((header, rest))
 }
 
 /// What a reply that begins so says.

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use fabric_dataplane::time::Nanos;
+use memcached_bridge::hot::Fill;
 use memcached_bridge::protocol::delimit::Delimiter;
 use memcached_bridge::protocol::{Protocol, Verb};
 
-use super::cache::Arriving;
-use super::client::ClientId;
 use super::health::InUse;
-use super::in_flight::{InFlight, Owner};
+use crate::clients::client::ClientId;
+use crate::in_flight::{InFlight, Owner};
 
 slotmap::new_key_type! {
     /// A connection to a server. Never names another one later.
@@ -19,7 +19,7 @@ slotmap::new_key_type! {
 /// A server of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ServerId {
-    /// The pool's index in the order in which the [`Proxy`](super::Proxy) was given them.
+    /// The pool's index in the order in which the [`Proxy`](crate::Proxy) was given them.
     pub pool: u16,
     /// The server's index in its pool.
     pub server: u16,
@@ -27,7 +27,7 @@ pub struct ServerId {
 
 /// Who uses a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     /// The clients of a lane.
     Shared { lane: u8 },
     /// One client, for one request at a time: with a large value, or with a reply whose end is not certain.
@@ -39,51 +39,51 @@ pub(super) enum Role {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// Since when.
     Connecting(Nanos),
     Up,
 }
 
 #[derive(Debug)]
-pub(super) struct Backend {
-    pub(super) server: ServerId,
-    pub(super) protocol: Protocol,
-    pub(super) role: Role,
-    pub(super) phase: Phase,
+pub(crate) struct Backend {
+    pub(crate) server: ServerId,
+    pub(crate) protocol: Protocol,
+    pub(crate) role: Role,
+    pub(crate) phase: Phase,
     /// Counts it among the connections on which its server may have requests of clients.
-    pub(super) in_use: Option<InUse>,
-    pub(super) outgoing: Outgoing,
-    pub(super) in_flight: VecDeque<InFlight>,
+    pub(crate) in_use: Option<InUse>,
+    pub(crate) outgoing: Outgoing,
+    pub(crate) in_flight: VecDeque<InFlight>,
     /// Fills under way, in the order of their requests.
-    pub(super) fills: VecDeque<Arriving>,
-    pub(super) delimiter: Delimiter,
+    pub(crate) fills: VecDeque<Arriving>,
+    pub(crate) delimiter: Delimiter,
     /// Bytes that have come of the foremost reply.
-    pub(super) reply_len: usize,
+    pub(crate) reply_len: usize,
     /// Input that is not read yet.
-    pub(super) input: Vec<u8>,
+    pub(crate) input: Vec<u8>,
     /// It is not read until this client takes more, or the turn of its reply has come.
-    pub(super) paused_for: Option<ClientId>,
-    /// It has left its lane: see [`apart`](super::apart).
-    pub(super) is_apart: bool,
+    pub(crate) paused_for: Option<ClientId>,
+    /// It has left its lane: see [`apart`](crate::reply::apart).
+    pub(crate) is_apart: bool,
     /// It is closed behind its next reply, which may be followed by anything.
-    pub(super) is_single_use: bool,
+    pub(crate) is_single_use: bool,
     /// Bytes since the last tick that came for clients that are gone.
-    pub(super) wasted: usize,
+    pub(crate) wasted: usize,
     /// An action to send is under way.
-    pub(super) announced: bool,
+    pub(crate) announced: bool,
     /// Clients that wait for room.
-    pub(super) waiting: Vec<ClientId>,
+    pub(crate) waiting: Vec<ClientId>,
     /// The client whose value is under way.
-    pub(super) uploader: Option<ClientId>,
+    pub(crate) uploader: Option<ClientId>,
     /// When it last received something, or went on after a pause.
-    pub(super) progress: Nanos,
+    pub(crate) progress: Nanos,
     /// Its end does not count against the server.
-    pub(super) is_spared: bool,
+    pub(crate) is_spared: bool,
 }
 
 impl Backend {
-    pub(super) fn new(server: ServerId, protocol: Protocol, role: Role, now: Nanos) -> Self {
+    pub(crate) fn new(server: ServerId, protocol: Protocol, role: Role, now: Nanos) -> Self {
         Self {
             server,
             protocol,
@@ -109,7 +109,7 @@ impl Backend {
     }
 
     /// Whether the server may still execute a write on it.
-    pub(super) fn may_write_later(&self) -> bool {
+    pub(crate) fn may_write_later(&self) -> bool {
         let reads = |entry: &InFlight| {
             entry.repeatable
                 || entry.owner == Owner::Fill
@@ -119,7 +119,7 @@ impl Backend {
     }
 
     /// When the oldest request on it began to wait for its reply. `None` if none does, or its reply cannot come now.
-    pub(super) fn waits_since(&self) -> Option<Nanos> {
+    pub(crate) fn waits_since(&self) -> Option<Nanos> {
         if self.paused_for.is_some() || self.uploader.is_some() || self.role == Role::Spent {
             return None;
         }
@@ -130,7 +130,7 @@ impl Backend {
 /// Bytes on their way to a server. They are kept until the request that they are of is answered: a connection that the
 /// server had closed before it read them is replaced by another one.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outgoing {
+pub(crate) struct Outgoing {
     bytes: Vec<u8>,
     /// The place of the first of `bytes` in the stream.
     start: u64,
@@ -143,43 +143,43 @@ const CUT: usize = 64 * 1024;
 
 impl Outgoing {
     /// Where requests are written.
-    pub(super) fn tail(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
     /// The end of what was written so far.
-    pub(super) fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.start + self.bytes.len() as u64
     }
 
     /// Bytes that are not sent, or not answered.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         (self.end() - self.sent.min(self.answered)) as usize
     }
 
-    pub(super) fn unsent(&self) -> &[u8] {
+    pub(crate) fn unsent(&self) -> &[u8] {
         &self.bytes[(self.sent - self.start) as usize..]
     }
 
-    pub(super) fn advance(&mut self, len: usize) {
+    pub(crate) fn advance(&mut self, len: usize) {
         self.sent += len as u64;
         debug_assert!(self.sent <= self.end(), "more was sent than there was");
         self.cut();
     }
 
     /// Whether all up to `end` has been sent.
-    pub(super) fn is_sent(&self, end: u64) -> bool {
+    pub(crate) fn is_sent(&self, end: u64) -> bool {
         self.sent >= end
     }
 
     /// What was written before `end` will not be needed again.
-    pub(super) fn answered(&mut self, end: u64) {
+    pub(crate) fn answered(&mut self, end: u64) {
         self.answered = self.answered.max(end);
         self.cut();
     }
 
     /// The bytes from `start` to `end`, if they are still there.
-    pub(super) fn range(&self, start: u64, end: u64) -> Option<&[u8]> {
+    pub(crate) fn range(&self, start: u64, end: u64) -> Option<&[u8]> {
         let start = start.max(self.answered).checked_sub(self.start)?;
         self.bytes.get(start as usize..end.checked_sub(self.start)? as usize)
     }
@@ -198,6 +198,13 @@ impl Outgoing {
         }
         self.start += done as u64;
     }
+}
+
+/// A fill under way, and the part of its reply that has arrived.
+#[derive(Debug)]
+pub(crate) struct Arriving {
+    pub(crate) fill: Fill,
+    pub(crate) reply: Vec<u8>,
 }
 
 #[cfg(test)]

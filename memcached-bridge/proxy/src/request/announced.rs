@@ -4,13 +4,13 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::NotYet;
 use memcached_bridge::protocol::Class;
 
-use super::client::{ClientId, Transmit, Wait};
-use super::request::Asked;
-use super::{PoolPart, Proxy};
+use crate::Proxy;
+use crate::asked::Asked;
+use crate::clients::client::{Transmit, Wait};
 
 /// A write that is about to go to a pool.
 #[derive(Debug)]
-pub(super) struct Announced {
+pub(crate) struct Announced {
     pool: u16,
     /// Hash of the key. `None` for all keys.
     hash: Option<u64>,
@@ -21,19 +21,21 @@ pub(super) struct Announced {
 impl Proxy {
     /// Announces what `asked` writes, until [`retract_writes`](Self::retract_writes). If other nodes have it in their caches, its client waits.
     pub(super) fn announce_writes(&mut self, asked: &Asked<'_>) -> Result<(), NotYet> {
-        if !self.shares_pools || !Self::writes(&asked.request) {
+        if !self.shares_pools || !asked.writes() {
             return Ok(());
         }
         let client = &self.clients[asked.client];
         let pools = match client.route {
             None => std::slice::from_ref(&client.pool),
-            Some(route) => self.routes[usize::from(route)].shared.all(),
+            Some(route) => self.routes.table[usize::from(route)].shared.all(),
         };
-        let followers =
-            asked.request.key().map_or_else(Vec::new, |key| self.followers(client, &asked.request, &key));
+        let followers = asked
+            .request
+            .key()
+            .map_or_else(Vec::new, |key| self.routes.followers(&self.servers, client, &asked.request, &key));
         let mut announced = Vec::new();
-        for pool in pools.iter().copied().filter(|pool| self.pools[usize::from(*pool)].is_shared()) {
-            let shared = &self.pools[usize::from(pool)].shared;
+        for pool in pools.iter().copied().filter(|pool| self.servers.pools[usize::from(*pool)].is_shared()) {
+            let shared = &self.servers.pools[usize::from(pool)].shared;
             let follows = followers.contains(&pool);
             match asked.request.class() {
                 Class::WriteAll => announced.push(Announced { pool, hash: None, follows }),
@@ -47,8 +49,8 @@ impl Proxy {
         // All of them, so that all are recalled at once.
         let mut result = Ok(());
         for write in announced {
-            let coherence = self.pools[usize::from(write.pool)].shared.coherence();
-            match coherence.announce(write.hash, self.now) {
+            let coherence = self.servers.pools[usize::from(write.pool)].shared.coherence();
+            match coherence.announce(write.hash, self.servers.now) {
                 Ok(()) => self.announced_writes.push(write),
                 Err(not_yet) => {
                     coherence.hurry();
@@ -59,9 +61,9 @@ impl Proxy {
         if result.is_err() {
             self.retract_writes(false);
             self.clients[asked.client].wait = Wait::Leases;
-            self.commons.announcing.push(asked.client);
+            self.clients.commons.announcing.push(asked.client);
             let pool = usize::from(self.clients[asked.client].pool);
-            self.pools[pool].counters.waits_for_nodes += 1;
+            self.servers.pools[pool].counters.waits_for_nodes += 1;
         }
         result
     }
@@ -69,10 +71,10 @@ impl Proxy {
     /// The request that was [announced](Self::announce_writes) is on its way if it `left`, or else does not leave now.
     pub(super) fn retract_writes(&mut self, left: bool) {
         for Announced { pool, hash, follows } in self.announced_writes.drain(..) {
-            let coherence = self.pools[usize::from(pool)].shared.coherence();
+            let coherence = self.servers.pools[usize::from(pool)].shared.coherence();
             match hash.filter(|_| follows && left) {
                 // So that no other node has the key in its cache when this pool is written.
-                Some(hash) => coherence.retract_later(hash, self.now),
+                Some(hash) => coherence.retract_later(hash, self.servers.now),
                 None => coherence.retract(hash),
             }
         }
@@ -80,24 +82,8 @@ impl Proxy {
 
     /// Other nodes have given keys up, or may have: clients that waited for that go on.
     pub fn leases_returned(&mut self, now: Nanos, sink: &mut dyn Transmit) {
-        self.now = now;
-        self.try_announced();
+        self.set_time(now);
+        self.clients.try_announced();
         self.settle(sink);
-    }
-
-    pub(super) fn try_announced(&mut self) {
-        let waiting: Vec<ClientId> = std::mem::take(&mut self.commons.announcing);
-        for id in waiting {
-            if let Some(client) = self.clients.get_mut(id).filter(|client| client.wait == Wait::Leases) {
-                client.wait = Wait::No;
-                self.commons.resumable.push_back(id);
-            }
-        }
-    }
-}
-
-impl PoolPart {
-    pub(super) fn is_shared(&self) -> bool {
-        self.shared.coherence().is_shared()
     }
 }

@@ -8,15 +8,15 @@ use memcached_bridge::protocol::Verb;
 use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST, NOOP};
 use memcached_bridge::protocol::delimit::Shape;
 
-use super::backend::{BackendId, ServerId};
-use super::client::{ClientId, Transmit};
-use super::failure::Failure;
-use super::gather::{Merge, PartId};
-use super::in_flight::{InFlight, Owner, Tag, Writes};
-use super::keyed::{push_head, shape};
-use super::quiet::Quiet;
-use super::request::{Asked, Taken};
-use super::{Outcome, Proxy};
+use crate::asked::{Asked, Taken, push_head, shape};
+use crate::clients::client::{ClientId, Transmit};
+use crate::clients::gather::{Merge, PartId};
+use crate::counters::Outcome;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner, Tag, Writes};
+use crate::quiet::Quiet;
+use crate::servers::backend::{BackendId, ServerId};
+use crate::{Proxy, binary};
 
 /// Delays of `flush_all` beyond this are Unix times (memcached's rule).
 const MAX_FLUSH_DELAY_S: u64 = 60 * 60 * 24 * 30;
@@ -28,12 +28,12 @@ const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 
 impl Proxy {
     pub(super) fn ask_all(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let pools = self.pools_of(asked.client);
-        let caches = |pool: &u16| self.pools[usize::from(*pool)].cache.is_some();
+        let pools = self.routes.pools_of(&self.clients[asked.client]);
+        let caches = |pool: &u16| self.servers.pools[usize::from(*pool)].cache.is_some();
         let flushes = asked.request.verb == Verb::FlushAll && pools.iter().any(caches);
         let mut reply = Vec::new();
         match asked.tag() {
-            Some(tag) => super::binary::push_reply(&mut reply, tag, 0, b"", b""),
+            Some(tag) => binary::push_reply(&mut reply, tag, 0, b"", b""),
             None => reply.extend_from_slice(b"OK\r\n"),
         }
         let quiet = Quiet::of(&asked.request);
@@ -41,14 +41,14 @@ impl Proxy {
         let (lanes, mut failure) = self.lanes_to(&asked, &servers);
         let mut in_flight = Vec::with_capacity(lanes.len());
         for lane in lanes {
-            match self.begin_flush(lane, flushes) {
+            match self.servers.begin_flush(lane, flushes) {
                 Ok(writes) => in_flight.push((lane, writes)),
                 Err(full) => failure = Some(full),
             }
         }
         if let Some((from, until)) = self.flushed_later(&asked).filter(|_| flushes) {
             for pool in pools {
-                self.pools[usize::from(pool)].shared.coherence().close_for_flush(from, until);
+                self.servers.pools[usize::from(pool)].shared.coherence().close_for_flush(from, until);
             }
         }
         let shape = shape(&asked.request);
@@ -60,20 +60,20 @@ impl Proxy {
     fn flushed_later(&self, asked: &Asked<'_>) -> Option<(Nanos, Nanos)> {
         let delay = u64::try_from(asked.request.exptime).ok().filter(|delay| *delay > 0)?;
         if delay <= MAX_FLUSH_DELAY_S {
-            let acts = self.now + Duration::from_secs(delay);
+            let acts = self.servers.now + Duration::from_secs(delay);
             return Some((acts - FLUSH_MARGIN, acts + FLUSH_MARGIN));
         }
         // A time in the past is now.
-        let unix = self.frontend_of(&self.clients[asked.client]).limits.unix(self.now);
-        let acts = self.now + Duration::from_secs(delay.checked_sub(unix)?);
+        let unix = self.clients[asked.client].frontend.limits.unix(self.servers.now);
+        let acts = self.servers.now + Duration::from_secs(delay.checked_sub(unix)?);
         Some((acts - CLOCK_MARGIN, acts + CLOCK_MARGIN))
     }
 
     /// All servers that a client may reach, but for those that are ejected.
     pub(super) fn servers_of(&self, client: ClientId) -> Vec<ServerId> {
         let mut servers = Vec::new();
-        for pool in self.pools_of(client) {
-            let shared = &self.pools[usize::from(pool)].shared;
+        for pool in self.routes.pools_of(&self.clients[client]) {
+            let shared = &self.servers.pools[usize::from(pool)].shared;
             let is_there =
                 |server: &usize| !shared.pool().probing.auto_eject || shared.members().is_alive(*server);
             let there = (0..shared.pool().servers.len()).filter(is_there);
@@ -90,8 +90,8 @@ impl Proxy {
     ) -> (Vec<BackendId>, Option<Failure>) {
         let (mut lanes, mut failure) = (Vec::with_capacity(servers.len()), None);
         for server in servers {
-            let home = self.home_in(server.pool, self.clients[asked.client].lane);
-            match self.lane(home, MemberIndex(server.server), asked.protocol()) {
+            let home = self.servers.home_in(server.pool, self.clients[asked.client].lane);
+            match self.servers.lane(home, MemberIndex(server.server), asked.protocol()) {
                 Ok(backend) => lanes.push(backend),
                 Err(unreachable) => failure = Some(unreachable),
             }
@@ -109,53 +109,32 @@ impl Proxy {
         merge: Merge,
         sink: &mut dyn Transmit,
     ) {
-        let place = self.clients[asked.client].ask();
         if parts.is_empty() {
-            return self.refuse(asked, place, failure.unwrap_or(Failure::Unreachable), sink);
+            self.clients.refuse(asked, failure.unwrap_or(Failure::Unreachable), sink);
+            return;
         }
+        let place = self.clients[asked.client].ask();
         if failure.is_some() {
-            self.commons.tracer.failed(asked.client, place, Outcome::Unavailable);
-            let pool = usize::from(self.clients[asked.client].pool);
-            self.pools[pool].view.requests.count(asked.request.verb, Outcome::Unavailable);
+            self.clients.count_failed(asked, place, Outcome::Unavailable);
         }
-        let failed = |failure: Failure| match asked.tag() {
-            Some(tag) => super::binary::failure(tag, failure),
-            None => failure.line(),
-        };
+        let failed = |failure: Failure| failure.reply(asked.tag());
         let is_whole = parts.len() == 1 && failure.is_none() && !matches!(merge, Merge::Done { .. });
-        let gather = (!is_whole)
-            .then(|| self.gathers.begin(asked.client, place, merge, parts.len(), failure.map(failed)));
+        let gather = (!is_whole).then(|| {
+            self.clients.gathers.begin(asked.client, place, merge, parts.len(), failure.map(failed))
+        });
         for (part, (backend, writes)) in (0u16..).zip(parts) {
             let owner = match gather {
                 None => Owner::Client { client: asked.client, place },
                 Some(gather) => Owner::Part(PartId { gather, part }),
             };
-            let mut in_flight = InFlight::new(owner, asked.request.verb, shape, self.now);
+            let mut in_flight = InFlight::new(owner, asked.request.verb, shape, self.servers.now);
             (in_flight.tag, in_flight.writes) = (asked.tag(), writes);
-            if let Some(to) = self.backends.get_mut(backend) {
-                let out = to.outgoing.tail();
+            self.servers.send(backend, in_flight, |out| {
                 push_head(out, asked);
                 out.extend_from_slice(asked.block);
                 push_marker(out, shape, asked.tag());
-            }
-            self.post(backend, in_flight);
+            });
         }
-    }
-
-    /// Counts a write to every key, before it is forwarded to one of the servers.
-    pub(super) fn begin_flush(&mut self, to: BackendId, flushes: bool) -> Result<Option<Writes>, Failure> {
-        let Some(backend) = self.backends.get(to).filter(|_| flushes) else { return Ok(None) };
-        let part = &mut self.pools[usize::from(backend.server.pool)];
-        if part.cache.is_none() {
-            return Ok(None);
-        }
-        let id = part.shared.write_id(self.thread, self.writes);
-        if part.shared.coherence().begin_write_all(Some(id), self.now).is_err() {
-            part.counters.refused_writes_in_flight_full += 1;
-            return Err(Failure::TooManyWrites);
-        }
-        self.writes += 1;
-        Ok(Some(Writes { first: self.writes - 1, count: 1, hash: None }))
     }
 }
 

@@ -3,19 +3,21 @@
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Class, Key, Keys, MAX_LINE_LEN, Protocol, Request, Verb, render};
 
-use super::backend::BackendId;
-use super::cache::{Form, Items, Wanted};
-use super::client::{ClientId, Transmit};
-use super::failure::Failure;
-use super::gather::{GatherId, KEPT, Merge, Ordered, PartId};
-use super::in_flight::{InFlight, Owner, Place, Writes};
-use super::request::{Asked, Taken};
-use super::route::{AttemptId, Home, Lead};
-use super::{MAX_UNSENT, Proxy};
+use crate::asked::{Asked, Taken};
+use crate::cache::{Form, Items, Lookup};
+use crate::clients::client::{ClientId, Transmit};
+use crate::clients::gather::{GatherId, KEPT, Merge, Ordered, PartId};
+use crate::counters::Outcome;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner, Place, Writes};
+use crate::route::{AttemptId, Lead};
+use crate::servers::Home;
+use crate::servers::backend::BackendId;
+use crate::{MAX_UNSENT, Proxy};
 
-/// The lines of a request, one for each server, and keys worth caching. Kept from request to request for its memory.
+/// The lines of a request, one for each server. Kept from request to request for its memory.
 #[derive(Debug, Default)]
-pub(super) struct Lines {
+pub(crate) struct Lines {
     lines: Vec<Line>,
     /// Keys of several pools, and their parts of the reply: each is asked for by itself.
     attempts: Vec<(AttemptId, u16)>,
@@ -26,7 +28,6 @@ pub(super) struct Lines {
     /// Between the numbers of the first writes of two lines; 0 if nothing is written.
     stride: u64,
     failure: Option<Failure>,
-    wanted: Vec<Wanted>,
     /// Values that are passed on before any server is asked.
     hits: Items,
     /// Which part of the reply has each key, from the first one on that a server is asked for.
@@ -50,30 +51,7 @@ struct Line {
 }
 
 impl Proxy {
-    pub(super) fn retrieve(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let mut keys = asked.request.keys();
-        let is_part = self.clients[asked.client].long_get.is_some();
-        // What is forwarded as it stands must be a line that a server takes.
-        let is_plain = !is_part && asked.head.len() <= MAX_LINE_LEN;
-        match (keys.next(), keys.next()) {
-            (Some(_), None) if is_plain => self.ask_one(asked, sink),
-            (Some(first), _) => {
-                let home = match self.lead_of(&self.clients[asked.client], &first) {
-                    Lead::One(home) => home,
-                    Lead::Several(destination) => self.home_up(asked.client, destination, &first),
-                };
-                let server = self.pools[home.index()].ring.locate(&first);
-                match self.lane(home, server, asked.protocol()) {
-                    Ok(backend) if !self.has_room(backend, asked.client) => Taken::NotYet,
-                    _ => self.retrieve_many(asked, sink),
-                }
-            }
-            // `gat` without a key.
-            (None, _) => self.retrieve_many(asked, sink),
-        }
-    }
-
-    fn retrieve_many(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+    pub(super) fn retrieve_many(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
         let request = &asked.request;
         let client = &mut self.clients[asked.client];
         let place = client.ask();
@@ -83,7 +61,7 @@ impl Proxy {
         to.home = route.is_none().then_some(home);
         // Each line's writes are numbered in a row.
         let numbered =
-            request.class() == Class::Write && (route.is_some() || self.pools[pool].cache.is_some());
+            request.class() == Class::Write && (route.is_some() || self.servers.pools[pool].cache.is_some());
         to.stride = if numbered { request.keys().count() as u64 } else { 0 };
         let (mut keys, mut asked_for) = (request.keys(), Keys::None);
         loop {
@@ -96,7 +74,7 @@ impl Proxy {
             }
         }
         for line in &mut to.lines {
-            self.pools[usize::from(line.pool)].servers[usize::from(line.server)].part = None;
+            self.servers.pools[usize::from(line.pool)].servers[usize::from(line.server)].part = None;
             self.end_line(line);
         }
         let is_answered = to.lines.is_empty() && to.attempts.is_empty() && to.failure.is_none();
@@ -105,8 +83,8 @@ impl Proxy {
         if !is_answered {
             self.post_lines(&asked, place, asked_for, &mut to, sink);
         }
-        self.writes += to.stride * to.lines.len() as u64;
-        self.fill_wanted(&mut to.wanted);
+        self.servers.writes += to.stride * to.lines.len() as u64;
+        self.caches.fill_wanted(&mut self.servers);
         to.lines.clear();
         to.attempts.clear();
         _ = to.ordered.clear().count();
@@ -125,32 +103,38 @@ impl Proxy {
     ) {
         let request = &asked.request;
         let writes = request.class() == Class::Write;
-        let lead = to.home.map_or_else(|| self.lead_of(&self.clients[asked.client], key), Lead::One);
+        let lead = to
+            .home
+            .map_or_else(|| self.routes.lead_of(&self.servers, &self.clients[asked.client], key), Lead::One);
         let (home, several) = match lead {
             Lead::One(home) => (home, None),
-            Lead::Several(id) => (self.home_up(asked.client, id, key), Some(id)),
+            Lead::Several(id) => {
+                (self.routes.home_up(&self.servers, &self.clients[asked.client], id, key), Some(id))
+            }
         };
         if let Some(destination) = several {
-            self.shadow_key(asked, destination, key);
+            self.router(sink).shadow_key(asked, destination, key);
         }
-        let part = &self.pools[home.index()];
+        let part = &self.servers.pools[home.index()];
         let hash = part.cache.is_some().then(|| part.shared.hash(key));
         if let Some(hash) = hash.filter(|_| !writes) {
-            if self.retrieve_hit(asked, place, home, key, hash, to, sink) {
+            if self.retrieve_hit(asked, place, Lookup { home, verb: request.verb, key, hash }, to, sink) {
                 return;
             }
-            self.observe(home, key, hash, &mut to.wanted);
+            self.caches.observe(home, key, hash);
         }
-        if let Some(destination) = several.filter(|id| writes || !self.destination(*id).reads_in_lines()) {
-            to.attempts.push((self.attempt_key(asked, destination, key), to.parts));
+        if let Some(destination) =
+            several.filter(|id| writes || !self.routes.destination(*id).reads_in_lines())
+        {
+            to.attempts.push((self.router(sink).attempt_key(asked, destination, key), to.parts));
             to.ordered.order.push(to.parts);
             to.parts += 1;
             return;
         }
         let line = self.line_for(home, key, request, to).and_then(|line| {
             let Some(hash) = hash.filter(|_| writes) else { return Ok(line) };
-            let number = self.writes + line as u64 * to.stride + u64::from(to.lines[line].keys);
-            self.begin_numbered_write(home.index(), number, hash).map(|()| line)
+            let number = self.servers.writes + line as u64 * to.stride + u64::from(to.lines[line].keys);
+            self.servers.begin_numbered_write(home.index(), number, hash).map(|()| line)
         });
         match line {
             Ok(line) => {
@@ -159,7 +143,7 @@ impl Proxy {
                 line.splits |= several.is_some();
                 line.len += 1 + key.len();
                 to.ordered.order.push(line.part);
-                if let Some(backend) = self.backends.get_mut(line.backend) {
+                if let Some(backend) = self.servers.backends.get_mut(line.backend) {
                     let out = backend.outgoing.tail();
                     out.push(b' ');
                     out.extend_from_slice(key);
@@ -175,35 +159,34 @@ impl Proxy {
 
     /// Answers for one key from the cache. Behind a key that a server is asked for, its value is kept until its turn; if much is kept
     /// already, it comes from its server, too.
-    #[expect(clippy::too_many_arguments, reason = "whose key it is, and where its value goes")]
     fn retrieve_hit(
         &mut self,
         asked: &Asked<'_>,
         place: Place,
-        home: Home,
-        key: &[u8],
-        hash: u64,
+        lookup: Lookup<'_>,
         to: &mut Lines,
         sink: &mut dyn Transmit,
     ) -> bool {
-        let (id, verb, cas) = (asked.client, asked.request.verb, asked.request.with_cas());
+        let (id, cas) = (asked.client, asked.request.with_cas());
         // A client with too much to take waits for servers, which wait for it in turn.
         if self.clients[id].is_full() || to.ordered.kept() >= MAX_UNSENT {
             return false;
         }
-        if !to.ordered.is_empty() {
-            let kept = self.keep_hit(home, verb, key, hash, cas, &mut to.ordered, &mut to.wanted);
-            self.commons.tracer.hits(id, place, usize::from(kept));
-            return kept;
+        if cas || !to.ordered.is_empty() {
+            let Some(item) = self.caches.value(&mut self.servers, lookup, Form::Item { cas }) else {
+                return false;
+            };
+            self.clients.commons.tracer.hits(id, place, 1);
+            match to.ordered.is_empty() {
+                true => _ = self.clients.deliver(id, place, &[item], false, sink),
+                false => to.ordered.keep(item),
+            }
+            return true;
         }
-        if to.hits.are_of_another(home) {
+        if to.hits.are_of_another(lookup.home) {
             self.pass_items(id, place, &mut to.hits, None, sink);
         }
-        let wanted = &mut to.wanted;
-        let is_hit = match cas {
-            false => self.note_hit(home, verb, key, hash, &mut to.hits, wanted),
-            true => self.pass_hit(id, Some(place), home, verb, key, hash, Form::Item { cas }, wanted, sink),
-        };
+        let is_hit = self.caches.note_hit(&mut self.servers, lookup, &mut to.hits);
         if to.hits.is_full() {
             self.pass_items(id, place, &mut to.hits, None, sink);
         }
@@ -219,9 +202,9 @@ impl Proxy {
         to: &mut Lines,
     ) -> Result<usize, Failure> {
         let pool = home.index();
-        let server = self.pools[pool].ring.locate(key);
+        let server = self.servers.pools[pool].ring.locate(key);
         let touches = matches!(request.verb, Verb::Gat | Verb::Gats);
-        let (backend, part) = match self.pools[pool].servers[usize::from(server.0)].part {
+        let (backend, part) = match self.servers.pools[pool].servers[usize::from(server.0)].part {
             Some(index) => {
                 let line = &mut to.lines[usize::from(index)];
                 // memcached takes long lines of `get` and `gets` alone.
@@ -232,14 +215,14 @@ impl Proxy {
                 (line.backend, line.part)
             }
             None => {
-                let backend = self.lane(home, server, Protocol::Text)?;
+                let backend = self.servers.lane(home, server, Protocol::Text)?;
                 to.parts += 1;
                 (backend, to.parts - 1)
             }
         };
-        self.pools[pool].servers[usize::from(server.0)].part = Some(to.lines.len() as u16);
+        self.servers.pools[pool].servers[usize::from(server.0)].part = Some(to.lines.len() as u16);
         let mut len = 0;
-        if let Some(backend) = self.backends.get_mut(backend) {
+        if let Some(backend) = self.servers.backends.get_mut(backend) {
             let out = backend.outgoing.tail();
             let start = out.len();
             out.extend_from_slice(request.verb.name().as_bytes());
@@ -263,7 +246,7 @@ impl Proxy {
     }
 
     fn end_line(&mut self, line: &mut Line) {
-        if let Some(backend) = self.backends.get_mut(line.backend).filter(|_| line.end.is_none()) {
+        if let Some(backend) = self.servers.backends.get_mut(line.backend).filter(|_| line.end.is_none()) {
             backend.outgoing.tail().extend_from_slice(b"\r\n");
             line.end = Some(backend.outgoing.end());
         }
@@ -271,7 +254,7 @@ impl Proxy {
 
     /// A reply of several parts, for the keys from the first one on that a server is asked for.
     fn begin_ordered(&mut self, client: ClientId, place: Place, keys: Keys<'_>, to: &mut Lines) -> GatherId {
-        let mut ordered = std::mem::replace(&mut to.ordered, self.gathers.ordered());
+        let mut ordered = std::mem::replace(&mut to.ordered, self.clients.gathers.ordered());
         ordered.order.set_keys(keys);
         let parts = to.lines.iter().map(|line| line.part).chain(to.attempts.iter().map(|(_, part)| *part));
         let mut count = parts.map(|part| ordered.expect(part)).count();
@@ -280,8 +263,8 @@ impl Proxy {
             ordered.expect(0);
             count = 1;
         }
-        self.clients[client].owe(ordered.kept(), &mut self.commons);
-        self.gathers.begin(client, place, Merge::Items(ordered), count, to.failure.map(Failure::line))
+        self.clients.table[client].owe(ordered.kept(), &mut self.clients.commons);
+        self.clients.gathers.begin(client, place, Merge::Items(ordered), count, to.failure.map(Failure::line))
     }
 
     /// Files what servers are asked for. `keys` are those from the first one on that a server is asked for.
@@ -303,31 +286,46 @@ impl Proxy {
             Some(gather) => Owner::Part(PartId { gather, part }),
         };
         for (index, line) in to.lines.iter().enumerate() {
-            let mut in_flight = InFlight::new(owner(line.part), asked.request.verb, Shape::Items, self.now);
+            let mut in_flight =
+                InFlight::new(owner(line.part), asked.request.verb, Shape::Items, self.servers.now);
             (in_flight.splits, in_flight.keys) = (line.splits, line.keys);
             in_flight.repeatable = to.stride == 0 && asked.request.class() == Class::Read;
-            if to.stride > 0 && self.pools[usize::from(line.pool)].cache.is_some() {
-                let first = self.writes + index as u64 * to.stride;
+            if to.stride > 0 && self.servers.pools[usize::from(line.pool)].cache.is_some() {
+                let first = self.servers.writes + index as u64 * to.stride;
                 in_flight.writes = Some(Writes { first, count: line.keys, hash: None });
             }
-            self.post(line.backend, in_flight);
-            let entry = self.backends.get_mut(line.backend).and_then(|to| to.in_flight.back_mut());
+            self.servers.post(line.backend, in_flight);
+            let entry = self.servers.backends.get_mut(line.backend).and_then(|to| to.in_flight.back_mut());
             if let (Some(entry), Some(end)) = (entry, line.end) {
                 entry.end = end;
             }
             self.set_apart_if_long(line.backend, line.keys);
         }
         for (attempt, part) in &to.attempts {
-            self.begin_attempt(*attempt, owner(*part), sink);
+            self.router(sink).begin_attempt(*attempt, owner(*part));
         }
         if let Some(failure) = to.failure {
-            self.commons.tracer.failed(asked.client, place, super::Outcome::Unavailable);
-            let pool = usize::from(self.clients[asked.client].pool);
-            self.pools[pool].view.requests.count(asked.request.verb, super::Outcome::Unavailable);
+            self.clients.count_failed(asked, place, Outcome::Unavailable);
             if to.lines.is_empty() && to.attempts.is_empty() {
-                let like = InFlight::new(owner(0), asked.request.verb, Shape::Items, self.now);
-                self.tell_failure(&like, failure, sink);
+                let like = InFlight::new(owner(0), asked.request.verb, Shape::Items, self.servers.now);
+                self.clients.tell_failure(&like, failure, sink);
             }
         }
+    }
+
+    /// Passes the values in `items` on to the client, as parts of the reply at `place`, and the reply's `end` if that is all.
+    fn pass_items(
+        &mut self,
+        id: ClientId,
+        place: Place,
+        items: &mut Items,
+        end: Option<&[u8]>,
+        sink: &mut dyn Transmit,
+    ) {
+        let mut parts = self.caches.values(items);
+        self.clients.commons.tracer.hits(id, place, parts.len());
+        parts.extend(end);
+        self.clients.deliver(id, place, &parts, end.is_some(), sink);
+        *items = Items::default();
     }
 }

@@ -13,18 +13,16 @@ use std::time::Duration;
 use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST};
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Protocol, Verb};
+use memcached_bridge::random::Random;
 
+use super::Servers;
 use super::backend::{Backend, BackendId, Phase, Role, ServerId};
-use super::client::{Client, ClientId, Reading, Transmit, Wait};
-use super::failure::Failure;
-use super::in_flight::{InFlight, Owner, Writes};
-use super::{Action, Proxy};
+use crate::Action;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner};
 
 pub use shared::Health;
-pub(super) use shared::{InUse, Use};
-
-/// How often clients that stand still are looked for.
-const STALL_CHECK: Duration = Duration::from_secs(1);
+pub(crate) use shared::{InUse, Use};
 
 /// A question of the node's own without a key, and the shape of its reply.
 fn question(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
@@ -42,41 +40,26 @@ fn question(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
     }
 }
 
-/// Pauses of uneven length, so that many nodes do not ask at once (xorshift64*, Vigna 2016).
-#[derive(Debug)]
-pub(super) struct Jitter(u64);
-
-impl Jitter {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(seed | 1)
-    }
-
-    /// Between half of `pause` and one and a half.
-    fn around(&mut self, pause: Duration) -> Duration {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        let part = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32;
-        let nanos = pause.as_nanos() as u64;
-        Duration::from_nanos(nanos / 2 + ((u128::from(nanos) * u128::from(part)) >> 32) as u64)
-    }
+/// Returns between half of `pause` and one and a half, so that many nodes do not ask at once.
+fn around(pause: Duration, jitter: &mut Random) -> Duration {
+    pause.mul_f64(0.5 + jitter.unit())
 }
 
 /// What is due on a connection.
-enum Due {
+pub(crate) enum Due {
     Nothing,
     Unreachable,
     TimedOut,
 }
 
-impl Proxy {
+impl Servers {
     /// A request of a client to a server failed, or a connection for one.
-    pub(super) fn server_failed(&mut self, server: ServerId, failure: Failure) {
+    pub(crate) fn server_failed(&mut self, server: ServerId, failure: Failure) {
         let fails_often = self.count_failure(server, failure);
         let probing = self.pools[usize::from(server.pool)].shared.pool().probing;
         // A server that closed its connection is asked on another one at once.
         if failure == Failure::Unreachable || fails_often && probing.auto_eject {
-            let (now, retry_at) = (self.now, self.now + self.jitter.around(probing.interval));
+            let (now, retry_at) = (self.now, self.now + around(probing.interval, &mut self.jitter));
             let seen = self.server_mut(server);
             (seen.paused_at, seen.retry_at) = (now, retry_at);
         }
@@ -104,11 +87,11 @@ impl Proxy {
     }
 
     /// A server is known to be down.
-    pub(super) fn server_down(&mut self, server: ServerId, why: &str) {
+    pub(crate) fn server_down(&mut self, server: ServerId, why: &str) {
         let health = self.pools[usize::from(server.pool)].shared.health();
         let why = Arc::from(why);
         if health.set_down(usize::from(server.server), Arc::clone(&why)).is_none() {
-            self.commons.actions.push_back(Action::Health(server, Some(why)));
+            self.actions.push_back(Action::Health(server, Some(why)));
         }
     }
 
@@ -116,16 +99,13 @@ impl Proxy {
         let part = &mut self.pools[usize::from(pool)];
         let shared = &part.shared;
         for change in shared.members().apply(shared.pool(), shared.coherence(), self.now, || ()) {
-            self.commons.actions.push_back(Action::Changed { pool, change });
+            self.actions.push_back(Action::Changed { pool, change });
         }
         part.adopt_ring();
     }
 
     /// Asks each server now and then whether it answers. Each is asked by one thread.
-    pub(super) fn watch_servers(&mut self, pool: usize) {
-        if self.commons.retired {
-            return;
-        }
+    pub(crate) fn watch(&mut self, pool: usize) {
         let threads = self.pools[pool].shared.threads().len();
         for index in (usize::from(self.thread)..self.pools[pool].servers.len()).step_by(threads) {
             let part = &mut self.pools[pool];
@@ -134,7 +114,7 @@ impl Proxy {
             if self.now < seen.probe_at || seen.probe.is_some_and(asked) {
                 continue;
             }
-            seen.probe_at = self.now + self.jitter.around(part.shared.pool().probing.interval);
+            seen.probe_at = self.now + around(part.shared.pool().probing.interval, &mut self.jitter);
             part.counters.probes_sent += 1;
             let keeps = seen.answers_since.is_some() || part.shared.health().is_up(index);
             let kept = seen.probe.filter(|_| keeps);
@@ -147,7 +127,7 @@ impl Proxy {
     fn probe(&mut self, server: ServerId, kept: Option<BackendId>) {
         let probe = kept.unwrap_or_else(|| {
             if let Some(old) = self.server_mut(server).probe {
-                self.close_backend(old);
+                self.close(old);
             }
             let protocol = self.pools[usize::from(server.pool)].shared.probe_protocol();
             self.connect(server, protocol, Role::Probe)
@@ -163,7 +143,7 @@ impl Proxy {
     }
 
     /// A server answered the probe `asked` with `reply`.
-    pub(super) fn probe_answered(&mut self, id: BackendId, asked: &InFlight, reply: &[u8]) {
+    pub(crate) fn probe_answered(&mut self, id: BackendId, asked: &InFlight, reply: &[u8]) {
         let Some(server) = self.backends.get(id).map(|probe| probe.server) else { return };
         let index = usize::from(server.server);
         let health = self.pools[usize::from(server.pool)].shared.health();
@@ -177,7 +157,7 @@ impl Proxy {
             return;
         }
         shared.members().mark(index, true);
-        self.commons.actions.push_back(Action::Health(server, None));
+        self.actions.push_back(Action::Health(server, None));
         self.apply_marks(server.pool);
     }
 
@@ -202,7 +182,7 @@ impl Proxy {
     }
 
     /// A server that takes no connection for a probe is down. One that takes no further connection of a client may be up.
-    pub(super) fn probe_refused(&mut self, id: BackendId, why: &str) {
+    pub(crate) fn probe_refused(&mut self, id: BackendId, why: &str) {
         if let Some(probe) = self.backends.get(id).filter(|backend| backend.role == Role::Probe) {
             self.server_down(probe.server, why);
         }
@@ -226,34 +206,7 @@ impl Proxy {
         self.count_failure(probe.server, failure);
     }
 
-    /// Looks at every connection to a server.
-    pub(super) fn check_backends(&mut self, sink: &mut dyn Transmit) {
-        let ids: Vec<BackendId> = self.backends.keys().collect();
-        for id in ids {
-            self.leave_if_emptied(id, sink);
-            let Some(backend) = self.backends.get_mut(id) else { continue };
-            backend.wasted = 0;
-            let Some(backend) = self.backends.get(id) else { continue };
-            let pool = usize::from(backend.server.pool);
-            match self.due(backend) {
-                Due::Nothing => self.hold_long_writes(id),
-                Due::Unreachable => {
-                    let (server, probes) = (backend.server, backend.role == Role::Probe);
-                    self.probe_refused(id, "takes no connection in time");
-                    self.lose(id, Failure::Unreachable, sink);
-                    if probes {
-                        self.pools[pool].shared.health().probe_lost(usize::from(server.server), true);
-                    }
-                }
-                Due::TimedOut => {
-                    self.pools[pool].counters.replies_timed_out += backend.in_flight.len() as u64;
-                    self.give_up(id, Failure::TimedOut, sink);
-                }
-            }
-        }
-    }
-
-    fn due(&self, backend: &Backend) -> Due {
+    pub(crate) fn due(&self, backend: &Backend) -> Due {
         let deadlines = self.pools[usize::from(backend.server.pool)].shared.pool().deadlines;
         if let Phase::Connecting(since) = backend.phase {
             let late = self.now.since(since) >= deadlines.connect;
@@ -264,49 +217,6 @@ impl Proxy {
             _ => Due::Nothing,
         }
     }
-
-    /// Keeps the keys of writes from being cached that are under way for longer than a write is waited for.
-    fn hold_long_writes(&mut self, id: BackendId) {
-        let Some(backend) = self.backends.get(id) else { return };
-        let part = &self.pools[usize::from(backend.server.pool)];
-        let Some(cache) = &part.cache else { return };
-        let (coherence, lease) = (part.shared.coherence(), cache.lease());
-        for entry in &backend.in_flight {
-            if self.now.since(entry.sent) < lease / 4 {
-                break;
-            }
-            let held = match entry.writes {
-                Some(Writes { hash: Some(hash), .. }) if !entry.begun => {
-                    coherence.begin_write_without_reply(hash, self.now)
-                }
-                Some(Writes { hash: None, .. }) if !entry.begun => coherence.begin_write_all(None, self.now),
-                _ => Ok(()),
-            };
-            if held.is_err() {
-                coherence.close(self.now, self.now + lease);
-                coherence.bump_pool();
-            }
-        }
-    }
-
-    /// Closes clients that stand still for too long.
-    pub(super) fn check_clients(&mut self) {
-        if self.now < self.next_stall_check {
-            return;
-        }
-        self.next_stall_check = self.now + STALL_CHECK;
-        let now = self.now;
-        let stalled = |client: &Client| {
-            let owes = client.reading != Reading::Requests || !client.input.is_empty();
-            let waits_for_it = !client.unsent().is_empty() || owes && client.wait == Wait::No;
-            waits_for_it && client.progress.age(now) >= self.frontend_of(client).limits.stall
-        };
-        let stalled: Vec<ClientId> =
-            self.clients.iter().filter(|(_, client)| stalled(client)).map(|(id, _)| id).collect();
-        for id in stalled {
-            self.cut_for(id, |counters| &mut counters.cut_stalled);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -315,9 +225,9 @@ mod tests {
 
     #[test]
     fn pauses_differ_and_stay_around_what_was_asked() {
-        let mut jitter = Jitter::new(7);
+        let mut jitter = Random(7);
         let pause = Duration::from_millis(200);
-        let pauses: Vec<Duration> = (0..1000).map(|_| jitter.around(pause)).collect();
+        let pauses: Vec<Duration> = (0..1000).map(|_| around(pause, &mut jitter)).collect();
         assert!(pauses.iter().all(|other| (pause / 2..=pause * 3 / 2).contains(other)));
         let (least, most) = (pauses.iter().min().unwrap(), pauses.iter().max().unwrap());
         assert!(*least < pause * 6 / 10 && *most > pause * 14 / 10, "{least:?} {most:?}");

@@ -9,13 +9,14 @@ use memcached_bridge::login::sasl::SaslState;
 use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
-use super::backend::BackendId;
-use super::buffer::{Buffer, Spares};
-use super::in_flight::Place;
-use super::limits::{FIRST_REQUEST, Progress};
 use super::long_get::LongGet;
-use super::trace::Tracer;
-use super::{Action, FIRST_KEYS, MAX_KEYS, MAX_PIPELINE, MAX_UNSENT};
+use crate::buffer::{Buffer, Spares};
+use crate::frontend::Frontend;
+use crate::in_flight::Place;
+use crate::limits::{FIRST_REQUEST, Progress};
+use crate::servers::backend::BackendId;
+use crate::trace::Tracer;
+use crate::{Action, FIRST_KEYS, MAX_KEYS, MAX_PIPELINE, MAX_UNSENT};
 
 slotmap::new_key_type! {
     /// A client's connection. Never names another one later.
@@ -39,10 +40,10 @@ const GATHERED: usize = 128 * 1024;
 
 /// What the next bytes of a client are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reading {
+pub(crate) enum Reading {
     /// Requests.
     Requests,
-    /// More keys of a [long get](super::long_get).
+    /// More keys of a [long get](crate::request::long_get).
     Keys,
     /// `left` bytes of a value for a server.
     Value { backend: BackendId, left: usize },
@@ -52,7 +53,7 @@ pub(super) enum Reading {
 
 /// Why no more of a client's requests are read for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(crate) enum Wait {
     /// They are.
     No,
     /// A connection has no room for more, or a server for more values.
@@ -67,7 +68,7 @@ pub(super) enum Wait {
 
 /// A reply in a client's queue.
 #[derive(Debug, Default)]
-pub(super) struct Reply {
+pub(crate) struct Reply {
     /// What came before it was its turn.
     held: Vec<u8>,
     /// Keys whose values servers were asked for.
@@ -77,7 +78,7 @@ pub(super) struct Reply {
 
 /// Whether a server's connection may go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flow {
+pub(crate) enum Flow {
     Go,
     /// The client takes no more now.
     Full,
@@ -90,25 +91,27 @@ pub(super) enum Flow {
 }
 
 #[derive(Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     /// Its pool; with a route the one that keys of no prefix go to, which counts what it does as a client.
-    pub(super) pool: u16,
+    pub(crate) pool: u16,
+    /// Its limits and passwords.
+    pub(crate) frontend: Arc<Frontend>,
     /// The route that it came in by.
-    pub(super) route: Option<u16>,
+    pub(crate) route: Option<u16>,
     /// Which of each server's connections it uses; with a route that many, counted round.
-    pub(super) lane: u8,
-    pub(super) protocol: Option<Protocol>,
-    pub(super) reading: Reading,
+    pub(crate) lane: u8,
+    pub(crate) protocol: Option<Protocol>,
+    pub(crate) reading: Reading,
     /// Where the value that is being read goes besides.
-    pub(super) copies: Vec<BackendId>,
-    pub(super) wait: Wait,
+    pub(crate) copies: Vec<BackendId>,
+    pub(crate) wait: Wait,
     /// Nothing more is read: what was asked is answered, then the connection is closed.
-    pub(super) ending: bool,
+    pub(crate) ending: bool,
     /// An action to send is under way.
-    pub(super) announced: bool,
+    pub(crate) announced: bool,
     /// What is not read yet. Holds no whole request before it is `awaited` bytes long.
-    pub(super) input: Vec<u8>,
-    pub(super) awaited: usize,
+    pub(crate) input: Vec<u8>,
+    pub(crate) awaited: usize,
     queue: VecDeque<Reply>,
     /// Keys of all replies in the queue.
     keys: u32,
@@ -119,55 +122,54 @@ pub(super) struct Client {
     front_bytes: usize,
     out: Buffer,
     /// Bytes of its replies that are held: in `out`, in `queue` and in gathers.
-    pub(super) owed: usize,
-    /// A server's connection was [set apart](super::Proxy::set_apart) with requests of this client on it. The next request
+    pub(crate) owed: usize,
+    /// A server's connection was [set apart](crate::reply::apart) with requests of this client on it. The next request
     /// goes over another connection, so all replies must have come before.
-    pub(super) is_apart: bool,
+    pub(crate) is_apart: bool,
     /// The last bytes did not all go: no use trying before the shell says that some did.
     blocked: bool,
     /// Connections that are not read until the client takes more, and the place they wait for.
-    pub(super) holding_up: Vec<(BackendId, Place)>,
+    pub(crate) holding_up: Vec<(BackendId, Place)>,
     /// When it last got on with what it had to take or send.
-    pub(super) progress: Progress,
+    pub(crate) progress: Progress,
     /// Its share of requests, if that is limited.
-    pub(super) bucket: Option<Arc<TokenBucket>>,
+    pub(crate) bucket: Option<Arc<TokenBucket>>,
     /// How far it has authenticated itself.
-    pub(super) sasl: SaslState,
+    pub(crate) sasl: SaslState,
     /// The request at the front of its input was counted as one.
-    pub(super) is_counted: bool,
+    pub(crate) is_counted: bool,
     /// The get whose keys are asked for part by part.
-    pub(super) long_get: Option<Box<LongGet>>,
+    pub(crate) long_get: Option<Box<LongGet>>,
 }
 
 /// What all clients of a thread share.
 #[derive(Debug, Default)]
-pub(super) struct Commons {
-    pub(super) spares: Spares,
-    pub(super) actions: VecDeque<Action>,
-    /// Servers that are to be sent to: before anything else, so that they have something to do meanwhile.
-    pub(super) to_backends: VecDeque<BackendId>,
+pub(crate) struct Commons {
+    pub(crate) spares: Spares,
+    pub(crate) actions: VecDeque<Action>,
     /// Clients that may be read again.
-    pub(super) resumable: VecDeque<ClientId>,
+    pub(crate) resumable: VecDeque<ClientId>,
     /// Clients whose next request waits for other nodes.
-    pub(super) announcing: Vec<ClientId>,
+    pub(crate) announcing: Vec<ClientId>,
     /// Connections that may be read again.
-    pub(super) released: Vec<BackendId>,
+    pub(crate) released: Vec<BackendId>,
     /// Bytes of replies that are held for clients.
-    pub(super) held: usize,
+    pub(crate) held: usize,
     /// Clients that may be done.
-    pub(super) finished: Vec<ClientId>,
+    pub(crate) finished: Vec<ClientId>,
     /// Clients are closed as soon as they are idle.
-    pub(super) draining: bool,
+    pub(crate) draining: bool,
     /// Another proxy reads the clients' next requests.
-    pub(super) retired: bool,
+    pub(crate) retired: bool,
     /// What became of a sample of requests.
-    pub(super) tracer: Tracer,
+    pub(crate) tracer: Tracer,
 }
 
 impl Client {
-    pub(super) fn new(pool: u16, route: Option<u16>, lane: u8, now: Nanos) -> Self {
+    pub(crate) fn new(pool: u16, route: Option<u16>, frontend: Arc<Frontend>, lane: u8, now: Nanos) -> Self {
         Self {
             pool,
+            frontend,
             route,
             lane,
             protocol: None,
@@ -197,7 +199,7 @@ impl Client {
     }
 
     /// `len` bytes came: of what it had begun, or of something new.
-    pub(super) fn received(&mut self, len: usize, now: Nanos) {
+    pub(crate) fn received(&mut self, len: usize, now: Nanos) {
         if self.input.is_empty() && self.reading == Reading::Requests {
             self.progress = Progress::new(now);
         } else {
@@ -206,29 +208,29 @@ impl Client {
     }
 
     /// The next `len` bytes are the data block of a request that was refused.
-    pub(super) fn swallow(&mut self, len: usize) {
+    pub(crate) fn swallow(&mut self, len: usize) {
         self.awaited = 0;
         self.reading = if len > 0 { Reading::Swallow(len) } else { Reading::Requests };
     }
 
     /// The request at the front of its input is done with.
-    pub(super) fn is_through_with_request(&mut self, now: Nanos) {
+    pub(crate) fn is_through_with_request(&mut self, now: Nanos) {
         self.is_counted = false;
         self.progress = Progress::new(now);
     }
 
     /// Replies that are not all passed on.
-    pub(super) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.queue.len()
     }
 
     /// It has as many requests without a reply as it may, or as many bytes to take.
-    pub(super) fn has_enough(&self) -> bool {
+    pub(crate) fn has_enough(&self) -> bool {
         self.queue.len() >= MAX_PIPELINE || self.keys >= self.window || self.is_full()
     }
 
     /// Servers were asked for the values of `keys` keys, for the last reply in the queue.
-    pub(super) fn fetches(&mut self, keys: u32) {
+    pub(crate) fn fetches(&mut self, keys: u32) {
         if let Some(reply) = self.queue.back_mut() {
             reply.keys += keys;
             self.keys += keys;
@@ -236,7 +238,7 @@ impl Client {
     }
 
     /// Whether its next request has to wait until all before it are answered.
-    pub(super) fn waits_its_turn(&mut self) -> bool {
+    pub(crate) fn waits_its_turn(&mut self) -> bool {
         self.is_apart &= !self.queue.is_empty();
         if self.is_apart {
             self.wait = Wait::Turn;
@@ -245,33 +247,33 @@ impl Client {
     }
 
     /// `bytes` more are held for the client.
-    pub(super) fn owe(&mut self, bytes: usize, commons: &mut Commons) {
+    pub(crate) fn owe(&mut self, bytes: usize, commons: &mut Commons) {
         self.owed += bytes;
         commons.held += bytes;
     }
 
     /// `bytes` fewer are held for the client.
-    pub(super) fn paid(&mut self, bytes: usize, commons: &mut Commons) {
+    pub(crate) fn paid(&mut self, bytes: usize, commons: &mut Commons) {
         self.owed -= bytes;
         commons.held -= bytes;
     }
 
     /// It has as much to take as it may have.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.out.len() >= MAX_UNSENT
     }
 
-    pub(super) fn unsent(&self) -> &[u8] {
+    pub(crate) fn unsent(&self) -> &[u8] {
         self.out.as_slice()
     }
 
     /// Nothing more will be done for it.
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.ending && self.queue.is_empty() && self.out.is_empty()
     }
 
     /// Nothing of it is under way in either direction.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty()
             && self.out.is_empty()
             && self.input.is_empty()
@@ -279,30 +281,30 @@ impl Client {
     }
 
     /// Returns whether a node that stops may disconnect the client. A new client first gets some time for its first request.
-    pub(super) fn is_through(&self, now: Nanos) -> bool {
+    pub(crate) fn is_through(&self, now: Nanos) -> bool {
         self.is_idle() && (self.protocol.is_some() || self.progress.age(now) >= FIRST_REQUEST)
     }
 
     /// Everything it asked is answered, and it may go on with another proxy.
-    pub(super) fn may_leave(&self) -> bool {
+    pub(crate) fn may_leave(&self) -> bool {
         self.queue.is_empty() && self.out.is_empty() && self.reading == Reading::Requests && !self.ending
     }
 
     /// A place for the reply to one more request.
-    pub(super) fn ask(&mut self) -> Place {
+    pub(crate) fn ask(&mut self) -> Place {
         let place = self.next_place();
         self.queue.push_back(Reply::default());
         place
     }
 
     /// The place that the reply to the next request will have.
-    pub(super) fn next_place(&self) -> Place {
+    pub(crate) fn next_place(&self) -> Place {
         Place(self.front.0.wrapping_add(self.queue.len() as u32))
     }
 
     /// Takes back what came of the reply at `place`, so that something else can be said instead. `false` if some of it has
     /// left.
-    pub(super) fn take_back(&mut self, place: Place, commons: &mut Commons) -> bool {
+    pub(crate) fn take_back(&mut self, place: Place, commons: &mut Commons) -> bool {
         let behind = place.behind(self.front);
         let Some(reply) = self.queue.get_mut(behind) else { return false };
         if behind > 0 {
@@ -320,7 +322,7 @@ impl Client {
     }
 
     /// More bytes of the reply at `place`, its last ones if `done`: `parts`, one after the other.
-    pub(super) fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         id: ClientId,
         place: Place,
@@ -440,7 +442,7 @@ impl Client {
     }
 
     /// `len` bytes were sent.
-    pub(super) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, commons: &mut Commons) {
+    pub(crate) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, commons: &mut Commons) {
         self.out.advance(len, &mut commons.spares);
         self.paid(len, commons);
         self.blocked = false;
@@ -449,7 +451,7 @@ impl Client {
     }
 
     /// Frees what waited for the client to take or get its replies.
-    pub(super) fn may_go_on(&mut self, id: ClientId, commons: &mut Commons) {
+    pub(crate) fn may_go_on(&mut self, id: ClientId, commons: &mut Commons) {
         let room = self.out.len() < MAX_UNSENT / 2;
         let ready = match self.wait {
             Wait::Replies => room && self.queue.len() < MAX_PIPELINE / 2 && self.keys <= self.window / 2,
@@ -481,7 +483,7 @@ impl Client {
     }
 
     /// Gives back what it held. Returns the connections that waited for it.
-    pub(super) fn dismantle(mut self, commons: &mut Commons) -> Vec<(BackendId, Place)> {
+    pub(crate) fn dismantle(mut self, commons: &mut Commons) -> Vec<(BackendId, Place)> {
         commons.held -= self.owed;
         self.queue.drain(..).for_each(|reply| commons.spares.put(reply.held));
         commons.spares.put(std::mem::take(&mut self.input));

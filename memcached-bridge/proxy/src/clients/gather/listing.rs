@@ -50,7 +50,7 @@ pub(crate) struct Listing {
 
 impl Listing {
     /// Of so many servers, whose lines begin with `word`. The numbers of the first stand for all if `first_only`.
-    pub(super) fn new(parts: usize, tag: Option<Tag>, word: &'static [u8], first_only: bool) -> Self {
+    pub(crate) fn new(parts: usize, tag: Option<Tag>, word: &'static [u8], first_only: bool) -> Self {
         Self { tag, word, parts: vec![Vec::new(); parts], first_only, too_long: false }
     }
 
@@ -66,8 +66,7 @@ impl Listing {
     /// One listing of all, in the order of the first.
     pub(crate) fn merged(&self) -> Vec<u8> {
         if self.too_long {
-            let failure = Failure::StatsTooLong;
-            return self.tag.map_or_else(|| failure.line(), |tag| binary::failure(tag, failure));
+            return Failure::StatsTooLong.reply(self.tag);
         }
         let mut names: Vec<(&[u8], Vec<u8>)> = Vec::new();
         let mut places: HashMap<&[u8], usize> = HashMap::new();

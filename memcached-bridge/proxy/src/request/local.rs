@@ -1,22 +1,20 @@
 //! Requests that the node answers itself.
 
-use memcached_bridge::protocol::COMPATIBLE_VERSION;
-use memcached_bridge::protocol::{Dialect, ProtocolError, Verb};
+use memcached_bridge::protocol::{COMPATIBLE_VERSION, Dialect, ProtocolError, Verb};
 
-use super::Proxy;
-use super::client::Transmit;
-use super::request::{Asked, Taken};
+use crate::asked::{Asked, Taken};
+use crate::clients::client::Transmit;
+use crate::{Proxy, binary};
 
 impl Proxy {
     /// Answers `version`, `quit`, `mn`, the binary no-op, and refuses SASL, where nobody has to authenticate.
     pub(super) fn answer(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let mut reply = self.commons.spares.take();
+        let mut reply = self.clients.commons.spares.take();
         push_answer(&mut reply, &asked);
-        let place = self.clients[asked.client].ask();
-        self.reply(asked.client, place, &reply, sink);
-        self.commons.spares.put(reply);
+        self.clients.reply(asked.client, &reply, sink);
+        self.clients.commons.spares.put(reply);
         if asked.request.verb == Verb::Quit {
-            self.end_client(asked.client);
+            self.clients.end(asked.client);
         }
         Taken::Yes
     }
@@ -27,9 +25,9 @@ fn push_answer(out: &mut Vec<u8>, asked: &Asked<'_>) {
     if let Some(tag) = asked.tag() {
         return match request.verb {
             Verb::Quit if request.quiet => {}
-            Verb::Version => super::binary::push_reply(out, tag, 0, b"", COMPATIBLE_VERSION.as_bytes()),
-            Verb::Sasl => super::binary::push_error(out, asked.head, ProtocolError::BinaryUnknown),
-            _ => super::binary::push_reply(out, tag, 0, b"", b""),
+            Verb::Version => binary::push_reply(out, tag, 0, b"", COMPATIBLE_VERSION.as_bytes()),
+            Verb::Sasl => binary::push_error(out, asked.head, ProtocolError::BinaryUnknown),
+            _ => binary::push_reply(out, tag, 0, b"", b""),
         };
     }
     match (request.verb, request.dialect) {

@@ -18,19 +18,18 @@
 
 use std::time::Duration;
 
-use super::backend::{Backend, BackendId, Role, ServerId};
-use super::client::{ClientId, Flow};
-use super::gather::PartId;
-use super::in_flight::{InFlight, Owner, Place};
-use super::lost::MAX_REPEATS;
-use super::{MAX_HELD_REPLIES, MAX_KEYS, MAX_UNSENT, Proxy};
+use crate::clients::Cut;
+use crate::clients::client::{ClientId, Flow};
+use crate::clients::gather::PartId;
+use crate::in_flight::{InFlight, MAX_REPEATS, Owner, Place};
+use crate::servers::backend::{Backend, BackendId, Role, ServerId};
+use crate::servers::server::FEW_KEYS;
+use crate::{MAX_KEYS, MAX_UNSENT, Proxy};
 
 /// Connections of a thread to one server that may be set apart at a time.
 const MAX_APART: usize = 128;
 /// Bytes of a reply that others are not to wait behind.
 const LONG_REPLY: usize = 128 << 10;
-/// Keys of a line that are too few to tell how long the values of a server are.
-pub(super) const FEW_KEYS: u32 = 8;
 /// How long a client may stand still when another one needs its connection.
 const MAX_STILL: Duration = Duration::from_secs(1);
 
@@ -43,7 +42,7 @@ impl Proxy {
             Flow::Full | Flow::EarlyAndMuch | Flow::BehindAnItem => {}
         }
         let Some((client, place)) = self.asker(front.owner) else { return };
-        let Some(backend) = self.backends.get(id) else { return };
+        let Some(backend) = self.servers.backends.get(id) else { return };
         // What the reply waits for may come on the same connection.
         if flow == Flow::BehindAnItem && self.has_another_part(backend, front.owner) {
             return;
@@ -53,18 +52,18 @@ impl Proxy {
             return;
         }
         self.move_apart(id, client);
-        let Some(backend) = self.backends.get(id) else { return };
+        let Some(backend) = self.servers.backends.get(id) else { return };
         let is_shared = matches!(backend.role, Role::Shared { .. }) && !backend.is_apart;
         if is_shared || backend.in_flight.iter().any(|entry| self.is_awaited(entry, client, place)) {
             return;
         }
-        let counters = &mut self.pools[usize::from(backend.server.pool)].counters;
+        let counters = &mut self.servers.pools[usize::from(backend.server.pool)].counters;
         counters.waits_for_clients += 1;
-        if let Some(backend) = self.backends.get_mut(id) {
+        if let Some(backend) = self.servers.backends.get_mut(id) {
             backend.paused_for = Some(client);
         }
         match (flow, front.owner) {
-            (Flow::BehindAnItem, Owner::Part(part)) => self.gathers.hold_up(part, id),
+            (Flow::BehindAnItem, Owner::Part(part)) => self.clients.gathers.hold_up(part, id),
             _ => {
                 if let Some(client) = self.clients.get_mut(client) {
                     client.holding_up.push((id, place));
@@ -78,7 +77,7 @@ impl Proxy {
         let Owner::Part(part) = owner else { return false };
         let part_of = |entry: &InFlight| match entry.owner {
             Owner::Part(other) => Some(other),
-            Owner::Attempt(attempt) => match self.attempt_owner(attempt) {
+            Owner::Attempt(attempt) => match self.routes.attempt_owner(attempt) {
                 Some(Owner::Part(other)) => Some(other),
                 _ => None,
             },
@@ -90,9 +89,9 @@ impl Proxy {
 
     /// `len` bytes came for a client that is gone. If there are many, others need not wait for the rest.
     fn waste(&mut self, id: BackendId, len: usize) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.is_single_use {
-            self.close_backend(id);
+            self.servers.close(id);
             return;
         }
         backend.wasted += len;
@@ -105,15 +104,15 @@ impl Proxy {
     /// Closes a connection that was set apart if nobody waits for what is on it.
     pub(super) fn close_if_unused(&mut self, id: BackendId) {
         let nobody = (ClientId::default(), Place::default());
-        let is_unused = self.backends.get(id).is_some_and(|backend| {
+        let is_unused = self.servers.backends.get(id).is_some_and(|backend| {
             backend.is_apart
                 && !backend.in_flight.iter().any(|entry| self.is_awaited(entry, nobody.0, nobody.1))
         });
-        let Some(backend) = is_unused.then(|| self.close_backend(id)).flatten() else { return };
+        let Some(backend) = is_unused.then(|| self.servers.close(id)).flatten() else { return };
         for entry in &backend.in_flight {
             match entry.owner {
-                Owner::Part(part) => self.gathers.forget(part.gather, &mut self.commons),
-                Owner::Attempt(attempt) => _ = self.forget_attempt(attempt),
+                Owner::Part(part) => self.clients.gathers.forget(part.gather, &mut self.clients.commons),
+                Owner::Attempt(attempt) => _ = self.routes.forget_attempt(&mut self.servers, attempt),
                 _ => {}
             }
         }
@@ -129,9 +128,9 @@ impl Proxy {
 
     /// Sets a shared connection apart if a long reply will come on it, to its newest request, which is for so many `keys`. What is on it
     /// comes before that.
-    pub(super) fn set_apart_if_long(&mut self, id: BackendId, keys: u32) {
-        let Some(server) = self.backends.get(id).map(|backend| backend.server) else { return };
-        let expected = self.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
+    pub(crate) fn set_apart_if_long(&mut self, id: BackendId, keys: u32) {
+        let Some(server) = self.servers.backends.get(id).map(|backend| backend.server) else { return };
+        let expected = self.servers.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
         let is_long = match keys {
             ..=FEW_KEYS => false,
             _ if keys <= MAX_KEYS => expected.is_some_and(|len| len >= MAX_UNSENT),
@@ -145,33 +144,32 @@ impl Proxy {
     /// Takes a shared connection out of its lane: the next request begins another one. `false` if it is in none, or too many
     /// have left theirs.
     fn leave_lane(&mut self, id: BackendId) -> bool {
-        let Some(backend) = self.backends.get(id) else { return false };
+        let Some(backend) = self.servers.backends.get(id) else { return false };
         let server = backend.server;
         if backend.is_apart || !matches!(backend.role, Role::Shared { .. }) {
             return false;
         }
-        if self.server_mut(server).apart.len() >= MAX_APART {
+        if self.servers.server_mut(server).apart.len() >= MAX_APART {
             // Its connection is free when that is settled.
             self.cut_slowest(server);
             return false;
         }
-        let seen = self.server_mut(server);
+        let seen = self.servers.server_mut(server);
         seen.forget(id);
         seen.apart.push(id);
-        if let Some(backend) = self.backends.get_mut(id) {
+        if let Some(backend) = self.servers.backends.get_mut(id) {
             backend.is_apart = true;
-            let waiting = std::mem::take(&mut backend.waiting);
-            self.end_wait(waiting);
+            self.servers.woken.extend(backend.waiting.drain(..));
         }
-        self.pools[usize::from(server.pool)].counters.set_apart += 1;
+        self.servers.pools[usize::from(server.pool)].counters.set_apart += 1;
         true
     }
 
     /// Asks reads on a connection again over the next one of its lane, except those of `slow`. A client with anything else on
     /// the connection keeps its reads there, too, so that its requests are carried out in order.
     fn move_reads(&mut self, id: BackendId, slow: ClientId) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
-        let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.now);
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.servers.now);
         from.outgoing = std::mem::take(&mut backend.outgoing);
         let mut in_flight = std::mem::take(&mut backend.in_flight);
         let client_of = |entry: &InFlight| self.asker(entry.owner).map(|(client, _)| client);
@@ -186,20 +184,20 @@ impl Proxy {
         for (entry, client) in in_flight.iter_mut().zip(clients) {
             let begins = std::mem::replace(&mut start, entry.end);
             let moves = client.is_some_and(|client| {
-                self.clients.contains_key(client) && staying.binary_search(&client).is_err()
+                self.clients.table.contains_key(client) && staying.binary_search(&client).is_err()
             });
-            if moves && self.ask_again(&from, entry, begins) {
+            if moves && self.servers.ask_again(&from, entry, begins) {
                 (entry.owner, entry.splits) = (Owner::Nobody, false);
             }
         }
-        if let Some(backend) = self.backends.get_mut(id) {
+        if let Some(backend) = self.servers.backends.get_mut(id) {
             (backend.outgoing, backend.in_flight) = (from.outgoing, in_flight);
         }
     }
 
     /// Has the clients with requests on a connection wait for their replies before they go on over another one.
     fn mark_clients(&mut self, id: BackendId) {
-        let Some(backend) = self.backends.get(id) else { return };
+        let Some(backend) = self.servers.backends.get(id) else { return };
         let clients = backend.in_flight.iter().filter_map(|entry| self.asker(entry.owner));
         let clients: Vec<ClientId> = clients.map(|(client, _)| client).collect();
         for client in clients {
@@ -209,59 +207,16 @@ impl Proxy {
         }
     }
 
-    /// All on a connection that was set apart is answered: it is free for whoever needs one.
-    pub(super) fn rejoin(&mut self, id: BackendId) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
-        (backend.is_apart, backend.role) = (false, Role::Upload);
-        let server = backend.server;
-        let seen = self.server_mut(server);
-        seen.forget(id);
-        seen.uploads += 1;
-        self.upload_is_idle(id);
-    }
-
-    /// Has the clients of a lane share a connection that nobody uses.
-    pub(super) fn enter_lane(&mut self, id: BackendId, lane: u8) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
-        backend.role = Role::Shared { lane };
-        let (server, protocol) = (backend.server, backend.protocol);
-        let seen = self.server_mut(server);
-        seen.uploads -= 1;
-        *seen.lane(protocol, lane) = Some(id);
-    }
-
     /// Closes the client that has stood still for longest of those that a server's connections wait for, if that is long.
     fn cut_slowest(&mut self, server: ServerId) {
-        let apart = self.server_mut(server).apart.clone();
-        let paused = apart.iter().filter_map(|id| self.backends.get(*id)?.paused_for);
-        let clients = paused.filter_map(|id| Some((self.clients.get(id)?.progress.age(self.now), id)));
+        let apart = self.servers.server_mut(server).apart.clone();
+        let paused = apart.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
+        let clients =
+            paused.filter_map(|id| Some((self.clients.get(id)?.progress.age(self.servers.now), id)));
         if let Some((still, client)) = clients.max()
             && still >= MAX_STILL
         {
-            self.cut_for(client, |counters| &mut counters.cut_slow);
-        }
-    }
-
-    /// Closes clients while more is held for them than a thread may hold: first those with the most bytes for the longest
-    /// time.
-    pub(super) fn limit_held(&mut self) {
-        while self.commons.held > MAX_HELD_REPLIES {
-            let cost = |client: &super::Client| {
-                client.owed as u128 * (1 + client.progress.age(self.now).as_millis())
-            };
-            let worst = self.clients.iter().max_by_key(|(_, client)| cost(client)).map(|(id, _)| id);
-            let Some(worst) = worst else { return };
-            self.cut_for(worst, |counters| &mut counters.cut_slow);
-        }
-    }
-
-    /// The client that a reply is for, and the reply's place in its queue.
-    fn asker(&self, owner: Owner) -> Option<(ClientId, Place)> {
-        match owner {
-            Owner::Client { client, place } => Some((client, place)),
-            Owner::Part(part) => self.gathers.get(part.gather).map(|gather| (gather.client, gather.place)),
-            Owner::Attempt(attempt) => self.asker(self.attempt_owner(attempt)?),
-            Owner::Fill | Owner::Probe | Owner::Nobody => None,
+            self.clients.cut(client, Some(Cut::Slow));
         }
     }
 
@@ -270,7 +225,7 @@ impl Proxy {
     fn is_awaited(&self, entry: &InFlight, client: ClientId, place: Place) -> bool {
         match self.asker(entry.owner) {
             Some((other, before)) if other == client => before.is_before(place),
-            Some((other, _)) if self.clients.contains_key(other) => true,
+            Some((other, _)) if self.clients.table.contains_key(other) => true,
             _ => !entry.begun && !entry.repeatable && !matches!(entry.owner, Owner::Fill | Owner::Probe),
         }
     }

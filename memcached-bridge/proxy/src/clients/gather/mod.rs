@@ -2,6 +2,8 @@
 //!
 //! Values go on to the client in the order of their keys (`ordered`), other lines as they come.
 
+mod acks;
+mod listing;
 mod ordered;
 
 use std::borrow::Cow;
@@ -9,30 +11,31 @@ use std::borrow::Cow;
 use memcached_bridge::protocol::delimit::{Kind, Piece};
 use slotmap::SlotMap;
 
-use super::Outcome;
-use super::backend::BackendId;
 use super::client::{Client, ClientId, Commons, Flow, Transmit};
-use super::in_flight::Place;
-use super::quiet::Quiet;
-use super::route::Acknowledged;
+use crate::counters::Outcome;
+use crate::in_flight::Place;
+use crate::quiet::Quiet;
+use crate::servers::backend::BackendId;
 
-pub(super) use ordered::{KEPT, Ordered};
+pub(crate) use acks::Acknowledged;
+pub(crate) use listing::Listing;
+pub(crate) use ordered::{KEPT, Ordered};
 
 slotmap::new_key_type! {
     /// A reply that is being put together.
-    pub(super) struct GatherId;
+    pub(crate) struct GatherId;
 }
 
 /// One part of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PartId {
-    pub(super) gather: GatherId,
-    pub(super) part: u16,
+pub(crate) struct PartId {
+    pub(crate) gather: GatherId,
+    pub(crate) part: u16,
 }
 
 /// How parts become one reply.
 #[derive(Debug)]
-pub(super) enum Merge {
+pub(crate) enum Merge {
     /// Values in their order, then `END`.
     Items(Ordered),
     /// All lines, and the end of a part. If a part fails behind the first lines, the connection is closed: tools wait for that end.
@@ -42,13 +45,13 @@ pub(super) enum Merge {
     /// One of the replies, as soon as enough copies have acknowledged a write.
     Acks(Acknowledged),
     /// Lists of numbers, added up.
-    Statistics(super::stats::Listing),
+    Statistics(Listing),
 }
 
 #[derive(Debug)]
-pub(super) struct Gather {
-    pub(super) client: ClientId,
-    pub(super) place: Place,
+pub(crate) struct Gather {
+    pub(crate) client: ClientId,
+    pub(crate) place: Place,
     merge: Merge,
     waiting: usize,
     /// What is said at the end if not all went well, and which part said so.
@@ -59,7 +62,7 @@ pub(super) struct Gather {
 const NO_PART: u16 = u16::MAX;
 
 #[derive(Debug, Default)]
-pub(super) struct Gathers {
+pub(crate) struct Gathers {
     table: SlotMap<GatherId, Gather>,
     /// Not in use, for their memory.
     spare: Vec<Ordered>,
@@ -104,7 +107,7 @@ impl To<'_> {
 
 impl Gathers {
     /// A reply of `parts` parts, of which one more has failed if there is a `failure`.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         client: ClientId,
         place: Place,
@@ -117,16 +120,16 @@ impl Gathers {
     }
 
     /// Memory for values in their order.
-    pub(super) fn ordered(&mut self) -> Ordered {
+    pub(crate) fn ordered(&mut self) -> Ordered {
         self.spare.pop().unwrap_or_default()
     }
 
-    pub(super) fn get(&self, id: GatherId) -> Option<&Gather> {
+    pub(crate) fn get(&self, id: GatherId) -> Option<&Gather> {
         self.table.get(id)
     }
 
     /// `backend` is not read until what is held of this part is passed on.
-    pub(super) fn hold_up(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
+    pub(crate) fn hold_up(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.get_mut(gather) {
             items.pause(part, backend);
         }
@@ -134,7 +137,7 @@ impl Gathers {
 
     /// A part gives its first key alone, and each of its `more` other keys has a part of its own. Returns the first of these, and the
     /// client of the reply.
-    pub(super) fn split(&mut self, PartId { gather, part }: PartId, more: usize) -> Option<(u16, ClientId)> {
+    pub(crate) fn split(&mut self, PartId { gather, part }: PartId, more: usize) -> Option<(u16, ClientId)> {
         let gather = self.table.get_mut(gather)?;
         let Merge::Items(items) = &mut gather.merge else { return None };
         let first = u16::try_from(items.len()).ok()?;
@@ -144,7 +147,7 @@ impl Gathers {
     }
 
     /// A piece of one part.
-    pub(super) fn arrived(
+    pub(crate) fn arrived(
         &mut self,
         PartId { gather: id, part }: PartId,
         piece: &Piece,
@@ -194,7 +197,7 @@ impl Gathers {
     }
 
     /// A part will not come, or not the rest of it. `Err` if the client has a part of an item that nobody has the rest of.
-    pub(super) fn failed(
+    pub(crate) fn failed(
         &mut self,
         PartId { gather: id, part }: PartId,
         failure: Vec<u8>,
@@ -267,7 +270,7 @@ impl Gathers {
     }
 
     /// Drops a reply that nobody waits for any more.
-    pub(super) fn forget(&mut self, id: GatherId, commons: &mut Commons) {
+    pub(crate) fn forget(&mut self, id: GatherId, commons: &mut Commons) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.remove(id) {
             self.put(items, commons);
         }
@@ -276,11 +279,11 @@ impl Gathers {
 
 /// The client was given the beginning of an item whose end is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct HalfItem;
+pub(crate) struct HalfItem;
 
 impl Gather {
     /// It is a write's to copies: not each of them has to answer.
-    pub(super) fn needs_acks(&self) -> bool {
+    pub(crate) fn needs_acks(&self) -> bool {
         matches!(self.merge, Merge::Acks(_))
     }
 }

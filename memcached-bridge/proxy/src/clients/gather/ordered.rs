@@ -11,8 +11,8 @@ use memcached_bridge::protocol::Keys;
 
 use super::To;
 use crate::MAX_UNSENT;
-use crate::backend::BackendId;
-use crate::client::{Flow, MAX_PARTS};
+use crate::clients::client::{Flow, MAX_PARTS};
+use crate::servers::backend::BackendId;
 
 /// The part of values that the node had itself.
 pub(crate) const KEPT: u16 = u16::MAX;

@@ -1,0 +1,98 @@
+//! A request that has arrived, and its form toward a server.
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::protocol::binary::HEADER_LEN;
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Class, Dialect, Protocol, Request, Verb};
+
+use crate::clients::client::ClientId;
+use crate::in_flight::{InFlight, Owner, Tag};
+use crate::quiet;
+use crate::quiet::{Quiet, needs_noop};
+
+/// A request that has arrived.
+#[derive(Clone, Copy)]
+pub(crate) struct Asked<'a> {
+    pub(crate) client: ClientId,
+    pub(crate) request: Request<'a>,
+    /// The command line or header, extras and key.
+    pub(crate) head: &'a [u8],
+    /// What is there of the data block.
+    pub(crate) block: &'a [u8],
+}
+
+impl Asked<'_> {
+    pub(crate) fn protocol(&self) -> Protocol {
+        match self.request.dialect {
+            Dialect::Binary { .. } => Protocol::Binary,
+            _ => Protocol::Text,
+        }
+    }
+
+    pub(crate) fn tag(&self) -> Option<Tag> {
+        match self.request.dialect {
+            Dialect::Binary { opcode, opaque } => Some(Tag { opcode, opaque }),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the request changes keys.
+    pub(crate) fn writes(&self) -> bool {
+        matches!(self.request.class(), Class::Write | Class::WriteAll)
+    }
+
+    /// Returns the entry with which the request waits for its reply.
+    pub(crate) fn in_flight(&self, owner: Owner, now: Nanos) -> InFlight {
+        let request = &self.request;
+        let (shape, quiet) = match needs_noop(request) {
+            true => (Shape::MetaThenNoop, Quiet::No),
+            false => (shape(request), Quiet::of(request)),
+        };
+        let repeatable = request.class() == Class::Read;
+        InFlight { quiet, tag: self.tag(), repeatable, ..InFlight::new(owner, request.verb, shape, now) }
+    }
+
+    /// Appends the request in a form that has exactly one reply.
+    pub(crate) fn push(&self, out: &mut Vec<u8>) {
+        if needs_noop(&self.request) {
+            return [self.head, self.block, b"mn\r\n"].iter().for_each(|part| out.extend_from_slice(part));
+        }
+        push_head(out, self);
+        out.extend_from_slice(self.block);
+    }
+}
+
+/// Whether a request was dealt with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taken {
+    Yes,
+    /// Its client waits; the request is to be read again then.
+    NotYet,
+}
+
+/// What the reply to a request for one key looks like.
+pub(crate) fn shape(request: &Request<'_>) -> Shape {
+    match request.dialect {
+        Dialect::Binary { .. } => Shape::Binary,
+        Dialect::Meta(_) if request.verb == Verb::MetaDebug => Shape::Line,
+        Dialect::Meta(_) => Shape::Meta,
+        Dialect::Ascii if matches!(request.verb, Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats) => {
+            Shape::Items
+        }
+        Dialect::Ascii => Shape::Line,
+    }
+}
+
+/// Appends the head of a request in its loud form.
+pub(crate) fn push_head(out: &mut Vec<u8>, asked: &Asked<'_>) {
+    match asked.request.dialect {
+        _ if !asked.request.quiet => out.extend_from_slice(asked.head),
+        Dialect::Binary { opcode, .. } => {
+            let start = out.len();
+            out.extend_from_slice(asked.head);
+            debug_assert!(asked.head.len() >= HEADER_LEN);
+            out[start + 1] = quiet::loud_opcode(opcode);
+        }
+        _ => quiet::push_loud(out, &asked.request, asked.head),
+    }
+}

@@ -1,0 +1,275 @@
+//! Requests out of a client's bytes, and what becomes of each.
+
+pub(crate) mod announced;
+mod broadcast;
+mod local;
+pub(crate) mod long_get;
+pub(crate) mod retrieval;
+mod spelling;
+mod stats;
+mod upload;
+
+use memcached_bridge::protocol::ascii::is_http;
+use memcached_bridge::protocol::{Head, Invalid, MAX_LINE_LEN, Protocol, ProtocolError, Verb, ascii, render};
+
+use crate::asked::{Asked, Taken};
+use crate::cache::Looked;
+use crate::clients::client::{ClientId, Reading, Transmit, Wait};
+use crate::clients::sasl::Checked;
+use crate::failure::Failure;
+use crate::in_flight::Owner;
+use crate::limits::Progress;
+use crate::route::Lead;
+use crate::{Action, MAX_HELD_VALUE, Proxy, binary};
+use long_get::MAX_HELD_GAT;
+use spelling::respelled;
+use stats::dump_request;
+
+impl Proxy {
+    /// Reads what the client has sent from `input`. Returns how many of its bytes are done with.
+    pub(crate) fn read_requests(&mut self, id: ClientId, input: &[u8], sink: &mut dyn Transmit) -> usize {
+        let mut at = 0;
+        loop {
+            let Some(client) = self.clients.get_mut(id) else { return input.len() };
+            if client.ending {
+                return input.len();
+            }
+            let reading = client.reading;
+            if client.wait != Wait::No || at == input.len() || self.clients.leaves_requests(reading) {
+                return at;
+            }
+            let Some(client) = self.clients.get_mut(id) else { return input.len() };
+            let rest = &input[at..];
+            let done = match reading {
+                Reading::Swallow(left) => {
+                    let done = left.min(rest.len());
+                    client.reading = match left - done {
+                        0 => Reading::Requests,
+                        left => Reading::Swallow(left),
+                    };
+                    done
+                }
+                Reading::Value { backend, left } => self.go_on_with_value(id, backend, left, rest),
+                Reading::Keys => self.go_on_with_keys(id, rest, sink),
+                Reading::Requests if client.waits_its_turn() => 0,
+                Reading::Requests => {
+                    let done = self.read_request(id, rest, sink);
+                    if done > 0 {
+                        self.clients.is_through_with_request(id);
+                    }
+                    done
+                }
+            };
+            if done == 0 {
+                return at;
+            }
+            at += done;
+        }
+    }
+
+    /// Goes on with what was kept of the client's bytes.
+    pub(crate) fn read_kept(&mut self, id: ClientId, sink: &mut dyn Transmit) {
+        let Some(client) = self.clients.table.get_mut(id) else { return };
+        let mut input = std::mem::take(&mut client.input);
+        let done = self.read_requests(id, &input, sink);
+        let Some(client) = self.clients.table.get_mut(id) else {
+            return self.clients.commons.spares.put(input);
+        };
+        input.drain(..done);
+        self.clients.commons.spares.collect(&mut input);
+        client.input = input;
+    }
+
+    /// The client need not wait any longer.
+    pub(crate) fn resume_client(&mut self, id: ClientId, sink: &mut dyn Transmit) {
+        if let Some(client) = self.clients.get_mut(id) {
+            client.progress = Progress::new(self.servers.now);
+        }
+        self.read_kept(id, sink);
+        let Some(client) = self.clients.get_mut(id) else { return };
+        if client.wait == Wait::No && !client.ending {
+            self.clients.commons.actions.push_back(Action::ReadClient(id));
+        }
+    }
+
+    /// Reads one request from the front of `rest`. Returns its length, 0 if it cannot be dealt with yet.
+    fn read_request(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
+        let client = &mut self.clients[id];
+        if rest.len() < client.awaited {
+            return 0;
+        }
+        let protocol = *client.protocol.get_or_insert_with(|| Protocol::detect(rest[0]));
+        if client.frontend.credentials.is_some()
+            && let Checked::Done(done) = self.clients.check_authentication(id, rest, sink)
+        {
+            return done;
+        }
+        if rest.len() > MAX_HELD_GAT
+            && protocol == Protocol::Text
+            && let Some(done) = self.begin_long_get(id, rest)
+        {
+            return done;
+        }
+        let (request, head, block) = match protocol.parse_head(rest) {
+            Head::Complete { request, consumed, block } => (request, consumed, block),
+            Head::Incomplete => return 0,
+            Head::Invalid(invalid) => match dump_request(rest, &invalid) {
+                Some(request) => (request, invalid.consumed, None),
+                None => return self.refuse_invalid(id, protocol, rest, invalid, sink),
+            },
+        };
+        let value = block.map_or(0, |block| block.wire_len());
+        let asked = Asked { client: id, request, head: &rest[..head], block: &rest[head..] };
+        self.sample(&asked, value);
+        if let Some(failure) = self.beyond_limit(id, &request, block.map_or(0, |block| block.value_len)) {
+            return self.clients.refuse_value(&asked, value, failure, sink);
+        }
+        let respelled = respelled(&request, asked.head, block);
+        let asked = match respelled.as_deref().map(|line| (line, protocol.parse_head(line))) {
+            Some((line, Head::Complete { request, .. })) => Asked { request, head: line, ..asked },
+            _ => asked,
+        };
+        let lowered = self.lower_ttl(id, &asked.request, asked.head);
+        let asked = match lowered.as_deref().map(|lowered| (lowered, protocol.parse_head(lowered))) {
+            None => asked,
+            Some((lowered, Head::Complete { request, .. })) => Asked { request, head: lowered, ..asked },
+            // An `ms` has so many flags that there is no room for one more.
+            Some(_) => return self.clients.refuse_value(&asked, value, Failure::TooManyFlags, sink),
+        };
+        let is_whole = asked.block.len() >= value;
+        if !is_whole && value <= MAX_HELD_VALUE {
+            self.clients[id].awaited = head + value;
+            return 0;
+        }
+        if self.announce_writes(&asked).is_err() {
+            return 0;
+        }
+        let done = if is_whole {
+            self.clients[id].awaited = 0;
+            match self.carry_out(Asked { block: &asked.block[..value], ..asked }, sink) {
+                Taken::NotYet => 0,
+                Taken::Yes => head + value,
+            }
+        } else {
+            // Not the length of a head that was lowered.
+            if self.begin_upload(asked, value, sink) == 0 { 0 } else { head }
+        };
+        self.retract_writes(done > 0);
+        done
+    }
+
+    fn carry_out(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        if self.router(sink).must_wait_for_copies(&asked) {
+            return Taken::NotYet;
+        }
+        match asked.request.verb {
+            Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => self.retrieve(asked, sink),
+            Verb::FlushAll => {
+                let client = asked.client;
+                let taken = self.ask_all(asked, sink);
+                self.router(sink).flush_has_begun(client);
+                taken
+            }
+            Verb::Verbosity => self.ask_all(asked, sink),
+            Verb::Stats => self.ask_statistics(asked, sink),
+            Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => self.answer(asked, sink),
+            _ => self.ask_one(asked, sink),
+        }
+    }
+
+    fn refuse_invalid(
+        &mut self,
+        id: ClientId,
+        protocol: Protocol,
+        rest: &[u8],
+        invalid: Invalid,
+        sink: &mut dyn Transmit,
+    ) -> usize {
+        let client = &mut self.clients[id];
+        client.swallow(invalid.swallow);
+        let http = protocol == Protocol::Text
+            && invalid.error == ProtocolError::UnknownCommand
+            && is_http(ascii::line_of(rest));
+        let last = http || invalid.is_fatal();
+        let counters = &mut self.servers.pools[usize::from(client.pool)].counters;
+        counters.refused_invalid += 1;
+        counters.cut_invalid += u64::from(last);
+        let mut reply = self.clients.commons.spares.take();
+        match protocol {
+            _ if invalid.quiet || http => {}
+            Protocol::Text => render::error(&mut reply, invalid.error),
+            Protocol::Binary => binary::push_error(&mut reply, rest, invalid.error),
+        }
+        self.clients.reply(id, &reply, sink);
+        self.clients.commons.spares.put(reply);
+        if last {
+            self.clients.end(id);
+        }
+        invalid.consumed
+    }
+
+    fn retrieve(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        let mut keys = asked.request.keys();
+        let is_part = self.clients[asked.client].long_get.is_some();
+        // What is forwarded as it stands must be a line that a server takes.
+        let is_plain = !is_part && asked.head.len() <= MAX_LINE_LEN;
+        match (keys.next(), keys.next()) {
+            (Some(_), None) if is_plain => self.ask_one(asked, sink),
+            (Some(first), _) => {
+                let home = match self.routes.lead_of(&self.servers, &self.clients[asked.client], &first) {
+                    Lead::One(home) => home,
+                    Lead::Several(destination) => {
+                        self.routes.home_up(&self.servers, &self.clients[asked.client], destination, &first)
+                    }
+                };
+                match self.servers.lane_of(home, &first, asked.protocol()) {
+                    Ok(backend) if !self.servers.has_room(backend, asked.client) => {
+                        self.clients.wait_for_room(asked.client)
+                    }
+                    _ => self.retrieve_many(asked, sink),
+                }
+            }
+            // `gat` without a key.
+            (None, _) => self.retrieve_many(asked, sink),
+        }
+    }
+
+    fn ask_one(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        let Some(key) = asked.request.key() else { return Taken::Yes };
+        let home = match self.routes.lead_of(&self.servers, &self.clients[asked.client], &key) {
+            Lead::One(home) => home,
+            Lead::Several(destination) => return self.router(sink).ask_several(asked, &key, destination),
+        };
+        let pool = home.index();
+        let missed = match self.caches.look(&mut self.servers, &asked, home, &key) {
+            Looked::Hit(reply) => {
+                self.clients.reply_cached(asked.client, reply, sink);
+                self.caches.fill_wanted(&mut self.servers);
+                return Taken::Yes;
+            }
+            Looked::Missed(hash) => Some(hash),
+            Looked::NotCacheable => None,
+        };
+        let backend = match self.servers.lane_of(home, &key, asked.protocol()) {
+            Ok(backend) => backend,
+            Err(failure) => return self.clients.refuse(&asked, failure, sink),
+        };
+        if !self.servers.has_room(backend, asked.client) {
+            return self.clients.wait_for_room(asked.client);
+        }
+        let writes = match self.servers.begin_write(pool, &asked.request, &key) {
+            Ok(writes) => writes,
+            Err(failure) => return self.clients.refuse(&asked, failure, sink),
+        };
+        let client = &mut self.clients[asked.client];
+        let place = client.ask();
+        client.fetches(u32::from(asked.request.verb.fetches()));
+        let owner = Owner::Client { client: asked.client, place };
+        self.servers.post_request(backend, &asked, owner, writes);
+        if let Some(hash) = missed {
+            self.caches.observe(home, &key, hash);
+            self.caches.fill_wanted(&mut self.servers);
+        }
+        Taken::Yes
+    }
+}

@@ -1,0 +1,147 @@
+//! Connections that end, and what that says about their servers. The caller gets the requests that were on them.
+
+use memcached_bridge::hashing::MemberIndex;
+
+use super::backend::{Backend, BackendId, Phase, Role};
+use super::health::Use;
+use super::{Home, Servers};
+use crate::Action;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner};
+
+/// Connections with unanswered writes that are kept for one server.
+const MAX_LINGERING: usize = 16;
+
+/// Why a server does not let the node in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoginRefusal {
+    /// For people, such as "refuses the user name or password".
+    pub why: String,
+    /// Whether it does not answer a login by the connection's protocol. It may answer one by the other.
+    pub is_of_protocol: bool,
+}
+
+impl Servers {
+    /// Notes that a server does not let the node in over this connection.
+    pub(crate) fn login_refused(&mut self, id: BackendId, refusal: &LoginRefusal) {
+        let Some(backend) = self.backends.get(id) else { return };
+        let (server, protocol, is_probe) = (backend.server, backend.protocol, backend.role == Role::Probe);
+        let mut is_down = is_probe;
+        if refusal.is_of_protocol {
+            self.pools[usize::from(server.pool)].shared.probe_without(protocol);
+            let (now, seen) = (self.now, self.server_mut(server));
+            if is_probe && !std::mem::replace(&mut seen.tries_other_protocol, true) {
+                (seen.probe_at, is_down) = (now, false);
+            }
+        }
+        if is_down {
+            self.server_mut(server).tries_other_protocol = false;
+            return self.probe_refused(id, &refusal.why);
+        }
+        if let Some(backend) = self.backends.get_mut(id) {
+            backend.is_spared = true;
+        }
+    }
+
+    /// Closes a connection, and counts that against its server. Returns the connection with its requests.
+    pub(crate) fn close_failed(&mut self, id: BackendId, failure: Failure) -> Option<Backend> {
+        let mut backend = self.close(id)?;
+        self.woken.extend(std::mem::take(&mut backend.waiting));
+        self.count_loss(&backend, failure);
+        match backend.role {
+            Role::Spent => {}
+            _ if backend.is_spared => {}
+            Role::Probe => self.probe_lost(&backend, failure),
+            _ if backend.in_flight.is_empty() => {}
+            _ => self.server_failed(backend.server, failure),
+        }
+        Some(backend)
+    }
+
+    /// Like [`close_failed`](Self::close_failed), but a connection with writes on it stays open until they are answered.
+    pub(crate) fn linger(&mut self, id: BackendId, failure: Failure) -> Option<Backend> {
+        let backend = self.backends.get_mut(id)?;
+        if !backend.may_write_later() || backend.phase != Phase::Up {
+            return self.close_failed(id, failure);
+        }
+        let server = backend.server;
+        let role = std::mem::replace(&mut backend.role, Role::Spent);
+        let health = self.pools[usize::from(server.pool)].shared.health();
+        backend.in_use = Some(health.count_connection(usize::from(server.server), Use::GivenUp));
+        let mut given_up = Backend::new(server, backend.protocol, role, self.now);
+        given_up.uploader = backend.uploader.take();
+        given_up.in_flight = backend.in_flight.clone();
+        given_up.fills = std::mem::take(&mut backend.fills);
+        if given_up.in_flight.iter().any(|entry| entry.splits || entry.writes.is_some()) {
+            given_up.outgoing = backend.outgoing.clone();
+        }
+        for entry in &mut backend.in_flight {
+            entry.owner = Owner::Nobody;
+        }
+        self.woken.extend(backend.waiting.drain(..));
+        self.count_loss(&given_up, failure);
+        let seen = self.server_mut(server);
+        seen.forget(id);
+        if role == Role::Upload {
+            seen.uploads -= 1;
+        }
+        seen.lingering.push(id);
+        let oldest = (seen.lingering.len() > MAX_LINGERING).then(|| seen.lingering[0]);
+        if let Some(oldest) = oldest.filter(|_| !self.keeps_unanswered(server, failure)) {
+            self.pools[usize::from(server.pool)].counters.lingering_closed += 1;
+            self.close(oldest);
+        }
+        self.server_failed(server, failure);
+        Some(given_up)
+    }
+
+    /// Forgets a connection that is of no more use.
+    pub(crate) fn close(&mut self, id: BackendId) -> Option<Backend> {
+        let backend = self.backends.remove(id)?;
+        self.in_flight -= backend.in_flight.len();
+        let server = self.server_mut(backend.server);
+        server.forget(id);
+        if backend.role == Role::Upload {
+            server.uploads -= 1;
+            let waiting = std::mem::take(&mut server.upload_waiters);
+            self.woken.extend(waiting);
+        }
+        self.actions.push_back(Action::CloseBackend(id));
+        Some(backend)
+    }
+
+    /// Closes a connection through no fault of its server, as when the client of a value is gone.
+    pub(crate) fn abandon(&mut self, backend: BackendId) {
+        if let Some(backend) = self.close(backend) {
+            self.woken.extend(backend.waiting);
+        }
+    }
+
+    fn count_loss(&mut self, backend: &Backend, failure: Failure) {
+        let counters = &mut self.pools[usize::from(backend.server.pool)].counters;
+        match failure {
+            Failure::Unreachable => counters.connects_failed += 1,
+            _ if backend.role == Role::Spent => {}
+            _ if backend.in_flight.is_empty() => counters.connections_idle_closed += 1,
+            _ => counters.connections_lost += 1,
+        }
+    }
+
+    /// Moves a request to another connection of its lane.
+    pub(crate) fn ask_again(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
+        let Role::Shared { lane } = from.role else { return false };
+        let home = Home { pool: from.server.pool, lane };
+        if matches!(entry.owner, Owner::Fill | Owner::Nobody) {
+            return false;
+        }
+        let Some(bytes) = from.outgoing.range(begins, entry.end) else { return false };
+        let Ok(to) = self.lane(home, MemberIndex(from.server.server), from.protocol) else {
+            return false;
+        };
+        let Some(backend) = self.backends.get_mut(to) else { return false };
+        backend.outgoing.tail().extend_from_slice(bytes);
+        self.pools[home.index()].counters.requests_repeated += 1;
+        self.post(to, InFlight { repeats: entry.repeats + 1, sent: self.now, ..*entry });
+        true
+    }
+}

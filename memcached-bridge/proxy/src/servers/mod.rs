@@ -1,0 +1,279 @@
+//! The servers of a thread's pools, and its connections to them.
+//!
+//! [`Servers`] calls no other part of the proxy. It knows clients only by their ids, and lists those that need not wait any longer.
+
+pub(crate) mod backend;
+pub(crate) mod ending;
+pub(crate) mod health;
+pub(crate) mod server;
+mod uploads;
+mod writes;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::hashing::MemberIndex;
+use memcached_bridge::protocol::Protocol;
+use memcached_bridge::random::Random;
+use slotmap::SlotMap;
+
+use crate::asked::Asked;
+use crate::clients::client::ClientId;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner, Writes};
+use crate::pool::SharedPool;
+use crate::{Action, MAX_ON_THE_WAY};
+use backend::{Backend, BackendId, Phase, Role, ServerId};
+use health::Use;
+use server::{FEW_KEYS, PoolPart, Server};
+
+/// The servers of all pools, as one thread uses them.
+#[derive(Debug)]
+pub(crate) struct Servers {
+    pub(crate) thread: u16,
+    pub(crate) now: Nanos,
+    pub(crate) pools: Vec<PoolPart>,
+    pub(crate) backends: SlotMap<BackendId, Backend>,
+    /// Requests in flight on all connections.
+    pub(crate) in_flight: usize,
+    /// The number of the next write.
+    pub(crate) writes: u64,
+    /// Clients that waited for room, and may go on.
+    pub(crate) woken: VecDeque<ClientId>,
+    /// Connections with bytes to send.
+    to_backends: VecDeque<BackendId>,
+    actions: VecDeque<Action>,
+    jitter: Random,
+}
+
+/// The pool of a key, and which of each server's connections its client uses there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Home {
+    pub(crate) pool: u16,
+    pub(crate) lane: u8,
+}
+
+impl Home {
+    #[inline]
+    pub(crate) fn index(self) -> usize {
+        usize::from(self.pool)
+    }
+}
+
+impl Servers {
+    pub(crate) fn new(pools: Vec<Arc<SharedPool>>, thread: u16, seed: u64) -> Self {
+        Self {
+            thread,
+            now: Nanos(0),
+            pools: pools.into_iter().map(|pool| PoolPart::new(pool, thread)).collect(),
+            backends: SlotMap::with_key(),
+            in_flight: 0,
+            writes: spread(seed),
+            woken: VecDeque::new(),
+            to_backends: VecDeque::new(),
+            actions: VecDeque::new(),
+            jitter: Random(seed),
+        }
+    }
+
+    /// Returns the next task of the shell. Sending comes first, so that servers have work meanwhile.
+    pub(crate) fn next_action(&mut self) -> Option<Action> {
+        let Some(id) = self.to_backends.pop_front() else { return self.actions.pop_front() };
+        if let Some(backend) = self.backends.get_mut(id) {
+            backend.announced = false;
+        }
+        Some(Action::SendToBackend(id))
+    }
+
+    /// `pool` as a client in `lane` of a route uses it.
+    pub(crate) fn home_in(&self, pool: u16, lane: u8) -> Home {
+        Home { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
+    }
+
+    /// Whether the server of `key` in `pool` is known to be down.
+    pub(crate) fn is_down(&self, pool: u16, key: &[u8]) -> bool {
+        let part = &self.pools[usize::from(pool)];
+        let server = usize::from(part.ring.locate(key).0);
+        !part.shared.health().is_up(server) || part.is_paused(server, self.now)
+    }
+
+    /// Returns the connection to the server of `key`.
+    #[inline]
+    pub(crate) fn lane_of(
+        &mut self,
+        home: Home,
+        key: &[u8],
+        protocol: Protocol,
+    ) -> Result<BackendId, Failure> {
+        self.lane(home, self.pools[home.index()].ring.locate(key), protocol)
+    }
+
+    /// The connection to a server. Begins one if there is none.
+    pub(crate) fn lane(
+        &mut self,
+        Home { pool, lane }: Home,
+        server: MemberIndex,
+        protocol: Protocol,
+    ) -> Result<BackendId, Failure> {
+        let pool = usize::from(pool);
+        if self.pools[pool].shared.health().awaits_flush(usize::from(server.0)) {
+            return Err(Failure::Unreachable);
+        }
+        let seen = &mut self.pools[pool].servers[usize::from(server.0)];
+        if let Some(backend) = *seen.lane(protocol, lane) {
+            return Ok(backend);
+        }
+        let id = ServerId { pool: pool as u16, server: server.0 };
+        if let Some(backend) = self.idle_connection(id, protocol) {
+            self.enter_lane(backend, lane);
+            return Ok(backend);
+        }
+        if self.pools[pool].is_paused(usize::from(server.0), self.now) {
+            return Err(Failure::Unreachable);
+        }
+        let backend = self.connect(id, protocol, Role::Shared { lane });
+        *self.server_mut(id).lane(protocol, lane) = Some(backend);
+        Ok(backend)
+    }
+
+    /// Asks the shell for a connection to a server.
+    fn connect(&mut self, server: ServerId, protocol: Protocol, role: Role) -> BackendId {
+        let mut backend = Backend::new(server, protocol, role, self.now);
+        if role != Role::Probe {
+            let health = self.pools[usize::from(server.pool)].shared.health();
+            backend.in_use = Some(health.count_connection(usize::from(server.server), Use::Open));
+        }
+        let id = self.backends.insert(backend);
+        self.pools[usize::from(server.pool)].counters.connects += 1;
+        self.actions.push_back(Action::Connect(id, server));
+        id
+    }
+
+    /// Notes that a connection is made.
+    pub(crate) fn connected(&mut self, id: BackendId) {
+        let Some(backend) = self.backends.get_mut(id) else { return };
+        backend.phase = Phase::Up;
+        backend.progress = self.now;
+        let (server, is_probe) = (backend.server, backend.role == Role::Probe);
+        self.server_mut(server).tries_other_protocol &= !is_probe;
+        if std::mem::take(&mut self.server_mut(server).lost) {
+            // Whoever is told now that a key is gone must not get it from a cache later.
+            self.pools[usize::from(server.pool)].shared.coherence().bump_pool();
+        }
+        let Some(backend) = self.backends.get_mut(id) else { return };
+        if !backend.outgoing.unsent().is_empty() && !backend.announced {
+            backend.announced = true;
+            self.to_backends.push_back(id);
+        }
+    }
+
+    /// Whether a connection takes one more request; if not, the client is woken when it does.
+    pub(crate) fn has_room(&mut self, backend: BackendId, client: ClientId) -> bool {
+        let Some(to) = self.backends.get_mut(backend) else { return true };
+        if to.outgoing.len() < MAX_ON_THE_WAY {
+            return true;
+        }
+        to.waiting.push(client);
+        self.pools[usize::from(to.server.pool)].counters.waits_for_room += 1;
+        false
+    }
+
+    /// Lets the clients go on that waited for room on a connection, if there is some.
+    fn give_room(&mut self, backend: BackendId) {
+        let Some(from) = self.backends.get_mut(backend) else { return };
+        if from.waiting.is_empty() || from.outgoing.len() >= MAX_ON_THE_WAY / 2 {
+            return;
+        }
+        self.woken.extend(from.waiting.drain(..));
+    }
+
+    /// Sends a client's request. Its reply is for `owner`.
+    pub(crate) fn post_request(
+        &mut self,
+        backend: BackendId,
+        asked: &Asked<'_>,
+        owner: Owner,
+        writes: Option<Writes>,
+    ) {
+        self.send(backend, InFlight { writes, ..asked.in_flight(owner, self.now) }, |out| asked.push(out));
+    }
+
+    /// Sends the request that `write` appends to the connection's bytes.
+    #[inline]
+    pub(crate) fn send(&mut self, backend: BackendId, in_flight: InFlight, write: impl FnOnce(&mut Vec<u8>)) {
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        write(to.outgoing.tail());
+        self.post(backend, in_flight);
+    }
+
+    /// Files a request whose bytes were just written to `backend`.
+    pub(crate) fn post(&mut self, backend: BackendId, mut in_flight: InFlight) {
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        if in_flight.owner != Owner::Probe {
+            self.pools[usize::from(to.server.pool)].view.status.count_request(MemberIndex(to.server.server));
+        }
+        in_flight.end = to.outgoing.end();
+        to.in_flight.push_back(in_flight);
+        self.in_flight += 1;
+        if !to.announced && to.phase == Phase::Up {
+            to.announced = true;
+            self.to_backends.push_back(backend);
+        }
+    }
+
+    /// Notes that `len` bytes have left for a server.
+    pub(crate) fn sent(&mut self, id: BackendId, len: usize) {
+        let Some(backend) = self.backends.get_mut(id) else { return };
+        backend.outgoing.advance(len);
+        if backend.role == Role::Upload {
+            let sent = backend.outgoing.end() - backend.outgoing.unsent().len() as u64;
+            backend.outgoing.answered(sent);
+        }
+        self.give_room(id);
+    }
+
+    /// The last piece: the connection is free for the next reply.
+    pub(crate) fn reply_ends(&mut self, id: BackendId, front: &InFlight) {
+        let Some(backend) = self.backends.get_mut(id) else { return };
+        self.in_flight -= usize::from(backend.in_flight.pop_front().is_some());
+        backend.outgoing.answered(front.end);
+        let len = std::mem::take(&mut backend.reply_len);
+        let (pool, server) = (usize::from(backend.server.pool), usize::from(backend.server.server));
+        let idle = backend.in_flight.is_empty();
+        let (role, uploading, is_apart) = (backend.role, backend.uploader.is_some(), backend.is_apart);
+        let asked = backend.server;
+        let part = &mut self.pools[pool];
+        if role != Role::Spent {
+            part.servers[server].failures = 0;
+        }
+        if front.keys > FEW_KEYS {
+            part.servers[server].item_len = Some(len / front.keys as usize);
+        }
+        if !matches!(role, Role::Spent | Role::Probe) {
+            part.view.latencies.took(MemberIndex(asked.server), self.now.since(front.sent));
+        }
+        match role {
+            Role::Upload if idle && !uploading => self.upload_is_idle(id),
+            Role::Spent if idle => _ = self.close(id),
+            Role::Shared { .. } if idle && is_apart => self.rejoin(id),
+            _ => self.give_room(id),
+        }
+    }
+
+    pub(crate) fn server_mut(&mut self, server: ServerId) -> &mut Server {
+        &mut self.pools[usize::from(server.pool)].servers[usize::from(server.server)]
+    }
+
+    /// Whether `server` only stands for a list of servers that has not come yet.
+    pub(crate) fn awaits_servers(&self, server: ServerId) -> bool {
+        let servers = &self.pools[usize::from(server.pool)].shared.pool().servers;
+        servers[usize::from(server.server)].is_awaited()
+    }
+}
+
+/// Where the numbers of writes begin, so that those of different seeds do not meet: Fibonacci hashing, with a bit to spare
+/// for counting on.
+fn spread(seed: u64) -> u64 {
+    seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1
+}

@@ -1,0 +1,124 @@
+//! Connections that one client has to itself, and those that wait for their next use.
+
+use memcached_bridge::protocol::Protocol;
+
+use super::Servers;
+use super::backend::{BackendId, Phase, Role, ServerId};
+use crate::MAX_UPLOADS;
+use crate::asked::{Asked, push_head};
+use crate::clients::client::ClientId;
+use crate::failure::Failure;
+use crate::in_flight::InFlight;
+
+/// Connections that wait for the next large value, by server.
+const MAX_IDLE_UPLOADS: usize = 4;
+
+impl Servers {
+    /// A connection for one more large value. `None` if the client has to wait for it.
+    pub(crate) fn upload_connection(
+        &mut self,
+        server: ServerId,
+        protocol: Protocol,
+        client: ClientId,
+    ) -> Result<Option<BackendId>, Failure> {
+        if self.pools[usize::from(server.pool)].shared.health().awaits_flush(usize::from(server.server)) {
+            return Err(Failure::Unreachable);
+        }
+        if let Some(idle) = self.idle_connection(server, protocol) {
+            return Ok(Some(idle));
+        }
+        if !self.has_upload_room(server, client) {
+            return Ok(None);
+        }
+        if self.pools[usize::from(server.pool)].is_paused(usize::from(server.server), self.now) {
+            return Err(Failure::Unreachable);
+        }
+        self.server_mut(server).uploads += 1;
+        Ok(Some(self.connect(server, protocol, Role::Upload)))
+    }
+
+    /// Whether one more connection to the server may be used by one client alone; if not, the client is woken when it may.
+    pub(crate) fn has_upload_room(&mut self, server: ServerId, client: ClientId) -> bool {
+        let seen = self.server_mut(server);
+        if seen.uploads - seen.idle_uploads.len() < MAX_UPLOADS {
+            return true;
+        }
+        seen.upload_waiters.push(client);
+        self.pools[usize::from(server.pool)].counters.waits_for_room += 1;
+        false
+    }
+
+    /// A connection that nobody uses.
+    pub(super) fn idle_connection(&mut self, server: ServerId, protocol: Protocol) -> Option<BackendId> {
+        let speaks = |id: &BackendId| self.backends.get(*id).is_some_and(|to| to.protocol == protocol);
+        let seen = &mut self.pools[usize::from(server.pool)].servers[usize::from(server.server)];
+        let index = seen.idle_uploads.iter().rposition(speaks)?;
+        Some(seen.idle_uploads.swap_remove(index))
+    }
+
+    /// Writes the head of a request whose value is to follow.
+    pub(crate) fn post_upload(&mut self, backend: BackendId, asked: &Asked<'_>, in_flight: InFlight) {
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        self.pools[usize::from(to.server.pool)].counters.uploads += 1;
+        to.uploader = Some(asked.client);
+        push_head(to.outgoing.tail(), asked);
+        self.post(backend, in_flight);
+    }
+
+    pub(crate) fn send_value(&mut self, to: BackendId, bytes: &[u8]) {
+        let Some(backend) = self.backends.get_mut(to) else { return };
+        backend.outgoing.tail().extend_from_slice(bytes);
+        if let Some(entry) = backend.in_flight.back_mut() {
+            entry.end = backend.outgoing.end();
+        }
+        if !backend.announced && backend.phase == Phase::Up {
+            backend.announced = true;
+            self.to_backends.push_back(to);
+        }
+    }
+
+    pub(crate) fn value_is_whole(&mut self, backend: BackendId) {
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        to.uploader = None;
+        to.progress = self.now;
+        // A server may refuse a value before it has come.
+        if to.in_flight.is_empty() {
+            self.upload_is_idle(backend);
+        }
+    }
+
+    /// A connection for large values has none under way.
+    pub(crate) fn upload_is_idle(&mut self, id: BackendId) {
+        let Some(backend) = self.backends.get(id) else { return };
+        let is_single_use = backend.is_single_use;
+        let server = self.server_mut(backend.server);
+        if is_single_use || server.idle_uploads.len() >= MAX_IDLE_UPLOADS {
+            self.close(id);
+            return;
+        }
+        server.idle_uploads.push(id);
+        let waiting = std::mem::take(&mut server.upload_waiters);
+        self.woken.extend(waiting);
+    }
+
+    /// All on a connection that was set apart is answered: it is free for whoever needs one.
+    pub(super) fn rejoin(&mut self, id: BackendId) {
+        let Some(backend) = self.backends.get_mut(id) else { return };
+        (backend.is_apart, backend.role) = (false, Role::Upload);
+        let server = backend.server;
+        let seen = self.server_mut(server);
+        seen.forget(id);
+        seen.uploads += 1;
+        self.upload_is_idle(id);
+    }
+
+    /// Has the clients of a lane share a connection that nobody uses.
+    pub(super) fn enter_lane(&mut self, id: BackendId, lane: u8) {
+        let Some(backend) = self.backends.get_mut(id) else { return };
+        backend.role = Role::Shared { lane };
+        let (server, protocol) = (backend.server, backend.protocol);
+        let seen = self.server_mut(server);
+        seen.uploads -= 1;
+        *seen.lane(protocol, lane) = Some(id);
+    }
+}

@@ -1,0 +1,125 @@
+//! Writes in flight. A pool with a cache counts each write before it leaves, and until its reply begins.
+
+use memcached_bridge::coherence::Ended;
+use memcached_bridge::protocol::{Class, Request};
+
+use super::Servers;
+use super::backend::BackendId;
+use crate::failure::Failure;
+use crate::in_flight::Writes;
+
+impl Servers {
+    /// Counts a write of `key` before it is forwarded, if values are cached at all.
+    pub(crate) fn begin_write(
+        &mut self,
+        pool: usize,
+        request: &Request<'_>,
+        key: &[u8],
+    ) -> Result<Option<Writes>, Failure> {
+        let writes = self.begin_write_anyway(pool, request, key)?;
+        let shared = &self.pools[pool].shared;
+        // A request was announced when it came. What it becomes later, at another pool, may find the key leased out.
+        if let Some(Writes { first, hash: Some(hash), .. }) = writes
+            && shared.coherence().is_leased_out(hash, self.now)
+        {
+            _ = shared.coherence().end_write(shared.write_id(self.thread, first));
+            return Err(Failure::LeasedOut);
+        }
+        Ok(writes)
+    }
+
+    /// Like [`begin_write`](Self::begin_write), but also if other nodes may have the key in their caches. For deletes that must be sent.
+    pub(crate) fn begin_write_anyway(
+        &mut self,
+        pool: usize,
+        request: &Request<'_>,
+        key: &[u8],
+    ) -> Result<Option<Writes>, Failure> {
+        let part = &self.pools[pool];
+        if part.cache.is_none() || !matches!(request.class(), Class::Write | Class::WriteAll) {
+            return Ok(None);
+        }
+        let hash = part.shared.hash(key);
+        self.begin_numbered_write(pool, self.writes, hash)?;
+        self.writes += 1;
+        Ok(Some(Writes { first: self.writes - 1, count: 1, hash: Some(hash) }))
+    }
+
+    /// Counts the write with this number of the thread's.
+    pub(crate) fn begin_numbered_write(
+        &mut self,
+        pool: usize,
+        number: u64,
+        hash: u64,
+    ) -> Result<(), Failure> {
+        let part = &mut self.pools[pool];
+        let id = part.shared.write_id(self.thread, number);
+        part.shared.coherence().begin_write(id, hash, self.now).map_err(|_| {
+            part.counters.refused_writes_in_flight_full += 1;
+            Failure::TooManyWrites
+        })
+    }
+
+    /// Counts a write to every key, before it is forwarded to one of the servers.
+    pub(crate) fn begin_flush(&mut self, to: BackendId, flushes: bool) -> Result<Option<Writes>, Failure> {
+        let Some(backend) = self.backends.get(to).filter(|_| flushes) else { return Ok(None) };
+        let part = &mut self.pools[usize::from(backend.server.pool)];
+        if part.cache.is_none() {
+            return Ok(None);
+        }
+        let id = part.shared.write_id(self.thread, self.writes);
+        if part.shared.coherence().begin_write_all(Some(id), self.now).is_err() {
+            part.counters.refused_writes_in_flight_full += 1;
+            return Err(Failure::TooManyWrites);
+        }
+        self.writes += 1;
+        Ok(Some(Writes { first: self.writes - 1, count: 1, hash: None }))
+    }
+
+    pub(crate) fn end_writes(&mut self, pool: usize, writes: Writes) {
+        let shared = &self.pools[pool].shared;
+        for number in writes.first..writes.first + u64::from(writes.count) {
+            let id = shared.write_id(self.thread, number);
+            if shared.coherence().end_write(id) == Ended::Unknown {
+                shared.coherence().bump_pool();
+            }
+        }
+    }
+
+    /// Keeps the keys of writes from being cached that are under way for longer than a write is waited for.
+    pub(crate) fn hold_long_writes(&mut self, id: BackendId) {
+        let Some(backend) = self.backends.get(id) else { return };
+        let part = &self.pools[usize::from(backend.server.pool)];
+        let Some(cache) = &part.cache else { return };
+        let (coherence, lease) = (part.shared.coherence(), cache.lease);
+        for entry in &backend.in_flight {
+            if self.now.since(entry.sent) < lease / 4 {
+                break;
+            }
+            let held = match entry.writes {
+                Some(Writes { hash: Some(hash), .. }) if !entry.begun => {
+                    coherence.begin_write_without_reply(hash, self.now)
+                }
+                Some(Writes { hash: None, .. }) if !entry.begun => coherence.begin_write_all(None, self.now),
+                _ => Ok(()),
+            };
+            if held.is_err() {
+                coherence.close(self.now, self.now + lease);
+                coherence.bump_pool();
+            }
+        }
+    }
+
+    /// Keeps `key` out of the cache of a pool for a lease: it is written on its server by way of another pool.
+    pub(crate) fn void(&self, pool: u16, key: &[u8]) {
+        let part = &self.pools[usize::from(pool)];
+        if part.cache.is_none() {
+            return;
+        }
+        let (coherence, hash) = (part.shared.coherence(), part.shared.hash(key));
+        if coherence.begin_write_without_reply(hash, self.now).is_err() {
+            coherence.bump_pool();
+        }
+        coherence.recall(hash, self.now);
+    }
+}
