@@ -191,10 +191,6 @@ impl DatagramFilters {
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for DatagramFilters {
-    fn name(&self) -> &'static str {
-        "datagrams"
-    }
-
     fn process(&mut self, burst: &mut Burst<P>, _: &mut dyn Context<P>) {
         for index in 0..burst.len() {
             let Some(packet) = burst.undecided(index) else { continue };
@@ -202,8 +198,6 @@ impl<P: PacketBuf> NetworkFunction<P> for DatagramFilters {
             burst.decide(index, verdict);
         }
     }
-
-    fn tick(&mut self, _: &mut dyn Context<P>) {}
 
     fn publish(&mut self) {
         self.filters.iter().for_each(|filter| filter.published.publish(&filter.counters));

@@ -3,8 +3,11 @@
 //! A worker counts in plain integers that it alone owns. Every few milliseconds it copies them into a
 //! [`Published`] block of atomics, which the admin server reads whenever it likes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::function::WorkerId;
 
 /// A struct of plain counters; made by [`counters!`](macro@crate::counters).
 pub trait Counters: Default + Send {
@@ -40,6 +43,44 @@ impl Published {
     pub fn read(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> + '_ {
         let cells = self.cells.iter().map(|cell| cell.load(Ordering::Relaxed));
         self.names.iter().zip(self.help).zip(cells).map(|((name, help), value)| (*name, *help, value))
+    }
+}
+
+/// The counters of one function on all workers. The switch shows them in its status and metrics.
+#[derive(Clone, Debug)]
+pub struct CounterSet {
+    /// The kind of function. With `pool`, metrics are named `smartswitch_pool_COUNTER_total`.
+    pub kind: &'static str,
+    /// The function's name among those of its kind, for a label such as `pool="sessions"`.
+    pub name: Option<String>,
+    /// Whether metrics have a sample for each worker, or only the sum.
+    pub by_worker: bool,
+    /// The counters of each worker.
+    pub workers: Vec<Arc<Published>>,
+}
+
+impl CounterSet {
+    /// Returns zeroed counters of type `C` for so many workers.
+    pub fn new<C: Counters>(kind: &'static str, name: Option<&str>, workers: usize) -> Self {
+        let workers = (0..workers).map(|_| Published::new::<C>()).collect();
+        Self { kind, name: name.map(str::to_owned), by_worker: true, workers }
+    }
+
+    /// Returns where a worker publishes.
+    ///
+    /// # Panics
+    /// If there is no such worker.
+    pub fn of_worker(&self, worker: WorkerId) -> Arc<Published> {
+        Arc::clone(&self.workers[usize::from(worker.0)])
+    }
+
+    /// Returns each counter's sum over all workers.
+    pub fn totals(&self) -> BTreeMap<String, u64> {
+        let mut totals = BTreeMap::new();
+        for (name, _, value) in self.workers.iter().flat_map(|worker| worker.read()) {
+            *totals.entry(name.to_owned()).or_default() += value;
+        }
+        totals
     }
 }
 

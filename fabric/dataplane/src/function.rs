@@ -3,8 +3,11 @@
 //! A function sees each burst once and gives verdicts on the packets that are its own. What it leaves at
 //! [`Verdict::Pass`] goes to the next function and at last to the learning switch, unharmed.
 
+use std::sync::Arc;
+
 use arrayvec::ArrayVec;
 
+use crate::counters::{Counters, Published};
 use crate::io::{BURST, PacketBuf, Packets, PortId};
 use crate::packet::MacAddr;
 use crate::time::Nanos;
@@ -114,12 +117,49 @@ pub trait Context<P: PacketBuf> {
 /// A plug-in of the packet path. One instance per worker; it owns its state, and never blocks, locks or
 /// allocates in the steady state.
 pub trait NetworkFunction<P: PacketBuf>: Send {
-    /// A short name for counters and messages.
-    fn name(&self) -> &'static str;
     /// Decides about the undecided packets of `burst`.
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>);
     /// Timers: called about every millisecond, also when nothing arrives.
-    fn tick(&mut self, context: &mut dyn Context<P>);
+    fn tick(&mut self, _context: &mut dyn Context<P>) {}
     /// Copies the function's counters to where they are read. Called about every ten milliseconds.
     fn publish(&mut self) {}
+}
+
+/// A function that decides about one packet at a time, and keeps none. `examples/arp_guard.rs` is one.
+pub trait PacketFunction: Send {
+    /// Its name in the status and in metrics: `smartswitch_NAME_COUNTER_total`.
+    const NAME: &'static str;
+    /// Its counters, declared with [`counters!`](macro@crate::counters).
+    type Counters: Counters;
+    /// Decides about a packet that no function before it has claimed.
+    fn decide(&mut self, packet: &mut impl PacketBuf, now: Nanos, counters: &mut Self::Counters) -> Verdict;
+}
+
+/// Runs a [`PacketFunction`] on one worker, and publishes its counters.
+pub struct EachPacket<F: PacketFunction> {
+    function: F,
+    counters: F::Counters,
+    published: Arc<Published>,
+}
+
+impl<F: PacketFunction> EachPacket<F> {
+    /// Returns the network function that counts in `published`.
+    pub fn new(function: F, published: Arc<Published>) -> Self {
+        Self { function, counters: F::Counters::default(), published }
+    }
+}
+
+impl<F: PacketFunction, P: PacketBuf> NetworkFunction<P> for EachPacket<F> {
+    fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
+        let now = context.now();
+        for slot in 0..burst.len() {
+            let Some(packet) = burst.undecided(slot) else { continue };
+            let verdict = self.function.decide(packet, now, &mut self.counters);
+            burst.decide(slot, verdict);
+        }
+    }
+
+    fn publish(&mut self) {
+        self.published.publish(&self.counters);
+    }
 }

@@ -3,8 +3,6 @@
 //! Buffers come from a bounded pool and go back to it, so that a test sees an empty pool and a leaked packet, and
 //! so that a warmed-up worker on top of it allocates nothing.
 
-mod faulty;
-
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,8 +10,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam_queue::ArrayQueue;
 
 use crate::io::{NoRoom, PacketBuf, PacketIo, Packets, PortId};
-
-pub use faulty::{Faults, Faulty};
 
 /// A bounded pool of equal buffers. Clones are the same pool.
 #[derive(Clone, Debug)]

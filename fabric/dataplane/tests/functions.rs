@@ -1,12 +1,16 @@
 //! What functions decide, emit and hand over, and when they are called.
 
+#[path = "../examples/arp_guard.rs"]
+pub mod arp_guard;
 mod rig;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict, WorkerId};
+use arp_guard::{ArpCounters, ArpGuard, PER_SECOND};
+use fabric_dataplane::counters::CounterSet;
+use fabric_dataplane::function::{Burst, Context, EachPacket, NetworkFunction, Verdict, WorkerId};
 use fabric_dataplane::io::{PacketBuf, PortId};
 use fabric_dataplane::memory::MemoryPacket;
 use fabric_dataplane::packet::ethernet;
@@ -22,10 +26,6 @@ struct Obedient {
 }
 
 impl NetworkFunction<MemoryPacket> for Obedient {
-    fn name(&self) -> &'static str {
-        "obedient"
-    }
-
     fn process(&mut self, burst: &mut Burst<MemoryPacket>, context: &mut dyn Context<MemoryPacket>) {
         for index in 0..burst.len() {
             let Some(packet) = burst.undecided(index) else { continue };
@@ -121,10 +121,6 @@ fn the_first_function_to_decide_owns_the_packet() {
 struct OnlyUndecided;
 
 impl NetworkFunction<MemoryPacket> for OnlyUndecided {
-    fn name(&self) -> &'static str {
-        "only_undecided"
-    }
-
     fn process(&mut self, burst: &mut Burst<MemoryPacket>, _: &mut dyn Context<MemoryPacket>) {
         for index in 0..burst.len() {
             if let Some(packet) = burst.undecided(index) {
@@ -132,8 +128,6 @@ impl NetworkFunction<MemoryPacket> for OnlyUndecided {
             }
         }
     }
-
-    fn tick(&mut self, _: &mut dyn Context<MemoryPacket>) {}
 }
 
 #[test]
@@ -225,4 +219,20 @@ fn counters_are_published() {
     rig.wait(Duration::from_millis(10));
     assert!(!rig.step().found_any());
     assert_eq!(read("received"), 4);
+}
+
+#[test]
+fn the_example_drops_a_flood_of_arp_and_nothing_else() {
+    let counters = CounterSet::new::<ArpCounters>("arp_guard", None, 1);
+    let guard = EachPacket::new(ArpGuard::default(), counters.workers[0].clone());
+    let mut rig = Rig::with_functions(2, vec![Box::new(guard)]);
+    let arp = |from: [u8; 6]| [&[0xff; 6][..], &from, &[0x08, 0x06], &[0; 28]].concat();
+    let passed: usize = (0..PER_SECOND + 7).map(|_| rig.pass(0, &arp(A.0)).len()).sum();
+    assert_eq!(passed, PER_SECOND as usize);
+    assert_eq!(rig.pass(1, &arp(B.0)).len(), 1, "another port has its own limit");
+    assert_eq!(rig.pass(0, &frame(A, B, b"no ARP")).len(), 1);
+    rig.wait(Duration::from_secs(1));
+    assert_eq!(rig.pass(0, &arp(A.0)).len(), 1, "a new second has begun");
+    let totals = counters.totals();
+    assert_eq!((totals["passed"], totals["dropped"]), (u64::from(PER_SECOND) + 2, 7));
 }

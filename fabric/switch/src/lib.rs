@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`config`] | `[dataplane]`, and `address` and `mac` of `[node]` |
 //! | [`clock`] | the time that all parts share |
-//! | [`status`] | workers and ports for the status |
+//! | [`status`] | workers, ports and functions for the status |
 //! | `path`, `worker`, `kernel`, `host` | ports, workers, the program in the kernel, the interface to the host's kernel (feature `dpdk`) |
 
 pub mod clock;
@@ -23,10 +23,10 @@ pub mod status;
 mod worker;
 
 use std::net::Ipv4Addr;
-#[cfg(not(feature = "dpdk"))]
 use std::sync::Arc;
 
-use fabric_dataplane::function::{NetworkFunction, WorkerId};
+use fabric_dataplane::counters::CounterSet;
+use fabric_dataplane::function::{EachPacket, NetworkFunction, PacketFunction, WorkerId};
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 
@@ -48,6 +48,11 @@ pub type Packet = fabric_dataplane::memory::MemoryPacket;
 pub trait Functions: Send + Sync {
     /// Makes the functions of one worker.
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>>;
+
+    /// Returns the counters of the functions, which the switch shows in its status and metrics. Called once.
+    fn counters(&self) -> Vec<CounterSet> {
+        Vec::new()
+    }
 
     /// Returns the VLANs on which the node has its address, beside the untagged network.
     fn vlans(&self) -> Vec<u16> {
@@ -77,6 +82,26 @@ pub trait Functions: Send + Sync {
     /// Does work that may block or allocate, such as a new hash ring after a server has died. Called every 10 ms by a thread of
     /// its own, and once before the first packet.
     fn maintain(&self, _now: Nanos) {}
+}
+
+/// Returns functions that run a clone of `function` on each of so many workers.
+pub fn on_each_worker<F: PacketFunction + Clone + Sync + 'static>(
+    function: F,
+    workers: usize,
+) -> Arc<dyn Functions> {
+    Arc::new(Cloned(function, CounterSet::new::<F::Counters>(F::NAME, None, workers)))
+}
+
+struct Cloned<F>(F, CounterSet);
+
+impl<F: PacketFunction + Clone + Sync + 'static> Functions for Cloned<F> {
+    fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
+        vec![Box::new(EachPacket::new(self.0.clone(), self.1.of_worker(worker)))]
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        vec![self.1.clone()]
+    }
 }
 
 /// A station that is always behind the same port.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use fabric_dataplane::counters::Published;
+use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
@@ -72,6 +72,7 @@ pub struct Switch {
     pub(crate) names: Vec<(String, PortSpec)>,
     pub(crate) stations: Arc<Stations>,
     pub(crate) workers: Vec<RunningWorker>,
+    pub(crate) counters: Vec<CounterSet>,
     stop: Arc<AtomicBool>,
     maintenance: Option<JoinHandle<()>>,
 }
@@ -140,7 +141,9 @@ impl Switch {
         let stop = Arc::new(AtomicBool::new(false));
         let traffic = kernel.as_ref().map(|kernel| kernel.traffic);
         let workers = Vec::new();
-        let mut switch = Self { clock, ports, traffic, names, stations, workers, stop, maintenance: None };
+        let counters = functions.iter().flat_map(|functions| functions.counters()).collect();
+        let mut switch =
+            Self { clock, ports, traffic, names, stations, workers, counters, stop, maintenance: None };
         switch.start_workers(eal, ios, &config, &functions)?;
         let stop = Arc::clone(&switch.stop);
         switch.maintenance = Some(thread::spawn(move || {

@@ -49,6 +49,7 @@ mod of_switch {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
+    use fabric_dataplane::counters::CounterSet;
     use fabric_dataplane::io::PortId;
     use fabric_dpdk::PortStatistics;
     use futures_util::FutureExt as _;
@@ -85,6 +86,9 @@ mod of_switch {
         fn status(&self, status: &mut Status) {
             let workers: Vec<_> = (0..).zip(&self.workers).map(|(id, worker)| describe(id, worker)).collect();
             status.set("workers", &workers);
+            let functions: BTreeMap<_, _> =
+                self.counters.iter().map(|set| (name_of(set), set.totals())).collect();
+            status.set("functions", &functions);
             status.set("ports", &self.describe_ports());
             status.set("stations", &self.stations.snapshot(self.clock.now()).count());
         }
@@ -92,6 +96,7 @@ mod of_switch {
         fn metrics(&self, metrics: &mut Metrics) {
             self.collect_workers(metrics);
             self.collect_ports(metrics);
+            self.counters.iter().for_each(|set| collect_function(set, metrics));
             let stations = self.stations.snapshot(self.clock.now()).count() as f64;
             metrics.gauge("smartswitch_stations", "Stations that the switch knows.", &[], stations);
         }
@@ -184,6 +189,26 @@ mod of_switch {
         }
     }
 
+    /// Returns the key of a function in the status, such as `pool sessions`.
+    fn name_of(set: &CounterSet) -> String {
+        set.name.as_ref().map_or_else(|| set.kind.to_owned(), |name| format!("{} {name}", set.kind))
+    }
+
+    fn collect_function(set: &CounterSet, metrics: &mut Metrics) {
+        let mut samples: BTreeMap<_, u64> = BTreeMap::new();
+        for (worker, published) in set.workers.iter().enumerate() {
+            for (counter, help, value) in published.read() {
+                *samples.entry((counter, help, set.by_worker.then(|| worker.to_string()))).or_default() +=
+                    value;
+            }
+        }
+        for ((counter, help, worker), value) in samples {
+            let name = set.name.as_deref().map(|name| (set.kind, name));
+            let labels: Vec<_> = name.into_iter().chain(worker.as_deref().map(|id| ("worker", id))).collect();
+            metrics.counter(&format!("smartswitch_{}_{counter}_total", set.kind), help, &labels, value);
+        }
+    }
+
     fn describe(id: u16, RunningWorker { core, published, activity, .. }: &RunningWorker) -> WorkerStatus {
         let counters: BTreeMap<&str, u64> = published.read().map(|(name, _, value)| (name, value)).collect();
         let drops = counters.iter().filter(|(name, value)| **value > 0 && !NO_DROPS.contains(name));
@@ -194,6 +219,30 @@ mod of_switch {
             transmitted: counters.get("transmitted").copied().unwrap_or_default(),
             busy_percent: activity.busy_percent(),
             drops: drops.map(|(name, value)| ((*name).to_owned(), *value)).collect(),
+        }
+    }
+
+    #[cfg(test)]
+    mod tests {
+        use fabric_dataplane::worker::WorkerCounters;
+
+        use super::*;
+
+        #[test]
+        fn counters_of_a_function_become_metrics_by_worker_or_as_a_sum() {
+            for (name, by_worker, sample) in [
+                (None, true, r#"{worker="1"} 3"#),
+                (Some("a"), true, r#"{pool="a",worker="1"} 3"#),
+                (Some("a"), false, r#"{pool="a"} 6"#),
+            ] {
+                let set = CounterSet { by_worker, ..CounterSet::new::<WorkerCounters>("pool", name, 2) };
+                let counted = WorkerCounters { runt: 3, ..WorkerCounters::default() };
+                set.workers.iter().for_each(|worker| worker.publish(&counted));
+                let mut metrics = Metrics::default();
+                collect_function(&set, &mut metrics);
+                let text = metrics.render();
+                assert!(text.contains(&format!("smartswitch_pool_runt_total{sample}\n")), "{text}");
+            }
         }
     }
 }

@@ -250,10 +250,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
-    fn name(&self) -> &'static str {
-        "memcached"
-    }
-
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         self.adopt_ring();
         let view = self.state.coherence().snapshot(context.now());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_dataplane::allowlist::Allowlist;
-use fabric_dataplane::counters::Published;
+use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::packet::ethernet::MacAddr;
 use fabric_dataplane::packet::udp4::{IP_AND_UDP, Udp4};
@@ -30,7 +30,8 @@ pub struct PoolState {
     mac_filter: u64,
     tracking: Tracking,
     members: Arc<Members>,
-    workers: Vec<(Arc<Published>, Arc<WorkerStatus>)>,
+    counters: CounterSet,
+    workers: Vec<Arc<WorkerStatus>>,
     kernel: Option<KernelPart>,
 }
 
@@ -81,11 +82,11 @@ impl PoolState {
             upstream_port: pool.upstream_port,
         };
         let macs: Vec<MacAddr> = pool.servers.iter().map(|server| server.mac).collect();
-        let status = |_| (Published::new::<PoolCounters>(), Arc::new(WorkerStatus::new(pool.servers.len())));
+        let status = |_| Arc::new(WorkerStatus::new(pool.servers.len()));
         let epochs = kernel.as_ref().and_then(KernelPool::epochs);
         let kernel = kernel.map(|kernel| {
             kernel.set_ring(&members.ring());
-            let (published, status) = status(workers);
+            let (published, status) = (Published::new::<PoolCounters>(), status(workers));
             KernelPart { pool: kernel, is_closed: AtomicBool::new(false), published, status }
         });
         Ok(Arc::new(Self {
@@ -95,6 +96,7 @@ impl PoolState {
             macs,
             tracking: Tracking::new(&pool.name, limits, epochs),
             members,
+            counters: CounterSet::new::<PoolCounters>("pool", Some(&pool.name), workers.into()),
             workers: (0..workers).map(status).collect(),
             kernel,
             pool,
@@ -131,7 +133,12 @@ impl PoolState {
     /// # Panics
     /// If there is no such worker.
     pub fn of_worker(&self, worker: WorkerId) -> (Arc<Published>, Arc<WorkerStatus>) {
-        self.workers[usize::from(worker.0)].clone()
+        (self.counters.of_worker(worker), Arc::clone(&self.workers[usize::from(worker.0)]))
+    }
+
+    /// The counters of all workers.
+    pub fn counters(&self) -> &CounterSet {
+        &self.counters
     }
 
     /// Returns the kernel's part, if it has one.
@@ -141,7 +148,7 @@ impl PoolState {
 
     /// Returns what each worker publishes, and what the kernel does, with their names.
     pub fn published(&self) -> impl Iterator<Item = (String, &Published, &WorkerStatus)> {
-        let workers = self.workers.iter().enumerate();
+        let workers = self.counters.workers.iter().zip(&self.workers).enumerate();
         let workers = workers.map(|(id, (published, status))| (id.to_string(), &**published, &**status));
         let kernel = self.kernel.as_ref().map(|part| {
             part.pool.publish(&part.published, &part.status);

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use fabric_dataplane::counters::Published;
+use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_switch::{Functions, Packet};
 use futures_util::FutureExt as _;
@@ -118,8 +118,7 @@ pub struct Filters {
 struct Running {
     config: FilterConfig,
     mailbox: Option<Arc<Mailbox>>,
-    /// One for each worker.
-    published: Vec<Arc<Published>>,
+    counters: CounterSet,
 }
 
 /// A filter in `/api/status`.
@@ -138,8 +137,11 @@ impl Filters {
     pub fn new(filters: Vec<FilterConfig>, switch: &fabric_switch::Config) -> Self {
         let running = |config: FilterConfig| Running {
             mailbox: config.topic.is_some().then(|| Arc::new(Mailbox::new(WAITING, switch.mtu.into()))),
+            counters: CounterSet {
+                by_worker: false,
+                ..CounterSet::new::<FilterCounters>("filter", Some(&config.name), switch.cores.len())
+            },
             config,
-            published: switch.cores.iter().map(|_| Published::new::<FilterCounters>()).collect(),
         };
         let own = switch.address.map(|address| address.addr());
         Self { filters: filters.into_iter().map(running).collect(), own }
@@ -152,13 +154,9 @@ impl Filters {
     }
 
     fn describe(&self) -> Vec<FilterStatus> {
-        let describe = |Running { config, published, .. }: &Running| {
-            let count = |wanted: &str| {
-                let of_worker = |published: &Arc<Published>| {
-                    published.read().find(|(name, ..)| *name == wanted).map_or(0, |(.., count)| count)
-                };
-                published.iter().map(of_worker).sum()
-            };
+        let describe = |Running { config, counters, .. }: &Running| {
+            let totals = counters.totals();
+            let count = |name: &str| totals.get(name).copied().unwrap_or_default();
             let (name, topic) = (config.name.clone(), config.topic.clone());
             FilterStatus {
                 name,
@@ -174,12 +172,15 @@ impl Filters {
 
 impl Functions for Filters {
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
-        let of_worker = |Running { config, mailbox, published }: &Running| {
-            let published = Arc::clone(published.get(usize::from(worker.0))?);
-            Some(WorkerFilter::new(Arc::clone(&config.filter), mailbox.clone(), published))
+        let of_worker = |Running { config, mailbox, counters }: &Running| {
+            WorkerFilter::new(Arc::clone(&config.filter), mailbox.clone(), counters.of_worker(worker))
         };
-        let filters: Vec<WorkerFilter> = self.filters.iter().filter_map(of_worker).collect();
+        let filters: Vec<WorkerFilter> = self.filters.iter().map(of_worker).collect();
         if filters.is_empty() { Vec::new() } else { vec![Box::new(DatagramFilters::new(filters, self.own))] }
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        self.filters.iter().map(|filter| filter.counters.clone()).collect()
     }
 }
 
@@ -192,22 +193,8 @@ impl Part for Filters {
         status.set("filters", &self.describe());
     }
 
-    fn metrics(&self, metrics: &mut Metrics) {
-        for FilterStatus { name, matched, unmatched, lost, .. } in self.describe() {
-            for (counter, help, value) in [
-                ("matched", "Datagrams that matched a filter.", matched),
-                (
-                    "unmatched",
-                    "Datagrams that did not match, and were dropped unless another filter matched.",
-                    unmatched,
-                ),
-                ("lost", "Matching datagrams that did not become records.", lost),
-            ] {
-                let metric = format!("smartswitch_filter_{counter}_total");
-                metrics.counter(&metric, help, &[("filter", name.as_str())], value);
-            }
-        }
-    }
+    /// The switch shows the counters.
+    fn metrics(&self, _: &mut Metrics) {}
 
     /// The filters run on the workers, until the switch ends.
     fn run(self: Arc<Self>, mut draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {

@@ -257,10 +257,6 @@ fn reply<P: PacketBuf>(packet: &mut P, udp: &Udp4, payload: &[u8], sum: Sum) -> 
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for Interests {
-    fn name(&self) -> &'static str {
-        "interests"
-    }
-
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         for index in 0..burst.len() {
             let Some(packet) = burst.undecided(index) else { continue };

@@ -14,14 +14,8 @@ pub const PROTOCOL: u8 = 6;
 pub struct Flags(pub u8);
 
 impl Flags {
-    /// No more data from the sender.
-    pub const FIN: Flags = Flags(0x01);
     /// Begins a connection.
     pub const SYN: Flags = Flags(0x02);
-    /// Ends a connection at once.
-    pub const RST: Flags = Flags(0x04);
-    /// Asks the receiver to hand data on.
-    pub const PSH: Flags = Flags(0x08);
     /// The acknowledgement number counts.
     pub const ACK: Flags = Flags(0x10);
 

@@ -135,17 +135,11 @@ pub fn dropped(counters: &WorkerCounters) -> u64 {
 struct ClaimsNothing;
 
 impl NetworkFunction<MemoryPacket> for ClaimsNothing {
-    fn name(&self) -> &'static str {
-        "claims_nothing"
-    }
-
     fn process(&mut self, burst: &mut Burst<MemoryPacket>, _: &mut dyn Context<MemoryPacket>) {
         for index in 0..burst.len() {
             assert!(burst.undecided(index).is_some());
         }
     }
-
-    fn tick(&mut self, _: &mut dyn Context<MemoryPacket>) {}
 }
 
 /// A function that looks at everything and claims nothing.

@@ -67,7 +67,7 @@ impl<P: PacketBuf> EmbeddedServer<P> {
             waiting: WaitingRoom::new(),
             reading: WaitingRoom::new(),
             counters: EmbeddedCounters::default(),
-            published: state.of_worker(worker),
+            published: state.counters().of_worker(worker),
             out: Vec::with_capacity(request::USUAL_REPLY_BYTES),
             state,
             _packets: std::marker::PhantomData,
@@ -137,10 +137,6 @@ impl<P: PacketBuf> EmbeddedServer<P> {
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for EmbeddedServer<P> {
-    fn name(&self) -> &'static str {
-        "embedded memcached"
-    }
-
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         self.resume(context);
         for slot in 0..burst.len() {

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fabric_dataplane::allowlist::Allowlist;
-use fabric_dataplane::counters::Published;
-use fabric_dataplane::function::WorkerId;
+use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::time::Nanos;
 use memcached_server::session::Server;
 use memcached_server::store::Now;
@@ -22,7 +21,7 @@ pub struct EmbeddedState {
     server: Arc<Server>,
     /// Nanoseconds from the Unix epoch to the workers' time 0.
     unix_at_zero: AtomicU64,
-    workers: Vec<Arc<Published>>,
+    counters: CounterSet,
 }
 
 impl EmbeddedState {
@@ -33,7 +32,7 @@ impl EmbeddedState {
             allowed: Allowlist::new(&pool.clients),
             server,
             unix_at_zero: AtomicU64::new(0),
-            workers: (0..workers).map(|_| Published::new::<EmbeddedCounters>()).collect(),
+            counters: CounterSet::new::<EmbeddedCounters>("pool", Some(&pool.name), workers.into()),
             pool,
         })
     }
@@ -43,17 +42,9 @@ impl EmbeddedState {
         &self.pool
     }
 
-    /// How many workers serve the pool.
-    pub fn workers(&self) -> u16 {
-        self.workers.len() as u16
-    }
-
-    /// What worker `worker` publishes.
-    ///
-    /// # Panics
-    /// If there is no such worker.
-    pub fn of_worker(&self, worker: WorkerId) -> Arc<Published> {
-        Arc::clone(&self.workers[usize::from(worker.0)])
+    /// The counters of all workers.
+    pub fn counters(&self) -> &CounterSet {
+        &self.counters
     }
 
     /// Says that at `now` the calendar shows `unix`, the time since the Unix epoch. A worker has no calendar: whoever has

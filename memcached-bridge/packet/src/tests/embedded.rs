@@ -120,7 +120,7 @@ impl Rig {
 
     fn counter(&mut self, name: &str) -> u64 {
         self.worker.publish();
-        let published = self.state.of_worker(WorkerId(0));
+        let published = self.state.counters().of_worker(WorkerId(0));
         published.read().find(|(counter, ..)| *counter == name).map(|(.., value)| value).expect("a counter")
     }
 }

@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::time::Nanos;
@@ -111,6 +112,11 @@ impl Functions for PathPools {
             Box::new(EmbeddedServer::new(Arc::clone(pool), worker))
         };
         self.pools.iter().map(function).chain(self.embedded_pools.iter().map(embedded)).collect()
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        let embedded = self.embedded_pools.iter().map(|pool| pool.counters());
+        self.pools.iter().map(|pool| pool.counters()).chain(embedded).cloned().collect()
     }
 
     fn vlans(&self) -> Vec<u16> {

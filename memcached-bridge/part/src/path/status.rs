@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use fabric_dataplane::function::WorkerId;
 use memcached_packet::PoolState;
 use memcached_packet::embedded::EmbeddedState;
 use node_part::metrics::Metrics;
@@ -25,7 +24,6 @@ impl PathPools {
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
         self.pools.iter().for_each(|pool| collect_pool(pool, metrics));
-        self.embedded_pools.iter().for_each(|pool| collect_embedded_pool(pool, metrics));
     }
 }
 
@@ -72,32 +70,17 @@ fn describe_pool(state: &PoolState) -> PoolStatus {
 
 fn describe_embedded_pool(state: &EmbeddedState) -> PoolStatus {
     let pool = state.pool();
-    let mut counters = BTreeMap::new();
-    for worker in 0..state.workers() {
-        for (name, _, value) in state.of_worker(WorkerId(worker)).read() {
-            *counters.entry(name.to_owned()).or_default() += value;
-        }
-    }
+    let counters = state.counters().totals();
     let vip = format!("{}:{}", pool.vip, pool.service_port);
     PoolStatus { name: pool.name.clone(), vip, counters, ..PoolStatus::default() }
-}
-
-fn collect_embedded_pool(state: &EmbeddedState, metrics: &mut Metrics) {
-    for worker in 0..state.workers() {
-        let published = state.of_worker(WorkerId(worker));
-        let worker = worker.to_string();
-        let labels = [("pool", state.pool().name.as_str()), ("worker", worker.as_str())];
-        for (name, help, value) in published.read() {
-            metrics.counter(&format!("smartswitch_pool_{name}_total"), help, &labels, value);
-        }
-    }
 }
 
 fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
     let pool = state.pool();
     for (worker, published, status) in state.published() {
         let labels = [("pool", pool.name.as_str()), ("worker", worker.as_str())];
-        for (name, help, value) in published.read() {
+        // The switch shows the counters of its workers.
+        for (name, help, value) in published.read().filter(|_| worker == "kernel") {
             metrics.counter(&format!("smartswitch_pool_{name}_total"), help, &labels, value);
         }
         let (entries, bytes) = status.cache();
