@@ -42,7 +42,7 @@ impl Default for FragmentLimits {
 
 /// Why a fragment, or all of a datagram's, were dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("fragment dropped: {}", self.name())]
+#[error("fragment dropped: {self:?}")]
 pub enum FragmentError {
     /// The packet is not a fragment of an IPv4 datagram. Nothing else is dropped with it.
     NotAFragment,
@@ -64,43 +64,6 @@ pub enum FragmentError {
     Evicted,
     /// The datagram did not become whole in time.
     TimedOut,
-}
-
-impl FragmentError {
-    /// Every reason, in the order of [`index`](FragmentError::index).
-    pub const ALL: [FragmentError; 10] = [
-        FragmentError::NotAFragment,
-        FragmentError::Duplicate,
-        FragmentError::Overlap,
-        FragmentError::Empty,
-        FragmentError::BadLength,
-        FragmentError::TooLong,
-        FragmentError::ConflictingEnd,
-        FragmentError::TooManyPieces,
-        FragmentError::Evicted,
-        FragmentError::TimedOut,
-    ];
-
-    /// The reason as a counter's name.
-    pub fn name(self) -> &'static str {
-        match self {
-            FragmentError::NotAFragment => "fragment_not_a_fragment",
-            FragmentError::Duplicate => "fragment_duplicate",
-            FragmentError::Overlap => "fragment_overlap",
-            FragmentError::Empty => "fragment_empty",
-            FragmentError::BadLength => "fragment_bad_length",
-            FragmentError::TooLong => "fragment_too_long",
-            FragmentError::ConflictingEnd => "fragment_conflicting_end",
-            FragmentError::TooManyPieces => "fragment_too_many_pieces",
-            FragmentError::Evicted => "fragment_evicted",
-            FragmentError::TimedOut => "fragment_timed_out",
-        }
-    }
-
-    /// The place of the reason in [`ALL`](FragmentError::ALL), for a table of counters.
-    pub fn index(self) -> usize {
-        self as usize
-    }
 }
 
 /// What became of an offered packet.

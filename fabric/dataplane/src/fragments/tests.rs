@@ -244,15 +244,6 @@ fn the_longest_datagram() {
     assert_eq!(rig.offer(&last, SECOND), Seen::Complete(payload, frames));
 }
 
-#[test]
-fn reasons_have_names_and_places() {
-    let names: std::collections::HashSet<_> = FragmentError::ALL.iter().map(|reason| reason.name()).collect();
-    assert_eq!(names.len(), FragmentError::ALL.len());
-    for (place, reason) in FragmentError::ALL.iter().enumerate() {
-        assert_eq!(reason.index(), place);
-    }
-}
-
 proptest! {
     #[test]
     fn any_order_makes_the_same_datagram(

@@ -123,7 +123,7 @@ mod tests {
 
         let ours = MacAddr([2, 0, 0, 0, 0, 0x0b]);
         reply_in_place(&mut frame, headers.l3_offset, &request, ours);
-        assert_eq!(ethernet::destination(&frame), Some(MacAddr([2, 0, 0, 0, 0, 0x0a])));
+        assert_eq!(frame[..6], [2, 0, 0, 0, 0, 0x0a]);
         assert_eq!(ethernet::source(&frame), Some(ours));
         let reply = Arp::parse(&frame[14..]).unwrap().unwrap();
         assert_eq!(reply, request.answer(ours));

@@ -1,4 +1,4 @@
-//! The Internet checksum: whole (RFC 1071), from parts, and by increments (RFC 1624).
+//! The Internet checksum: of a whole, and from its parts (RFC 1071).
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -109,13 +109,6 @@ pub fn pseudo_v6(src: Ipv6Addr, dst: Ipv6Addr, protocol: u8, l4_len: u32) -> Sum
     addresses.then_bytes(&l4_len.to_be_bytes()).then(Sum::of_word(u16::from(protocol)))
 }
 
-/// The checksum after some of the words it covers changed from `old` to `new`: HC' = ~(~HC + ~m + m') (RFC 1624,
-/// equation 3). The changed run must begin at an even offset of what is covered. For UDP, a checksum of 0 (none)
-/// must be left alone by the caller.
-pub fn adjust(checksum: u16, old: Sum, new: Sum) -> u16 {
-    !add(add(!checksum, !old.value), new.value)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,12 +139,6 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_rfc_1624() {
-        // Section 4: the result must be 0x0000, not 0xffff.
-        assert_eq!(adjust(0xdd2f, Sum::of_word(0x5555), Sum::of_word(0x3285)), 0x0000);
-    }
-
-    #[test]
     fn a_udp_checksum_is_never_zero() {
         assert_eq!(Sum::of_word(0xffff).checksum(), 0);
         assert_eq!(Sum::of_word(0xffff).udp_checksum(), 0xffff);
@@ -176,19 +163,6 @@ mod tests {
             cuts.sort_unstable();
             let whole = cuts.windows(2).fold(Sum::EMPTY, |sum, cut| sum.then(Sum::of(&bytes[cut[0]..cut[1]])));
             prop_assert_eq!(whole, Sum::of(&bytes));
-        }
-
-        #[test]
-        fn adjusting_is_summing_anew(mut bytes in prop::collection::vec(any::<u8>(), 2..200), at in 0_usize..100, new in prop::collection::vec(any::<u8>(), 2..40)) {
-            // Some word beside the changed one is not zero, as the version field of a header never is.
-            bytes.extend([0x45, 0]);
-            let at = (at * 2).min((bytes.len() - 2) & !1);
-            let len = new.len().min(bytes.len() - at);
-            prop_assume!(at + len <= bytes.len() - 2);
-            let before = Sum::of(&bytes).checksum();
-            let old = Sum::of(&bytes[at..at + len]);
-            bytes[at..at + len].copy_from_slice(&new[..len]);
-            prop_assert_eq!(adjust(before, old, Sum::of(&new[..len])), Sum::of(&bytes).checksum());
         }
     }
 }

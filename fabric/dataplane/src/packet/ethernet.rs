@@ -99,11 +99,6 @@ impl EtherType {
     }
 }
 
-/// The destination MAC, if the frame has one.
-pub fn destination(frame: &[u8]) -> Option<MacAddr> {
-    frame.first_chunk().map(|mac| MacAddr(*mac))
-}
-
 /// The source MAC, if the frame has one.
 pub fn source(frame: &[u8]) -> Option<MacAddr> {
     frame.first_chunk::<12>()?.last_chunk().map(|mac| MacAddr(*mac))
@@ -248,7 +243,7 @@ mod tests {
             let mut frame = [0; 18];
             assert_eq!(ethernet.write(&mut frame), l3_offset);
             assert_eq!(Ethernet::parse(&frame), Ok(ethernet));
-            assert_eq!(destination(&frame), Some(ethernet.dst));
+            assert_eq!(frame[..6], ethernet.dst.0);
             assert_eq!(source(&frame), Some(ethernet.src));
         }
     }
