@@ -208,12 +208,11 @@ impl Ordered {
         } else {
             to.hold(bytes.len());
             self.part(part).hold(bytes, within_item);
-            let flow = self.go_on(to);
+            let flow = self.go_on(None, to);
             let much = self.part(part).waiting() >= MAX_UNSENT;
             return if much { Flow::BehindAnItem } else { flow.unwrap_or(Flow::Go) };
         }
-        let flow = to.pass(&[bytes]);
-        self.go_on(to).unwrap_or(flow)
+        self.go_on(Some(bytes), to).unwrap_or(Flow::Go)
     }
 
     /// Whether it is the turn of a value that begins so. Keys of the same part before it are missing.
@@ -228,9 +227,10 @@ impl Ordered {
         false
     }
 
-    /// Passes on what is held and has its turn now. `None` if that is nothing. The flow is that of the last bytes: the client may have
-    /// taken everything after it was full.
-    fn go_on(&mut self, to: &mut To<'_>) -> Option<Flow> {
+    /// Passes on the bytes that have `arrived` in their turn, and the held values that follow them. Together they are more often long
+    /// enough to be sent without a copy. `None` if there is nothing. The flow is that of the last bytes: the client may have taken
+    /// everything after it was full.
+    fn go_on(&mut self, mut arrived: Option<&[u8]>, to: &mut To<'_>) -> Option<Flow> {
         let (mut flow, mut run) = (None, Run::default());
         while self.current.is_none() {
             let Some(turn) = self.order.turn().or_else(|| self.late()) else { break };
@@ -250,10 +250,10 @@ impl Ordered {
                 _ => self.order.step(),
             }
             if run.is_full() {
-                flow = self.pass(&mut run, to);
+                flow = self.pass(arrived.take(), &mut run, to);
             }
         }
-        self.pass(&mut run, to).or(flow)
+        self.pass(arrived, &mut run, to).or(flow)
     }
 
     /// A part with a value that has missed its turn.
@@ -262,16 +262,17 @@ impl Ordered {
         Some(index as u16)
     }
 
-    fn pass(&mut self, run: &mut Run, to: &mut To<'_>) -> Option<Flow> {
+    fn pass(&mut self, arrived: Option<&[u8]>, run: &mut Run, to: &mut To<'_>) -> Option<Flow> {
         if run.0.is_empty() {
-            return None;
+            return arrived.map(|bytes| to.pass(&[bytes]));
         }
         to.unhold(run.0.iter().map(|(_, _, len)| len).sum());
         let bytes = |&(part, start, len): &(u16, usize, usize)| {
             let part = if part == KEPT { &self.kept } else { &self.parts[usize::from(part)] };
             &part.held[start..start + len]
         };
-        let flow = to.pass(&run.0.iter().map(bytes).collect::<arrayvec::ArrayVec<&[u8], MAX_PARTS>>());
+        let parts = arrived.into_iter().chain(run.0.iter().map(bytes));
+        let flow = to.pass(&parts.collect::<arrayvec::ArrayVec<&[u8], MAX_PARTS>>());
         for (part, _, _) in run.0.drain(..) {
             let part = self.part(part);
             if part.waiting() == 0 {
@@ -285,7 +286,7 @@ impl Ordered {
     /// One reply of a part is all there.
     pub(super) fn done(&mut self, part: u16, to: &mut To<'_>) -> Flow {
         self.part(part).awaited -= 1;
-        self.go_on(to).unwrap_or(Flow::Go)
+        self.go_on(None, to).unwrap_or(Flow::Go)
     }
 
     /// The rest of a part's reply will not come. `false` if the client has the beginning of a value whose end is lost.
@@ -319,7 +320,7 @@ impl Ordered {
 
 /// Values that are passed on together: their parts, and where they are.
 #[derive(Default)]
-struct Run(arrayvec::ArrayVec<(u16, usize, usize), MAX_PARTS>);
+struct Run(arrayvec::ArrayVec<(u16, usize, usize), { MAX_PARTS - 1 }>);
 
 impl Run {
     fn push(&mut self, part: u16, start: usize, len: usize) {
@@ -331,5 +332,40 @@ impl Run {
 
     fn is_full(&self) -> bool {
         self.0.is_full()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric_dataplane::time::Nanos;
+
+    use super::*;
+    use crate::clients::client::{Client, ClientId, Commons, Transmit};
+    use crate::frontend::Frontend;
+    use crate::limits::ClientLimits;
+
+    /// The addresses from which bytes were sent.
+    struct Sources(Vec<*const u8>);
+
+    impl Transmit for Sources {
+        fn transmit(&mut self, _: ClientId, parts: &[&[u8]]) -> usize {
+            self.0.extend(parts.iter().map(|part| part.as_ptr()));
+            parts.iter().map(|part| part.len()).sum()
+        }
+    }
+
+    #[test]
+    fn a_long_value_that_frees_a_held_one_is_not_copied() {
+        let [first, second] =
+            ["a", "b"].map(|key| format!("VALUE {key} 0 65536\r\n{}\r\n", "x".repeat(65_536)));
+        let client = &mut Client::new(0, None, Frontend::new(ClientLimits::default(), None), 0, Nanos(0));
+        let (commons, mut sources) = (&mut Commons::default(), Sources(Vec::new()));
+        let to =
+            &mut To { id: ClientId::default(), place: client.ask(), client, commons, sink: &mut sources };
+        let mut ordered = Ordered::default();
+        ordered.each(Keys::List(b"a b"));
+        ordered.arrived(1, second.as_bytes(), false, to);
+        ordered.arrived(0, first.as_bytes(), false, to);
+        assert_eq!((sources.0.len(), sources.0[0]), (2, first.as_ptr()));
     }
 }
