@@ -3,18 +3,21 @@
 use crate::errno::Errno;
 use crate::events::packet_files;
 use crate::mempool::Mempool;
-use crate::port::{ChecksumOffloads, Link, PortInfo, PortProblem};
+use crate::port::{PortInfo, PortProblem};
 use crate::ports::PortsConfig;
 use crate::spec::{Bus, PortSpec};
 use fabric_dpdk_sys as sys;
 use std::collections::BTreeSet;
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::mem;
 use std::os::fd::RawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// What a frame has besides its payload: Ethernet header, two VLAN tags, FCS.
 const FRAME_OVERHEAD_BYTES: u32 = sys::RTE_ETHER_HDR_LEN + 2 * 4 + sys::RTE_ETHER_CRC_LEN;
+
+/// Packets in each queue, unless the device wants another number.
+const DESCRIPTORS: u16 = 1024;
 
 /// How to give a virtual device more queues.
 const QUEUE_HINTS: &[(&str, &str)] = &[
@@ -57,20 +60,7 @@ impl Device {
         let earlier = packet_files(spec);
         let port = attach(spec, &open)?;
         open.insert(port);
-        let info = PortInfo {
-            name: spec.name().to_owned(),
-            driver: String::new(),
-            mac: [0; 6],
-            mtu: 0,
-            queues: config.workers,
-            max_rx_queues: 0,
-            max_tx_queues: 0,
-            rss_hashes: 0,
-            promiscuous: false,
-            fast_free: false,
-            checksums: ChecksumOffloads::default(),
-            numa_node: None,
-        };
+        let info = PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() };
         // From here on, dropping it undoes what was done.
         let files = vec![Vec::new(); usize::from(config.workers)];
         let mut device = Self { port, bus: spec.bus(), info, files, control: Mutex::new(()) };
@@ -97,13 +87,12 @@ impl Device {
         &self.info
     }
 
-    pub(crate) fn link(&self) -> Link {
+    pub(crate) fn is_up(&self) -> bool {
         let _control = self.control();
         let mut link = sys::fabric_link { speed: u32::MAX, up: false };
         // SAFETY: the port is open, and `link` is ours to write.
         let returned = unsafe { sys::fabric_link_get(self.port, &mut link) };
-        let known = returned == 0 && link.speed != 0 && link.speed != u32::MAX;
-        Link { up: returned == 0 && link.up, speed_mbps: known.then_some(link.speed) }
+        returned == 0 && link.up
     }
 
     /// What DPDK counts; zeros if the driver does not.
@@ -137,7 +126,7 @@ impl Device {
         unless_unsupported("receive frames to any address (promiscuous)", promiscuous)?;
         // SAFETY: the port is ours, configured, and all its queues are set up.
         step("start it", unsafe { sys::rte_eth_dev_start(self.port) })?;
-        self.fill_info(&device, &ethernet)
+        self.fill_info()
     }
 
     fn describe(&self) -> Result<sys::rte_eth_dev_info, PortProblem> {
@@ -181,7 +170,7 @@ impl Device {
         ethernet: &sys::rte_eth_conf,
         config: &PortsConfig,
     ) -> Result<(), PortProblem> {
-        let (mut rx_descriptors, mut tx_descriptors) = (config.rx_descriptors, config.tx_descriptors);
+        let (mut rx_descriptors, mut tx_descriptors) = (DESCRIPTORS, DESCRIPTORS);
         // SAFETY: the port is ours, and both numbers are ours to write.
         let returned = unsafe {
             sys::rte_eth_dev_adjust_nb_rx_tx_desc(self.port, &mut rx_descriptors, &mut tx_descriptors)
@@ -217,11 +206,7 @@ impl Device {
         unless_unsupported("set the MTU", unsafe { sys::rte_eth_dev_set_mtu(self.port, mtu) })
     }
 
-    fn fill_info(
-        &mut self,
-        device: &sys::rte_eth_dev_info,
-        ethernet: &sys::rte_eth_conf,
-    ) -> Result<(), PortProblem> {
+    fn fill_info(&mut self) -> Result<(), PortProblem> {
         let mut mac = sys::rte_ether_addr::default();
         // SAFETY: the port is ours, and `mac` is ours to write.
         step("read its MAC address", unsafe { sys::rte_eth_macaddr_get(self.port, &mut mac) })?;
@@ -230,22 +215,7 @@ impl Device {
         step("read its MTU", unsafe { sys::rte_eth_dev_get_mtu(self.port, &mut mtu) })?;
         // SAFETY: the port is ours.
         let promiscuous = unsafe { sys::rte_eth_promiscuous_get(self.port) } == 1;
-        // SAFETY: the port is ours.
-        let node = unsafe { sys::rte_eth_dev_socket_id(self.port) };
-        if !device.driver_name.is_null() {
-            // SAFETY: DPDK's drivers name themselves by C strings that live as long as the driver.
-            let driver = unsafe { CStr::from_ptr(device.driver_name) };
-            self.info.driver = driver.to_string_lossy().into_owned();
-        }
-        self.info.mac = mac.addr_bytes;
-        self.info.mtu = mtu;
-        self.info.max_rx_queues = device.max_rx_queues;
-        self.info.max_tx_queues = device.max_tx_queues;
-        self.info.rss_hashes = ethernet.rx_adv_conf.rss_conf.rss_hf;
-        self.info.promiscuous = promiscuous;
-        self.info.fast_free = ethernet.txmode.offloads & sys::FABRIC_TX_FAST_FREE != 0;
-        self.info.checksums = checksums(device);
-        self.info.numa_node = u32::try_from(node).ok();
+        (self.info.mac, self.info.mtu, self.info.promiscuous) = (mac.addr_bytes, mtu, promiscuous);
         Ok(())
     }
 }
@@ -310,19 +280,6 @@ fn ethernet_config(device: &sys::rte_eth_dev_info, workers: u16, mtu: Option<u16
         ethernet.rx_adv_conf.rss_conf.rss_hf = hashes;
     }
     ethernet
-}
-
-fn checksums(device: &sys::rte_eth_dev_info) -> ChecksumOffloads {
-    let rx = |bit| device.rx_offload_capa & bit != 0;
-    let tx = |bit| device.tx_offload_capa & bit != 0;
-    ChecksumOffloads {
-        rx_ipv4: rx(sys::FABRIC_RX_IPV4_CHECKSUM),
-        rx_udp: rx(sys::FABRIC_RX_UDP_CHECKSUM),
-        rx_tcp: rx(sys::FABRIC_RX_TCP_CHECKSUM),
-        tx_ipv4: tx(sys::FABRIC_TX_IPV4_CHECKSUM),
-        tx_udp: tx(sys::FABRIC_TX_UDP_CHECKSUM),
-        tx_tcp: tx(sys::FABRIC_TX_TCP_CHECKSUM),
-    }
 }
 
 fn step(step: &'static str, returned: i32) -> Result<(), PortProblem> {

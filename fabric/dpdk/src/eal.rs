@@ -11,30 +11,6 @@ use std::ffi::CString;
 use std::os::raw::{c_char, c_int};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How much DPDK says on standard error and to syslog.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum LogLevel {
-    Error,
-    #[default]
-    Warning,
-    Notice,
-    Info,
-    Debug,
-}
-
-impl LogLevel {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warning => "warning",
-            Self::Notice => "notice",
-            Self::Info => "info",
-            Self::Debug => "debug",
-        }
-    }
-}
-
 /// How DPDK is started.
 #[derive(Clone, Debug)]
 pub struct EalOptions {
@@ -48,19 +24,11 @@ pub struct EalOptions {
     /// The cores of DPDK's own threads (interrupts, link states); if empty, those of the calling thread. Keep them apart
     /// from the workers' cores.
     pub control_cores: Vec<usize>,
-    /// What is logged.
-    pub log_level: LogLevel,
 }
 
 impl Default for EalOptions {
     fn default() -> Self {
-        Self {
-            huge_pages: HugePages::Auto,
-            memory_mib: 256,
-            ports: Vec::new(),
-            control_cores: Vec::new(),
-            log_level: LogLevel::Warning,
-        }
+        Self { huge_pages: HugePages::Auto, memory_mib: 256, ports: Vec::new(), control_cores: Vec::new() }
     }
 }
 
@@ -88,7 +56,7 @@ impl EalOptions {
     fn arguments(&self, huge_pages: bool, control_cores: &[usize]) -> Vec<String> {
         let cores = control_cores.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
         let mut arguments: Vec<String> =
-            ["fabric", "--no-telemetry", "--log-level", self.log_level.name()].map(str::to_owned).into();
+            ["fabric", "--no-telemetry", "--log-level", "warning"].map(str::to_owned).into();
         arguments.extend(["--lcores".into(), format!("0@({cores})")]);
         arguments.extend(["-m".into(), self.memory_mib.to_string()]);
         let memory: &[&str] = if huge_pages { &["--in-memory"] } else { &["--no-huge", "--no-shconf"] };

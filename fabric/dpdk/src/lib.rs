@@ -57,7 +57,7 @@ pub mod spec;
 pub mod worker_io;
 
 pub use clock::Clock;
-pub use eal::{Eal, EalError, EalOptions, LogLevel};
+pub use eal::{Eal, EalError, EalOptions};
 pub use errno::Errno;
 pub use events::{Doorbell, Events};
 pub use fabric_dataplane::io::HugePages;
@@ -66,7 +66,7 @@ pub use kernel::{KernelError, KernelProgram, TrafficCounters};
 pub use lcore::{Lcore, LcoreError, LcoreThread};
 pub use mbuf::Mbuf;
 pub use mempool::{Mempool, PoolConfig, PoolError};
-pub use port::{ChecksumOffloads, Link, PortError, PortInfo, PortProblem, PortStatistics};
+pub use port::{PortError, PortInfo, PortProblem, PortStatistics};
 pub use ports::{Ports, PortsConfig};
 pub use spec::{Bus, PortSpec, SpecError};
 pub use worker_io::WorkerIo;

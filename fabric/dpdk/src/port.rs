@@ -2,55 +2,19 @@
 
 use crate::errno::Errno;
 
-/// What a device is and can do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// What a device is, as it was set up.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortInfo {
     /// Its name: PCI address, or driver and number.
     pub name: String,
-    /// The driver that moves its packets.
-    pub driver: String,
     /// Its MAC address.
     pub mac: [u8; 6],
     /// The longest payload of a frame, in bytes.
     pub mtu: u16,
     /// Queues in use, as many to receive as to transmit: one for each worker.
     pub queues: u16,
-    /// Queues that it could have to receive.
-    pub max_rx_queues: u16,
-    /// Queues that it could have to transmit.
-    pub max_tx_queues: u16,
-    /// What spreads packets over the queues: the RSS hashes in use, as DPDK's `RTE_ETH_RSS_*` bits. 0 with one queue, and for
-    /// drivers that leave it to the kernel.
-    pub rss_hashes: u64,
     /// Whether it receives frames to any address. Drivers that cannot be told receive what they are given.
     pub promiscuous: bool,
-    /// Whether sent packets return to the pool in bulk without a look at each.
-    pub fast_free: bool,
-    /// Checksums that it could compute or check. None is switched on.
-    pub checksums: ChecksumOffloads,
-    /// The NUMA node that it is attached to, if it is to one.
-    pub numa_node: Option<u32>,
-}
-
-/// Checksums that a device can check as it receives, and compute as it transmits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct ChecksumOffloads {
-    pub rx_ipv4: bool,
-    pub rx_udp: bool,
-    pub rx_tcp: bool,
-    pub tx_ipv4: bool,
-    pub tx_udp: bool,
-    pub tx_tcp: bool,
-}
-
-/// The state of a port's link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Link {
-    /// Whether it is up.
-    pub up: bool,
-    /// Mbit/s, if it is known.
-    pub speed_mbps: Option<u32>,
 }
 
 /// What a port counted since it was opened.

@@ -3,7 +3,7 @@
 use crate::device::Device;
 use crate::eal::Eal;
 use crate::mempool::Mempool;
-use crate::port::{Link, PortError, PortInfo, PortStatistics};
+use crate::port::{PortError, PortInfo, PortStatistics};
 use crate::spec::PortSpec;
 use crate::worker_io::{Drops, Lane, WorkerIo};
 use fabric_dataplane::io::PortId;
@@ -21,16 +21,12 @@ pub struct PortsConfig {
     pub pool: Mempool,
     /// The longest payload of a frame, in bytes; `None` leaves it to the device, whose frames should then be of up to 1500.
     pub mtu: Option<u16>,
-    /// How many received packets a queue holds; the nearest number that the device can do is taken.
-    pub rx_descriptors: u16,
-    /// How many packets a queue holds that are to be sent; the nearest number that the device can do is taken.
-    pub tx_descriptors: u16,
 }
 
 impl PortsConfig {
     /// These devices for so many workers, with queues of 1024 packets.
     pub fn new(specs: Vec<PortSpec>, workers: u16, pool: Mempool) -> Self {
-        Self { specs, workers, pool, mtu: None, rx_descriptors: 1024, tx_descriptors: 1024 }
+        Self { specs, workers, pool, mtu: None }
     }
 }
 
@@ -81,9 +77,9 @@ impl Ports {
         self.0.devices.get(usize::from(port.0)).map(Device::info)
     }
 
-    /// The state of a port's link; `None` if there is no such port.
-    pub fn link(&self, port: PortId) -> Option<Link> {
-        self.0.devices.get(usize::from(port.0)).map(Device::link)
+    /// Returns whether there is such a port, and its link is up.
+    pub fn is_up(&self, port: PortId) -> bool {
+        self.0.devices.get(usize::from(port.0)).is_some_and(Device::is_up)
     }
 
     /// The open files that tell of packets at a port, by worker. Empty if it has none, or several for a worker.

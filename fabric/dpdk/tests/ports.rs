@@ -139,8 +139,7 @@ fn ports_close_when_nobody_can_use_them() {
     drop(io);
     let (ports, io) = bench.open_one(&["net_null0"]);
     drop(io);
-    assert_eq!(ports.info(FIRST).unwrap().driver, "net_null");
-    assert!(ports.link(FIRST).is_some());
+    assert!(ports.is_up(FIRST));
     drop(ports);
     bench.assert_all_returned();
 }
@@ -153,9 +152,7 @@ fn a_port_that_is_not_there_takes_and_gives_nothing() {
     let mut packets = receive(&mut io, FIRST);
     assert_eq!(io.transmit(SECOND, &mut packets), fabric_dataplane::io::BURST);
     assert!(packets.is_empty());
-    assert!(
-        ports.info(SECOND).is_none() && ports.statistics(SECOND).is_none() && ports.link(SECOND).is_none()
-    );
+    assert!(ports.info(SECOND).is_none() && ports.statistics(SECOND).is_none() && !ports.is_up(SECOND));
     bench.assert_all_returned();
 }
 

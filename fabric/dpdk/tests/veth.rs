@@ -6,7 +6,7 @@ mod common;
 
 use common::{Bench, bench, frame, receive};
 use fabric_dataplane::io::{PacketBuf, PacketIo, Packets, PortId};
-use fabric_dpdk::{HugePages, Link, Mbuf, PortInfo, Ports, WorkerIo};
+use fabric_dpdk::{HugePages, Mbuf, PortInfo, Ports, WorkerIo};
 use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
@@ -84,7 +84,7 @@ fn root_af_packet() {
     let (ports, mut io) = bench.open_one(&devices.each_ref().map(String::as_str));
     check_info(ports.info(NEAR).unwrap(), "net_af_packet0");
     check_info(ports.info(FAR).unwrap(), "net_af_packet1");
-    assert!(matches!(ports.link(NEAR), Some(Link { up: true, .. })));
+    assert!(ports.is_up(NEAR));
     frames_cross_the_pair(&bench, &mut io);
     assert!(ports.statistics(FAR).unwrap().rx_packets >= 50);
     drop((ports, io));

@@ -134,7 +134,7 @@ mod of_switch {
                     name: name.clone(),
                     device: device.to_string(),
                     mac: mac.unwrap_or_default(),
-                    link: self.ports.link(id).is_some_and(|link| link.up),
+                    link: self.ports.is_up(id),
                     rx_packets: counted.rx_packets,
                     rx_bytes: counted.rx_bytes,
                     tx_packets: counted.tx_packets,

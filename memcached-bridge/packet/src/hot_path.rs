@@ -10,11 +10,11 @@ use fabric_dataplane::packet::checksum::Sum;
 use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
-use memcached_bridge::hot::CacheLimits;
-use memcached_bridge::hot::HOT_WINDOW;
-use memcached_bridge::hot::SHOWN_HOT_KEYS;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{Attempts, Guess, Hit, HotTable, Hottest, Sampler, Sketch, refresh_window};
+use memcached_bridge::hot::{
+    Attempts, CacheLimits, Guess, HOT_WINDOW, Hit, HotTable, Hottest, SHOWN_HOT_KEYS, Sampler, Sketch,
+    refresh_window,
+};
 use memcached_bridge::protocol::single_get;
 use memcached_bridge::protocol::udp::FRAME_LEN;
 

@@ -65,9 +65,8 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::Ring;
-use memcached_bridge::hot::WorkerStatus;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{Attempts, HotTable, Hottest, Sampler, Sketch};
+use memcached_bridge::hot::{Attempts, HotTable, Hottest, Sampler, Sketch, WorkerStatus};
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
 pub use counters::PoolCounters;

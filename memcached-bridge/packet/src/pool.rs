@@ -8,8 +8,7 @@ use fabric_dataplane::packet::ethernet::MacAddr;
 use ipnet::Ipv4Net;
 use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Member, Ring, RingError};
 use memcached_bridge::hot::CacheLimits;
-use memcached_bridge::members::MemberPool;
-use memcached_bridge::members::Probing;
+use memcached_bridge::members::{MemberPool, Probing};
 
 /// One memcached server of a pool. Several servers share the pool's virtual address; the MAC tells them apart.
 #[derive(Clone, Debug)]

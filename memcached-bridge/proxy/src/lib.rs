@@ -3,7 +3,7 @@
 //! A [`Proxy`] is all of it for one thread; threads share nothing but [`SharedPool`]. It has no sockets and no clock: the
 //! shell hands it bytes, events and the time, and carries out its [`Action`]s.
 //!
-//! Four types own its state. Each calls only those below it, and none calls the proxy.
+//! Four types own its state. Routes call the other three, and caches call the servers. Nothing calls back.
 //!
 //! | type | owns |
 //! |---|---|

@@ -3,50 +3,36 @@
 //! Some treat a byte of 0x80 or more as negative, because `char` is signed where they were compiled; so do these.
 
 use md5::{Digest, Md5};
-use serde::{Deserialize, Serialize};
 
 /// A function from keys to 32 bits. The names are twemproxy's, if it has the function.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum KeyHash {
     /// Jenkins's one-at-a-time.
-    #[serde(rename = "one_at_a_time")]
     OneAtATime,
     /// The first four bytes of MD5, least significant first.
-    #[serde(rename = "md5")]
     Md5,
     /// CRC-16/XMODEM in a register of 32 bits, which keeps what is shifted out of the lower 16 (twemproxy 0.5.0).
-    #[serde(rename = "crc16")]
     Crc16,
     /// libmemcached's "crc32": fifteen bits out of the middle of CRC-32.
-    #[serde(rename = "crc32")]
     Crc32,
     /// CRC-32 as everyone else computes it.
-    #[serde(rename = "crc32a")]
     Crc32a,
     /// The low half of 64-bit FNV-1.
-    #[serde(rename = "fnv1_64")]
     Fnv1_64,
     /// The low half of 64-bit FNV-1a, twemproxy's default.
     #[default]
-    #[serde(rename = "fnv1a_64")]
     Fnv1a64,
     /// 32-bit FNV-1.
-    #[serde(rename = "fnv1_32")]
     Fnv1_32,
     /// 32-bit FNV-1a.
-    #[serde(rename = "fnv1a_32")]
     Fnv1a32,
     /// Hsieh's SuperFastHash.
-    #[serde(rename = "hsieh")]
     Hsieh,
     /// MurmurHash2, seeded with the length.
-    #[serde(rename = "murmur")]
     Murmur,
     /// Jenkins's lookup3, seeded with 13.
-    #[serde(rename = "jenkins")]
     Jenkins,
     /// Java's `String.hashCode`.
-    #[serde(rename = "java")]
     Java,
 }
 

@@ -1,7 +1,5 @@
 //! Members, distributions, and the ring made of both.
 
-use serde::{Deserialize, Serialize};
-
 use super::continuum::Continuum;
 use super::functions::KeyHash;
 use super::part::HashedPart;
@@ -26,8 +24,7 @@ const PHP_BUCKETS: u32 = 1024;
 pub struct MemberIndex(pub u16);
 
 /// How keys are spread over members.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Distribution {
     /// twemproxy's `ketama`.
     #[default]

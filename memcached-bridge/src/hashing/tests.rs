@@ -162,14 +162,6 @@ fn a_ring_that_cannot_be_is_refused() {
     assert_eq!(build(Distribution::Ketama, &even(70_000)), RingError::TooManyMembers(70_000));
 }
 
-#[test]
-fn names_in_configuration_files_are_the_ones_displayed() {
-    for hash in KeyHash::ALL {
-        let deserializer = serde::de::value::StrDeserializer::<serde::de::value::Error>::new(hash.name());
-        assert_eq!(<KeyHash as serde::Deserialize>::deserialize(deserializer), Ok(hash));
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 

@@ -24,8 +24,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::CoherenceLimits;
 use memcached_bridge::hashing::{KeyHash, MemberIndex, Ring};
 use memcached_bridge::hot::WorkerStatus;
-use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::kernel::{CELLS, Place, SLOT, SLOTS};
+use memcached_bridge::hot::kernel::{CELLS, Place, SLOT, SLOTS, Values};
 
 use super::counters::PoolCounters;
 use super::pool::Pool;

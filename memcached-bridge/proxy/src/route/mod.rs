@@ -28,6 +28,7 @@
 //! | `several` | a request whose key several pools may have |
 //! | `attempt` | a request that is asked of several pools in turn |
 //! | `copies`, `form` | writes to several copies, and what those get that follow |
+//! | `split` | lines of gets whose server failed |
 //! | `uploads` | large values to several copies |
 //! | `balance` | reads for the copy that answers fastest |
 //! | `agree` | copies that may differ, and how they agree again |

@@ -3,8 +3,7 @@
 //! The replies are those of `memcached -W -o no_slab_reassign,no_lru_maintainer`: what cannot be done is refused in memcached's words, and a
 //! setting without effect is taken as it is there. But the memory limit is the operator's, not a client's.
 
-use memcached_bridge::protocol::ascii::is_http;
-use memcached_bridge::protocol::ascii::{tokens_of, u32_of};
+use memcached_bridge::protocol::ascii::{is_http, tokens_of, u32_of};
 
 use super::dump::{Classes, Form};
 

@@ -1,7 +1,6 @@
 //! The classic text commands (`doc/protocol.txt`).
 
-use memcached_bridge::protocol::COMPATIBLE_VERSION;
-use memcached_bridge::protocol::{Keys, ProtocolError, Request, Verb, render};
+use memcached_bridge::protocol::{COMPATIBLE_VERSION, Keys, ProtocolError, Request, Verb, render};
 
 use super::{Scene, key_of};
 use crate::store::arithmetic::{Count, NotCounted};

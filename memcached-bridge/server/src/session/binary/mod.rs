@@ -18,9 +18,8 @@ mod stat;
 mod storage;
 
 use memcached_bridge::login::sasl;
-use memcached_bridge::protocol::COMPATIBLE_VERSION;
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header, MAGIC_REQUEST, Reply, Status};
-use memcached_bridge::protocol::{Head, Invalid, Protocol, Request, Verb};
+use memcached_bridge::protocol::{COMPATIBLE_VERSION, Head, Invalid, Protocol, Request, Verb};
 
 use super::{Scene, Session, Step, is_too_large, key_of};
 use crate::store::NotNow;
