@@ -53,14 +53,16 @@ fn both(pool: Pool) -> (Rig, Kernel) {
 impl Kernel {
     /// Copies the worker's tables.
     fn update(&mut self, rig: &Rig) {
+        self.copy::<8>("words", self.memory.words);
+        self.copy::<{ SLOT * 8 }>("values", self.memory.values);
+        self.copy::<64>("pools", self.memory.pools);
+        // The clock comes last: on a busy machine, copying takes longer than a lease.
         let monotonic = clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap();
         let monotonic = fabric_dataplane::time::Nanos(0) + monotonic.into();
         // The worker's clock does not advance in this test. An empty word lets its difference to the kernel's clock grow.
         self.memory.words[0].store(0, Ordering::Relaxed);
         self.memory.set_clock(rig.now, monotonic);
-        self.copy::<8>("words", self.memory.words);
-        self.copy::<{ SLOT * 8 }>("values", self.memory.values);
-        self.copy::<64>("pools", self.memory.pools);
+        self.copy::<8>("words", &self.memory.words[..1]);
         self.update_stations();
     }
 
