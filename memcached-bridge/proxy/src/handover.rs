@@ -1,6 +1,6 @@
 //! One proxy takes clients over from another: how a pool changes under clients that stay connected.
 //!
-//! A [retired](Proxy::retire) proxy reads no further requests. Each client is offered by [`Action::HandOver`] as soon as
+//! A [retired](Proxy::retire) proxy reads no further requests. Each client is offered by [`Action::HandOver`](crate::Action::HandOver) as soon as
 //! everything it asked is answered; what it has sent besides goes along, so that its successor reads on where this one
 //! stopped. Nothing is asked twice, and nothing is lost.
 

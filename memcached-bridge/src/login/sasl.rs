@@ -1,6 +1,6 @@
 //! SASL (RFC 4422) with the one mechanism PLAIN (RFC 4616), as memcached 1.6.18 with Cyrus SASL answers.
 //!
-//! Without [`Credentials`](crate::login::credentials::Credentials) there is nothing to authenticate against, and the
+//! Without [`Credentials`] there is nothing to authenticate against, and the
 //! commands are unknown, as in a memcached without `-S`. With them a connection may only ask for the version and
 //! authenticate itself; anything else ends it.
 
