@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::time::Nanos;
@@ -16,12 +17,14 @@ use fabric_switch::{Functions, KernelError, KernelProgram, Packet, Station, proc
 use ipnet::{IpNet, Ipv4Net};
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
+use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Change;
-use memcached_bridge::packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
-use memcached_bridge::packet::kernel::{self, KernelPool, Memory, Plan};
-use memcached_bridge::packet::pool::{CacheLimits, NodeAddress, Pool, Probing, Server};
-use memcached_bridge::packet::{HELD_PACKETS, MemcachedSwitch, PoolState};
-use memcached_bridge::session;
+use memcached_bridge::members::Probing;
+use memcached_packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
+use memcached_packet::kernel::{self, KernelPool, Memory, Plan};
+use memcached_packet::pool::{NodeAddress, Pool, Server};
+use memcached_packet::{HELD_PACKETS, MemcachedSwitch, PoolState};
+use memcached_server::session;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::config::{self, Config};
@@ -109,6 +112,11 @@ impl Functions for PathPools {
             Box::new(EmbeddedServer::new(Arc::clone(pool), worker))
         };
         self.pools.iter().map(function).chain(self.embedded_pools.iter().map(embedded)).collect()
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        let embedded = self.embedded_pools.iter().map(|pool| pool.counters());
+        self.pools.iter().map(|pool| pool.counters()).chain(embedded).cloned().collect()
     }
 
     fn vlans(&self) -> Vec<u16> {

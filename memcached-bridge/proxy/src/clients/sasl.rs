@@ -1,0 +1,102 @@
+//! Clients that have to authenticate themselves: by SASL PLAIN if they speak binary, as at a memcached with `-S`, and otherwise by the
+//! text protocol's [`login`]. Before that, a connection answers `version` in binary and nothing else.
+
+use memcached_bridge::login;
+use memcached_bridge::login::credentials::Credentials;
+use memcached_bridge::login::{Attempt, sasl};
+use memcached_bridge::protocol::binary::{HEADER_LEN, Header, MAGIC_REQUEST, Reply, Status};
+use memcached_bridge::protocol::{Head, Protocol, Verb};
+
+use super::Clients;
+use super::client::{ClientId, Transmit};
+
+/// What becomes of the request at the front of a client's input.
+pub(crate) enum Checked {
+    /// It may be carried out.
+    Pass,
+    /// It was dealt with, and is so long; 0 if more of it has to come.
+    Done(usize),
+}
+
+impl Clients {
+    /// Answers what has to do with authentication, and refuses what has to wait for it.
+    pub(crate) fn check_authentication(
+        &mut self,
+        id: ClientId,
+        rest: &[u8],
+        sink: &mut dyn Transmit,
+    ) -> Checked {
+        let credentials = self.table[id].frontend.credentials.clone();
+        let Some(credentials) = credentials.as_deref() else { return Checked::Pass };
+        let client = &mut self.table[id];
+        if client.protocol == Some(Protocol::Text) {
+            return self.check_text_login(id, rest, credentials, sink);
+        }
+        if rest[0] != MAGIC_REQUEST {
+            return Checked::Pass;
+        }
+        let Some(header) = Header::parse(rest) else { return Checked::Done(0) };
+        if rest.len() < HEADER_LEN + header.prefix_len() {
+            return Checked::Done(0);
+        }
+        let reply = Reply::to(header.opcode, header.opaque);
+        let mut out = Vec::new();
+        if !client.sasl.admits(&header, Some(credentials)) {
+            reply.failed(Status::AuthFailure).render(&mut out);
+            self.reply(id, &out, sink);
+            self.end(id);
+            return Checked::Done(rest.len());
+        }
+        let Head::Complete { request, consumed: head, block } = Protocol::Binary.parse_head(rest) else {
+            return Checked::Pass;
+        };
+        if request.verb != Verb::Sasl {
+            return Checked::Pass;
+        }
+        let len = block.map_or(0, |block| block.wire_len());
+        if let Some(status) = block.and_then(|_| sasl::refuse(&header, len, Some(credentials))) {
+            client.swallow(len);
+            reply.failed(status).render(&mut out);
+            self.reply(id, &out, sink);
+            return Checked::Done(head);
+        }
+        let Some(message) = rest[head..].get(..len) else {
+            client.awaited = head + len;
+            return Checked::Done(0);
+        };
+        client.awaited = 0;
+        client.sasl.answer(reply, &rest[HEADER_LEN..head], message, Some(credentials), &mut out);
+        self.reply(id, &out, sink);
+        Checked::Done(head + len)
+    }
+
+    fn check_text_login(
+        &mut self,
+        id: ClientId,
+        rest: &[u8],
+        credentials: &Credentials,
+        sink: &mut dyn Transmit,
+    ) -> Checked {
+        let client = &mut self.table[id];
+        if client.sasl.is_authenticated() {
+            return Checked::Pass;
+        }
+        let mut out = Vec::new();
+        match login::answer(rest, credentials, &mut out) {
+            Attempt::Incomplete { least } => {
+                client.awaited = least;
+                Checked::Done(0)
+            }
+            Attempt::Answered { len, accepted } => {
+                client.awaited = 0;
+                client.sasl.logged_in(accepted);
+                self.reply(id, &out, sink);
+                Checked::Done(len)
+            }
+            Attempt::Garbage => {
+                self.end(id);
+                Checked::Done(rest.len())
+            }
+        }
+    }
+}

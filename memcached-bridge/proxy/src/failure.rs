@@ -1,0 +1,85 @@
+//! What a client is told when a server does not answer.
+
+use crate::binary;
+use crate::counters::Outcome;
+use crate::in_flight::Tag;
+
+/// Why a request has no reply of a server. Displays as the text behind `SERVER_ERROR`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("the server of this key cannot be reached")]
+    Unreachable,
+    #[error("the list of the pool's servers has not come yet")]
+    NoServers,
+    #[error("the server of this key did not answer in time")]
+    TimedOut,
+    #[error("the server of this key closed the connection")]
+    Closed,
+    #[error("the server of this key sent what is no reply")]
+    Garbled,
+    #[error("too many writes in flight")]
+    TooManyWrites,
+    #[error("other nodes have the key in their caches; try again")]
+    LeasedOut,
+    #[error("the servers' statistics are too long")]
+    StatsTooLong,
+    #[error("too few copies of this key can be written")]
+    TooFewCopies,
+    #[error("this client sends too many requests")]
+    ClientRate,
+    #[error("the pool gets too many requests")]
+    PoolRate,
+    #[error("object too large for cache")]
+    TooLarge,
+    #[error("too many flags")]
+    TooManyFlags,
+}
+
+/// The statuses `Temporary failure`, `Busy` and `Too large` of the binary protocol.
+const TEMPORARY_FAILURE: u16 = 0x86;
+const BUSY: u16 = 0x85;
+const TOO_LARGE: u16 = 0x03;
+
+impl Failure {
+    /// The line for a text client.
+    pub(crate) fn line(self) -> Vec<u8> {
+        format!("SERVER_ERROR {self}\r\n").into_bytes()
+    }
+
+    /// The reply in the client's protocol. Binary requests have a `tag`.
+    pub(crate) fn reply(self, tag: Option<Tag>) -> Vec<u8> {
+        let Some(tag) = tag else { return self.line() };
+        let mut reply = Vec::new();
+        binary::push_reply(&mut reply, tag, self.status(), b"", self.to_string().as_bytes());
+        reply
+    }
+
+    /// The status for a binary client.
+    fn status(self) -> u16 {
+        match self {
+            Failure::ClientRate | Failure::PoolRate => BUSY,
+            Failure::TooLarge => TOO_LARGE,
+            _ => TEMPORARY_FAILURE,
+        }
+    }
+
+    /// What is wrong with the server, for the log and the admin page.
+    pub(crate) fn of_server(self) -> &'static str {
+        match self {
+            Failure::TimedOut => "no answer in time",
+            Failure::Closed => "closes its connections",
+            Failure::Garbled => "sends what is no reply of memcached",
+            _ => "cannot be reached",
+        }
+    }
+
+    /// What it is counted as.
+    pub(crate) fn outcome(self) -> Outcome {
+        match self {
+            Failure::ClientRate | Failure::PoolRate | Failure::TooLarge | Failure::TooManyFlags => {
+                Outcome::Refused
+            }
+            _ => Outcome::Unavailable,
+        }
+    }
+}

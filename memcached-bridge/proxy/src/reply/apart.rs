@@ -1,0 +1,232 @@
+//! Connections to servers that are set apart, so that nobody waits behind replies that a client does not take.
+//!
+//! Clients share a server's connection, and replies come in the order of the requests. So a shared connection is never
+//! stopped for one client: what it does not take is held for it. Once a client has [`MAX_UNSENT`] bytes to take and more
+//! under way, its connection is set apart:
+//!
+//! 1. New requests go over another connection.
+//! 2. Reads of other clients that wait on this one are asked again on the other one.
+//! 3. Writes of other clients cannot be repeated. Until they are answered the connection is read on.
+//! 4. Then the connection is read as fast as its client takes the replies. If the client leaves, it is closed.
+//!
+//! A get of more than [`MAX_KEYS`] keys sets its connection apart at once if the reply will be long. The server's last reply to many
+//! keys tells how long its values are. A short reply is worth no connection: to open one costs more than a hundred short values.
+//! A get of fewer keys does the same if its reply will have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch the values of others twice.
+//!
+//! A connection on which all is answered is used again. While [`MAX_APART`] connections are set apart no other one is: it
+//! is read on, and [`MAX_HELD_REPLIES`] bounds what is held.
+
+use std::time::Duration;
+
+use crate::clients::Cut;
+use crate::clients::client::{ClientId, Flow};
+use crate::clients::gather::PartId;
+use crate::in_flight::{InFlight, MAX_REPEATS, Owner, Place};
+use crate::servers::backend::{Backend, BackendId, Role, ServerId};
+use crate::servers::server::FEW_KEYS;
+use crate::{MAX_KEYS, MAX_UNSENT, Proxy};
+
+/// Connections of a thread to one server that may be set apart at a time.
+const MAX_APART: usize = 128;
+/// Bytes of a reply that others are not to wait behind.
+const LONG_REPLY: usize = 128 << 10;
+/// How long a client may stand still when another one needs its connection.
+const MAX_STILL: Duration = Duration::from_secs(1);
+
+impl Proxy {
+    /// Stops reading a connection if the client of its reply has as much as it may, and nobody else waits.
+    pub(super) fn heed(&mut self, id: BackendId, front: &InFlight, len: usize, flow: Flow) {
+        match flow {
+            Flow::Go => return,
+            Flow::Gone => return self.waste(id, len),
+            Flow::Full | Flow::EarlyAndMuch | Flow::BehindAnItem => {}
+        }
+        let Some((client, place)) = self.asker(front.owner) else { return };
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        // What the reply waits for may come on the same connection.
+        if flow == Flow::BehindAnItem && self.has_another_part(backend, front.owner) {
+            return;
+        }
+        let is_mine = |entry: &InFlight| self.asker(entry.owner).is_some_and(|(other, _)| other == client);
+        if !backend.in_flight.iter().any(is_mine) {
+            return;
+        }
+        self.move_apart(id, client);
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        let is_shared = matches!(backend.role, Role::Shared { .. }) && !backend.is_apart;
+        if is_shared || backend.in_flight.iter().any(|entry| self.is_awaited(entry, client, place)) {
+            return;
+        }
+        let counters = &mut self.servers.pools[usize::from(backend.server.pool)].counters;
+        counters.waits_for_clients += 1;
+        if let Some(backend) = self.servers.backends.get_mut(id) {
+            backend.paused_for = Some(client);
+        }
+        match (flow, front.owner) {
+            (Flow::BehindAnItem, Owner::Part(part)) => self.clients.gathers.hold_up(part, id),
+            _ => {
+                if let Some(client) = self.clients.get_mut(client) {
+                    client.holding_up.push((id, place));
+                }
+            }
+        }
+    }
+
+    /// Whether a connection has another part of the same reply on it.
+    fn has_another_part(&self, backend: &Backend, owner: Owner) -> bool {
+        let Owner::Part(part) = owner else { return false };
+        let part_of = |entry: &InFlight| match entry.owner {
+            Owner::Part(other) => Some(other),
+            Owner::Attempt(attempt) => match self.routes.attempt_owner(attempt) {
+                Some(Owner::Part(other)) => Some(other),
+                _ => None,
+            },
+            _ => None,
+        };
+        let is_another = |other: PartId| other.gather == part.gather && other.part != part.part;
+        backend.in_flight.iter().filter_map(part_of).any(is_another)
+    }
+
+    /// `len` bytes came for a client that is gone. If there are many, others need not wait for the rest.
+    fn waste(&mut self, id: BackendId, len: usize) {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        if backend.is_single_use {
+            self.servers.close(id);
+            return;
+        }
+        backend.wasted += len;
+        if backend.wasted >= MAX_UNSENT && !backend.in_flight.is_empty() {
+            self.move_apart(id, ClientId::default());
+            self.close_if_unused(id);
+        }
+    }
+
+    /// Closes a connection that was set apart if nobody waits for what is on it.
+    pub(super) fn close_if_unused(&mut self, id: BackendId) {
+        let nobody = (ClientId::default(), Place::default());
+        let is_unused = self.servers.backends.get(id).is_some_and(|backend| {
+            backend.is_apart
+                && !backend.in_flight.iter().any(|entry| self.is_awaited(entry, nobody.0, nobody.1))
+        });
+        let Some(backend) = is_unused.then(|| self.servers.close(id)).flatten() else { return };
+        for entry in &backend.in_flight {
+            match entry.owner {
+                Owner::Part(part) => self.clients.gathers.forget(part.gather, &mut self.clients.commons),
+                Owner::Attempt(attempt) => _ = self.routes.forget_attempt(&mut self.servers, attempt),
+                _ => {}
+            }
+        }
+    }
+
+    /// Sets a shared connection apart for `client`, whose replies are many, and has others go on without it.
+    fn move_apart(&mut self, id: BackendId, client: ClientId) {
+        if self.leave_lane(id) {
+            self.move_reads(id, client);
+            self.mark_clients(id);
+        }
+    }
+
+    /// Sets a shared connection apart if a long reply will come on it, to its newest request, which is for so many `keys`. What is on it
+    /// comes before that.
+    pub(crate) fn set_apart_if_long(&mut self, id: BackendId, keys: u32) {
+        let Some(server) = self.servers.backends.get(id).map(|backend| backend.server) else { return };
+        let expected = self.servers.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
+        let is_long = match keys {
+            ..=FEW_KEYS => false,
+            _ if keys <= MAX_KEYS => expected.is_some_and(|len| len >= MAX_UNSENT),
+            _ => expected.is_none_or(|len| len >= LONG_REPLY),
+        };
+        if is_long && self.leave_lane(id) {
+            self.mark_clients(id);
+        }
+    }
+
+    /// Takes a shared connection out of its lane: the next request begins another one. `false` if it is in none, or too many
+    /// have left theirs.
+    fn leave_lane(&mut self, id: BackendId) -> bool {
+        let Some(backend) = self.servers.backends.get(id) else { return false };
+        let server = backend.server;
+        if backend.is_apart || !matches!(backend.role, Role::Shared { .. }) {
+            return false;
+        }
+        if self.servers.server_mut(server).apart.len() >= MAX_APART {
+            // Its connection is free when that is settled.
+            self.cut_slowest(server);
+            return false;
+        }
+        let seen = self.servers.server_mut(server);
+        seen.forget(id);
+        seen.apart.push(id);
+        if let Some(backend) = self.servers.backends.get_mut(id) {
+            backend.is_apart = true;
+            self.servers.woken.extend(backend.waiting.drain(..));
+        }
+        self.servers.pools[usize::from(server.pool)].counters.set_apart += 1;
+        true
+    }
+
+    /// Asks reads on a connection again over the next one of its lane, except those of `slow`. A client with anything else on
+    /// the connection keeps its reads there, too, so that its requests are carried out in order.
+    fn move_reads(&mut self, id: BackendId, slow: ClientId) {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.servers.now);
+        from.outgoing = std::mem::take(&mut backend.outgoing);
+        let mut in_flight = std::mem::take(&mut backend.in_flight);
+        let client_of = |entry: &InFlight| self.asker(entry.owner).map(|(client, _)| client);
+        let clients: Vec<Option<ClientId>> = in_flight.iter().map(client_of).collect();
+        // A write to copies may be repeated after a failure. Here it would come once more behind those of others.
+        let is_read = |entry: &InFlight| entry.repeatable && entry.verb.fetches();
+        let stays = |entry: &InFlight| entry.begun || !is_read(entry) || entry.repeats >= MAX_REPEATS;
+        let staying = in_flight.iter().zip(&clients).filter(|(entry, _)| stays(entry));
+        let mut staying: Vec<ClientId> = staying.filter_map(|(_, client)| *client).chain([slow]).collect();
+        staying.sort_unstable();
+        let mut start = 0;
+        for (entry, client) in in_flight.iter_mut().zip(clients) {
+            let begins = std::mem::replace(&mut start, entry.end);
+            let moves = client.is_some_and(|client| {
+                self.clients.table.contains_key(client) && staying.binary_search(&client).is_err()
+            });
+            if moves && self.servers.ask_again(&from, entry, begins) {
+                (entry.owner, entry.splits) = (Owner::Nobody, false);
+            }
+        }
+        if let Some(backend) = self.servers.backends.get_mut(id) {
+            (backend.outgoing, backend.in_flight) = (from.outgoing, in_flight);
+        }
+    }
+
+    /// Has the clients with requests on a connection wait for their replies before they go on over another one.
+    fn mark_clients(&mut self, id: BackendId) {
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        let clients = backend.in_flight.iter().filter_map(|entry| self.asker(entry.owner));
+        let clients: Vec<ClientId> = clients.map(|(client, _)| client).collect();
+        for client in clients {
+            if let Some(client) = self.clients.get_mut(client) {
+                client.is_apart = true;
+            }
+        }
+    }
+
+    /// Closes the client that has stood still for longest of those that a server's connections wait for, if that is long.
+    fn cut_slowest(&mut self, server: ServerId) {
+        let apart = self.servers.server_mut(server).apart.clone();
+        let paused = apart.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
+        let clients =
+            paused.filter_map(|id| Some((self.clients.get(id)?.progress.age(self.servers.now), id)));
+        if let Some((still, client)) = clients.max()
+            && still >= MAX_STILL
+        {
+            self.clients.cut(client, Some(Cut::Slow));
+        }
+    }
+
+    /// Whether the reply to a request must come though `client` does not take its reply at `place`: another client waits for
+    /// it, or it is that client's and comes before that place, or it tells the end of a write.
+    fn is_awaited(&self, entry: &InFlight, client: ClientId, place: Place) -> bool {
+        match self.asker(entry.owner) {
+            Some((other, before)) if other == client => before.is_before(place),
+            Some((other, _)) if self.clients.table.contains_key(other) => true,
+            _ => !entry.begun && !entry.repeatable && !matches!(entry.owner, Owner::Fill | Owner::Probe),
+        }
+    }
+}
