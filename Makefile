@@ -58,7 +58,7 @@ test: quick check ## Everything that a change must pass: `quick`, `check`, and a
 test-all: check ## The same with the long tests: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
 	@ops/setup test-all
 	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
-	ops/nextest $(TESTS) --all-features --ignore-default-filter
+	ops/nextest $(TESTS) --features cluster-tests/bench --ignore-default-filter
 	ops/linux-6.1
 
 check: setup-test ## Format, the linters of all languages, docs, licenses and bans.
@@ -93,7 +93,8 @@ bench-memcached: setup-bench ## Cost and latency of a middle box for clients ove
 	$(RELEASE)/bench-memcached $(if $(JSON),--json $(JSON))
 
 bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then beside etcd. JSON=FILE for scripts; NAMES=N for a larger one.
-	cargo build --release -p cluster-tests -p directory-simulation --features cluster-tests/etcd --bin bench-directory --bin simulate-directory
+	$(PROGRAMS) --features cluster-tests/etcd -p directory-simulation --bin simulate-directory
+	SEEDS=10000 $(RELEASE)/simulate-directory
 	$(RELEASE)/bench-directory $(if $(JSON),--json $(JSON)) $(if $(NAMES),--names $(NAMES))
 
 bench-fabric: setup-bench ## Files from a node beside nginx, iperf3 and fio, and the bytes between racks. JSON=FILE for scripts.

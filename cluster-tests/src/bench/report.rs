@@ -24,10 +24,14 @@ pub trait Report: Serialize {
     fn tables(&self) -> Vec<Table>;
 
     /// Plots of it, each with a short name.
-    fn charts(&self) -> Vec<(&'static str, BarChart)>;
+    fn charts(&self) -> Vec<(&'static str, BarChart)> {
+        Vec::new()
+    }
 
     /// What could not be measured, and why.
-    fn failures(&self) -> Vec<&str>;
+    fn failures(&self) -> Vec<&str> {
+        Vec::new()
+    }
 
     /// Everything as Markdown.
     fn to_markdown(&self) -> String {

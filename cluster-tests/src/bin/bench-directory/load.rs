@@ -1,120 +1,97 @@
-//! A closed loop: every client asks again as soon as it is answered.
+//! A closed loop: each client asks again as soon as it has its answer.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_tests::load::Measured;
-use cluster_tests::random::Random;
+use naming::space::hdfs_chunk;
+use naming::{Digest, Version};
+use naming_directory_client::client::Copy;
 use tokio::task::JoinSet;
 
-use crate::client::{Client, Freshness};
-use crate::entry::{CLUSTER, Entry};
-use crate::{Failure, Plan};
+use crate::Failure;
+use crate::system::Client;
 
-/// The names of a directory that are published so far.
-#[derive(Debug, Default)]
-pub(crate) struct Published(AtomicU64);
+/// Names of a batch. etcd takes no more in one transaction by default.
+pub(crate) const BATCH: u64 = 128;
+const WARM_UP: Duration = Duration::from_millis(500);
 
-impl Published {
-    /// The first `count` are.
-    pub(crate) fn after(count: u64) -> Self {
-        Self(AtomicU64::new(count))
-    }
-
-    /// New names, to be published.
-    pub(crate) fn next(&self, count: usize) -> Vec<Entry> {
-        Entry::several(CLUSTER, self.0.fetch_add(count as u64, Ordering::Relaxed), count)
-    }
-}
-
-/// What each client does again and again.
-#[derive(Clone, Debug)]
+/// The request that each client repeats.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Task {
-    /// Publishes so many new names at a time.
-    Publish { published: Arc<Published>, names: usize },
-    /// Asks for one of the first `known` names, which are published.
-    Resolve { known: u64, freshness: Freshness },
+    /// Publishes so many new names.
+    Publish(u64),
+    /// Asks for a known name, and checks the answer.
+    Resolve,
 }
 
-/// What was measured, and how long it took.
-#[derive(Debug)]
-pub(crate) struct Loaded {
-    /// Answers and their latencies.
-    pub(crate) measured: Measured,
-    /// What `gauge` rose by in the meantime.
-    pub(crate) rise: Duration,
+/// The names in a directory. Clones count together.
+#[derive(Clone)]
+pub(crate) struct Load {
+    /// Names that were published before the measurements.
+    known: u64,
+    next: Arc<AtomicU64>,
 }
 
-const WARM_UP: u8 = 0;
-const MEASURE: u8 = 1;
-const END: u8 = 2;
-
-/// Has every client do `task`. `gauge` is read before and after.
-///
-/// # Errors
-/// The first failure: no answer may fail.
-pub(crate) async fn run(
-    clients: &[Client],
-    task: &Task,
-    seed: u64,
-    plan: &Plan,
-    gauge: impl Fn() -> Duration,
-) -> Result<Loaded, Failure> {
-    let phase = Arc::new(AtomicU8::new(WARM_UP));
-    let mut workers = JoinSet::new();
-    for (client, number) in clients.iter().zip(0..) {
-        let random = Random::new(seed << 32 | number);
-        let worker = Worker { client: client.clone(), task: task.clone(), random };
-        workers.spawn(worker.run(Arc::clone(&phase)));
-    }
-    tokio::time::sleep(plan.warm_up).await;
-    let (began, before) = (Instant::now(), gauge());
-    phase.store(MEASURE, Ordering::Relaxed);
-    tokio::time::sleep(plan.measure).await;
-    phase.store(END, Ordering::Relaxed);
-    let (elapsed, rise) = (began.elapsed(), gauge().saturating_sub(before));
-    let mut measured = Measured::new();
-    while let Some(done) = workers.join_next().await {
-        measured.merge(&done??);
-    }
-    measured.elapsed = elapsed;
-    if measured.replies == 0 {
-        return Err(format!("no answer within {elapsed:?}").into());
-    }
-    Ok(Loaded { measured, rise })
-}
-
-struct Worker {
-    client: Client,
-    task: Task,
-    random: Random,
-}
-
-impl Worker {
-    async fn run(mut self, phase: Arc<AtomicU8>) -> Result<Measured, Failure> {
-        let mut measured = Measured::new();
-        loop {
-            let began = Instant::now();
-            self.step().await?;
-            match phase.load(Ordering::Relaxed) {
-                WARM_UP => {}
-                MEASURE => measured.record(began.elapsed()),
-                _ => return Ok(measured),
-            }
+impl Load {
+    /// Publishes the first names.
+    pub(crate) async fn fill(clients: &[impl Client], known: u64) -> Result<Self, Failure> {
+        let mut tasks = JoinSet::new();
+        for (client, first) in clients.iter().cloned().zip(0..) {
+            let indices = (first..known).step_by(clients.len());
+            tasks.spawn(async move {
+                for index in indices {
+                    client.publish(vec![copy(index)]).await?;
+                }
+                Ok(())
+            });
         }
+        tasks.join_all().await.into_iter().collect::<Result<(), Failure>>()?;
+        Ok(Self { known, next: Arc::new(known.into()) })
     }
 
-    async fn step(&mut self) -> Result<(), Failure> {
-        match &self.task {
-            Task::Publish { published, names } => self.client.publish(&published.next(*names)).await,
-            Task::Resolve { known, freshness } => {
-                let entry = Entry::of(CLUSTER, self.random.next() % known);
-                match self.client.resolve(&entry.name, *freshness).await? {
-                    Some(digest) if digest == entry.digest => Ok(()),
-                    other => Err(format!("{} is {:?}, and was {}", entry.name, other, entry.digest).into()),
+    /// Returns the names that all clients together publish or resolve in a second.
+    pub(crate) async fn run(
+        &self,
+        clients: impl Iterator<Item = &impl Client>,
+        task: Task,
+        time: Duration,
+    ) -> Result<f64, Failure> {
+        let start = Instant::now() + WARM_UP;
+        let repeat = |load: Self, client| async move {
+            let mut names = 0;
+            while Instant::now() < start + time {
+                let done = load.ask(&client, task).await?;
+                names += if (start..start + time).contains(&Instant::now()) { done } else { 0 };
+            }
+            Ok(names)
+        };
+        let tasks: JoinSet<_> = clients.map(|client| repeat(self.clone(), client.clone())).collect();
+        Ok(tasks.join_all().await.into_iter().sum::<Result<u64, Failure>>()? as f64 / time.as_secs_f64())
+    }
+
+    /// Sends one request. Returns the number of its names.
+    pub(crate) async fn ask(&self, client: &impl Client, task: Task) -> Result<u64, Failure> {
+        match task {
+            Task::Publish(names) => {
+                let first = self.next.fetch_add(names, Ordering::Relaxed);
+                client.publish((first..first + names).map(copy).collect()).await.map(|()| names)
+            }
+            Task::Resolve => {
+                let Copy { name, digest, .. } = copy(fastrand::u64(..self.known));
+                match client.resolve(&name).await? {
+                    Some(answer) if answer == digest => Ok(1),
+                    other => Err(format!("{name} is {other:?}, and was {digest}").into()),
                 }
             }
         }
     }
+}
+
+/// Returns a chunk of an HDFS block, such as `/hdfs/c1/BP-1/1073741824/v=1001/seg=0`.
+fn copy(index: u64) -> Copy {
+    let (block, chunk) = (index / 64, index % 64);
+    let name =
+        hdfs_chunk("c1", "BP-1", (1 << 30) + block, Version(1001 + block), chunk).expect("a short name");
+    Copy { name, digest: Digest::of(&index.to_le_bytes()), length: 1 << 20 }
 }

@@ -268,8 +268,4 @@ impl report::Report for Report {
         };
         if chart.groups.is_empty() { Vec::new() } else { vec![("spine", chart)] }
     }
-
-    fn failures(&self) -> Vec<&str> {
-        Vec::new()
-    }
 }

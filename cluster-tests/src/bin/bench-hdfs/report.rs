@@ -210,8 +210,4 @@ impl report::Report for Report {
         };
         vec![("jobs", chart)]
     }
-
-    fn failures(&self) -> Vec<&str> {
-        Vec::new()
-    }
 }

@@ -170,8 +170,4 @@ impl report::Report for Report {
     fn charts(&self) -> Vec<(&'static str, BarChart)> {
         Vec::new()
     }
-
-    fn failures(&self) -> Vec<&str> {
-        Vec::new()
-    }
 }

@@ -26,7 +26,7 @@ pub struct Settings {
     pub split_names: u64,
     /// Whether balancers may place replicas on this node.
     pub accepts: bool,
-    /// Whether a client may register nodes and publish copies in the name of other nodes. Only tests and benchmarks do.
+    /// Whether a client may register nodes and publish copies in the name of other nodes. Only tests do.
     pub trusts_clients: bool,
     /// The time without a message after which an empty replica is removed.
     pub forget_empty_after: Duration,
