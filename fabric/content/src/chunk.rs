@@ -91,7 +91,12 @@ pub fn with_room(len: usize, appendix: usize) -> BytesMut {
 
 /// Makes a chunk to which exactly `len` bytes of data are to be appended.
 pub fn empty(len: usize) -> BytesMut {
-    let mut chunk = BytesMut::with_capacity(HEADER + len);
+    empty_with_appendix(len, 0)
+}
+
+/// The same with room for `appendix` bytes behind the data.
+pub fn empty_with_appendix(len: usize, appendix: usize) -> BytesMut {
+    let mut chunk = BytesMut::with_capacity(HEADER + len + appendix);
     chunk.extend_from_slice(&(len as u32).to_le_bytes());
     chunk
 }

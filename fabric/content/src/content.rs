@@ -242,7 +242,7 @@ impl Content {
 
     /// Begins to fetch a chunk that will be wanted soon. Until then it waits in the store, not with the reader.
     pub fn fetch_ahead(&self, name: Name, index: u64, origin: &Arc<dyn OriginObject>) -> Ahead {
-        let is_here = self.0.store.in_memory(name.as_name()).is_some();
+        let is_here = self.0.store.is_in_memory(name.as_name());
         let from = (!is_here).then(|| {
             let (fetch, _) = self.begin(&name, index, origin);
             tokio::spawn(async move { fetch.await.ok().map(|fetched| fetched.from) })

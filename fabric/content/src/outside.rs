@@ -10,6 +10,10 @@ use naming::{Digest, Name, NameRef, NodeId};
 pub trait Store: Send + Sync {
     /// Returns a chunk from memory.
     fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk>;
+    /// Whether a chunk is in memory. A store that counts uses does not count this one.
+    fn is_in_memory(&self, name: NameRef<'_>) -> bool {
+        self.in_memory(name).is_some()
+    }
     /// Returns a chunk from memory or disk. A damaged chunk is none.
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>>;
     /// Whether the chunk is certainly not here. `false` if the disk does not answer.
@@ -29,6 +33,10 @@ pub trait Store: Send + Sync {
 }
 
 impl Store for fabric_store::Store {
+    fn is_in_memory(&self, name: NameRef<'_>) -> bool {
+        Self::is_in_memory(self, name)
+    }
+
     fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {
         self.in_memory(name)
     }

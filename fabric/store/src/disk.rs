@@ -6,7 +6,7 @@
 //! |---|---|
 //! | three readers | [`Job`]s: reading chunks, and questions to the index |
 //! | writer | appends chunks to the open region |
-//! | eviction | empties the oldest regions |
+//! | eviction | empties regions, and has their hot chunks written again |
 //! | care | probes a bypassed disk, and reads all chunks slowly to find damage |
 
 use std::fs::File;
@@ -21,6 +21,7 @@ use std::time::Duration;
 use naming::{Name, NameRef};
 use tokio::sync::{oneshot, watch};
 
+use crate::policy::History;
 use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
 
@@ -248,7 +249,7 @@ impl Disk {
 
 impl Running {
     /// Starts the threads.
-    pub(crate) fn start(disk: Disk) -> io::Result<Self> {
+    pub(crate) fn start(disk: Disk, history: Arc<History>) -> io::Result<Self> {
         let (disk, threads) = (Arc::new(disk), watch::Sender::new(()));
         let (jobs, waiting) = mpsc::sync_channel(MAX_JOBS);
         let running = Self { disk, jobs: Mutex::new(Some(jobs)), threads };
@@ -258,7 +259,7 @@ impl Running {
             running.spawn("store-read", move |disk| work(disk, &waiting))?;
         }
         running.spawn("store-write", write::run)?;
-        running.spawn("store-evict", eviction::run)?;
+        running.spawn("store-evict", move |disk| eviction::run(disk, &history))?;
         running.spawn("store-care", care::run)?;
         Ok(running)
     }

@@ -12,6 +12,7 @@
 //! | `chunk` | [`Chunk`], and where it is kept |
 //! | `settings`, `status` | what can be set, and what can be observed |
 //! | [`space`] | allocates files |
+//! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
 //! | `disk` | the chunks on disk: threads, and what they share |
 //! | `disk::file` | the file of regions, and the trait for disks |
@@ -26,6 +27,7 @@ mod chunk;
 mod disk;
 mod late;
 mod memory;
+mod policy;
 mod settings;
 pub mod space;
 mod status;
@@ -37,4 +39,4 @@ pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
 pub use disk::Leaving;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};
-pub use store::Store;
+pub use store::{Prefetching, Store};

@@ -1,63 +1,92 @@
-//! The chunks in memory: S3-FIFO by bytes, from `quick_cache`.
+//! The chunks in memory.
 
-use std::hash::RandomState;
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use naming::{Name, NameRef};
-use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::Chunk;
+use crate::policy::{Key, Ranking, Use};
 
 /// The memory that an entry takes beside its name and its content, roughly.
 const OVERHEAD: u64 = 200;
-/// The usual length of a chunk. Decides into how many parts, each with its own lock, the cache is cut.
-const USUAL_CHUNK: u64 = 1 << 20;
+/// Parts of the table. Each has its own lock.
+const SHARDS: usize = 32;
 
-pub(crate) struct Memory(Cache<Name, Chunk, ByBytes, RandomState>);
+/// Two names with the same key replace each other.
+type Shard = HashMap<Key, (Name, Chunk)>;
 
-#[derive(Clone)]
-struct ByBytes;
-
-impl Weighter<Name, Chunk> for ByBytes {
-    fn weight(&self, name: &Name, chunk: &Chunk) -> u64 {
-        name.as_bytes().len() as u64 + chunk.bytes.len() as u64 + OVERHEAD
-    }
+pub(crate) struct Memory {
+    shards: [RwLock<Shard>; SHARDS],
+    /// Has the same keys as the shards. It is locked before a shard is changed.
+    ranking: Mutex<Ranking>,
 }
 
 impl Memory {
     pub(crate) fn new(capacity: u64) -> Self {
-        let chunks = usize::try_from(capacity / USUAL_CHUNK).unwrap_or(usize::MAX);
-        let options =
-            OptionsBuilder::new().weight_capacity(capacity).estimated_items_capacity(chunks).build();
-        let options = options.unwrap_or_else(|problem| unreachable!("the options are complete: {problem}"));
-        Self(Cache::with_options(options, ByBytes, RandomState::new(), DefaultLifecycle::default()))
+        Self { shards: Default::default(), ranking: Mutex::new(Ranking::new(capacity)) }
     }
 
-    pub(crate) fn get(&self, name: NameRef<'_>) -> Option<Chunk> {
-        self.0.get(name.as_bytes())
+    /// Returns a chunk. That is no use of it: see [`touch`](Self::touch).
+    pub(crate) fn get(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
+        let shard = read(self.shard(key));
+        shard.get(&key).filter(|(found, _)| found.as_name() == name).map(|(_, chunk)| chunk.clone())
     }
 
-    pub(crate) fn put(&self, name: Name, chunk: Chunk) {
-        self.0.insert(name, chunk);
+    /// Notes a read, unless that would have to wait. A hot chunk is read again.
+    pub(crate) fn touch(&self, key: Key, used: Use) {
+        if let Ok(mut ranking) = self.ranking.try_lock() {
+            ranking.read(key, used);
+        }
     }
 
-    pub(crate) fn remove(&self, name: NameRef<'_>) {
-        self.0.remove(name.as_bytes());
+    pub(crate) fn put(&self, key: Key, name: Name, chunk: Chunk, used: Use) {
+        let bytes = name.as_bytes().len() as u64 + chunk.bytes.len() as u64 + OVERHEAD;
+        let mut ranking = self.ranking();
+        self.write(key).insert(key, (name, chunk));
+        let evicted = ranking.put(key, bytes, used).into_iter();
+        let evicted: Vec<_> = evicted.map(|key| self.write(key).remove(&key)).collect();
+        // The evicted chunks are freed outside the lock.
+        drop(ranking);
+        drop(evicted);
+    }
+
+    pub(crate) fn remove(&self, key: Key) {
+        let mut ranking = self.ranking();
+        ranking.remove(key);
+        self.write(key).remove(&key);
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = Name> {
-        self.0.iter().map(|(name, _)| name)
+        let names = |shard| read(shard).values().map(|(name, _)| name.clone()).collect::<Vec<_>>();
+        self.shards.iter().flat_map(names)
     }
 
     pub(crate) fn chunks(&self) -> u64 {
-        self.0.len() as u64
+        self.shards.iter().map(|shard| read(shard).len() as u64).sum()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.0.weight()
+        self.ranking().bytes()
     }
 
-    pub(crate) fn capacity(&self) -> u64 {
-        self.0.capacity()
+    pub(crate) fn passing_room(&self) -> u64 {
+        self.ranking().passing_room()
     }
+
+    fn ranking(&self) -> MutexGuard<'_, Ranking> {
+        self.ranking.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn shard(&self, key: Key) -> &RwLock<Shard> {
+        &self.shards[key.0 as usize % SHARDS]
+    }
+
+    fn write(&self, key: Key) -> RwLockWriteGuard<'_, Shard> {
+        self.shard(key).write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn read(shard: &RwLock<Shard>) -> RwLockReadGuard<'_, Shard> {
+    shard.read().unwrap_or_else(PoisonError::into_inner)
 }

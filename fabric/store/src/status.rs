@@ -82,7 +82,7 @@ counters! {
     written,
     /// Chunks that were not written, because the disk has them.
     equal,
-    /// Chunks that were written again, because they were read shortly before their region was to be used again.
+    /// Chunks that were written again, because they were hot when their region was emptied.
     rescued,
     /// Chunks that the disk could not take at once: it was behind, bypassed or failed. They are written later if they are still in memory.
     not_kept,

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::disk::{Change, Device, Disk, Running, Tuning, Why};
 use crate::late::Late;
 use crate::memory::Memory;
+use crate::policy::{History, Key, PASSING_PERCENT};
 use crate::status::Counting;
 use crate::{
     Chunk, DiskStatus, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Settings, Status, Stored, Tier,
@@ -26,9 +27,18 @@ const POLL: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
+/// A prefetch that is under way: see [`Store::prefetching`].
+#[must_use]
+pub struct Prefetching {
+    _count: Arc<()>,
+}
+
 struct Inner {
     settings: Settings,
     memory: Memory,
+    history: Arc<History>,
+    /// Each prefetch holds a clone.
+    prefetches: Arc<()>,
     late: Late,
     /// `None` without a disk, or without space on it.
     disk: Option<Running>,
@@ -52,18 +62,20 @@ impl Store {
         wrap: impl FnOnce(Box<dyn Device>) -> Box<dyn Device> + Send + 'static,
     ) -> Result<Self, OpenError> {
         let counting = Arc::new(Counting::default());
+        let capacity = settings.disk.as_ref().map_or(0, |disk| disk.capacity).max(settings.memory);
+        let history = Arc::new(History::new(capacity));
         let disk = match settings.disk.clone() {
             None => None,
             Some(disk) => {
                 let (reply, opened) = oneshot::channel();
-                let counting = Arc::clone(&counting);
+                let (counting, history) = (Arc::clone(&counting), Arc::clone(&history));
                 let failed = move |path, problem| OpenError::Io { path, problem };
                 let path = disk.path.clone();
                 // Takes a while if there are many chunks.
                 let open = move || {
                     let running = Disk::open(&disk, tuning, wrap, counting).and_then(|disk_or_none| {
                         disk_or_none
-                            .map(Running::start)
+                            .map(|disk| Running::start(disk, history))
                             .transpose()
                             .map_err(|problem| failed(disk.path, problem))
                     });
@@ -76,8 +88,8 @@ impl Store {
             }
         };
         let memory = Memory::new(settings.memory);
-        let (late, removals) = (Late::default(), AtomicU64::new(0));
-        let store = Arc::new(Inner { settings, memory, late, disk, counting, removals });
+        let (prefetches, late, removals) = (Arc::default(), Late::default(), AtomicU64::new(0));
+        let store = Arc::new(Inner { settings, memory, history, prefetches, late, disk, counting, removals });
         if store.disk.is_some() {
             tokio::spawn(catch_up(Arc::downgrade(&store)));
         }
@@ -86,14 +98,25 @@ impl Store {
 
     /// Returns a chunk that is in memory. Never waits.
     pub fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {
+        let key = Key::of(name);
+        let chunk = self.peek(key, name)?;
+        self.0.memory.touch(key, self.0.history.read(key, Tier::Memory));
+        self.0.counting.memory_hits.add(1);
+        Some(chunk)
+    }
+
+    /// Whether a chunk is in memory. Counts as no hit and no use.
+    pub fn is_in_memory(&self, name: NameRef<'_>) -> bool {
+        self.peek(Key::of(name), name).is_some()
+    }
+
+    fn peek(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
         let waiting = || match self.0.disk.as_ref()?.disk.queue.get(name)? {
             // It is on disk, or gone.
             Change::Put(_, Why::Hot) | Change::Remove => None,
             Change::Put(chunk, _) => Some(chunk),
         };
-        let chunk = self.0.memory.get(name).or_else(waiting)?;
-        self.0.counting.memory_hits.add(1);
-        Some(chunk)
+        self.0.memory.get(key, name).or_else(waiting)
     }
 
     /// Returns a chunk from memory or disk. What comes from disk was checked, and is in memory from then on.
@@ -103,16 +126,17 @@ impl Store {
         }
         let removals = self.0.removals.load(Ordering::SeqCst);
         let found = self.read(name).await;
-        let Inner { memory, counting, .. } = &*self.0;
+        let Inner { memory, history, counting, .. } = &*self.0;
         let Some(chunk) = found else {
             counting.misses.add(1);
             return None;
         };
         counting.disk_hits.add(1);
-        memory.put(name.to_name(), chunk.clone());
+        let key = Key::of(name);
+        memory.put(key, name.to_name(), chunk.clone(), history.read(key, Tier::Disk));
         if self.0.removals.load(Ordering::SeqCst) != removals {
             // It may have been this chunk.
-            memory.remove(name);
+            memory.remove(key);
         }
         Some((chunk, Tier::Disk))
     }
@@ -131,13 +155,13 @@ impl Store {
         self.look_up(name).await == Some(false)
     }
 
-    /// Whether the store certainly has a chunk. Does not read it.
+    /// Whether the store certainly has a chunk. Does not read it, and counts as no hit and no use.
     pub async fn has(&self, name: NameRef<'_>) -> bool {
         self.look_up(name).await == Some(true)
     }
 
     async fn look_up(&self, name: NameRef<'_>) -> Option<bool> {
-        if self.in_memory(name).is_some() {
+        if self.is_in_memory(name) {
             return Some(true);
         }
         let Some(running) = &self.0.disk else { return Some(false) };
@@ -159,7 +183,11 @@ impl Store {
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         let fits = chunk.bytes.len() <= MAX_CHUNK;
-        self.0.memory.put(name.clone(), chunk.clone());
+        let key = Key::of(name.as_name());
+        if Arc::strong_count(&self.0.prefetches) > 1 {
+            self.0.history.forget(key);
+        }
+        self.0.memory.put(key, name.clone(), chunk.clone(), self.0.history.put(key));
         if keep == Keep::Disk && !self.0.write(&name, chunk) {
             if fits {
                 self.0.late.add(name);
@@ -168,9 +196,23 @@ impl Store {
         }
     }
 
+    /// Takes all chunks for new ones until the result is dropped. A file that was evicted and is prefetched again would otherwise look
+    /// like a part of a loop, and leave early.
+    pub fn prefetching(&self) -> Prefetching {
+        Prefetching { _count: Arc::clone(&self.0.prefetches) }
+    }
+
+    /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted. Readers fetch no further ahead.
+    pub fn room_ahead(&self) -> u64 {
+        let disk = self.0.disk.as_ref().map_or(0, |running| running.disk.status().capacity);
+        self.0.memory.passing_room().max(disk / 100 * PASSING_PERCENT)
+    }
+
     /// Removes a chunk that is damaged or wrong.
     pub fn remove(&self, name: NameRef<'_>) {
-        self.0.memory.remove(name);
+        let key = Key::of(name);
+        self.0.history.forget(key);
+        self.0.memory.remove(key);
         let mut late = self.0.late.names();
         late.remove(name.as_bytes());
         if let Some(Running { disk, .. }) = &self.0.disk {
@@ -178,7 +220,7 @@ impl Store {
         }
         drop(late);
         self.0.removals.fetch_add(1, Ordering::SeqCst);
-        self.0.memory.remove(name);
+        self.0.memory.remove(key);
     }
 
     /// Removes all chunks whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
@@ -273,7 +315,7 @@ impl Store {
             DiskStatus { path: settings.path.clone(), ..status }
         });
         let memory =
-            MemoryStatus { capacity: memory.capacity(), bytes: memory.bytes(), chunks: memory.chunks() };
+            MemoryStatus { capacity: settings.memory, bytes: memory.bytes(), chunks: memory.chunks() };
         Status { memory, disk, counters: counting.read() }
     }
 
@@ -300,7 +342,7 @@ impl Inner {
         let mut late = self.late.names();
         while let Some(name) = late.pop_first() {
             // Others have left the memory.
-            if let Some(chunk) = self.memory.get(name.as_name())
+            if let Some(chunk) = self.memory.get(Key::of(name.as_name()), name.as_name())
                 && !self.write(&name, chunk)
             {
                 late.insert(name);

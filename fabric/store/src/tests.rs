@@ -123,7 +123,7 @@ fn chunk(number: usize) -> Chunk {
 async fn fill(store: &Store, numbers: impl IntoIterator<Item = usize>) {
     for number in numbers {
         store.put(name(number), chunk(number), Keep::Disk);
-        until(store, |_| store.in_memory(name(number).as_name()).is_none()).await;
+        until(store, |_| !store.is_in_memory(name(number).as_name())).await;
     }
 }
 
@@ -420,7 +420,7 @@ async fn a_disk_that_hangs_or_fails_is_bypassed_and_taken_back() {
         assert_eq!(store.status().counters.not_kept, kept + 1);
         faults.set(Fault::None);
         until(&store, |status| !is_bypassed(status)).await;
-        until(&store, |_| store.in_memory(name(9).as_name()).is_none()).await;
+        until(&store, |_| !store.is_in_memory(name(9).as_name())).await;
     }
     assert_eq!(get(&store, 1).await, Some(chunk(1)));
     assert!(store.lacks(name(99).as_name()).await);
@@ -500,13 +500,69 @@ async fn chunks_that_are_read_survive_eviction() {
     let names: Vec<Name> = (0..4).map(name).collect();
     store.mark_published(&names).await;
     for number in 4..100 {
-        fill(&store, [number]).await;
+        read_through(&store, number..number + 1).await;
         assert_eq!(get(&store, 2).await, Some(chunk(2)), "after {number}");
     }
     assert_eq!(get(&store, 3).await, None);
     assert!(store.status().counters.rescued > 1);
     let unpublished = store.unpublished(100).await;
     assert!(unpublished.iter().all(|stored| stored.name != name(2)), "it is published still");
+}
+
+/// Reads chunks, and puts those that are missing, no faster than the disk makes room. Returns the hits.
+async fn read_through(store: &Store, numbers: std::ops::Range<usize>) -> usize {
+    let (mut hits, content) = (0, chunk(0));
+    for name in numbers.map(name) {
+        if store.has(name.as_name()).await {
+            hits += 1;
+        } else {
+            store.put(name.clone(), content.clone(), Keep::Disk);
+            until(store, |status| status.disk.is_none() || !store.is_in_memory(name.as_name())).await;
+            until(store, |status| status.disk.as_ref().is_none_or(|disk| disk.free_regions >= 2)).await;
+        }
+        assert!(store.get(name.as_name()).await.is_some(), "{name} was just put");
+    }
+    hits
+}
+
+/// Returns a store on disk and one in memory, for 24 chunks each.
+async fn both_tiers(folder: &TempDir) -> [Store; 2] {
+    let memory = Store::open(Settings { memory: 23 << 20, disk: None }).await.unwrap();
+    [open(folder.path(), tuning()).await.0, memory]
+}
+
+#[tokio::test]
+async fn hot_chunks_outlive_a_scan() {
+    let folder = TempDir::new().unwrap();
+    for store in both_tiers(&folder).await {
+        // A whole region, and a part of the next.
+        for _ in 0..25 {
+            read_through(&store, 0..5).await;
+        }
+        read_through(&store, 100..140).await;
+        assert_eq!(read_through(&store, 0..5).await, 5);
+        assert!(store.status().counters.rescued <= 3, "the hot region is not copied");
+    }
+}
+
+#[tokio::test]
+async fn a_loop_over_more_than_fits_has_hits_in_its_second_run() {
+    let folder = TempDir::new().unwrap();
+    for store in both_tiers(&folder).await {
+        read_through(&store, 0..32).await;
+        let hits = read_through(&store, 0..32).await;
+        assert!(hits >= 12, "{hits} hits: {:?}", store.status());
+    }
+}
+
+#[tokio::test]
+async fn prefetched_chunks_stay_although_they_were_evicted_before() {
+    let store = Store::open(Settings { memory: 23 << 20, disk: None }).await.unwrap();
+    read_through(&store, 0..50).await;
+    assert_eq!(store.status().counters.memory_hits, 50);
+    let _prefetching = store.prefetching();
+    assert_eq!([read_through(&store, 0..20).await, read_through(&store, 0..20).await], [0, 20]);
+    assert_eq!(store.status().counters.memory_hits, 90, "`has` is no hit");
 }
 
 #[tokio::test]
@@ -584,11 +640,11 @@ async fn chunks_are_right_or_absent_whatever_happens() {
     for (number, chunk) in chunks.iter().enumerate().take(20) {
         let start = Instant::now();
         // A thread may still report an earlier fault.
-        until(&store, |_| store.in_memory(name(number).as_name()).is_none()).await;
+        until(&store, |_| !store.is_in_memory(name(number).as_name())).await;
         while get(&store, number).await.as_ref() != Some(chunk) {
             assert!(start.elapsed() < DEADLINE, "{number}: {:?}", store.status());
             store.put(name(number), chunk.clone(), Keep::Disk);
-            until(&store, |_| store.in_memory(name(number).as_name()).is_none()).await;
+            until(&store, |_| !store.is_in_memory(name(number).as_name())).await;
         }
     }
 }

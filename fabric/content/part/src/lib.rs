@@ -203,6 +203,11 @@ impl ContentPart {
         self.content.clone()
     }
 
+    /// Returns the store behind [`content`](Self::content).
+    pub fn store(&self) -> Store {
+        self.store.clone()
+    }
+
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let Some(calls) = self.calls.lock().unwrap_or_else(PoisonError::into_inner).take() else {
             return Ok(());

@@ -164,6 +164,7 @@ impl ContentPart {
         report: &mut Report,
         reports: &mpsc::Sender<Report>,
     ) -> Result<(), BoxError> {
+        let _prefetching = self.store.prefetching();
         let reply = self.open(order).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
         if reply.extensions().get::<FetchedFrom>().is_none() && length != Some(0) {

@@ -43,7 +43,7 @@ pub(crate) enum Why {
     New,
     /// Written in any case: what the disk has is wrong.
     Wrong,
-    /// Was read in an old region. Written again if it is still there.
+    /// Is hot, and its region is about to leave. Written again if it is still there, before other chunks and also if the queue is full.
     Hot,
 }
 
@@ -78,7 +78,7 @@ impl Queue {
             Some((_, Change::Remove | Change::Put(_, Why::Wrong))) => Why::Wrong,
             _ => why,
         };
-        let full = state.bytes + chunk.bytes.len() as u64 > MAX_BYTES;
+        let full = why != Why::Hot && state.bytes + chunk.bytes.len() as u64 > MAX_BYTES;
         !full && self.add(state, name, Change::Put(chunk, why))
     }
 
@@ -94,7 +94,10 @@ impl Queue {
         state.last += 1;
         let number = state.last;
         state.bytes += change.bytes();
-        state.order.push_back((number, name.clone()));
+        match change {
+            Change::Put(_, Why::Hot) => state.order.push_front((number, name.clone())),
+            _ => state.order.push_back((number, name.clone())),
+        }
         if let Some((_, former)) = state.changes.insert(name, (number, change)) {
             state.bytes -= former.bytes();
         }

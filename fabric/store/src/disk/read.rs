@@ -6,24 +6,15 @@ use naming::{Name, NameRef};
 
 use super::buffer::BLOCK;
 use super::row::Row;
-use super::{Disk, Why, file};
+use super::{Disk, file};
 use crate::{Chunk, MAX_CHUNK};
 
 impl Disk {
     /// Reads a chunk. Returns `None` if the disk does not have it, or if it was damaged.
-    ///
-    /// A chunk in an old region is written again, so that eviction does not run over what is in use.
     pub(crate) fn read(&self, name: NameRef<'_>) -> io::Result<Option<Chunk>> {
         let Some(row) = self.index.get(name)? else { return Ok(None) };
         let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
-        let chunk = self.read_checked(name, &row)?;
-        if let Some(chunk) = &chunk
-            && self.regions.is_old(row.region)
-        {
-            // If the queue is full, the chunk just leaves earlier.
-            self.queue.put(name.to_name(), chunk.clone(), Why::Hot);
-        }
-        Ok(chunk)
+        self.read_checked(name, &row)
     }
 
     /// Whether the disk has a chunk.

@@ -1,14 +1,11 @@
 //! The regions of the disk: which one is written, which are free, who reads. In memory only.
 //!
-//! A region is free, then open to the writer, then full. The oldest full regions leave: first their names are told,
+//! A region is free, then open to the writer, then full. Full regions leave in steps: first their names are told,
 //! then they are closed to readers, then they are free again.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::row::RegionId;
-
-/// A chunk that is read in the last eighth of its region's life is written again.
-const OLD: u64 = 8;
 
 pub(crate) struct Regions {
     table: Mutex<Table>,
@@ -132,29 +129,25 @@ impl Regions {
         self.table().of(region).is_some_and(|slot| matches!(slot.state, State::Open | State::Full))
     }
 
-    /// Whether the region stays, but not for long.
-    pub(crate) fn is_old(&self, region: RegionId) -> bool {
-        let mut table = self.table();
-        let age = table.next.saturating_sub(region.sequence);
-        // In regions that are filled before this one is emptied.
-        let life = (table.slots.len() - table.reserve()) as u64;
-        age > life - (life / OLD).max(1) && table.of(region).is_some_and(|slot| slot.state == State::Full)
+    /// Whether the writer has no region, and finds none until one is emptied.
+    pub(crate) fn are_exhausted(&self) -> bool {
+        !self.table().slots.iter().any(|slot| matches!(slot.state, State::Free | State::Open))
     }
 
-    /// Waits until fewer than two to four regions are free, and returns the oldest ones, to be emptied. Returns
-    /// `None` if the store is closed.
-    pub(crate) fn leave(&self) -> Option<Vec<RegionId>> {
+    /// Waits until fewer than two to four regions are free, and returns how many are missing. Returns `None` if the store is closed.
+    pub(crate) fn missing(&self) -> Option<usize> {
         let enough = |table: &mut Table| {
-            !table.stopped && (table.free() >= table.reserve() || table.oldest(1).is_empty())
+            !table.stopped && (table.free() >= table.reserve() || table.full().is_empty())
         };
-        let mut table = self.wait_while(enough);
-        if table.stopped {
-            return None;
+        let table = self.wait_while(enough);
+        (!table.stopped).then(|| table.reserve() - table.free())
+    }
+
+    /// Notes that the names of a full region are about to be told.
+    pub(crate) fn leave(&self, region: RegionId) {
+        if let Some(slot) = self.table().of(region).filter(|slot| slot.state == State::Full) {
+            slot.state = State::Leaving;
         }
-        let missing = table.reserve() - table.free();
-        let oldest = table.oldest(missing);
-        oldest.iter().for_each(|region| table.slots[region.slot as usize].state = State::Leaving);
-        Some(oldest)
     }
 
     /// Ends a [`leave`](Self::leave) that failed.
@@ -185,9 +178,9 @@ impl Regions {
         self.changed.notify_all();
     }
 
-    /// Returns all regions that the writer is done with.
+    /// Returns all regions that the writer is done with, the oldest first.
     pub(crate) fn full(&self) -> Vec<RegionId> {
-        self.table().oldest(usize::MAX)
+        self.table().full()
     }
 
     /// Lets nobody wait any more.
@@ -238,12 +231,11 @@ impl Table {
         (self.slots.len() / 8).clamp(2, 4)
     }
 
-    fn oldest(&self, count: usize) -> Vec<RegionId> {
+    fn full(&self) -> Vec<RegionId> {
         let full = self.slots.iter().enumerate().filter(|(_, slot)| slot.state == State::Full);
         let mut full: Vec<RegionId> =
             full.map(|(index, slot)| RegionId { slot: index as u32, sequence: slot.sequence }).collect();
         full.sort_unstable_by_key(|region| region.sequence);
-        full.truncate(count);
         full
     }
 }
@@ -272,12 +264,12 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_regions_leave_when_few_are_free() {
+    fn regions_leave_when_few_are_free() {
         let regions = Regions::new(8);
         let filled: Vec<RegionId> = (0..7).map(|_| full(&regions)).collect();
-        assert!(regions.is_old(filled[0]) && !regions.is_old(filled[6]));
-        let leaving = regions.leave().unwrap();
-        assert_eq!(leaving, filled[..1]);
+        assert_eq!(regions.missing(), Some(1));
+        let leaving = [filled[0]];
+        regions.leave(filled[0]);
         assert!(!regions.stays(filled[0]) && regions.stays(filled[1]));
         assert!(regions.read(filled[0]).is_some(), "it is read until it is closed");
         assert!(regions.close(&leaving) && regions.read(filled[0]).is_none());
@@ -287,7 +279,7 @@ mod tests {
         assert_eq!((next.slot, next.sequence), (filled[0].slot, 8));
         assert!(regions.read(filled[0]).is_none(), "the slot has another region now");
         regions.stop();
-        assert_eq!((regions.leave(), full(&regions).sequence, regions.open()), (None, 9, None));
+        assert_eq!((regions.missing(), full(&regions).sequence, regions.open()), (None, 9, None));
     }
 
     #[test]

@@ -1,0 +1,113 @@
+//! The order in which regions leave the disk.
+//!
+//! Regions take turns, the oldest first. A region that is mostly hot is spared and goes to the end of the line, which costs no write.
+//! The hot chunks of other regions are copied. A region of passing chunks leaves out of turn.
+
+use std::collections::{HashMap, HashSet};
+
+use super::history::{Record, Tick};
+use super::{HOT_PERCENT, History, Key, PASSING_PERCENT};
+
+/// Regions that are spared for one that leaves, at most. Each costs a look at the index, while the writer may wait.
+const MAX_SPARED: usize = 256;
+/// Regions that are searched for passing chunks at a time. As many can be filled between two evictions.
+const MAX_JUDGED: usize = 4;
+
+/// The number of a region, in the order in which regions were filled.
+type Sequence = u64;
+
+/// A chunk in a region.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Item {
+    pub(crate) key: Key,
+    /// The part of the region that it takes.
+    pub(crate) bytes: u64,
+}
+
+pub(crate) struct Rotation {
+    /// The length of a region in bytes.
+    region: u64,
+    /// For each spared region, the region behind which it stands in line.
+    spared: HashMap<Sequence, Sequence>,
+    /// The newest region that was searched for passing chunks.
+    judged: Sequence,
+    /// Counts comparisons, so that each is with another region.
+    samples: usize,
+}
+
+impl Rotation {
+    pub(crate) fn new(region: u64) -> Self {
+        Self { region, spared: HashMap::new(), judged: 0, samples: 0 }
+    }
+
+    /// Chooses the region that leaves. `full` is in ascending order, and `items` lists the chunks of a region.
+    pub(crate) fn choose<E>(
+        &mut self,
+        full: &[Sequence],
+        history: &History,
+        items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
+    ) -> Result<Option<Sequence>, E> {
+        self.spared.retain(|region, _| full.binary_search(region).is_ok());
+        let share = |percent| full.len() * percent as usize / 100;
+        // The newest regions wait for their readers.
+        let older = &full[..full.len().saturating_sub(share(PASSING_PERCENT).max(1))];
+        let mut line = older.to_vec();
+        line.sort_by_cached_key(|region| self.spared.get(region).map_or((*region, 0), |turn| (*turn, 1)));
+        let (Some(&first), Some(&newest)) = (line.first(), full.last()) else {
+            return Ok(full.first().copied());
+        };
+        if let Some(passing) = self.passing(older, first, history, &items)? {
+            return Ok(Some(passing));
+        }
+        for region in line.into_iter().take(MAX_SPARED) {
+            self.spared.remove(&region);
+            let (hot, is_hot) = self.hot(items(region)?, history);
+            if !is_hot || self.spared.len() >= share(HOT_PERCENT) {
+                return Ok(Some(region));
+            }
+            hot.iter().for_each(|item| history.charge(item.key));
+            self.spared.insert(region, newest);
+        }
+        Ok(Some(first))
+    }
+
+    /// Returns the chunks of a leaving region that are to be copied. A mostly hot region has none: it leaves because too much is hot.
+    pub(crate) fn survivors(&self, items: Vec<Item>, history: &History) -> HashSet<Key> {
+        let (hot, false) = self.hot(items, history) else { return HashSet::new() };
+        hot.iter().map(|item| item.key).inspect(|key| history.charge(*key)).collect()
+    }
+
+    /// Returns the hot chunks of a region, and whether they take most of it.
+    fn hot(&self, mut items: Vec<Item>, history: &History) -> (Vec<Item>, bool) {
+        items.retain(|item| history.record(item.key).credits > 0);
+        let is_most = items.iter().map(|item| item.bytes).sum::<u64>() > self.region / 2;
+        (items, is_most)
+    }
+
+    /// Returns a recent region whose chunks are mostly passing. The `first` region in line and a sample stand for all stored chunks.
+    fn passing<E>(
+        &mut self,
+        older: &[Sequence],
+        first: Sequence,
+        history: &History,
+        items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
+    ) -> Result<Option<Sequence>, E> {
+        let median = |region, tick: fn(Record) -> Tick| {
+            let mut ticks: Vec<_> =
+                items(region)?.iter().map(|item| tick(history.record(item.key))).collect();
+            ticks.sort_unstable();
+            Ok(ticks.get(ticks.len() / 2).copied().unwrap_or_default())
+        };
+        let judged = older.partition_point(|region| *region <= self.judged);
+        for &region in &older[judged.max(older.len().saturating_sub(MAX_JUDGED))..] {
+            self.judged = region;
+            self.samples += 1;
+            let before = median(region, |record| record.before_return().unwrap_or(Tick::MAX))?;
+            let is_used_since = |other| Ok(before < median(other, |record| record.last)?);
+            if is_used_since(first)? && is_used_since(older[self.samples % older.len()])? {
+                return Ok(Some(region));
+            }
+        }
+        Ok(None)
+    }
+}
