@@ -7,6 +7,8 @@
 //! |---|---|
 //! | [`rpc`] | calls to the NameNode: which ones have locations in their reply |
 //! | [`locations`] | adds the bridge to the locations of blocks |
+//! | [`placement`] | keeps the first replica of a new block on the writer's host |
+//! | [`web`] | WebHDFS: which reads the bridge can serve |
 //! | [`transfer`] | requests for blocks, replies and packets |
 //! | [`login`] | logins for block transfers |
 //! | [`protection`] | signs and encrypts what follows a login |
@@ -19,8 +21,10 @@ pub mod checksums;
 pub mod locations;
 pub mod login;
 pub mod message;
+pub mod placement;
 pub mod protection;
 pub mod proto;
 pub mod rpc;
 pub mod token;
 pub mod transfer;
+pub mod web;

@@ -1,7 +1,7 @@
 //! Adds the bridge to the locations of blocks.
 //!
-//! The bridge stands before the real replicas, which stay: clients go on with them if the bridge fails. It takes the host name
-//! and the rack of the first replica, so that schedulers see a host that they know.
+//! The bridge stands before the real replicas, which stay: clients go on with them if the bridge fails. It is a host of its own, so that
+//! no host counts twice where clients compute locality. A replica on the client's host takes the first place instead.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -29,14 +29,15 @@ pub struct Served {
 /// Appends a reply of the NameNode with the bridge, which serves blocks on `bridge`, as the first location of finalized
 /// blocks. Calls `served` for each.
 ///
-/// Unchanged are blocks that are still written, that have a replica on the client's own host, or that are erasure-coded.
+/// A block with a replica on the client's own host begins with that replica. The bridge is not added to such a block, nor to one that is
+/// still written or erasure-coded, nor to any if `bridge` is `None`.
 ///
 /// # Errors
 /// If the bytes are no such reply.
 pub fn add_bridge(
     reply: &[u8],
     path: &[u32],
-    bridge: SocketAddr,
+    bridge: Option<SocketAddr>,
     client: IpAddr,
     out: &mut Vec<u8>,
     served: &mut dyn FnMut(Served),
@@ -51,9 +52,12 @@ pub fn add_bridge(
         let written = written.map(|last| last.block.id);
         let mut change = |block: &[u8], out: &mut Vec<u8>| {
             let located = LocatedBlock::decode(block)?;
-            match replicas(&located, client).filter(|_| written != Some(located.block.id)) {
-                Some(replicas) => {
-                    add_location(block, bridge, out)?;
+            if let Some(own) = own_replica(&located, client) {
+                return begin_with(block, &located, own, None, out);
+            }
+            match bridge.zip(replicas(&located)).filter(|_| written != Some(located.block.id)) {
+                Some((bridge, replicas)) => {
+                    begin_with(block, &located, 0, Some(bridge), out)?;
                     let LocatedBlock { block, offset, token, .. } = located;
                     served(Served { block, offset, token, replicas });
                 }
@@ -68,53 +72,92 @@ pub fn add_bridge(
     })
 }
 
+/// Returns the blocks in a reply to `getBlockLocations` that the bridge can serve, in the order of the file.
+///
+/// # Errors
+/// If the bytes are no such reply.
+pub fn served(reply: &[u8]) -> Result<Vec<Served>, Malformed> {
+    let (mut blocks, nobody) = (Vec::new(), SocketAddr::from(([0; 4], 0)));
+    add_bridge(reply, &[1], Some(nobody), nobody.ip(), &mut Vec::new(), &mut |served| blocks.push(served))?;
+    // The last block may come twice.
+    blocks.dedup_by_key(|served| served.block.id);
+    Ok(blocks)
+}
+
+/// Returns the index of the replica on the client's host, if its DataNode is in service.
+fn own_replica(located: &LocatedBlock, client: IpAddr) -> Option<usize> {
+    let is_own = |node: &DataNode| node.id.address.parse() == Ok(client) && node.admin_state() == 0;
+    located.locations.iter().position(is_own).filter(|_| located.indices.is_none())
+}
+
 /// Returns the addresses of a block's replicas; `None` if the client reads it without the bridge.
-fn replicas(located: &LocatedBlock, client: IpAddr) -> Option<Vec<SocketAddr>> {
+fn replicas(located: &LocatedBlock) -> Option<Vec<SocketAddr>> {
     let address = |node: &DataNode| {
         let address = node.id.address.parse().ok()?;
         Some(SocketAddr::new(address, node.id.port.try_into().ok()?))
     };
     let replicas: Vec<SocketAddr> = located.locations.iter().filter_map(address).collect();
-    let is_served = !located.corrupt
-        && located.indices.is_none()
-        && !replicas.is_empty()
-        && replicas.iter().all(|replica| replica.ip() != client);
+    let is_served = !located.corrupt && located.indices.is_none() && !replicas.is_empty();
     is_served.then_some(replicas)
 }
 
-/// Appends a `LocatedBlock` with one more location in front. The lists that belong to the locations grow with them.
-fn add_location(block: &[u8], bridge: SocketAddr, out: &mut Vec<u8>) -> Result<(), Malformed> {
-    let mut seen = [false; 9];
+/// Appends a `LocatedBlock` whose location `first` is moved to the front. With a `bridge`, it stays, and the bridge stands in front as a
+/// copy of it. The lists that belong to the locations follow.
+fn begin_with(
+    block: &[u8],
+    located: &LocatedBlock,
+    first: usize,
+    bridge: Option<SocketAddr>,
+    out: &mut Vec<u8>,
+) -> Result<(), Malformed> {
+    let mut locations = Vec::new();
     for field in fields(block) {
         let field = field?;
-        let is_first = |seen: &mut [bool; 9]| !std::mem::replace(&mut seen[field.number as usize], true);
-        match (field.number, field.content) {
-            (3, Some(first)) if is_first(&mut seen) => {
-                let mut location = Vec::with_capacity(first.len() + 16);
-                change_at(first, &[1], &mut location, &mut |id, out| change_address(id, bridge, out))?;
-                put(3, &location, out);
-            }
-            // `isCached` and `storageTypes`, packed: each is one byte.
-            (6 | 7, Some(packed)) if is_first(&mut seen) => {
-                let longer = [packed.get(..1).unwrap_or_default(), packed].concat();
-                put(field.number, &longer, out);
-                continue;
-            }
-            // `isCached`, `storageTypes` and `storageIDs`
-            (6..=8, _) if is_first(&mut seen) => out.extend_from_slice(field.encoded),
-            _ => {}
+        match field.number {
+            3 => locations.extend(field.content),
+            6..=8 => {}
+            _ => out.extend_from_slice(field.encoded),
         }
-        out.extend_from_slice(field.encoded);
+    }
+    let others = (0..locations.len()).filter(|index| *index != first || bridge.is_some());
+    let mut is_cached = Vec::new();
+    for (index, bridge) in std::iter::once((first, bridge)).chain(others.map(|index| (index, None))) {
+        let location = locations.get(index).ok_or(Malformed::Short)?;
+        match bridge {
+            Some(bridge) => put(3, &as_bridge(location, located, bridge)?, out),
+            None => put(3, location, out),
+        }
+        is_cached
+            .extend(located.is_cached.get(index).map(|is_cached| u8::from(*is_cached && bridge.is_none())));
+        if let Some(kind) = located.storage_types.get(index) {
+            put_number(7, (*kind).into(), out);
+        }
+        if let Some(id) = located.storage_ids.get(index) {
+            put(8, if bridge.is_some() { UUID } else { id }.as_bytes(), out);
+        }
+    }
+    if !is_cached.is_empty() {
+        put(6, &is_cached, out);
     }
     Ok(())
 }
 
+/// Returns a copy of a location that leads to the bridge. Its host name is its address, unless a replica has that name.
+fn as_bridge(location: &[u8], located: &LocatedBlock, bridge: SocketAddr) -> Result<Vec<u8>, Malformed> {
+    let address = bridge.ip().to_string();
+    let host = if located.locations.iter().any(|node| node.id.host == address) { UUID } else { &address };
+    let mut changed = Vec::with_capacity(location.len() + 16);
+    change_at(location, &[1], &mut changed, &mut |id, out| change_address(id, bridge, host, out))?;
+    Ok(changed)
+}
+
 /// Appends a `DataNodeId` with the address of the bridge.
-fn change_address(id: &[u8], bridge: SocketAddr, out: &mut Vec<u8>) -> Result<(), Malformed> {
+fn change_address(id: &[u8], bridge: SocketAddr, host: &str, out: &mut Vec<u8>) -> Result<(), Malformed> {
     for field in fields(id) {
         let field = field?;
         match field.number {
             1 => put(1, bridge.ip().to_string().as_bytes(), out),
+            2 => put(2, host.as_bytes(), out),
             3 => put(3, UUID.as_bytes(), out),
             4 => put_number(4, bridge.port().into(), out),
             _ => out.extend_from_slice(field.encoded),

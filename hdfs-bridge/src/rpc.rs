@@ -7,17 +7,26 @@
 //! ```
 //! Each message in a frame has its length in front. The frames of a connection that is encrypted are of no known method, and pass.
 
+use std::net::IpAddr;
+
 use prost::Message as _;
 
-use crate::message::{Malformed, put_delimited, split_delimited};
+use crate::message::{Malformed, fields, put, put_delimited, put_number, split_delimited};
 use crate::proto::{
-    EncryptionKey, EncryptionKeyReply, LocateRequest, MethodHeader, ReplyHeader, RequestHeader,
+    EncryptionKey, EncryptionKeyReply, LocateRequest, MethodHeader, ReplyHeader, RequestHeader, StateReply,
 };
 
 /// Begins a connection without a login: version 9, service class 0.
 pub const PREAMBLE: &[u8; 7] = b"hrpc\x09\x00\x00";
 /// The protocol with the methods below. Others have methods of the same name.
 pub const CLIENT_PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
+/// Begins the field of a caller context that has the client's address.
+const CLIENT_IP: &str = "clientIp:";
+/// States of a NameNode.
+const ACTIVE: u32 = 1;
+const OBSERVER: u32 = 3;
+/// The error with which a NameNode without a standby refuses to tell its state.
+const NO_HA: &str = "HA for namenode is not enabled";
 
 /// A method whose frames are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +37,12 @@ pub enum Method {
     EncryptionKey,
     /// Its request has replicas that a client found to be corrupt.
     ReportBadBlocks,
+    /// Its reply has the status of a file that the client will write, in the field with this number.
+    Write(u32),
+    /// Its request asks for the DataNodes of a new block.
+    AddBlock,
+    /// Its reply says whether the NameNode is active.
+    State,
 }
 
 /// A call. It gets one reply.
@@ -50,6 +65,10 @@ impl Method {
             "getLocatedFileInfo" if arguments.needs_token() => Self::Locate(&[1, 12]),
             "getDataEncryptionKey" => Self::EncryptionKey,
             "reportBadBlocks" => Self::ReportBadBlocks,
+            "create" => Self::Write(1),
+            "append" => Self::Write(2),
+            "addBlock" => Self::AddBlock,
+            "getHAServiceState" => Self::State,
             _ => return None,
         })
     }
@@ -70,6 +89,53 @@ pub fn call(mut frame: &[u8]) -> Option<Call> {
         call.file = arguments.file;
     }
     Some(call)
+}
+
+/// Returns the start of a request with the client's address in its caller context, as Hadoop's router sends it. The NameNode believes
+/// it of the users in `dfs.namenode.ip-proxy-users`.
+///
+/// `None`: the request stays as it is, because its context is signed, has an address already, or cannot be read.
+pub fn with_client(mut frame: &[u8], client: IpAddr) -> Option<Vec<u8>> {
+    let header = split_delimited(&mut frame).ok()?;
+    let mut caller = RequestHeader::decode(header).ok()?.caller.unwrap_or_default();
+    if !caller.signature().is_empty() || caller.text.contains(CLIENT_IP) {
+        return None;
+    }
+    let comma = if caller.text.is_empty() { "" } else { "," };
+    caller.text += &format!("{comma}{CLIENT_IP}{client}");
+    let mut header = without(header, &[7]);
+    put(7, &caller.encode_to_vec(), &mut header);
+    let mut changed = Vec::with_capacity(header.len() + frame.len() + 2);
+    put_delimited(&header, &mut changed);
+    changed.extend_from_slice(frame);
+    Some(changed)
+}
+
+/// Returns a reply to `getHAServiceState` in which an active or only NameNode is an observer. `None`: the reply stays as it is.
+///
+/// Hadoop's `ObserverReadProxyProvider` sends reads to an observer, goes on without one, and keeps looking for one. So its clients return
+/// to a bridge that was away. Other providers stay with the NameNode that they failed over to.
+pub fn as_observer(mut frame: &[u8]) -> Option<Vec<u8>> {
+    let encoded = split_delimited(&mut frame).ok()?;
+    let header = ReplyHeader::decode(encoded).ok()?;
+    let is_active = match header.status {
+        0 => StateReply::decode_length_delimited(frame).ok()?.state == ACTIVE,
+        _ => header.message().starts_with(NO_HA),
+    };
+    is_active.then(|| {
+        // The status and the fields of an error give way to a success.
+        let (mut header, mut changed) = (without(encoded, &[2, 4, 5, 6]), Vec::new());
+        put_number(2, 0, &mut header);
+        put_delimited(&header, &mut changed);
+        put_delimited(&StateReply { state: OBSERVER }.encode_to_vec(), &mut changed);
+        changed
+    })
+}
+
+/// Returns a well-formed message without some of its fields.
+fn without(message: &[u8], numbers: &[u32]) -> Vec<u8> {
+    let others = fields(message).flatten().filter(|field| !numbers.contains(&field.number));
+    others.flat_map(|field| field.encoded).copied().collect()
 }
 
 /// Reads the start of a reply: the id of its call, and whether the call succeeded.
@@ -107,6 +173,7 @@ pub fn with_body(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::CallerContext;
 
     fn request(method: &str, protocol: &str) -> Vec<u8> {
         let mut frame =
@@ -125,7 +192,7 @@ mod tests {
             |name, protocol| call(&request(name, protocol)).map(|call| (call.id, call.method, call.file));
         let file = Some("/a".to_owned());
         assert_eq!(read("getBlockLocations", CLIENT_PROTOCOL), Some((7, Some(Method::Locate(&[1])), file)));
-        assert_eq!(read("addBlock", CLIENT_PROTOCOL), Some((7, None, None)));
+        assert_eq!(read("complete", CLIENT_PROTOCOL), Some((7, None, None)));
         assert_eq!(
             read("getListing", CLIENT_PROTOCOL),
             Some((7, None, None)),
@@ -134,6 +201,34 @@ mod tests {
         assert_eq!(read("getLocatedFileInfo", CLIENT_PROTOCOL), Some((7, None, None)), "no token is wanted");
         assert_eq!(read("getBlockLocations", "another.Protocol"), Some((7, None, None)));
         assert_eq!(call(b"\xff\xff\xff\xff\xff"), None);
+    }
+
+    #[test]
+    fn the_client_is_added_to_the_caller_context() {
+        let frame = |text: Option<&str>, signature: Option<&'static str>| {
+            let caller = text
+                .map(|text| CallerContext { text: text.to_owned(), signature: signature.map(Into::into) });
+            let header = RequestHeader { call_id: 7, caller, ..RequestHeader::default() };
+            [header.encode_length_delimited_to_vec(), b"rest".to_vec()].concat()
+        };
+        let added = |text, signature| with_client(&frame(text, signature), [10, 0, 0, 9].into());
+        assert_eq!(added(None, None), Some(frame(Some("clientIp:10.0.0.9"), None)));
+        assert_eq!(added(Some("CLI"), None), Some(frame(Some("CLI,clientIp:10.0.0.9"), None)));
+        assert_eq!(added(Some("clientIp:10.0.0.1"), None), None);
+        assert_eq!(added(Some("CLI"), Some("signed")), None);
+    }
+
+    #[test]
+    fn only_an_active_or_only_namenode_becomes_an_observer() {
+        let header = |status, message: Option<&str>| {
+            ReplyHeader { call_id: 7, status, error: None, message: message.map(str::to_owned) }
+                .encode_length_delimited_to_vec()
+        };
+        let state = |state| [header(0, None), StateReply { state }.encode_length_delimited_to_vec()].concat();
+        assert_eq!(as_observer(&state(ACTIVE)), Some(state(OBSERVER)));
+        assert_eq!(as_observer(&header(1, Some(NO_HA))), Some(state(OBSERVER)));
+        assert_eq!(as_observer(&state(2)), None);
+        assert_eq!(as_observer(&header(1, Some("NameNode still not started"))), None);
     }
 
     #[test]

@@ -103,7 +103,9 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
         if let Some(content) = content {
             let content =
                 ContentPart::new(content, &config.node, directory.clone(), channels, interests, sampling)?;
-            parts.extend(hdfs.map(|hdfs| Arc::new(HdfsPart::new(hdfs, content.content())) as Arc<dyn Part>));
+            parts.extend(hdfs.map(|hdfs| {
+                Arc::new(HdfsPart::new(hdfs, content.content(), content.store())) as Arc<dyn Part>
+            }));
             parts.push(Arc::new(content));
         }
         parts.extend(directory.map(|directory| directory as Arc<dyn Part>));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use hdfs_bridge::locations::{add_bridge, without_bridge};
 use hdfs_bridge::proto::LocatedBlock;
-use hdfs_bridge::rpc;
+use hdfs_bridge::{placement, rpc, web};
 use libfuzzer_sys::fuzz_target;
 use prost::Message as _;
 
@@ -13,13 +13,20 @@ fuzz_target!(|data: &[u8]| {
     _ = rpc::call(data);
     _ = rpc::reply(data);
     _ = rpc::with_body(data, 2, without_bridge);
-    let (bridge, client) = (SocketAddr::from(([10, 0, 1, 254], 9866)), [10, 0, 1, 1].into());
+    let (bridge, client) = (Some(SocketAddr::from(([10, 0, 1, 254], 9866))), [10, 0, 1, 1].into());
+    _ = rpc::as_observer(data);
+    _ = placement::of_file(data, 1);
+    _ = placement::favor(data, client, |_| placement::Placement::AnyRack, &mut Vec::new());
+    if let Some(changed) = rpc::with_client(data, client) {
+        assert_eq!(rpc::call(&changed), rpc::call(data));
+    }
+    _ = web::Open::of_redirect(&String::from_utf8_lossy(data));
+    _ = web::pieces(data, 1..u64::MAX);
     for path in [&[1][..], &[1, 12], &[1, 1, 12]] {
-        let (mut changed, mut served) = (Vec::new(), 0);
-        if add_bridge(data, path, bridge, client, &mut changed, &mut |_| served += 1).is_err() {
+        let mut changed = Vec::new();
+        if add_bridge(data, path, bridge, client, &mut changed, &mut |_| {}).is_err() {
             continue;
         }
-        assert!(served > 0 || changed.len() <= data.len());
         assert!(add_bridge(&changed, path, bridge, client, &mut Vec::new(), &mut |_| {}).is_ok());
     }
     _ = LocatedBlock::decode(data);

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use node_part::limits::{Admission, Connections};
+use node_part::limits::Connections;
 use node_part::{Draining, listen};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+
+use crate::HdfsPart;
 
 /// Limits for calls and reads together. A job has some connections for each of its tasks.
 pub(crate) const CONNECTIONS: Connections = Connections { all: 8192, per_client: 2048, stall: STALL };
@@ -20,10 +22,10 @@ type Served = BoxFuture<'static, io::Result<()>>;
 
 /// Calls `serve` for each connection until the node drains, and then waits for those that are open.
 pub(crate) async fn accept(
-    admission: Arc<Admission>,
+    part: Arc<HdfsPart>,
     listener: TcpListener,
     mut draining: Draining,
-    serve: impl Fn(TcpStream, SocketAddr, Draining) -> Served,
+    serve: impl Fn(Arc<HdfsPart>, TcpStream, SocketAddr, Draining) -> Served,
 ) {
     let mut connections = JoinSet::new();
     loop {
@@ -32,10 +34,13 @@ pub(crate) async fn accept(
             Some(_) = connections.join_next() => continue,
             _ = draining.wait_for(|draining| *draining) => break,
         };
-        let Some(place) = admission.admit(&stream, client.ip()) else { continue };
+        let Some(place) = part.admission.admit(&stream, client.ip()) else {
+            part.note_refusal(client.ip());
+            continue;
+        };
         // Replies are small and awaited. Without this they are only slower.
         _ = stream.set_nodelay(true);
-        let served = serve(stream, client, draining.clone());
+        let served = serve(Arc::clone(&part), stream, client, draining.clone());
         connections.spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%client, %error, "a connection of an HDFS client ends");

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use fabric_content::{FetchedFrom, Object, OriginError};
-use hdfs_bridge::proto::{BlockHeader, ClientHeader};
+use fabric_content::{Object, OriginError};
+use futures_util::TryStreamExt as _;
 use naming::{Digest, Name};
 use quick_cache::sync::Cache;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::HdfsPart;
 use crate::blocks::Known;
@@ -23,6 +23,8 @@ use crate::reading::Reading;
 
 /// Blocks that are fetched ahead at a time. Others are not fetched ahead.
 const MAX_BLOCKS: usize = 16;
+/// How long a block that nobody reads keeps others from being fetched ahead.
+const UNREAD: Duration = Duration::from_secs(60);
 /// Clients with a finished block, and blocks that nobody has read yet, that are remembered.
 const MAX_REMEMBERED: usize = 10_000;
 
@@ -34,16 +36,25 @@ pub(crate) struct Reader {
     pub(crate) credentials: Option<Arc<Credentials>>,
 }
 
+/// A block that is fetched ahead, and waits for its reader.
+#[derive(Default)]
+struct Waiting {
+    fetched: AtomicU64,
+    read: Notify,
+}
+
 pub(crate) struct ReadAhead {
     /// Bytes a second. 0: nothing is fetched ahead.
     per_second: u64,
     /// When the bytes so far are within the limit.
     free: Mutex<Instant>,
-    running: Arc<Semaphore>,
+    running: Semaphore,
+    /// KiB for blocks that wait for their readers. More would be evicted before they are read, and fetched twice.
+    room: Semaphore,
     /// Readers and blocks that they read to the end.
     finished: Cache<Digest, ()>,
-    /// Blocks that were fetched ahead, and not read since, with the bytes that were fetched.
-    waiting: Cache<Name, Arc<AtomicU64>>,
+    /// Blocks that were fetched ahead, and not read since.
+    waiting: Cache<Name, Arc<Waiting>>,
     /// Bytes that were fetched ahead.
     pub(crate) fetched: AtomicU64,
     /// Bytes of blocks that were read then.
@@ -51,11 +62,14 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    pub(crate) fn new(per_second: u64) -> Self {
+    /// `room`: the bytes that the store takes before it may evict a new chunk.
+    pub(crate) fn new(per_second: u64, room: u64) -> Self {
         Self {
             per_second,
             free: Mutex::new(Instant::now()),
-            running: Arc::new(Semaphore::new(MAX_BLOCKS)),
+            running: Semaphore::new(MAX_BLOCKS),
+            // The other half is for the blocks that are read meanwhile.
+            room: Semaphore::new((room / 2 / 1024) as usize),
             finished: Cache::new(MAX_REMEMBERED),
             waiting: Cache::new(MAX_REMEMBERED),
             fetched: AtomicU64::new(0),
@@ -65,8 +79,9 @@ impl ReadAhead {
 
     /// Counts that a block is read, if it was fetched ahead.
     pub(crate) fn count_use(&self, block: &Object) {
-        if let Some((_, fetched)) = self.waiting.remove(&block.name) {
-            self.used.fetch_add(fetched.load(Ordering::Relaxed), Ordering::Relaxed);
+        if let Some((_, waiting)) = self.waiting.remove(&block.name) {
+            self.used.fetch_add(waiting.fetched.load(Ordering::Relaxed), Ordering::Relaxed);
+            waiting.read.notify_one();
         }
     }
 
@@ -95,46 +110,36 @@ pub(crate) fn follow(part: &Arc<HdfsPart>, known: &Known, reader: &Reader, read:
     let is_in_order =
         known.previous().is_some_and(|previous| ahead.finished.get(&finished(previous)).is_some());
     let Some(next) = known.next().filter(|_| is_in_order) else { return };
-    let Ok(place) = Arc::clone(&ahead.running).try_acquire_owned() else { return };
     let (part, reader) = (Arc::clone(part), reader.clone());
     tokio::spawn(async move {
         if let Err(error) = fetch_ahead(&part, next, &reader).await {
             tracing::debug!(%error, "a block is not fetched ahead");
         }
-        drop(place);
     });
 }
 
-async fn fetch_ahead(part: &HdfsPart, known: Known, reader: &Reader) -> Result<(), OriginError> {
-    let mut reading = read_all(part, known, reader)?;
-    let block = reading.object.name.clone();
-    // Other readers may have asked for it already. If its first chunk is here, most probably all of it is.
-    if part.ahead.waiting.get(&block).is_some() || reading.is_here().await {
+async fn fetch_ahead(part: &Arc<HdfsPart>, known: Known, reader: &Reader) -> Result<(), OriginError> {
+    let (ahead, length) = (&part.ahead, known.served().block.length());
+    let room = ahead.room.try_acquire_many(length.div_ceil(1024).try_into().unwrap_or(u32::MAX));
+    let (Ok(_room), Ok(running)) = (room, ahead.running.try_acquire()) else { return Ok(()) };
+    let reading = Reading::on_behalf(part, known, reader, 0..length)?;
+    let (block, waiting) = (&reading.object.name, Arc::<Waiting>::default());
+    // Other readers may have asked for it already.
+    if ahead.waiting.get(block).is_some() {
         return Ok(());
     }
-    let bytes = Arc::new(AtomicU64::new(0));
-    part.ahead.waiting.insert(block.clone(), Arc::clone(&bytes));
-    while let Some((index, fetched)) = reading.fetch_next().await.inspect_err(|_| {
-        part.ahead.waiting.remove(&block);
-    })? {
-        if let FetchedFrom::Node(_) | FetchedFrom::Origin = fetched.from {
-            let len = reading.object.chunk_len(index) as u64;
-            part.ahead.fetched.fetch_add(len, Ordering::Relaxed);
-            bytes.fetch_add(len, Ordering::Relaxed);
-            part.ahead.pace(len).await;
+    ahead.waiting.insert(block.clone(), Arc::clone(&waiting));
+    let mut chunks = reading.fill();
+    while let Some(fetched) = chunks.try_next().await.inspect_err(|_| _ = ahead.waiting.remove(block))? {
+        if fetched > 0 {
+            ahead.fetched.fetch_add(fetched, Ordering::Relaxed);
+            waiting.fetched.fetch_add(fetched, Ordering::Relaxed);
+            ahead.pace(fetched).await;
         }
     }
+    drop(running);
+    if waiting.fetched.load(Ordering::Relaxed) > 0 {
+        _ = timeout(UNREAD, waiting.read.notified()).await;
+    }
     Ok(())
-}
-
-/// Prepares to fetch a whole block for a client that has not asked for it.
-pub(crate) fn read_all<'p>(
-    part: &'p HdfsPart,
-    known: Known,
-    reader: &Reader,
-) -> Result<Reading<'p>, OriginError> {
-    let served = known.served();
-    let block = BlockHeader { block: served.block.clone(), token: Some(served.token.clone()) };
-    let (header, range) = (ClientHeader { block, client: reader.name.clone() }, 0..served.block.length());
-    Reading::new(part, known, header, reader.credentials.clone(), range).ok_or(OriginError::Gone)
 }

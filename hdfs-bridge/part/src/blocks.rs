@@ -18,6 +18,7 @@ use hdfs_bridge::proto::{Block, EncryptionKey, Token};
 use hdfs_bridge::token;
 use naming::Digest;
 use quick_cache::sync::Cache;
+use subtle::ConstantTimeEq as _;
 
 /// Blocks that are remembered, for each token of its own. Takes some 100 MB. Clients whose block was forgotten ask again.
 const MAX_BLOCKS: usize = 200_000;
@@ -81,8 +82,7 @@ impl Blocks {
         let known = self.blocks.get(&key(block, &token.identifier))?;
         let Served { block: found, token: right, .. } = known.served();
         let is_same = (&found.pool, found.id, found.generation) == (&block.pool, block.id, block.generation);
-        // Digests do not tell by the time that they take how much of a password is right.
-        let has_password = Digest::of(&right.password) == Digest::of(&token.password);
+        let has_password = bool::from(right.password.ct_eq(&token.password));
         (is_same && has_password && !is_over(token::expiry(&token.identifier))).then_some(known)
     }
 

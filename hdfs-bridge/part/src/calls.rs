@@ -1,17 +1,19 @@
 //! The proxy for a NameNode.
 //!
 //! Each connection of a client has its own to the NameNode, and frames pass in both directions as they come. So logins, retries
-//! and failover work as without the bridge. Only replies with locations are changed, and reports about corrupt blocks.
+//! and failover work as without the bridge. Each call gets the client's address. Beyond that, only the frames of a
+//! [`Method`] are changed.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdfs_bridge::locations::{add_bridge, without_bridge};
 use hdfs_bridge::message::Malformed;
+use hdfs_bridge::placement::{self, Placement};
 use hdfs_bridge::rpc::{self, Call, Method};
 use node_part::Draining;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
@@ -24,8 +26,6 @@ use crate::blocks::Located;
 
 /// How long a client may take for the first bytes of a connection.
 const PREAMBLE: Duration = Duration::from_secs(10);
-/// How long a NameNode may take to accept a connection. Clients then try the next one.
-const CONNECT: Duration = Duration::from_secs(5);
 /// Bytes of a frame in which its method is looked for.
 const HEAD: usize = 4 << 10;
 /// The longest reply that is changed. Longer ones pass as they are. The locations of 10,000 blocks take some 5 MB.
@@ -34,75 +34,51 @@ const MAX_REPLY: usize = 32 << 20;
 const LARGE: usize = 64 << 10;
 /// KiB for large replies that are changed at a time. Without room, replies pass as they are, and the clients read from DataNodes.
 pub(crate) const MAX_LARGE: usize = 256 << 10;
-/// The longest report of corrupt blocks that is changed.
-const MAX_REPORT: usize = 64 << 10;
+/// The longest request whose arguments are changed.
+const MAX_REQUEST: usize = 64 << 10;
 /// Calls of a connection whose replies are read. Clients have a few at a time.
 const MAX_CALLS: usize = 1024;
 /// Pause between two looks at the open calls of a node that drains.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A NameNode behind the bridge.
-#[derive(Clone)]
-pub(crate) struct NameNode {
-    /// Host and port.
-    pub(crate) address: String,
-    /// Whether it did not answer when it was last connected to. The log has each change once.
-    pub(crate) is_lost: Arc<AtomicBool>,
-    pub(crate) part: Arc<HdfsPart>,
-}
-
 /// A client's connection.
 struct Connection {
     part: Arc<HdfsPart>,
-    client: SocketAddr,
+    /// The address of the client's host, as the NameNode would see it.
+    client: IpAddr,
     /// Calls whose replies are to be read, by their id.
     calls: Mutex<HashMap<u32, Call>>,
     /// Calls without a reply so far.
     open: AtomicI64,
 }
 
-impl NameNode {
-    /// Serves a connection until one side ends it, or the node drains.
-    pub(crate) async fn proxy(
-        self,
-        mut client: TcpStream,
-        address: SocketAddr,
-        draining: Draining,
-    ) -> io::Result<()> {
-        let mut preamble = [0; 7];
-        timeout(PREAMBLE, client.read_exact(&mut preamble)).await??;
-        let mut server = self.connect().await?;
-        server.set_nodelay(true)?;
-        server.write_all(&preamble).await?;
-        if !preamble.starts_with(b"hrpc") {
-            // The NameNode knows what to say.
-            return copy_bidirectional(&mut client, &mut server).await.map(|_| ());
-        }
-        let connection =
-            Connection { part: self.part, client: address, calls: Mutex::default(), open: AtomicI64::new(0) };
-        let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
-        tokio::select! {
-            ended = connection.requests(BufReader::new(from_client), to_server) => ended,
-            ended = connection.replies(BufReader::new(from_server), to_client) => ended,
-            () = connection.drained(draining) => Ok(()),
-        }
+/// Serves a connection for the NameNode with this index, until one side ends it or the node drains.
+pub(crate) async fn proxy(
+    part: Arc<HdfsPart>,
+    namenode: usize,
+    mut client: TcpStream,
+    address: SocketAddr,
+    draining: Draining,
+) -> io::Result<()> {
+    let mut preamble = [0; 7];
+    timeout(PREAMBLE, client.read_exact(&mut preamble)).await??;
+    let mut server = part.connect(namenode).await.inspect_err(|_| {
+        part.counts.lost_namenodes.fetch_add(1, Ordering::Relaxed);
+    })?;
+    server.set_nodelay(true)?;
+    server.write_all(&preamble).await?;
+    if !preamble.starts_with(b"hrpc") {
+        // The NameNode knows what to say.
+        return copy_bidirectional(&mut client, &mut server).await.map(|_| ());
     }
-
-    async fn connect(&self) -> io::Result<TcpStream> {
-        let connected = timeout(CONNECT, TcpStream::connect(&self.address)).await;
-        let connected = connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
-        let was_lost = self.is_lost.swap(connected.is_err(), Ordering::Relaxed);
-        match &connected {
-            Ok(_) if was_lost => tracing::info!(namenode = %self.address, "a NameNode answers again"),
-            Ok(_) => {}
-            Err(error) => {
-                self.part.counts.lost_namenodes.fetch_add(1, Ordering::Relaxed);
-                if !was_lost {
-                    tracing::warn!(namenode = %self.address, %error, "a NameNode does not answer; clients try the next one");
-                }
-            }
-        }
-        connected
+    let host = address.ip().to_canonical();
+    let host = if host.is_loopback() { server.local_addr()?.ip() } else { host };
+    let connection = Connection { part, client: host, calls: Mutex::default(), open: AtomicI64::new(0) };
+    let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+    tokio::select! {
+        ended = connection.requests(BufReader::new(from_client), to_server) => ended,
+        ended = connection.replies(BufReader::new(from_server), to_client) => ended,
+        () = connection.drained(draining) => Ok(()),
     }
 }
 
@@ -121,13 +97,19 @@ impl Connection {
             if let Some(call) = rpc::call(frame.content()) {
                 self.open.fetch_add(1, Ordering::Relaxed);
                 match call.method {
-                    Some(Method::ReportBadBlocks) if frame.len <= MAX_REPORT => {
+                    Some(Method::ReportBadBlocks) if frame.len <= MAX_REQUEST => {
                         frame.finish(&mut from).await?;
                         frame.change(rpc::with_body(frame.content(), 2, without_bridge));
                     }
-                    Some(Method::Locate(_) | Method::EncryptionKey) => self.remember(call),
+                    Some(Method::AddBlock) if frame.len <= MAX_REQUEST => {
+                        frame.finish(&mut from).await?;
+                        frame.change(self.favor_writer(frame.content()));
+                    }
+                    Some(Method::Locate(_) | Method::EncryptionKey | Method::Write(_)) => self.remember(call),
+                    Some(Method::State) if self.part.config.as_observer => self.remember(call),
                     _ => {}
                 }
+                frame.replace(rpc::with_client(frame.content(), self.client));
             }
             frame.pass(&mut from, &mut to).await?;
         }
@@ -141,7 +123,9 @@ impl Connection {
             if reply.is_some_and(|(id, _)| i32::try_from(id).is_ok()) {
                 self.open.fetch_sub(1, Ordering::Relaxed);
             }
-            let call = reply.and_then(|(id, succeeded)| self.calls().remove(&id).filter(|_| succeeded));
+            let call = reply.and_then(|(id, succeeded)| {
+                self.calls().remove(&id).filter(|call| succeeded || call.method == Some(Method::State))
+            });
             let kib = if frame.len > LARGE { (frame.len >> 10) as u32 } else { 0 };
             // Held until the client has the reply, so that clients that take nothing cannot fill the memory.
             let room = self.part.large.try_acquire_many(kib);
@@ -152,6 +136,8 @@ impl Connection {
                         frame.change(self.add_bridge(frame.content(), path, call.file))
                     }
                     Some(Method::EncryptionKey) => self.note_key(frame.content()),
+                    Some(Method::Write(field)) => self.note_placement(frame.content(), field),
+                    Some(Method::State) => frame.replace(rpc::as_observer(frame.content())),
                     _ => {}
                 }
             }
@@ -163,13 +149,29 @@ impl Connection {
     /// Returns a reply with the bridge among the locations, and notes which blocks the client may read here.
     fn add_bridge(&self, frame: &[u8], path: &[u32], file: Option<String>) -> Result<Vec<u8>, Malformed> {
         let mut blocks = Vec::new();
-        let (bridge, client) = (self.part.config.data, self.client.ip().to_canonical());
+        let config = &self.part.config;
+        let bridge = config.paths.has(file.as_deref()).then_some(config.data);
         self.part.counts.located.fetch_add(1, Ordering::Relaxed);
         let changed = rpc::with_body(frame, 1, |reply, out| {
-            add_bridge(reply, path, bridge, client, out, &mut |served| blocks.push(served))
+            add_bridge(reply, path, bridge, self.client, out, &mut |served| blocks.push(served))
         })?;
         self.part.blocks.add(Located { file: file.map(Arc::from), blocks });
         Ok(changed)
+    }
+
+    /// Returns a request for a new block that asks for a replica on the client's host.
+    fn favor_writer(&self, frame: &[u8]) -> Result<Vec<u8>, Malformed> {
+        let of_file = |file| self.part.placements.get(&file).unwrap_or(Placement::Usual);
+        rpc::with_body(frame, 2, |arguments, out| placement::favor(arguments, self.client, of_file, out))
+    }
+
+    /// Notes a file whose blocks are not placed as usual.
+    fn note_placement(&self, frame: &[u8], field: u32) {
+        match placement::of_file(frame, field) {
+            Some((file, Placement::Usual)) => _ = self.part.placements.remove(&file),
+            Some((file, placement)) => self.part.placements.insert(file, placement),
+            None => {}
+        }
     }
 
     /// Notes a key with which the client will encrypt its reads.
@@ -226,17 +228,21 @@ impl Frame {
         from.read_exact(&mut self.bytes[read..]).await.map(|_| ())
     }
 
-    /// Takes on another content, unless there was an error.
+    /// Replaces the content that is read so far, unless there was an error.
     fn change(&mut self, content: Result<Vec<u8>, Malformed>) {
-        match content {
-            Ok(content) => {
-                self.len = content.len();
-                self.bytes.truncate(0);
-                self.bytes.extend((content.len() as u32).to_be_bytes());
-                self.bytes.extend(content);
-            }
-            Err(error) => tracing::warn!(%error, "a frame of HDFS cannot be read; it passes unchanged"),
-        }
+        let warn =
+            |error: &Malformed| tracing::warn!(%error, "a frame of HDFS cannot be read; it passes unchanged");
+        self.replace(content.inspect_err(warn).ok());
+    }
+
+    /// Replaces the content that is read so far, if there is another.
+    fn replace(&mut self, content: Option<Vec<u8>>) {
+        let Some(content) = content else { return };
+        self.len = self.len - self.content().len() + content.len();
+        self.bytes.clear();
+        // The NameNode refuses a frame of nearly 4 GiB with either length.
+        self.bytes.extend(u32::try_from(self.len).unwrap_or(u32::MAX).to_be_bytes());
+        self.bytes.extend(content);
     }
 
     /// Sends the frame on.

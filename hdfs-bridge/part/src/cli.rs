@@ -8,7 +8,7 @@ use node_part::admin::{Admin, say};
 use serde::Deserialize;
 
 use crate::prefetch::Progress;
-use crate::status::HdfsStatus;
+use crate::status::{HdfsStatus, NameNodeStatus};
 
 /// Options of `hdfs`.
 #[derive(Debug, Args)]
@@ -113,9 +113,20 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
         ("failed reads", status.failed_reads),
         ("corrupt replicas", status.corrupt_replicas),
         ("lost NameNodes", status.lost_namenodes),
+        ("over the limits", status.excess_connections),
     ] {
         if count > 0 {
             say(format_args!("  {name:<16} {count:>12}"));
+        }
+    }
+    if let Some(last) = status.last_refused {
+        let count = status.refused_clients;
+        say(format_args!("  refused clients  {count:>12}  the last was {last}: it is not in `clients`"));
+    }
+    for NameNodeStatus { address, error } in &status.namenodes {
+        match error {
+            Some(error) => say(format_args!("NameNode {address} does not answer: {error}")),
+            None => say(format_args!("NameNode {address} accepts connections")),
         }
     }
     if !status.files.is_empty() {

@@ -1,12 +1,19 @@
 //! `[hdfs]`.
 
+mod address;
+mod paths;
+
 use std::net::SocketAddr;
 
 use ipnet::IpNet;
 use node_part::config::values::{listen, loopback, networks, size};
-use node_part::config::{Document, Reader};
+use node_part::config::{Document, Located, Reader, Span};
+
+pub use paths::Paths;
 
 const NAMENODE: &str = "a host and a port, such as \"nn1.example:8020\"";
+/// The usual ports of a NameNode for HTTP and HTTPS, in Hadoop 3 and 2.
+const HTTP_PORTS: [u16; 4] = [9870, 9871, 50070, 50470];
 
 /// `[hdfs]`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +28,12 @@ pub struct Config {
     pub clients: Vec<IpNet>,
     /// Bytes a second for blocks that clients will probably read next. 0: none are fetched ahead.
     pub read_ahead: u64,
+    /// The files that are cached.
+    pub paths: Paths,
+    /// Whether the node tells clients that the active NameNode behind it is an observer.
+    pub as_observer: bool,
+    /// Address for WebHDFS.
+    pub web: Option<SocketAddr>,
 }
 
 /// A NameNode behind the bridge.
@@ -30,6 +43,8 @@ pub struct NameNode {
     pub address: String,
     /// Address of this node for calls to it.
     pub listen: SocketAddr,
+    /// Host and port of its HTTP server.
+    pub web: String,
 }
 
 impl Config {
@@ -50,20 +65,10 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
     if let Some(cluster) = cluster.as_ref().filter(|cluster| !(1..=64).contains(&cluster.value.len())) {
         table.error(&cluster.span, "`cluster` is empty or too long", "give 1 to 64 characters");
     }
-    let namenodes = table.parsed_list::<String>("namenodes", NAMENODE);
-    let namenodes = table.required("namenodes", "[\"nn1:8020\"]", namenodes);
-    if let Some(namenodes) = namenodes.as_ref().filter(|namenodes| namenodes.value.is_empty()) {
-        table.error(&namenodes.span, "`namenodes` is empty", format!("give {NAMENODE}"));
-    }
-    for namenode in namenodes.iter().flat_map(|namenodes| &namenodes.value) {
-        let port = namenode.value.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-        if port.and_then(|(_, port)| port.parse::<u16>().ok()).is_none() {
-            let message = format!("`{}` is no address of a NameNode", namenode.value);
-            table.error(&namenode.span, message, format!("give {NAMENODE}"));
-        }
-    }
     let mut calls = SocketAddr::from(([127, 0, 0, 1], 8020));
     let calls_span = listen(&mut table, &mut calls).unwrap_or_else(|| table.span.clone());
+    let web = table.parsed::<SocketAddr>("web", "an address and a port, such as \"10.0.1.254:9870\"");
+    let namenodes = namenodes(&mut table, calls, web.as_ref());
     let data = table.parsed::<SocketAddr>("data", "an address and a port, such as \"10.0.1.254:9866\"");
     if let Some(data) = data.as_ref().filter(|data| data.value.ip().is_unspecified()) {
         let message = format!("clients cannot connect to {}: the NameNode's replies name `data`", data.value);
@@ -73,23 +78,71 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
     let data = data.map_or(SocketAddr::from(([127, 0, 0, 1], 9866)), |data| data.value);
     let clients = networks(&mut table, "clients").map_or_else(loopback, |clients| clients.value);
     let read_ahead = size(&mut table, "read_ahead", 0..=u64::MAX).map_or(64 << 20, |bytes| bytes.value.0);
-    let config = table.finish_with(|_| {
-        let port = |index: usize| match calls.port() {
-            // Any free one.
-            0 => 0,
-            port => port.saturating_add(index as u16),
-        };
-        let listen = |index| SocketAddr::new(calls.ip(), port(index));
-        let namenodes = namenodes?.value.into_iter().enumerate();
-        let namenodes =
-            namenodes.map(|(index, address)| NameNode { address: address.value, listen: listen(index) });
-        Some(Config { cluster: cluster?.value, namenodes: namenodes.collect(), data, clients, read_ahead })
-    })?;
+    let paths = Paths::read(&mut table);
+    let as_observer = table.boolean("as_observer").is_none_or(|flag| flag.value);
+    table.finish();
+    if let Some(web) = &web {
+        document.listens("[hdfs] for WebHDFS", web.value, &web.span);
+        check_clients(document, "web", web.value, &web.span, &clients);
+    }
+    check_clients(document, "listen", calls, &calls_span, &clients);
+    if !calls.ip().is_loopback() && data.ip().is_loopback() {
+        let message = format!("clients on other machines reach `listen`, but not the blocks on {data}");
+        document.warn(&data_span, message, "set `data` to the address of this node that clients reach");
+    }
+    let (cluster, web) = (cluster?.value, web.map(|web| web.value));
+    let config =
+        Config { cluster, namenodes: namenodes?, data, clients, read_ahead, paths, as_observer, web };
     for namenode in &config.namenodes {
         document.listens(format!("[hdfs] for {}", namenode.address), namenode.listen, &calls_span);
     }
     document.listens("[hdfs] for blocks", config.data, &data_span);
     Some(config)
+}
+
+/// Warns if an address is for other machines, and none of them is allowed.
+fn check_clients(document: &Document<'_>, key: &str, address: SocketAddr, span: &Span, clients: &[IpNet]) {
+    if !address.ip().is_loopback() && clients.iter().all(|network| network.addr().is_loopback()) {
+        let message = format!("`{key}` is {address}, but `clients` allows no other machine");
+        document.warn(span, message, "add the networks of the clients, such as clients = [\"10.0.1.0/24\"]");
+    }
+}
+
+/// Reads `namenodes` and `web_namenodes`. `calls` and `web` are the node's own addresses.
+fn namenodes(
+    table: &mut Reader<'_, '_>,
+    calls: SocketAddr,
+    web: Option<&Located<SocketAddr>>,
+) -> Option<Vec<NameNode>> {
+    let servers =
+        table.parsed_list::<String>("web_namenodes", "a host and a port, such as \"nn1.example:9870\"");
+    let namenodes = table.parsed_list::<String>("namenodes", NAMENODE);
+    let Located { value: namenodes, span } = table.required("namenodes", "[\"nn1:8020\"]", namenodes)?;
+    if namenodes.is_empty() {
+        table.error(&span, "`namenodes` is empty", format!("give {NAMENODE}"));
+    }
+    if let Some(servers) = servers.as_ref().filter(|servers| servers.value.len() != namenodes.len()) {
+        let remedy = "give one address for each of `namenodes`, in the same order";
+        table.error(&servers.span, "`web_namenodes` does not match `namenodes`", remedy);
+    }
+    // Port 0 is any free one.
+    let port = |index: usize| if calls.port() == 0 { 0 } else { calls.port().saturating_add(index as u16) };
+    let listen = |index| SocketAddr::new(calls.ip(), port(index));
+    let own: Vec<SocketAddr> = (0..namenodes.len()).map(listen).chain(web.map(|web| web.value)).collect();
+    let namenode = |(index, given): (usize, &Located<String>)| {
+        let (host, port) = address::check(table, &given.value, &given.span, &own)?;
+        if HTTP_PORTS.contains(&port) {
+            let message = format!("{port} is usually the port of a NameNode for HTTP, not for calls");
+            table.warn(&given.span, message, "give the port of `dfs.namenode.rpc-address`, mostly 8020");
+        }
+        let server = servers.as_ref().and_then(|servers| servers.value.get(index));
+        let http = server.map_or_else(|| format!("{host}:{}", HTTP_PORTS[0]), |server| server.value.clone());
+        if let Some(span) = server.map(|server| &server.span).or(web.map(|web| &web.span)) {
+            address::check(table, &http, span, &own)?;
+        }
+        Some(NameNode { address: given.value.clone(), listen: listen(index), web: http })
+    };
+    Some(namenodes.iter().enumerate().filter_map(namenode).collect())
 }
 
 #[cfg(test)]
@@ -109,7 +162,7 @@ mod tests {
     #[test]
     fn each_namenode_has_a_port() {
         let text = "[content]\n[hdfs]\ncluster = \"c\"\nnamenodes = [\"nn1:8020\", \"nn2:9000\"]\n\
-            listen = \"10.0.0.1:8020\"\ndata = \"10.0.0.1:9866\"\n";
+            listen = \"10.0.0.1:8020\"\ndata = \"10.0.0.1:9866\"\nclients = [\"10.0.0.0/24\"]\n";
         let (config, problems) = read(text);
         assert_eq!(problems, [""; 0]);
         let listen =
@@ -118,6 +171,41 @@ mod tests {
             listen.collect::<Vec<_>>(),
             [("nn1:8020".to_owned(), 8020), ("nn2:9000".to_owned(), 8021)]
         );
+    }
+
+    #[test]
+    fn addresses_that_cannot_work_are_reported() {
+        for (namenodes, others, expected) in [
+            ("'hdfs://nn1:8020'", "", "is a URL"),
+            ("'nn1,nn2:8020'", "", "is no address"),
+            ("'nn1:9870'", "", "for HTTP"),
+            ("'127.0.0.1:8020'", "", "this node itself"),
+            ("'localhost:8021', '[::2]:8020'", "", "this node itself"),
+            ("'127.0.0.1:9000'", "web = '127.0.0.1:9870'", "this node itself"),
+            ("'nn1:8020'", "web_namenodes = ['http://nn1:9870']", "is a URL"),
+            ("'nn1:8020'", "web_namenodes = []", "does not match"),
+            ("'nn1:8020'", "listen = '0.0.0.0:8020'\nclients = ['10.0.0.0/24']", "not the blocks"),
+            ("'nn1:8020'", "listen = '10.0.0.1:8020'\ndata = '10.0.0.1:9866'", "no other machine"),
+            ("'nn1:8020'", "exclude = ['tmp']", "does not begin with /"),
+        ] {
+            let (_, problems) =
+                read(&format!("[content]\n[hdfs]\ncluster = 'c'\nnamenodes = [{namenodes}]\n{others}"));
+            assert!(matches!(&problems[..], [one] if one.contains(expected)), "{expected}: {problems:?}");
+        }
+    }
+
+    #[test]
+    fn patterns_choose_files_and_folders() {
+        let text = "[content]\n[hdfs]\ncluster = 'c'\nnamenodes = ['a:1']\n\
+            include = ['/data/', '/user/*/lib']\nexclude = ['/**/_temporary', '/data/*.log']";
+        let paths = read(text).0.unwrap().paths;
+        for file in ["/data/a", "/data/a/b.log", "/user/alice/lib/a.jar"] {
+            assert!(paths.has(Some(file)) && Paths::default().has(Some(file)), "{file}");
+        }
+        for file in ["/database/a", "/data/b.log", "/user/a/b/lib/c", "/data/a/_temporary/0/b"] {
+            assert!(!paths.has(Some(file)), "{file}");
+        }
+        assert!(!paths.has(None) && Paths::default().has(None));
     }
 
     #[test]

@@ -17,11 +17,15 @@
 //! | `ahead` | fetches the next block of a file that is read in order |
 //! | `blocks` | blocks that clients may read here, as the NameNode told them |
 //! | `calls` | the proxy for NameNodes |
+//! | `faults` | NameNodes that do not answer, and clients that are refused |
+//! | `web` | WebHDFS |
+//! | `demand` | when small reads are worth a whole chunk |
 //! | `reads` | serves blocks like a DataNode |
 //! | `reading` | loads a range of a block, chunk by chunk |
 //! | `origin` | reads blocks from the real DataNodes |
 //! | `login` | logins of clients, and at DataNodes |
-//! | `prefetch`, `namenode` | fetch whole files that nobody has read yet |
+//! | `prefetch` | fetches whole files that nobody has read yet |
+//! | `namenode` | the node's own calls to NameNodes |
 //! | `wire` | connections, and messages on them |
 //! | `status` | status and metrics |
 //! | [`cli`] | `smartswitch hdfs` |
@@ -32,6 +36,8 @@ mod blocks;
 mod calls;
 pub mod cli;
 pub mod config;
+mod demand;
+mod faults;
 mod login;
 mod namenode;
 mod origin;
@@ -39,6 +45,7 @@ mod prefetch;
 mod reading;
 mod reads;
 mod status;
+mod web;
 mod wire;
 
 use std::net::SocketAddr;
@@ -46,13 +53,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Router;
 use fabric_content::Content;
+use fabric_store::Store;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use hdfs_bridge::placement::Placement;
+use node_part::http::Server;
 use node_part::limits::Admission;
 use node_part::listen::{self, ListenError};
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
+use quick_cache::sync::Cache;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -62,19 +73,26 @@ pub use config::Config;
 use admission::{CONNECTIONS, accept};
 use ahead::ReadAhead;
 use blocks::Blocks;
-use calls::{MAX_LARGE, NameNode};
+use calls::MAX_LARGE;
+use demand::Demand;
+use faults::Faults;
 use origin::DataNodes;
 use status::Counts;
 
-/// The limit for whole chunks that are fetched after small reads, at a time. Other small reads get only the bytes they ask for.
-const MAX_FILLS: usize = 64;
+/// Files with an unusual placement that are remembered while they are written.
+const MAX_PLACEMENTS: usize = 100_000;
 
 /// The open addresses of the bridge.
 pub struct Opened {
     config: Config,
+    listeners: Listeners,
+}
+
+struct Listeners {
     /// One for each NameNode.
     calls: Vec<TcpListener>,
     reads: TcpListener,
+    web: Option<TcpListener>,
 }
 
 impl Opened {
@@ -94,7 +112,8 @@ impl Opened {
         let calls = calls.map(|namenode| open(&mut namenode.listen, "`listen` in [hdfs]"));
         let calls = calls.collect::<Result<_, _>>()?;
         let reads = open(&mut config.data, "`data` in [hdfs]")?;
-        Ok(Self { config, calls, reads })
+        let web = config.web.as_mut().map(|web| open(web, "`web` in [hdfs]")).transpose()?;
+        Ok(Self { config, listeners: Listeners { calls, reads, web } })
     }
 }
 
@@ -102,56 +121,61 @@ impl Opened {
 pub struct HdfsPart {
     config: Config,
     content: Content,
-    admission: Arc<Admission>,
+    store: Store,
+    admission: Admission,
+    web: Arc<Server>,
+    faults: Faults,
     blocks: Blocks,
     data_nodes: Arc<DataNodes>,
     ahead: ReadAhead,
-    /// Limits the chunks that are fetched after small reads.
-    fills: Arc<Semaphore>,
+    demand: Demand,
+    /// Files whose new blocks are not placed as usual, by their id.
+    placements: Cache<u64, Placement>,
     /// KiB for large replies of NameNodes that are changed.
     large: Semaphore,
     counts: Counts,
     /// Taken when the part begins to serve.
-    begins: Mutex<Option<(Vec<TcpListener>, TcpListener)>>,
+    begins: Mutex<Option<Listeners>>,
 }
 
 impl HdfsPart {
-    /// A bridge that serves blocks from `content`.
-    pub fn new(opened: Opened, content: Content) -> Self {
-        let Opened { config, calls, reads } = opened;
+    /// A bridge that serves blocks from `content`, which keeps them in `store`.
+    pub fn new(opened: Opened, content: Content, store: Store) -> Self {
+        let Opened { config, listeners } = opened;
         Self {
-            admission: Arc::new(Admission::new(config.clients.clone(), CONNECTIONS)),
-            ahead: ReadAhead::new(config.read_ahead),
-            fills: Arc::new(Semaphore::new(MAX_FILLS)),
+            admission: Admission::new(config.clients.clone(), CONNECTIONS),
+            web: Server::new("webhdfs", config.clients.clone(), web::LIMITS),
+            faults: Faults::default(),
+            ahead: ReadAhead::new(config.read_ahead, store.room_ahead()),
+            demand: Demand::default(),
+            placements: Cache::new(MAX_PLACEMENTS),
             large: Semaphore::new(MAX_LARGE),
             config,
             content,
+            store,
             blocks: Blocks::default(),
             data_nodes: Arc::default(),
             counts: Counts::default(),
-            begins: Mutex::new(Some((calls, reads))),
+            begins: Mutex::new(Some(listeners)),
         }
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let begins = self.begins.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some((calls, reads)) = begins else { return Ok(()) };
-        let mut listeners = JoinSet::new();
-        for (listener, namenode) in calls.into_iter().zip(&self.config.namenodes) {
-            let (address, is_lost) = (namenode.address.clone(), Arc::default());
-            let namenode = NameNode { address, is_lost, part: Arc::clone(&self) };
-            let admission = Arc::clone(&self.admission);
-            listeners.spawn(accept(
-                admission,
-                listener,
-                draining.clone(),
-                move |client, address, draining| namenode.clone().proxy(client, address, draining).boxed(),
-            ));
+        let Some(Listeners { calls, reads, web }) = begins else { return Ok(()) };
+        let (mut listeners, mut probes) = (JoinSet::new(), JoinSet::new());
+        for (namenode, listener) in calls.into_iter().enumerate() {
+            let proxy = move |part, client, address, draining| {
+                calls::proxy(part, namenode, client, address, draining).boxed()
+            };
+            listeners.spawn(accept(Arc::clone(&self), listener, draining.clone(), proxy));
+            probes.spawn(Arc::clone(&self).probe(namenode));
         }
-        let (part, admission) = (Arc::clone(&self), Arc::clone(&self.admission));
-        listeners.spawn(accept(admission, reads, draining.clone(), move |client, _, draining| {
-            reads::serve(Arc::clone(&part), client, draining).boxed()
-        }));
+        let serve = |part, client, _, draining| reads::serve(part, client, draining).boxed();
+        listeners.spawn(accept(Arc::clone(&self), reads, draining.clone(), serve));
+        if let Some(listener) = web {
+            listeners.spawn(web::serve(Arc::clone(&self), listener, draining.clone()));
+        }
         // The sender lives as long as the node.
         _ = draining.wait_for(|draining| *draining).await;
         _ = tokio::time::timeout(GRACE, async { while listeners.join_next().await.is_some() {} }).await;
@@ -161,7 +185,8 @@ impl HdfsPart {
 
 impl Part for HdfsPart {
     fn serves(&self) -> Vec<String> {
-        vec![format!("HDFS {} (blocks on {})", self.listen().join(" and "), self.config.data)]
+        let hdfs = format!("HDFS {} (blocks on {})", self.listen().join(" and "), self.config.data);
+        [hdfs].into_iter().chain(self.config.web.map(|web| format!("WebHDFS http://{web}"))).collect()
     }
 
     fn status(&self, status: &mut Status) {

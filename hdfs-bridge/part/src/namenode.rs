@@ -1,12 +1,15 @@
-//! The node as a client of the NameNodes. It asks for itself only to prefetch files.
+//! The node as a client of the NameNodes. It asks for itself to prefetch files, and for clients of WebHDFS.
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
+use hdfs_bridge::login::{Account, Encryption, Protection};
 use hdfs_bridge::message::split_delimited;
 use hdfs_bridge::proto::{
-    ConnectionContext, EncryptionKey, EncryptionKeyReply, FileStatus, GetBlockLocationsRequest,
-    GetListingReply, GetListingRequest, MethodHeader, ReplyHeader, RequestHeader, UserInformation,
+    ConnectionContext, EncryptionKeyReply, FileStatus, GetBlockLocationsRequest, GetListingReply,
+    GetListingRequest, MethodHeader, ReplyHeader, RequestHeader, UserInformation,
 };
 use hdfs_bridge::rpc::{CLIENT_PROTOCOL, PREAMBLE};
 use prost::Message;
@@ -14,6 +17,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::ahead::Reader;
+use crate::login::Credentials;
 use crate::wire::{decode, invalid};
 
 /// How long a NameNode may take for a call.
@@ -54,7 +59,8 @@ impl NameNodeClient {
         Err(failure.unwrap_or_else(|| io::Error::other("no NameNode is configured")))
     }
 
-    async fn open(address: &str, user: &str) -> io::Result<Self> {
+    /// Connects to one NameNode, as `user`.
+    pub(crate) async fn open(address: &str, user: &str) -> io::Result<Self> {
         let socket = timeout(PATIENCE, TcpStream::connect(address)).await??;
         socket.set_nodelay(true)?;
         let client = u128::from(fastrand::u64(..)).to_be_bytes();
@@ -76,16 +82,24 @@ impl NameNodeClient {
         Ok((listing.files, listing.remaining))
     }
 
-    /// Returns the encoded locations of all blocks of a file.
-    pub(crate) async fn locate(&mut self, file: &str, length: u64) -> io::Result<Vec<u8>> {
-        let request = GetBlockLocationsRequest { file: file.to_owned(), offset: 0, length };
+    /// Returns the encoded locations of the blocks in a range of a file.
+    pub(crate) async fn locate(&mut self, file: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let (offset, length) = (range.start, range.end - range.start);
+        let request = GetBlockLocationsRequest { file: file.to_owned(), offset, length };
         self.call("getBlockLocations", &request).await
     }
 
-    /// Returns a key for encrypted transfers, if the cluster encrypts them.
-    pub(crate) async fn encryption_key(&mut self) -> io::Result<Option<EncryptionKey>> {
+    /// Returns a reader with this name. It has a key if the cluster encrypts transfers.
+    pub(crate) async fn reader(&mut self, name: &str) -> io::Result<Reader> {
         let reply: EncryptionKeyReply = decode(&self.call("getDataEncryptionKey", &()).await?)?;
-        Ok(reply.key)
+        let credentials = reply.key.map(|key| {
+            let encryption = if key.algorithm() == "rc4" { Encryption::Rc4 } else { Encryption::TripleDes };
+            Arc::new(Credentials {
+                account: Account::of_key(&key),
+                protection: Protection::Privacy(encryption),
+            })
+        });
+        Ok(Reader { name: name.to_owned(), credentials })
     }
 
     async fn call(&mut self, method: &str, arguments: &impl Message) -> io::Result<Vec<u8>> {
@@ -100,7 +114,7 @@ impl NameNodeClient {
 
     async fn send(&mut self, call_id: i32, message: &[u8]) -> io::Result<()> {
         let client = Some(self.client.to_vec().into());
-        let header = RequestHeader { kind: Some(2), operation: Some(0), call_id, client };
+        let header = RequestHeader { kind: Some(2), operation: Some(0), call_id, client, caller: None };
         let header = header.encode_length_delimited_to_vec();
         self.stream.write_u32((header.len() + message.len()) as u32).await?;
         self.stream.write_all(&[&header, message].concat()).await

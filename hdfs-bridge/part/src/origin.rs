@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use fabric_content::chunk::{self, CHUNK_LEN, MAX_APPENDIX};
 use fabric_content::{OriginError, OriginObject};
 use fabric_store::Keep;
@@ -228,14 +228,15 @@ impl DataNodes {
             let text = "its checksums are for too many or too few bytes: `dfs.bytes-per-checksum` is from 64 to 1 MiB";
             return Ok(Err(OriginError::Unavailable(text.to_owned())));
         }
-        let mut packets = Read { chunk: chunk::with_room(len, appendix), at: 0, sums: Vec::new() };
-        while timeout(SILENCE, packets.next(&mut stream, start, format)).await?? {}
-        let Read { mut chunk, at, sums } = packets;
-        if at < len {
+        let (chunk, sums) = (chunk::empty_with_appendix(len, appendix), Vec::with_capacity(appendix));
+        let mut packets = Read { chunk, sums, offset: start, left: len, is_intact: true };
+        while timeout(SILENCE, packets.next(&mut stream, format)).await?? {}
+        let Read { mut chunk, sums, left, is_intact, .. } = packets;
+        if left > 0 {
             return Err(invalid("it ended the block early"));
         }
         let checksums = Checksums { format, values: sums.into() };
-        if !format.matches(chunk::room(&mut chunk), &checksums.values) {
+        if !is_intact {
             self.corrupt.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(%node, block = read.header.block.block.id, "a replica has wrong checksums");
             return Ok(Err(OriginError::Unavailable(format!("the replica on {node} is corrupt"))));
@@ -307,14 +308,18 @@ impl DataNodes {
 /// A chunk that is being read.
 struct Read {
     chunk: BytesMut,
-    /// Bytes of data so far.
-    at: usize,
     sums: Vec<u8>,
+    /// Offset in the block of the next packet.
+    offset: u64,
+    /// Bytes of data that are still to come.
+    left: usize,
+    /// Whether all checksums so far are right.
+    is_intact: bool,
 }
 
 impl Read {
     /// Reads a packet. Returns whether more follow.
-    async fn next(&mut self, from: &mut Stream, offset: u64, format: Format) -> io::Result<bool> {
+    async fn next(&mut self, from: &mut Stream, format: Format) -> io::Result<bool> {
         let mut prefix = [0; PACKET_PREFIX];
         from.read_exact(&mut prefix).await?;
         let lengths =
@@ -324,17 +329,27 @@ impl Read {
         let header = PacketHeader::decode(&header[..])?;
         let len =
             usize::try_from(header.length).map_err(|_| invalid("it sent a packet of negative length"))?;
-        if header.offset as u64 != offset + self.at as u64 || lengths.body != len + format.len_for(len) {
+        if header.offset as u64 != self.offset || lengths.body != len + format.len_for(len) {
             return Err(invalid("it sent packets out of order"));
         }
-        let sums = self.sums.len();
-        self.sums.resize(sums + format.len_for(len), 0);
-        from.read_exact(&mut self.sums[sums..]).await?;
-        let room = chunk::room(&mut self.chunk).get_mut(self.at..self.at + len);
         // A block that was appended to has more data at its old end.
-        let room = room.ok_or_else(|| invalid("its replica is longer than the NameNode said"))?;
-        from.read_exact(room).await?;
-        self.at += len;
+        self.left = self
+            .left
+            .checked_sub(len)
+            .ok_or_else(|| invalid("its replica is longer than the NameNode said"))?;
+        if self.left > 0 && !len.is_multiple_of(format.unit()) {
+            return Err(invalid("it sent a packet that ends inside the range of a checksum"));
+        }
+        let (sums, data) = (self.sums.len(), self.chunk.len());
+        let mut room = (&mut self.sums).limit(format.len_for(len)).chain_mut((&mut self.chunk).limit(len));
+        while room.has_remaining_mut() {
+            if from.read_buf(&mut room).await? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+        // The packet is still in the processor's cache. Without this check, a damaged replica would be kept and shared.
+        self.is_intact &= format.matches(&self.chunk[data..], &self.sums[sums..]);
+        self.offset += len as u64;
         Ok(!header.is_last)
     }
 }

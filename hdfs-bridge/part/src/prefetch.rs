@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use axum::Router;
@@ -11,17 +10,16 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use fabric_content::{FetchedFrom, OriginError};
-use futures_util::stream;
-use hdfs_bridge::locations::add_bridge;
-use hdfs_bridge::login::{Account, Encryption, Protection};
+use fabric_content::OriginError;
+use futures_util::{TryStreamExt as _, stream};
+use hdfs_bridge::locations::served;
 use serde::{Deserialize, Serialize};
 
 use crate::HdfsPart;
-use crate::ahead::{Reader, read_all};
+use crate::ahead::Reader;
 use crate::blocks::{Known, Located};
-use crate::login::Credentials;
 use crate::namenode::NameNodeClient;
+use crate::reading::Reading;
 use crate::wire::invalid;
 
 /// A folder in a listing.
@@ -100,15 +98,7 @@ fn addresses(part: &HdfsPart) -> Vec<String> {
 impl Prefetch {
     async fn begin(part: Arc<HdfsPart>, path: &str, user: &str) -> io::Result<Self> {
         let mut namenode = NameNodeClient::connect(&addresses(&part), user, path).await?;
-        let key = namenode.encryption_key().await?;
-        let credentials = key.map(|key| {
-            let encryption = if key.algorithm() == "rc4" { Encryption::Rc4 } else { Encryption::TripleDes };
-            Arc::new(Credentials {
-                account: Account::of_key(&key),
-                protection: Protection::Privacy(encryption),
-            })
-        });
-        let reader = Reader { name: "smartswitch-prefetch".to_owned(), credentials };
+        let reader = namenode.reader("smartswitch-prefetch").await?;
         let (folders, files, blocks) = ([path.to_owned()].into(), VecDeque::new(), VecDeque::new());
         let (user, progress) = (user.to_owned(), Progress::default());
         Ok(Self { part, namenode, user, reader, folders, files, blocks, progress })
@@ -155,7 +145,7 @@ impl Prefetch {
                 };
                 if entry.kind == FOLDER {
                     self.folders.push_back(path);
-                } else if entry.length > 0 {
+                } else if entry.length > 0 && self.part.config.paths.has(Some(&path)) {
                     self.progress.listed += entry.length;
                     self.files.push_back((path, entry.length));
                 }
@@ -172,27 +162,23 @@ impl Prefetch {
 
     /// Finds the blocks of a file that the bridge serves.
     async fn locate(&mut self, file: &str, length: u64) -> io::Result<()> {
-        let reply = self.namenode.locate(file, length).await?;
-        let (mut blocks, nobody) = (Vec::new(), IpAddr::from(Ipv4Addr::UNSPECIFIED));
-        add_bridge(&reply, &[1], self.part.config.data, nobody, &mut Vec::new(), &mut |served| {
-            blocks.push(served)
-        })
-        .map_err(|error| invalid(format!("the locations of {file} cannot be read: {error}")))?;
-        // The last block comes twice.
-        blocks.dedup_by_key(|served| served.block.id);
+        let reply = self.namenode.locate(file, 0..length).await?;
+        let blocks = served(&reply)
+            .map_err(|error| invalid(format!("the locations of {file} cannot be read: {error}")))?;
         self.blocks = Located { file: Some(file.into()), blocks }.known().collect();
         Ok(())
     }
 
     async fn fetch(&mut self, block: Known) -> Result<(), OriginError> {
-        let mut reading = read_all(&self.part, block, &self.reader)?;
-        while let Some((index, fetched)) = reading.fetch_next().await? {
-            let len = reading.object.chunk_len(index) as u64;
-            self.progress.bytes += len;
-            if !matches!(fetched.from, FetchedFrom::Memory | FetchedFrom::Disk) {
-                self.progress.fetched += len;
-            }
+        let length = block.served().block.length();
+        let reading = Reading::on_behalf(&self.part, block, &self.reader, 0..length)?;
+        let _prefetching = self.part.store.prefetching();
+        let mut chunks = reading.fill();
+        while let Some(fetched) = chunks.try_next().await? {
+            self.progress.fetched += fetched;
+            self.part.store.caught_up().await;
         }
+        self.progress.bytes += length;
         Ok(())
     }
 }

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_content::content::Ahead;
-use fabric_content::{Fetched, Object, OriginError, OriginObject};
+use fabric_content::{FetchedFrom, Object, OriginError, OriginObject};
+use futures_util::{Stream, StreamExt as _, stream};
 use hdfs_bridge::checksums::Checksums;
 use hdfs_bridge::locations::Served;
-use hdfs_bridge::proto::ClientHeader;
+use hdfs_bridge::proto::{BlockHeader, ClientHeader};
 use naming::Name;
 use naming::space::{Version, hdfs_chunk};
 
 use crate::HdfsPart;
+use crate::ahead::Reader;
 use crate::blocks::Known;
 use crate::login::Credentials;
 use crate::origin::BlockOrigin;
@@ -25,8 +27,8 @@ const AHEAD: usize = 4;
 const SMALL: u64 = 256 << 10;
 
 /// A range of a block that is being read.
-pub(crate) struct Reading<'p> {
-    part: &'p HdfsPart,
+pub(crate) struct Reading {
+    part: Arc<HdfsPart>,
     pub(crate) object: Object,
     origin: Arc<BlockOrigin>,
     /// The same, for the fabric.
@@ -35,9 +37,14 @@ pub(crate) struct Reading<'p> {
     ahead: VecDeque<(u64, Ahead)>,
     /// Chunks that are still to be fetched.
     chunks: Range<u64>,
+    /// Chunks that may be on their way now. Grows up to [`AHEAD`].
+    window: usize,
+    /// A small range that was read alone. It is in no store.
+    alone: Option<Loaded>,
 }
 
 /// Some data of a block, with its checksums.
+#[derive(Clone)]
 pub(crate) struct Loaded {
     /// Offset in the block.
     pub(crate) start: u64,
@@ -53,10 +60,10 @@ impl Loaded {
     }
 }
 
-impl<'p> Reading<'p> {
+impl Reading {
     /// Prepares to read a range that is in the block. `None`: the block's name is too long for the fabric.
     pub(crate) fn new(
-        part: &'p HdfsPart,
+        part: &Arc<HdfsPart>,
         known: Known,
         header: ClientHeader,
         credentials: Option<Arc<Credentials>>,
@@ -71,61 +78,80 @@ impl<'p> Reading<'p> {
         let origin = Arc::new(BlockOrigin { data_nodes, known, header, credentials });
         let shared = Arc::clone(&origin) as _;
         let chunks = range.start / CHUNK_LEN..range.end.div_ceil(CHUNK_LEN);
-        Some(Self { part, object, origin, shared, ahead: VecDeque::new(), chunks })
+        // A client that seeks asks for the whole rest of the block, and may want only a few bytes of it.
+        let window = if range.start > 0 && range.end == object.length { 1 } else { AHEAD };
+        let (part, ahead) = (Arc::clone(part), VecDeque::new());
+        Some(Self { part, object, origin, shared, ahead, chunks, window, alone: None })
     }
 
-    /// Loads the beginning of a range. A small range that is not cached comes alone, and its chunk afterwards.
+    /// Prepares to read a range with the token that the NameNode gave out, for a reader that sent no request of its own.
+    pub(crate) fn on_behalf(
+        part: &Arc<HdfsPart>,
+        known: Known,
+        reader: &Reader,
+        range: Range<u64>,
+    ) -> Result<Self, OriginError> {
+        let served = known.served();
+        let block = BlockHeader { block: served.block.clone(), token: Some(served.token.clone()) };
+        let header = ClientHeader { block, client: reader.name.clone() };
+        Self::new(part, known, header, reader.credentials.clone(), range).ok_or(OriginError::Gone)
+    }
+
+    /// Loads the beginning of a range. A small range comes alone, unless its chunks are here or in demand.
     pub(crate) async fn begin(&mut self, range: Range<u64>) -> Result<Loaded, OriginError> {
-        let (index, length) = (self.chunks.start, range.end - range.start);
-        let is_small = length <= SMALL && length <= self.object.chunk_len(index) as u64 / 2;
-        if !is_small || self.chunks.clone().count() > 1 {
+        let length = range.end - range.start;
+        if length > SMALL || self.wants_chunks(range.clone()).await? {
             return self.next().await;
         }
-        let name = self.name(index)?;
-        if let Some(found) = self.part.content.local(&name).await {
-            return self.loaded(index, &found.chunk.bytes);
-        }
         let alone = self.origin.read_range(range.start, length).await?;
-        self.fill(name, index);
-        Loaded::new(alone.start, &alone.chunk).ok_or_else(damaged)
+        self.alone = Loaded::new(alone.start, &alone.chunk);
+        self.alone.clone().ok_or_else(damaged)
     }
 
-    /// Fetches a chunk that nobody waits for, unless there are many such chunks already.
-    fn fill(&self, name: Name, index: u64) {
-        let Ok(place) = Arc::clone(&self.part.fills).try_acquire_owned() else { return };
-        let fill = self.part.content.fetch_ahead(name, index, &self.shared);
-        tokio::spawn(async move {
-            _ = fill.get().await;
-            drop(place);
-        });
-    }
-
-    /// Whether the first chunk is on this node.
-    pub(crate) async fn is_here(&self) -> bool {
-        let Ok(name) = self.name(self.chunks.start) else { return false };
-        self.part.content.local(&name).await.is_some()
+    /// Counts a small read. Returns whether each of its chunks is here, or is worth fetching now.
+    async fn wants_chunks(&self, range: Range<u64>) -> Result<bool, OriginError> {
+        let (block, mut wants_all) = (self.origin.known.served().block.id, true);
+        for piece in self.object.pieces(range) {
+            wants_all &= self.part.store.has(self.name(piece.chunk)?.as_name()).await
+                || self.part.demand.add(block, &piece, self.object.chunk_len(piece.chunk));
+        }
+        Ok(wants_all)
     }
 
     /// Loads the next chunk, and begins to fetch those behind it.
     pub(crate) async fn next(&mut self) -> Result<Loaded, OriginError> {
-        let (index, fetched) = self.fetch_next().await?.ok_or_else(damaged)?;
-        self.loaded(index, &fetched.chunk.bytes)
-    }
-
-    /// Fetches the next chunk. `None` at the end.
-    pub(crate) async fn fetch_next(&mut self) -> Result<Option<(u64, Fetched)>, OriginError> {
-        while self.ahead.len() < AHEAD
+        while self.ahead.len() < self.window
             && let Some(index) = self.chunks.next()
         {
             let ahead = self.part.content.fetch_ahead(self.name(index)?, index, &self.shared);
             self.ahead.push_back((index, ahead));
         }
-        let Some((index, next)) = self.ahead.pop_front() else { return Ok(None) };
-        Ok(Some((index, next.get().await?)))
+        self.window = AHEAD.min(self.window + 1);
+        let (index, next) = self.ahead.pop_front().ok_or_else(damaged)?;
+        self.loaded(index, &next.get().await?.chunk.bytes)
     }
 
-    /// Loads the chunk with `offset` once more.
+    /// Brings the chunks into the store, and yields the bytes that were fetched for each. Reads none of them: the store would take the
+    /// client's first read for a second one.
+    pub(crate) fn fill(&self) -> impl Stream<Item = Result<u64, OriginError>> + Unpin {
+        let fill = move |index| async move {
+            let name = self.name(index)?;
+            if self.part.store.has(name.as_name()).await {
+                return Ok(0);
+            }
+            Ok(match self.part.content.fetch(&name, index, &self.shared).await?.from {
+                FetchedFrom::Memory | FetchedFrom::Disk => 0,
+                FetchedFrom::Node(_) | FetchedFrom::Origin => self.object.chunk_len(index) as u64,
+            })
+        };
+        stream::iter(self.chunks.clone()).map(fill).buffered(AHEAD)
+    }
+
+    /// Loads the data with `offset` once more.
     pub(crate) async fn again(&self, offset: u64) -> Result<Loaded, OriginError> {
+        if let Some(alone) = &self.alone {
+            return Ok(alone.clone());
+        }
         let index = offset / CHUNK_LEN;
         let fetched = self.part.content.fetch(&self.name(index)?, index, &self.shared).await?;
         self.loaded(index, &fetched.chunk.bytes)

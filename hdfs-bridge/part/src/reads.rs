@@ -198,7 +198,7 @@ struct Reply<'c> {
 
 impl Reply<'_> {
     /// Sends what the reply needs of a chunk.
-    async fn send(&mut self, reading: &Reading<'_>, loaded: Loaded) -> io::Result<()> {
+    async fn send(&mut self, reading: &Reading, loaded: Loaded) -> io::Result<()> {
         let (mut out, until, packets) = self.encode(&loaded);
         drop(loaded);
         let all = out.remaining();

@@ -1,6 +1,7 @@
 //! Status and metrics.
 
 use std::cmp::Reverse;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,6 +31,7 @@ pub(crate) struct Counts {
 
 /// The bridge, in `/api/status` under `hdfs`. Counters count from the node's start.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct HdfsStatus {
     /// Name of the cluster.
     pub cluster: String,
@@ -37,6 +39,16 @@ pub(crate) struct HdfsStatus {
     pub listen: Vec<String>,
     /// Address for reads of blocks.
     pub data: String,
+    /// Address for WebHDFS.
+    pub web: Option<SocketAddr>,
+    /// The NameNodes.
+    pub namenodes: Vec<NameNodeStatus>,
+    /// Connections from addresses that are not in `clients`.
+    pub refused_clients: u64,
+    /// The last of these addresses.
+    pub last_refused: Option<IpAddr>,
+    /// Connections beyond the limits.
+    pub excess_connections: u64,
     /// Connections of clients now.
     pub connections: usize,
     /// Replies of NameNodes with locations.
@@ -59,6 +71,15 @@ pub(crate) struct HdfsStatus {
     pub corrupt_replicas: u64,
     /// The files that are read most.
     pub files: Vec<FileStatus>,
+}
+
+/// A NameNode behind the bridge.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NameNodeStatus {
+    /// Host and port.
+    pub address: String,
+    /// The error of the last attempt to connect, if that failed.
+    pub error: Option<String>,
 }
 
 /// A file that is read here.
@@ -112,10 +133,21 @@ impl HdfsPart {
     pub(crate) fn describe(&self) -> HdfsStatus {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (counts, data_nodes) = (&self.counts, &self.data_nodes);
+        let namenodes = self.config.namenodes.iter().enumerate();
+        let namenodes = namenodes.map(|(index, node)| NameNodeStatus {
+            address: node.address.clone(),
+            error: self.faults.of_namenode(index),
+        });
         HdfsStatus {
             cluster: self.config.cluster.clone(),
             listen: self.listen(),
             data: self.config.data.to_string(),
+            web: self.config.web,
+            namenodes: namenodes.collect(),
+            refused_clients: read(&self.admission.refused_clients),
+            last_refused: self.faults.last_refused(),
+            excess_connections: read(&self.admission.crowded_clients)
+                + read(&self.admission.rejected_connections),
             connections: self.admission.open(),
             located: read(&counts.located),
             lost_namenodes: read(&counts.lost_namenodes),
@@ -133,6 +165,13 @@ impl HdfsPart {
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
         let status = self.describe();
         self.admission.metrics(metrics, "smartswitch_hdfs", &[]);
+        if status.web.is_some() {
+            self.web.metrics(metrics);
+        }
+        for NameNodeStatus { address, error } in &status.namenodes {
+            let (help, is_up) = ("Whether a NameNode accepts connections.", error.is_none().into());
+            metrics.gauge("smartswitch_hdfs_namenode_up", help, &[("namenode", address)], is_up);
+        }
         for (name, help, value) in [
             ("located", "Replies of NameNodes with locations of blocks.", status.located),
             ("lost_namenodes", "Connections to NameNodes that failed.", status.lost_namenodes),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::proto::GetBlockLocationsReply;
 
 const CLIENT: [u8; 4] = [10, 0, 0, 9];
 /// A field that this release does not know.
@@ -11,7 +12,7 @@ fn bridge() -> SocketAddr {
 fn data_node(address: &str) -> Vec<u8> {
     let (mut id, mut node) = (Vec::new(), Vec::new());
     put(1, address.as_bytes(), &mut id);
-    put(2, b"dn1.example", &mut id);
+    put(2, address.as_bytes(), &mut id);
     put(3, b"uuid", &mut id);
     put_number(4, 9866, &mut id);
     put_number(5, 9864, &mut id);
@@ -50,7 +51,7 @@ fn reply(addresses: &[&str], is_last_complete: bool) -> Vec<u8> {
 /// Returns the new reply, and the ids of the blocks in it that have the bridge.
 fn add(reply: &[u8]) -> (Vec<u8>, Vec<u64>) {
     let (mut out, mut ids) = (Vec::new(), Vec::new());
-    add_bridge(reply, &[1], bridge(), CLIENT.into(), &mut out, &mut |served| {
+    add_bridge(reply, &[1], Some(bridge()), CLIENT.into(), &mut out, &mut |served| {
         assert_eq!(served.replicas[0], "10.0.0.1:9866".parse().unwrap());
         ids.push(served.block.id);
     })
@@ -78,7 +79,6 @@ fn the_bridge_is_the_first_location() {
         let first = fields(block.content.unwrap()).map(Result::unwrap).find(|field| field.number == 3);
         let first = first.unwrap().content.unwrap();
         assert!(first.windows(5).any(|part| part == b"later"), "an unknown field is lost");
-        assert!(first.windows(11).any(|part| part == b"dn1.example"), "the host name is lost");
     }
 }
 
@@ -88,10 +88,25 @@ fn a_block_that_is_written_stays() {
     assert_eq!(add(&original).1, [1]);
 }
 
+fn blocks(reply: &[u8]) -> Vec<LocatedBlock> {
+    GetBlockLocationsReply::decode(reply).unwrap().file.unwrap().blocks
+}
+
 #[test]
-fn a_client_reads_its_own_replica_itself() {
-    let original = reply(&["10.0.0.1", "10.0.0.9"], true);
-    assert_eq!(add(&original), (original, Vec::new()));
+fn a_client_begins_with_its_own_replica() {
+    let (out, served) = add(&reply(&["10.0.0.1", "10.0.0.2", "10.0.0.9"], false));
+    assert_eq!(blocks(&out), blocks(&reply(&["10.0.0.9", "10.0.0.1", "10.0.0.2"], false)));
+    assert_eq!(served, []);
+}
+
+#[test]
+fn no_host_and_no_storage_is_named_twice() {
+    for (other, name) in [("10.0.0.2", "10.0.1.254"), ("10.0.1.254", UUID)] {
+        let block = blocks(&add(&reply(&["10.0.0.1", other], true)).0).remove(0);
+        let hosts: Vec<_> = block.locations.iter().map(|node| &node.id.host).collect();
+        assert_eq!(hosts, [name, "10.0.0.1", other]);
+        assert_eq!(block.storage_ids, [UUID, "10.0.0.1", other]);
+    }
 }
 
 #[test]

@@ -121,9 +121,11 @@ impl Cluster {
         let location = |address: SocketAddr| DataNode {
             id: DataNodeId {
                 address: address.ip().to_string(),
+                host: address.to_string(),
                 uuid: address.to_string(),
                 port: address.port().into(),
             },
+            admin_state: None,
         };
         let block = LocatedBlock {
             block: self.block.clone(),
@@ -131,14 +133,9 @@ impl Cluster {
             locations: data_nodes.map(location).to_vec(),
             corrupt: false,
             token: self.token.lock().unwrap().clone(),
-            indices: None,
+            ..LocatedBlock::default()
         };
-        LocatedBlocks {
-            blocks: vec![block],
-            last_block: None,
-            is_last_block_complete: true,
-            erasure_coding: None,
-        }
+        LocatedBlocks { blocks: vec![block], is_last_block_complete: true, ..LocatedBlocks::default() }
     }
 
     async fn answer_reads(self: Arc<Self>, mut stream: TcpStream, index: usize) -> Option<()> {

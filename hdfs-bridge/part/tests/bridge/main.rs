@@ -17,7 +17,7 @@ use fabric_content::{Content, Copies, Directory, Peers};
 use fabric_store::{Settings, Store, Stored};
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
 use hdfs_bridge::proto::Status;
-use hdfs_part::config::{Config, NameNode};
+use hdfs_part::config::{Config, NameNode, Paths};
 use hdfs_part::{HdfsPart, Opened};
 use naming::{Name, NameRef, NodeId};
 use node_part::Part as _;
@@ -70,18 +70,31 @@ struct Bridge {
 
 impl Bridge {
     async fn start() -> Self {
+        Self::start_with(|_| {}).await
+    }
+
+    async fn start_with(change: impl FnOnce(&mut Config)) -> Self {
         let cluster = Cluster::start(LEN).await;
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let config = Config {
+        let mut config = Config {
             cluster: "test".to_owned(),
-            namenodes: vec![NameNode { address: cluster.namenode.to_string(), listen: any }],
+            namenodes: vec![NameNode {
+                address: cluster.namenode.to_string(),
+                listen: any,
+                web: String::new(),
+            }],
             data: any,
             clients: vec!["127.0.0.0/8".parse().unwrap()],
             read_ahead: 64 << 20,
+            paths: Paths::default(),
+            as_observer: true,
+            web: None,
         };
+        change(&mut config);
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
-        let content = Content::new(Arc::new(store), Arc::new(Alone), Arc::new(Alone), Box::new(Nearest));
-        let part = Arc::new(HdfsPart::new(Opened::open(config).unwrap(), content));
+        let content =
+            Content::new(Arc::new(store.clone()), Arc::new(Alone), Arc::new(Alone), Box::new(Nearest));
+        let part = Arc::new(HdfsPart::new(Opened::open(config).unwrap(), content, store));
         let (drain, draining) = watch::channel(false);
         tokio::spawn(Arc::clone(&part).run(draining));
         let status = status(&part);
@@ -127,21 +140,38 @@ async fn any_range_is_read_over_one_connection() {
 }
 
 #[tokio::test]
-async fn a_small_range_is_read_alone_first() {
+async fn small_ranges_are_read_alone_until_their_chunk_is_in_demand() {
+    const MIB: usize = 1 << 20;
     let bridge = Bridge::located().await;
-    assert_eq!(bridge.read(1000..2000).await.unwrap(), bridge.cluster.data[1000..2000]);
-    // The range, and then its chunk.
-    let filled = async {
-        while bridge.cluster.reads.load(Ordering::Relaxed) < 2 {
+    let mut expected = 0;
+    // The first range is in two chunks. The last one goes on where a wanted chunk ends.
+    for (start, fetched) in [(MIB - 512, 1024), (0, 1024), (8192, 1024), (4096, MIB), (70_000, 0), (MIB, MIB)]
+    {
+        let range = start..start + 1024;
+        assert_eq!(bridge.read(range.clone()).await.unwrap(), bridge.cluster.data[range]);
+        expected += fetched;
+        assert_eq!(status(&bridge.part)["origin_bytes"], expected, "at {start}");
+    }
+}
+
+#[tokio::test]
+async fn the_status_names_a_dead_namenode_and_a_refused_client() {
+    // This port is taken, and nobody listens there.
+    let dead = tokio::net::TcpSocket::new_v4().unwrap();
+    dead.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let bridge = Bridge::start_with(|config| {
+        config.namenodes[0].address = dead.local_addr().unwrap().to_string();
+        config.clients.clear();
+    })
+    .await;
+    assert_eq!(Reads::connect(bridge.data).await.0.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(status(&bridge.part)["last_refused"], "127.0.0.1");
+    let probed = async {
+        while status(&bridge.part)["namenodes"][0]["error"].is_null() {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(Duration::from_secs(30), filled).await.unwrap();
-    assert_eq!(bridge.read(5000..6000).await.unwrap(), bridge.cluster.data[5000..6000]);
-    assert!(
-        bridge.cluster.reads.load(Ordering::Relaxed) <= 3,
-        "a chunk that is on its way is not waited for"
-    );
+    timeout(Duration::from_secs(30), probed).await.unwrap();
 }
 
 #[tokio::test]

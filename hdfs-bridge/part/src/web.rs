@@ -1,0 +1,178 @@
+//! WebHDFS. Each request goes to the active NameNode. If that redirects a read to a DataNode, the node serves the read itself.
+
+mod file;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::handler::Handler as _;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use hdfs_bridge::web::{Open, PREFIX};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use node_part::http::{Limits, Peer};
+use node_part::{BoxError, Draining};
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use crate::HdfsPart;
+use crate::admission::STALL;
+use crate::faults::CONNECT;
+
+/// Each connection may hold a chunk or two in memory.
+pub(crate) const LIMITS: Limits =
+    Limits { connections: 1024, connections_per_client: 256, headers: Duration::from_secs(60), stall: STALL };
+/// How long a NameNode may take to begin its reply.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// How long an idle connection to a NameNode is used again. The NameNode keeps it for longer.
+const IDLE: Duration = Duration::from_secs(3);
+/// The longest refusal of a NameNode.
+const MAX_REFUSAL: usize = 1 << 20;
+/// Marks the node's own requests, so that it knows one that comes back.
+const VIA: &str = "1.1 smartswitch-webhdfs";
+
+struct Proxy {
+    part: Arc<HdfsPart>,
+    client: Client<HttpConnector, Body>,
+    /// The index of the NameNode that is asked first.
+    active: AtomicUsize,
+}
+
+/// Serves WebHDFS until the node drains.
+pub(crate) async fn serve(part: Arc<HdfsPart>, listener: TcpListener, draining: Draining) {
+    let mut tcp = HttpConnector::new();
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(CONNECT));
+    let client = Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE)
+        .build(tcp);
+    let proxy = Arc::new(Proxy { part: Arc::clone(&part), client, active: AtomicUsize::new(0) });
+    let service = |peer: Peer| TowerToHyperService::new(answer.with_state((proxy, peer.address)));
+    part.web.serve_with(listener, || None, service, draining).await;
+}
+
+async fn answer(State((proxy, client)): State<(Arc<Proxy>, IpAddr)>, request: Parts) -> Response {
+    if let Some(refusal) = refusal(&request) {
+        return refusal;
+    }
+    let (namenode, reply) = match proxy.ask_active(&request, client).await {
+        Ok(answered) => answered,
+        Err(reason) => return exception(StatusCode::BAD_GATEWAY, &reason),
+    };
+    let location = reply.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
+    let Some(open) = location.and_then(Open::of_redirect) else { return reply };
+    match file::read(&proxy.part, namenode, &open).await {
+        Ok(file) => file.unwrap_or(reply),
+        Err(error) => {
+            // The DataNode serves the file, or says in Hadoop's words why it does not.
+            tracing::debug!(file = open.file, %error, "a client of WebHDFS is sent to a DataNode");
+            reply
+        }
+    }
+}
+
+/// Returns the reply to a request that must not go on.
+fn refusal(request: &Parts) -> Option<Response> {
+    let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
+    let climbs = path
+        .to_ascii_lowercase()
+        .replace("%2e", ".")
+        .replace("%2f", "/")
+        .split(['/', ';'])
+        .any(|name| name == "..");
+    let (status, reason) = if !path.starts_with(PREFIX) || climbs {
+        (StatusCode::NOT_FOUND, "this address serves only /webhdfs/v1")
+    } else if request.headers.get_all(header::VIA).iter().any(|via| via == VIA) {
+        (StatusCode::LOOP_DETECTED, "`web_namenodes` leads to a node, not to a NameNode")
+    } else if query.split('&').any(|parameter| parameter.eq_ignore_ascii_case("data=true")) {
+        // HttpFS would write an empty file, because no body goes on.
+        (StatusCode::BAD_REQUEST, "the node takes no data: leave out `data=true`, and follow the redirect")
+    } else {
+        return None;
+    };
+    Some(exception(status, reason))
+}
+
+impl Proxy {
+    /// Returns the index and the reply of the first NameNode that is no standby. A request that may have had an effect is not repeated.
+    async fn ask_active(&self, request: &Parts, client: IpAddr) -> Result<(usize, Response), String> {
+        let (namenodes, first) = (&self.part.config.namenodes, self.active.load(Ordering::Relaxed));
+        let (mut standby, mut failures) = (None, Vec::new());
+        for index in (first..namenodes.len()).chain(0..first) {
+            let address = &namenodes[index].web;
+            let asked = timeout(PATIENCE, self.ask(address, request, client)).await;
+            match asked.unwrap_or_else(|late| Err(late.into())) {
+                Ok((reply, true)) => standby = Some((index, reply)),
+                Ok((reply, false)) => {
+                    self.active.store(index, Ordering::Relaxed);
+                    return Ok((index, reply));
+                }
+                Err(error) => {
+                    self.part.counts.lost_namenodes.fetch_add(1, Ordering::Relaxed);
+                    self.active.store((index + 1) % namenodes.len(), Ordering::Relaxed);
+                    let cause = error.source().unwrap_or(&*error);
+                    failures.push(format!("NameNode {address} does not answer: {cause}"));
+                    if !request.method.is_safe()
+                        && !error.downcast_ref().is_some_and(legacy::Error::is_connect)
+                    {
+                        return Err(failures.join("; "));
+                    }
+                }
+            }
+        }
+        standby.ok_or_else(|| failures.join("; "))
+    }
+
+    /// Returns the reply of a NameNode, and whether it is a standby. Sends no body: NameNodes redirect writers to DataNodes.
+    async fn ask(
+        &self,
+        address: &str,
+        request: &Parts,
+        client: IpAddr,
+    ) -> Result<(Response, bool), BoxError> {
+        let target = request.uri.path_and_query().map_or(PREFIX, |target| target.as_str());
+        let mut sent = Request::new(Body::empty());
+        *sent.method_mut() = request.method.clone();
+        *sent.uri_mut() = format!("http://{address}{target}").parse()?;
+        let headers = sent.headers_mut();
+        headers.clone_from(&request.headers);
+        remove_hop_headers(headers);
+        headers.insert(header::CONTENT_LENGTH, 0.into());
+        headers.insert("x-forwarded-for", client.to_string().parse()?);
+        headers.append(header::VIA, VIA.parse()?);
+        let (mut head, body) = self.client.request(sent).await?.map(Body::new).into_parts();
+        remove_hop_headers(&mut head.headers);
+        if head.status != StatusCode::FORBIDDEN {
+            return Ok((Response::from_parts(head, body), false));
+        }
+        let body = to_bytes(body, MAX_REFUSAL).await?;
+        let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let is_standby = refusal["RemoteException"]["exception"] == "StandbyException";
+        Ok((Response::from_parts(head, body.into()), is_standby))
+    }
+}
+
+/// Removes the headers that concern only one connection.
+fn remove_hop_headers(headers: &mut HeaderMap) {
+    for name in ["connection", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"] {
+        headers.remove(name);
+    }
+}
+
+/// Returns an error in the form that clients of WebHDFS read.
+fn exception(status: StatusCode, message: &str) -> Response {
+    let error =
+        json!({ "exception": "IOException", "javaClassName": "java.io.IOException", "message": message });
+    (status, Json(json!({ "RemoteException": error }))).into_response()
+}

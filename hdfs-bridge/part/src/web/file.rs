@@ -1,0 +1,64 @@
+//! Serves a range of a file over HTTP, block by block.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::Response;
+use bytes::Bytes;
+use fabric_content::OriginError;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use hdfs_bridge::web::{Open, pieces};
+use node_part::BoxError;
+
+use crate::HdfsPart;
+use crate::blocks::Located;
+use crate::namenode::NameNodeClient;
+use crate::reading::Reading;
+
+/// Returns the reply with the bytes of a file. `None` if they are to come from a DataNode.
+///
+/// The NameNode with this index is asked as the client's user each time. So it checks the permissions, also of a cached file.
+pub(super) async fn read(
+    part: &Arc<HdfsPart>,
+    namenode: usize,
+    open: &Open,
+) -> Result<Option<Response>, BoxError> {
+    if !part.config.paths.has(Some(&open.file)) {
+        return Ok(None);
+    }
+    let mut namenode = NameNodeClient::open(&part.config.namenodes[namenode].address, &open.user).await?;
+    let reply = namenode.locate(&open.file, open.range.clone()).await?;
+    let Some(pieces) = pieces(&reply, open.range.clone()) else { return Ok(None) };
+    let reader = namenode.reader("smartswitch-webhdfs").await?;
+    let (blocks, ranges): (Vec<_>, Vec<_>) = pieces.into_iter().unzip();
+    let length: u64 = ranges.iter().map(|range| range.end - range.start).sum();
+    let (part, file) = (Arc::clone(part), Some(Arc::from(&*open.file)));
+    let mut streams = Vec::new();
+    for (known, range) in (Located { file: file.clone(), blocks }).known().zip(ranges) {
+        streams.push(data(Reading::on_behalf(&part, known, &reader, range.clone())?, range));
+    }
+    let count = move |data: &Bytes| part.counts.served(data.len() as u64, file.as_ref());
+    let mut rest = stream::iter(streams).flatten().inspect_ok(count).boxed();
+    // An error before the first byte still leaves the way to a DataNode. A later one ends the connection.
+    let first = rest.try_next().await?;
+    let reply = Response::builder()
+        .header(header::CONTENT_TYPE, "application/octet-stream")
+        .header(header::CONTENT_LENGTH, length);
+    Ok(Some(reply.body(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)))?))
+}
+
+/// Yields exactly the bytes of a range of a block.
+fn data(reading: Reading, range: Range<u64>) -> impl Stream<Item = Result<Bytes, OriginError>> {
+    let Range { start, end } = range;
+    stream::try_unfold((reading, start), move |(mut reading, at)| async move {
+        if at == end {
+            return Ok(None);
+        }
+        let loaded = if at == start { reading.begin(start..end).await? } else { reading.next().await? };
+        let until = end.min(loaded.start + loaded.data.len() as u64);
+        let data = loaded.data.slice((at - loaded.start) as usize..(until - loaded.start) as usize);
+        Ok(Some((data, (reading, until))))
+    })
+}
