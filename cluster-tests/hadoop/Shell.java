@@ -24,6 +24,8 @@ import org.apache.hadoop.util.ToolRunner;
  */
 public final class Shell {
     private static final Configuration CONFIGURATION = new Configuration();
+    /** A file that stays open, as those of HBase do. */
+    private static FSDataInputStream held;
 
     public static void main(String[] address) throws Exception {
         try (var server = new ServerSocket(Integer.parseInt(address[1]), 1, InetAddress.getByName(address[0]));
@@ -45,6 +47,17 @@ public final class Shell {
         switch (words[0]) {
             case "ranges":
                 return ranges(new Path(words[1]), words[2], Integer.parseInt(words[3]));
+            case "hold":
+                held = FileSystem.newInstance(CONFIGURATION).open(new Path(words[1]));
+                return 0;
+            case "held":
+                held.readFully(0, new byte[100]);
+                return 0;
+            case "hosts":
+                for (var block : FileSystem.get(CONFIGURATION).getFileBlockLocations(new Path(words[1]), 0, 1 << 30)) {
+                    System.out.println(String.join(" ", block.getHosts()));
+                }
+                return 0;
             case "stream":
             case "positions":
             case "opens":

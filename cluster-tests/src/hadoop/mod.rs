@@ -32,6 +32,7 @@ pub const EXAMPLES: &str = "org.apache.hadoop.examples.ExampleDriver";
 pub fn server_settings(address: Ipv4Addr) -> Vec<(String, String)> {
     let at = |port: u16| format!("{address}:{port}");
     let settings = [
+        ("dfs.datanode.hostname", address.to_string()),
         ("dfs.datanode.address", at(9866)),
         ("dfs.datanode.ipc.address", at(9867)),
         ("dfs.datanode.http.address", at(9864)),
@@ -63,6 +64,17 @@ pub fn client_settings(namenodes: &[SocketAddr]) -> Vec<(String, String)> {
     };
     settings.extend(names.iter().zip(namenodes).map(address));
     settings
+}
+
+/// Settings for clients that take the node for an observer, as `docs/hdfs.md` recommends, with shorter periods.
+pub fn returning_settings(namenodes: &[SocketAddr]) -> Vec<(String, String)> {
+    let provider = "org.apache.hadoop.hdfs.server.namenode.ha.ObserverReadProxyProvider";
+    let settings = [
+        ("dfs.client.failover.proxy.provider.cluster", provider),
+        ("dfs.client.failover.observer.probe.retry.period", "500"),
+        ("dfs.client.refresh.read-block-locations.ms", "1000"),
+    ];
+    with(client_settings(namenodes), &settings)
 }
 
 /// JVMs with their configurations, in a folder. They end with this.
@@ -139,8 +151,13 @@ impl Hadoop {
     pub fn read_native(&self, configuration: &str, path: &str) -> Vec<u8> {
         let program = "import sys, hdfs_native\n\
             sys.stdout.buffer.write(hdfs_native.Client('hdfs://cluster').read(sys.argv[1]).read())";
+        self.python(configuration, &["-c", program, path])
+    }
+
+    /// Runs Python with the clients in `hadoop/requirements.txt`, and returns what it prints.
+    pub fn python(&self, configuration: &str, arguments: &[&str]) -> Vec<u8> {
         let mut command = Command::new(find_program("python3").unwrap());
-        command.args(["-c", program, path]).env("PYTHONPATH", cache().join("hadoop/python"));
+        command.args(arguments).env("no_proxy", "*").env("PYTHONPATH", cache().join("hadoop/python"));
         let output = command.env("HADOOP_CONF_DIR", self.folder.join(configuration)).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         output.stdout

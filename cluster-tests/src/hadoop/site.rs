@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
 
-use super::{DATANODE, Hadoop, NAMENODE, PATIENCE, Shell, client_settings, server_settings};
+use super::{
+    DATANODE, Hadoop, NAMENODE, PATIENCE, Shell, client_settings, returning_settings, server_settings,
+};
 use crate::admin::AdminClient;
 use crate::rack::{Process, find_program, smartswitch_binary};
 use crate::scratch::Scratch;
@@ -70,14 +72,18 @@ impl Site {
         self.hadoop.wait_data_node("namenode");
     }
 
-    /// Starts a node for these NameNodes, and writes the configurations `client`, which uses the node, and `direct`, which does not.
+    /// Starts a node for these NameNodes, and writes the configurations `client` and `returning`, which use the node, and
+    /// `direct`, which does not.
     pub fn start_node(&mut self, namenodes: &[SocketAddr]) {
         let file = self.hadoop.folder().join("node.toml");
         let addresses: Vec<String> = namenodes.iter().map(ToString::to_string).collect();
+        let web: Vec<String> =
+            namenodes.iter().zip(9870..).map(|(at, port)| format!("{}:{port}", at.ip())).collect();
         let text = format!(
             "[admin]\nlisten = \"{BRIDGE}:9311\"\nallow = [\"10.88.0.0/24\"]\n\
             [content]\nmemory = \"{}MiB\"\n\
             [hdfs]\ncluster = \"test\"\nnamenodes = {addresses:?}\n\
+            web = \"{BRIDGE}:14000\"\nweb_namenodes = {web:?}\nexclude = [\"/**/*.uncached\"]\n\
             listen = \"{BRIDGE}:8020\"\ndata = \"{BRIDGE}:9866\"\nclients = [\"10.88.0.0/24\"]\n",
             self.memory,
         );
@@ -89,8 +95,10 @@ impl Site {
         self.node = Some(node);
         self.hadoop.configure("direct", "cluster", &client_settings(namenodes));
         let bridge = (8020..).take(namenodes.len()).map(|port| SocketAddr::from((BRIDGE, port)));
-        let all: Vec<SocketAddr> = bridge.chain(namenodes.iter().copied()).collect();
+        let mut all: Vec<SocketAddr> = bridge.chain(namenodes.iter().copied()).collect();
         self.hadoop.configure("client", "cluster", &client_settings(&all));
+        all.rotate_left(namenodes.len());
+        self.hadoop.configure("returning", "cluster", &returning_settings(&all));
     }
 
     /// Starts a client with a configuration.
@@ -120,6 +128,17 @@ impl Site {
             assert!(!job.is_finished(), "the job read nothing from the node, or was too quick");
             fault(hadoop);
         });
+    }
+
+    /// Calls `read` until the node has served more than before.
+    #[track_caller]
+    pub fn wait_served(&self, mut read: impl FnMut()) {
+        let before = self.count("served_bytes");
+        let serves = || {
+            read();
+            self.count("served_bytes") > before
+        };
+        wait::until_true("a read from the node", PATIENCE, serves).unwrap();
     }
 
     /// Returns a counter of the bridge.

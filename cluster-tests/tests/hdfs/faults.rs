@@ -12,7 +12,7 @@ use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
 
 use crate::jobs::job;
-use crate::{MEMORY, content};
+use crate::{MEMORY, check_web, content};
 
 /// Rows of 100 bytes.
 const ROWS: &str = "400000";
@@ -136,7 +136,7 @@ fn long_a_standby_takes_over_during_a_job() {
     site.hadoop.wait_data_node("first");
     site.hadoop.wait_data_node("second");
 
-    let mut client = site.shell("client");
+    let mut client = site.shell("returning");
     let (file, other) = (content(1), content(2));
     client.write("-put", &file, "/file");
     client.write("-put", &other, "/other");
@@ -153,9 +153,15 @@ fn long_a_standby_takes_over_during_a_job() {
     );
     assert_sorted("/sort/out", |arguments| site.hadoop.run("job", "client", arguments));
     let origin = site.count("origin_bytes");
-    assert!(client.read("/file") == file, "cached");
+    site.wait_served(|| assert!(client.read("/file") == file, "cached"));
     assert!(client.read("/other") == other);
     assert_eq!(site.count("origin_bytes"), origin + other.len() as u64, "the bridge serves both");
     let printed = site.command(&["prefetch", "/file"]);
     assert!(printed.contains("1 files are here"), "{printed}");
+
+    // WebHDFS finds the active NameNode behind a standby.
+    site.hadoop.start("first", "server", None, &[NAMENODE]);
+    let answers = |_: &Process| TcpStream::connect(namenodes[0]).is_ok();
+    site.hadoop.process("first").wait_ready("the new standby", PATIENCE, answers).unwrap();
+    check_web(&site);
 }

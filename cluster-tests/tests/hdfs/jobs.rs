@@ -1,6 +1,7 @@
 //! Jobs of Hadoop: they give the same results with and without the node, and the node serves what they read.
 
-use cluster_tests::hadoop::{EXAMPLES, Hadoop, Shell, Site};
+use cluster_tests::hadoop::{EXAMPLES, Hadoop, PATIENCE, SERVERS, Shell, Site};
+use cluster_tests::rack::Process;
 
 use crate::MEMORY;
 
@@ -82,4 +83,18 @@ fn long_spark_reads_from_the_node() {
     assert!(served >= text.len() as u64, "{served} bytes");
     let counts = ["client", "direct"].map(|folder| client.run(&format!("-cat /{folder}/part-*")));
     assert_eq!(counts, ["(be,800000)\n(not,400000)\n(or,400000)\n(to,800000)\n"; 2]);
+
+    // An executor works on without the node, and comes back to it.
+    site.hadoop.compile("spark/Rereads.java");
+    site.hadoop.start("executor", "returning", None, &["Rereads", "/text"]);
+    site.wait_served(|| {});
+    site.kill_node();
+    let jobs = |executor: &Process| executor.output().matches("lines: 400000").count();
+    let executor = site.hadoop.process("executor");
+    let before = jobs(executor);
+    executor
+        .wait_ready("a whole job without the node", PATIENCE, |executor| jobs(executor) > before + 1)
+        .unwrap();
+    site.start_node(&[(SERVERS, 8020).into()]);
+    site.wait_served(|| {});
 }

@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use cluster_tests::hadoop::{BRIDGE, PATIENCE, SERVERS, STANDBY, Site, client_settings, with};
+use cluster_tests::hadoop::{
+    BRIDGE, PATIENCE, SERVERS, STANDBY, Site, client_settings, returning_settings, with,
+};
 
 use crate::{MEMORY, content};
 
@@ -69,4 +71,20 @@ fn long_clients_log_in_with_kerberos() {
             "{protection}"
         );
     }
+
+    // Spark's client expects a principal with the node's name for `_HOST`, unless it has a pattern.
+    site.hadoop.release = "spark";
+    let principal = [
+        ("dfs.namenode.kerberos.principal", "hdfs/_HOST@EXAMPLE.COM"),
+        ("dfs.data.transfer.protection", "authentication"),
+        ("dfs.client.failover.max.attempts", "1"),
+    ];
+    let settings = with(with(returning_settings(&namenodes), &common), &principal);
+    site.hadoop.configure("host", "cluster", &settings);
+    let (_, printed) = site.shell("host").attempt("-ls /");
+    assert!(printed.contains("invalid Kerberos principal"), "{printed}");
+    let pattern = [("dfs.namenode.kerberos.principal.pattern", "hdfs/*@EXAMPLE.COM")];
+    site.hadoop.configure("pattern", "cluster", &with(settings, &pattern));
+    let mut client = site.shell("pattern");
+    site.wait_served(|| assert!(client.read("/authentication") == content(1)));
 }

@@ -4,11 +4,12 @@
 mod faults;
 mod jobs;
 mod kerberos;
+mod locality;
 
 use std::net::SocketAddr;
 
 use cluster_tests::hadoop::{
-    BRIDGE, DATANODE, PATIENCE, SERVERS, Site, client_settings, server_settings, with,
+    BRIDGE, DATANODE, PATIENCE, SERVERS, Site, returning_settings, server_settings, with,
 };
 use cluster_tests::rack::Process;
 use cluster_tests::random::Random;
@@ -19,6 +20,12 @@ const MEMORY: u64 = 128;
 /// Five blocks, the last one short.
 fn content(seed: u64) -> Vec<u8> {
     Random::new(seed).bytes(9_000_123)
+}
+
+/// Runs Python's clients of WebHDFS at the node.
+fn check_web(site: &Site) {
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/hadoop/web.py");
+    site.hadoop.python("client", &[program, &BRIDGE.to_string()]);
 }
 
 #[test]
@@ -43,7 +50,8 @@ fn clients_get_the_same_bytes_from_the_bridge() {
 
     // An older client, and one that is not written in Java.
     site.hadoop.release = "hadoop-3.3";
-    assert!(site.shell("client").read("/file") == first);
+    let mut older = site.shell("returning");
+    site.wait_served(|| assert!(older.read("/file") == first));
     let served = site.count("served_bytes");
     assert!(site.hadoop.read_native("client", "/file") == first);
     assert_eq!((site.count("served_bytes") - served, site.count("origin_bytes")), (origin, origin));
@@ -77,9 +85,22 @@ fn clients_get_the_same_bytes_from_the_bridge() {
     let status = site.command(&["status"]);
     assert!(status.contains("/new/a"), "{status}");
 
-    // The client goes on with the NameNode and the DataNode themselves.
+    // No host is named twice, and an excluded file keeps its locations.
+    assert_eq!(client.run("hosts /new/b"), format!("{BRIDGE} {SERVERS}\n"));
+    client.run("-mv /new/b /new/b.uncached");
+    assert_eq!(client.run("hosts /new/b.uncached"), format!("{SERVERS}\n"));
+    check_web(&site);
+
+    // Clients go on with the NameNode and the DataNode themselves.
+    older.run("hold /file");
     site.kill_node();
-    assert!(client.read("/file") == first);
+    assert!(client.read("/file") == first && older.read("/file") == first);
+    older.run("held");
+
+    // With the recommended settings they come back, also for a file that stayed open.
+    site.start_node(&[(SERVERS, 8020).into()]);
+    site.wait_served(|| assert!(older.read("/file") == first));
+    site.wait_served(|| _ = older.run("held"));
 }
 
 #[test]
@@ -89,7 +110,7 @@ fn encrypted_transfers_stay_encrypted() {
     let mut site = Site::start("hdfs-encrypted", MEMORY, &encrypted);
     let namenode = SocketAddr::from((SERVERS, 8020));
     let bridge = SocketAddr::from((BRIDGE, 8020));
-    site.hadoop.configure("aes", "cluster", &with(client_settings(&[bridge, namenode]), &aes));
+    site.hadoop.configure("aes", "cluster", &with(returning_settings(&[namenode, bridge]), &aes));
     let (mut client, mut with_aes) = (site.shell("client"), site.shell("aes"));
     let file = content(1);
     let copy = client.write("-put", &file, "/file");
