@@ -124,11 +124,14 @@ fn long_a_standby_takes_over_during_a_job() {
     site.hadoop.configure("server", "cluster", &settings);
     site.hadoop.start("journal", "server", None, &["org.apache.hadoop.hdfs.qjournal.server.JournalNode"]);
     site.hadoop.run("first", "server", &[NAMENODE, "-format", "-nonInteractive"]);
-    site.hadoop.start("first", "server", None, &[NAMENODE]);
+    let start = |site: &mut Site, name, address| {
+        site.hadoop.start(name, "server", None, &[NAMENODE]);
+        let answers = |_: &Process| TcpStream::connect(address).is_ok();
+        site.hadoop.process(name).wait_ready("its port", PATIENCE, answers).unwrap();
+    };
+    start(&mut site, "first", namenodes[0]);
     site.hadoop.run("second", "server", &[NAMENODE, "-bootstrapStandby", "-nonInteractive"]);
-    site.hadoop.start("second", "server", None, &[NAMENODE]);
-    let answers = |_: &Process| TcpStream::connect(namenodes[1]).is_ok();
-    site.hadoop.process("second").wait_ready("the standby", PATIENCE, answers).unwrap();
+    start(&mut site, "second", namenodes[1]);
     let admin = "org.apache.hadoop.hdfs.tools.DFSHAAdmin";
     site.hadoop.run("admin", "server", &[admin, "-transitionToActive", "first"]);
     site.hadoop.start("datanode", "server", None, &[DATANODE]);
@@ -160,8 +163,7 @@ fn long_a_standby_takes_over_during_a_job() {
     assert!(printed.contains("1 files are here"), "{printed}");
 
     // WebHDFS finds the active NameNode behind a standby.
-    site.hadoop.start("first", "server", None, &[NAMENODE]);
-    let answers = |_: &Process| TcpStream::connect(namenodes[0]).is_ok();
-    site.hadoop.process("first").wait_ready("the new standby", PATIENCE, answers).unwrap();
+    start(&mut site, "first", namenodes[0]);
+    assert_eq!(site.hadoop.run("admin", "server", &[admin, "-getServiceState", "first"]), "standby\n");
     check_web(&site);
 }

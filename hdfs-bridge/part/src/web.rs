@@ -158,7 +158,11 @@ impl Proxy {
         }
         let body = to_bytes(body, MAX_REFUSAL).await?;
         let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let is_standby = refusal["RemoteException"]["exception"] == "StandbyException";
+        // The second is the answer of a NameNode that starts.
+        let is_standby = matches!(
+            refusal["RemoteException"]["exception"].as_str(),
+            Some("StandbyException" | "RetriableException")
+        );
         Ok((Response::from_parts(head, body.into()), is_standby))
     }
 }
