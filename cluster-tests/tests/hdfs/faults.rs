@@ -119,6 +119,11 @@ fn long_a_standby_takes_over_during_a_job() {
             ("dfs.namenode.http-address.cluster.second", &at(9871)),
             ("dfs.namenode.shared.edits.dir", &format!("qjournal://{SERVERS}:8485/cluster")),
             ("dfs.ha.fencing.methods", "shell(/bin/true)"),
+            // The DataNode is a client itself when it serves WebHDFS.
+            (
+                "dfs.client.failover.proxy.provider.cluster",
+                "org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider",
+            ),
         ],
     );
     site.hadoop.configure("server", "cluster", &settings);
