@@ -9,6 +9,10 @@
 //!
 //! A filtered batch keeps everything but its records: offsets, timestamps and the producer. So clients keep their places, and
 //! transactions work. Batches without a matching record become one empty batch, which tells clients where to go on.
+//!
+//! A message of an older format counts as a batch. It is converted to format 2 before it is filtered.
+
+mod legacy;
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -22,6 +26,7 @@ use crate::compression::decompress;
 const HEADER: usize = 61;
 /// Bytes in front of what the length covers.
 const PREFIX: usize = 12;
+const FORMAT: usize = 16;
 const CRC: usize = 17;
 const ATTRIBUTES: usize = 21;
 /// Bits of the attributes.
@@ -34,14 +39,18 @@ const CONTROL: i16 = 0x20;
 pub struct Batch<'a>(&'a [u8]);
 
 /// A record of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
     /// Place in the partition.
     pub offset: i64,
+    /// Milliseconds since 1970; -1 without a timestamp.
+    pub timestamp: i64,
     /// The key, if there is one.
     pub key: Option<&'a [u8]>,
     /// The value. `None` deletes the key in a compacted topic.
     pub value: Option<&'a [u8]>,
+    /// The headers as they are in the batch; see [`Record::each_header`].
+    pub headers: &'a [u8],
 }
 
 /// Batches that have only some of their records.
@@ -60,9 +69,10 @@ pub fn batches(mut data: &[u8]) -> impl Iterator<Item = Batch<'_>> {
     std::iter::from_fn(move || {
         let len = i32::from_be_bytes(*data.get(8..)?.first_chunk()?);
         let len = PREFIX + usize::try_from(len).ok()?;
-        let (batch, rest) = data.split_at_checked(len).filter(|(batch, _)| batch.len() >= HEADER)?;
+        let (batch, rest) = data.split_at_checked(len)?;
+        let batch = Batch(batch);
         data = rest;
-        Some(Batch(batch))
+        (len >= if batch.is_legacy() { legacy::SHORTEST } else { HEADER }).then_some(batch)
     })
 }
 
@@ -126,6 +136,8 @@ fn rebuild<E>(data: &[u8], mut choose: impl FnMut(Batch<'_>) -> Result<Chosen, E
             gap = None;
             continue;
         }
+        let upgraded = batch.upgraded();
+        let batch = upgraded.as_deref().map_or(batch, Batch);
         let (count, records) = choose(batch)?.unwrap_or_else(|| {
             unreadable += 1;
             (0, Vec::new())
@@ -147,11 +159,41 @@ fn rebuild<E>(data: &[u8], mut choose: impl FnMut(Batch<'_>) -> Result<Chosen, E
     Ok(Filtered { batches: out.freeze(), kept, unreadable })
 }
 
+/// Returns an empty batch that tells a client to go on at the offset `next`.
+pub fn gap_before(next: i64) -> Bytes {
+    let mut out = BytesMut::new();
+    Plain::at(next.saturating_sub(1)).write(0, &[], &mut out);
+    out.freeze()
+}
+
+/// Joins filtered batches for an answer. An empty batch stays only at the end: elsewhere the next batch tells where to go on, and
+/// kafka-go crashes on empty batches in a row.
+pub fn join(parts: &[Bytes]) -> Bytes {
+    let all = || parts.iter().flat_map(|part| batches(part));
+    let is_empty = |batch: &Batch<'_>| batch.records() == 0 && !batch.is_control();
+    if let [only] = parts
+        && !all().any(|batch| is_empty(&batch))
+    {
+        return only.clone();
+    }
+    let kept = all().filter(|batch| !is_empty(batch)).chain(all().last().filter(is_empty));
+    kept.map(|batch| batch.0).collect::<Vec<_>>().concat().into()
+}
+
+/// Returns the offset of the last record in filtered batches.
+pub(crate) fn last_offset(data: &[u8]) -> Option<i64> {
+    let batch = batches(data).filter(|batch| batch.records() > 0).last()?;
+    let last = || Record::read(places(batch.0.get(HEADER..)?).map_while(|place| place).last()?.1, batch);
+    Some(last().map_or(batch.next_offset().saturating_sub(1), |record| record.offset))
+}
+
 /// Calls `visit` for each record that can be read.
 pub fn each_record(data: &[u8], mut visit: impl FnMut(Record<'_>)) {
     for batch in batches(data).filter(|batch| !batch.is_control()) {
+        let upgraded = batch.upgraded();
+        let batch = upgraded.as_deref().map_or(batch, Batch);
         let Some(all) = batch.content() else { continue };
-        let records = places(&all).map_while(|place| Record::read(place?.1, batch.base_offset()));
+        let records = places(&all).map_while(|place| Record::read(place?.1, batch));
         records.for_each(&mut visit);
     }
 }
@@ -176,29 +218,47 @@ impl<'a> Batch<'a> {
         self.0.len()
     }
 
-    /// Returns the offset of the first record.
+    /// Returns the offset of the first record. A compressed message of an older format tells only that of its last one.
     pub fn base_offset(self) -> i64 {
         i64::from_be_bytes(self.field(0))
     }
 
     /// Returns the offset behind the last record.
     pub fn next_offset(self) -> i64 {
-        self.base_offset().saturating_add(i32::from_be_bytes(self.field(23)).into()).saturating_add(1)
+        let last_delta = if self.is_legacy() { 0 } else { i32::from_be_bytes(self.field(23)) };
+        self.base_offset().saturating_add(last_delta.into()).saturating_add(1)
     }
 
     /// Returns the id of the producer; -1 without one.
     pub fn producer(self) -> i64 {
-        i64::from_be_bytes(self.field(43))
+        if self.is_legacy() { -1 } else { i64::from_be_bytes(self.field(43)) }
     }
 
     /// Returns whether the batch marks the end of a transaction.
     pub fn is_control(self) -> bool {
-        self.attributes() & CONTROL != 0
+        !self.is_legacy() && self.attributes() & CONTROL != 0
     }
 
-    /// Returns the number of records. Marks of transactions are none.
+    /// Returns the number of records. Marks of transactions are none, and a message of an older format counts as one.
     pub fn records(self) -> usize {
+        if self.is_legacy() {
+            return 1;
+        }
         if self.is_control() { 0 } else { i32::from_be_bytes(self.field(57)).max(0) as usize }
+    }
+
+    fn is_legacy(self) -> bool {
+        matches!(self.0.get(FORMAT), Some(0 | 1))
+    }
+
+    /// Returns a message of an older format as a batch. `None` for a batch, and for a damaged message.
+    fn upgraded(self) -> Option<BytesMut> {
+        self.is_legacy().then(|| legacy::upgrade(self))?
+    }
+
+    /// Returns the timestamp of the first record, and the highest one.
+    fn timestamps(self) -> [i64; 2] {
+        [27, 35].map(|at| i64::from_be_bytes(self.field(at)))
     }
 
     fn matching(self, filter: &impl Filter) -> Chosen {
@@ -207,7 +267,7 @@ impl<'a> Batch<'a> {
         let (mut count, mut kept) = (0, Vec::new());
         for place in places(&all) {
             let (range, record) = place?;
-            if may_stay(range.clone()) && filter.keeps(Record::read(record, self.base_offset())?) {
+            if may_stay(range.clone()) && filter.keeps(Record::read(record, self)?) {
                 count += 1;
                 kept.extend_from_slice(&all[range]);
             }
@@ -222,7 +282,7 @@ impl<'a> Batch<'a> {
         let Some(all) = self.content() else { return Ok(None) };
         let read = |place: Option<(Range<usize>, _)>| {
             let (range, record) = place?;
-            Some((range, record, Record::read(record, self.base_offset())?))
+            Some((range, record, Record::read(record, self)?))
         };
         let Some(records) = places(&all).map(read).collect::<Option<Vec<_>>>() else { return Ok(None) };
         let changes = operator(&records.iter().map(|(.., record)| *record).collect::<Vec<_>>())?;
@@ -239,7 +299,7 @@ impl<'a> Batch<'a> {
 
     /// Returns the records without compression. `None` if they are damaged, or have a codec that is unknown here.
     fn content(self) -> Option<Cow<'a, [u8]>> {
-        if crc32c::crc32c(&self.0[ATTRIBUTES..]).to_be_bytes() != self.field(CRC) {
+        if self.is_legacy() || crc32c::crc32c(&self.0[ATTRIBUTES..]).to_be_bytes() != self.field(CRC) {
             return None;
         }
         match (self.attributes() & CODEC, &self.0[HEADER..]) {
@@ -263,18 +323,13 @@ impl<'a> Batch<'a> {
 
     /// Appends an empty batch from the offset `first` to the end of this one. It belongs to no producer.
     fn write_gap(self, first: i64, out: &mut BytesMut) {
-        let start = out.len();
-        out.put_i64(first);
-        out.put_i32((HEADER - PREFIX) as i32);
-        out.extend_from_slice(&self.0[12..ATTRIBUTES]);
-        out.put_i16(self.attributes() & APPEND_TIME);
-        out.put_i32((self.next_offset() - first - 1) as i32);
-        out.extend_from_slice(&self.0[27..43]);
-        out.put_i64(-1);
-        out.put_i16(-1);
-        out.put_i32(-1);
-        out.put_i32(0);
-        sign(&mut out[start..]);
+        let last_delta = self.next_offset().saturating_sub(first).saturating_sub(1) as i32;
+        let mut gap = Plain { last_delta, ..Plain::at(first) };
+        if !self.is_legacy() {
+            gap.epoch = i32::from_be_bytes(self.field(12));
+            (gap.attributes, gap.timestamps) = (self.attributes() & APPEND_TIME, self.timestamps());
+        }
+        gap.write(0, &[], out);
     }
 
     fn attributes(self) -> i16 {
@@ -282,8 +337,41 @@ impl<'a> Batch<'a> {
     }
 
     fn field<const N: usize>(self, at: usize) -> [u8; N] {
-        // A batch has a whole header.
-        self.0[at..].first_chunk().copied().unwrap_or([0; N])
+        self.0.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
+    }
+}
+
+/// The header of a batch that belongs to no producer.
+struct Plain {
+    first: i64,
+    last_delta: i32,
+    epoch: i32,
+    attributes: i16,
+    timestamps: [i64; 2],
+}
+
+impl Plain {
+    /// A header for one offset, without an epoch and timestamps.
+    fn at(first: i64) -> Self {
+        Self { first, last_delta: 0, epoch: -1, attributes: 0, timestamps: [-1; 2] }
+    }
+
+    /// Appends a batch with this header.
+    fn write(self, count: usize, records: &[u8], out: &mut BytesMut) {
+        let start = out.len();
+        out.put_i64(self.first);
+        out.put_i32((HEADER - PREFIX + records.len()) as i32);
+        out.put_i32(self.epoch);
+        // The format, and room for the checksum.
+        out.put_slice(&[2, 0, 0, 0, 0]);
+        out.put_i16(self.attributes);
+        out.put_i32(self.last_delta);
+        self.timestamps.into_iter().for_each(|timestamp| out.put_i64(timestamp));
+        // The producer's id, epoch and sequence are -1.
+        out.put_bytes(0xff, 14);
+        out.put_i32(count as i32);
+        out.put_slice(records);
+        sign(&mut out[start..]);
     }
 }
 
@@ -294,11 +382,27 @@ fn sign(batch: &mut [u8]) {
 }
 
 impl<'a> Record<'a> {
-    fn read(mut record: &'a [u8], base: i64) -> Option<Self> {
+    fn read(mut record: &'a [u8], batch: Batch<'_>) -> Option<Self> {
         record = record.get(1..)?;
-        let (_timestamp, delta) = (varint(&mut record)?, varint(&mut record)?);
-        let offset = base.saturating_add(delta);
-        Some(Self { offset, key: field(&mut record)?, value: field(&mut record)? })
+        let (later, delta) = (varint(&mut record)?, varint(&mut record)?);
+        let [first, highest] = batch.timestamps();
+        // A broker that sets timestamps writes only the highest one.
+        let timestamp =
+            if batch.attributes() & APPEND_TIME == 0 { first.saturating_add(later) } else { highest };
+        let (key, value) = (field(&mut record)?, field(&mut record)?);
+        Some(Self {
+            offset: batch.base_offset().saturating_add(delta),
+            timestamp,
+            key,
+            value,
+            headers: record,
+        })
+    }
+
+    /// Returns the name and the value of each header.
+    pub fn each_header(self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
+        let mut rest = self.headers;
+        (0..varint(&mut rest).unwrap_or(0)).map_while(move |_| Some((field(&mut rest)??, field(&mut rest)?)))
     }
 }
 
@@ -336,7 +440,7 @@ fn field<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
 }
 
 /// Reads a number of up to ten bytes in zigzag encoding.
-fn varint(rest: &mut &[u8]) -> Option<i64> {
+pub(crate) fn varint(rest: &mut &[u8]) -> Option<i64> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
         let (byte, next) = rest.split_first()?;

@@ -4,6 +4,9 @@
 //! |---|---|
 //! | [`batch`] | record batches: their offsets, and copies with fewer records |
 //! | [`predicate`] | which records a view shows, in the Common Expression Language |
+//! | [`schema`] | values in Avro and Protobuf |
+//! | [`tails`] | the offsets behind the last match of a view |
+//! | [`hosts`] | Kafka's access rules for hosts |
 //! | [`ranges`] | ranges of logs in memory |
 //! | [`request`] | checks of requests before they are decoded |
 //! | [`datagram`] | filters of datagrams on the packet path |
@@ -14,11 +17,14 @@
 pub mod batch;
 mod compression;
 pub mod datagram;
+pub mod hosts;
 mod json;
 pub mod login;
 pub mod predicate;
 pub mod ranges;
 pub mod request;
+pub mod schema;
+pub mod tails;
 
 pub use batch::{Batch, Record, batches};
 pub use predicate::Predicate;

@@ -1,46 +1,52 @@
 //! Predicates on records, in the [Common Expression Language](https://cel.dev).
 //!
-//! `value` is the record's value: as JSON if it is JSON, or else as text. `key` is its key as text.
+//! `value` is the record's value: by its [schema](crate::schema), as JSON, or else as text. The other variables are `key`, `headers`,
+//! `timestamp`, `partition` and `offset`.
 //!
 //! Most records do not match, so they are dropped early: if `where` demands a text, such as `/checkout` in
 //! `value.path.startsWith("/checkout")`, a value without it is not parsed. The same goes for numbers, as in `value.status >= 500`.
 //! Of JSON, only the fields that `where` names are read.
 
-mod fields;
+pub(crate) mod fields;
+mod functions;
+mod matcher;
+mod names;
 mod needed;
+mod simple;
 
-use std::collections::{BTreeSet, HashMap};
-use std::ops::Range;
+use std::collections::BTreeMap;
 
-use cel::common::ast::{EntryExpr, Expr};
-use cel::{Context, IdedExpr, Program, Value};
+use cel::{Context, Program};
 
 use self::fields::Field;
+pub use self::matcher::{Matcher, Notes};
+use self::names::{Names, Variable};
 use self::needed::Needed;
-use crate::batch::{Filter, Record};
-
-/// Names of types, as in `type(value.id) == int`.
-const TYPES: [&str; 10] =
-    ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
 
 /// A compiled predicate.
 pub struct Predicate {
     program: Program,
+    /// The functions.
+    context: Context<'static, 'static>,
     needed: Needed,
     /// The fields of `value` that are read; `None` for all.
     fields: Option<Vec<Field>>,
+    /// The other variables that are read.
+    variables: BTreeMap<&'static str, Variable>,
 }
 
 /// The text is no predicate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct NoPredicate(String);
-
-/// Evaluates a predicate for many records.
-pub struct Matcher<'p> {
-    predicate: &'p Predicate,
-    /// Has the functions. Making it takes longer than evaluating a predicate.
-    context: Context<'static, 'static>,
+pub enum NoPredicate {
+    /// The text is no expression.
+    #[error("{0}")]
+    Syntax(String),
+    /// The expression names a variable that does not exist.
+    #[error("`{0}` is not known; there are `value`, `key`, `headers`, `timestamp`, `partition` and `offset`")]
+    Variable(String),
+    /// The expression has a call that fails for every record.
+    #[error("{0}")]
+    Call(String),
 }
 
 impl Predicate {
@@ -49,131 +55,39 @@ impl Predicate {
     /// # Errors
     /// If it cannot be compiled. The message says where.
     pub fn compile(text: &str) -> Result<Self, NoPredicate> {
-        let program = Program::compile(text).map_err(|error| NoPredicate(error.to_string()))?;
-        let mut names = Names { fields: Some(BTreeSet::new()), unknown: None, own: Vec::new() };
-        names.find(program.expression());
-        if let Some(name) = names.unknown {
-            return Err(NoPredicate(format!("`{name}` is not known; there are `value` and `key`")));
+        let program = Program::compile(text).map_err(|error| NoPredicate::Syntax(error.to_string()))?;
+        let Names { fields, variables, calls, unknown, .. } = Names::of(program.expression());
+        if let Some(name) = unknown {
+            return Err(NoPredicate::Variable(name.to_owned()));
         }
+        let context = functions::context(&calls).map_err(NoPredicate::Call)?;
         let field = |name| Field { variable: format!("value.{name}"), name };
-        let fields = names.fields.map(|names| names.into_iter().map(field).collect());
-        Ok(Self { needed: Needed::by(program.expression()), fields, program })
+        let fields = fields.map(|names| names.into_iter().map(field).collect());
+        Ok(Self { needed: Needed::by(program.expression()), context, fields, variables, program })
     }
 
-    /// Returns what evaluates the predicate.
+    /// Returns a matcher for partition 0, without schemas.
     pub fn matcher(&self) -> Matcher<'_> {
-        Matcher { predicate: self, context: Context::default() }
-    }
-}
-
-impl Matcher<'_> {
-    /// Returns the value of the predicate for a record.
-    ///
-    /// # Errors
-    /// The reason why it has none.
-    pub fn evaluate(&self, record: Record<'_>) -> Result<bool, String> {
-        let text = |bytes: &[u8]| Value::from(String::from_utf8_lossy(bytes).into_owned());
-        let mut context = self.context.new_inner_scope();
-        let value = record.value.map_or(Value::Null, |value| {
-            let json = match &self.predicate.fields {
-                None => fields::read(value),
-                // CEL finds the variable `value.status` before the field `status` of `value`, and much faster.
-                Some(fields) => fields::read_some(value, fields).map(|found| {
-                    let bind = |(field, value): (&Field, _)| {
-                        context.add_variable_from_value(field.variable.as_str(), value);
-                    };
-                    found.into_iter().for_each(bind);
-                    Value::from(HashMap::<String, Value>::new())
-                }),
-            };
-            json.unwrap_or_else(|| text(value))
-        });
-        context.add_variable_from_value("value", value);
-        context.add_variable_from_value("key", record.key.map_or(Value::Null, text));
-        match self.predicate.program.execute(&context) {
-            Ok(Value::Bool(truth)) => Ok(truth),
-            Ok(other) => Err(format!("the result is a {}, not true or false", other.type_of())),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-}
-
-impl Filter for Matcher<'_> {
-    fn candidates<'a>(&'a self, records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + 'a {
-        self.predicate.needed.candidates(records)
-    }
-
-    /// A record without the fields that the predicate names does not match.
-    fn keeps(&self, record: Record<'_>) -> bool {
-        self.predicate.needed.may_match(record.value.unwrap_or_default()) && self.evaluate(record) == Ok(true)
-    }
-}
-
-/// The names in an expression.
-struct Names<'e> {
-    /// The fields of `value`; `None` if any of them may be read.
-    fields: Option<BTreeSet<String>>,
-    /// A name without a meaning.
-    unknown: Option<&'e str>,
-    /// Names of the expression's own, as `item` in `value.items.exists(item, item > 1)`.
-    own: Vec<&'e str>,
-}
-
-impl<'e> Names<'e> {
-    fn find(&mut self, expression: &'e IdedExpr) {
-        match &expression.expr {
-            // `has(value.status)` needs an object that has the field.
-            Expr::Select(select)
-                if !select.test && matches!(&select.operand.expr, Expr::Ident(name) if name == "value") =>
-            {
-                if let Some(fields) = &mut self.fields {
-                    fields.insert(select.field.clone());
-                }
-            }
-            Expr::Select(select) => self.find(&select.operand),
-            Expr::Call(call) => {
-                call.target.iter().for_each(|target| self.find(target));
-                call.args.iter().for_each(|argument| self.find(argument));
-            }
-            Expr::List(list) => list.elements.iter().for_each(|element| self.find(element)),
-            Expr::Map(map) => {
-                for entry in &map.entries {
-                    if let EntryExpr::MapEntry(entry) = &entry.expr {
-                        self.find(&entry.key);
-                        self.find(&entry.value);
-                    }
-                }
-            }
-            Expr::Comprehension(all) => {
-                self.find(&all.iter_range);
-                let before = self.own.len();
-                self.own.extend([all.iter_var.as_str(), &all.accu_var]);
-                self.own.extend(all.iter_var2.as_deref());
-                for part in [&all.accu_init, &all.loop_cond, &all.loop_step, &all.result] {
-                    self.find(part);
-                }
-                self.own.truncate(before);
-            }
-            Expr::Ident(name) if name == "value" => self.fields = None,
-            Expr::Ident(name) => {
-                if name != "key" && !TYPES.contains(&name.as_str()) && !self.own.contains(&name.as_str()) {
-                    self.unknown = Some(name);
-                }
-            }
-            Expr::Literal(_) => {}
-            Expr::Struct(_) | Expr::Unspecified => self.fields = None,
-        }
+        Matcher::new(self)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::batch::{Filter as _, Record};
 
     fn matches(predicate: &str, value: &str) -> bool {
-        let record = Record { offset: 0, key: Some(b"user"), value: Some(value.as_bytes()) };
+        let headers = b"\x04\x08type\x0aorder\x08none\x01";
+        let record = Record {
+            offset: 7,
+            timestamp: 86_400_000,
+            headers,
+            key: Some(b"user"),
+            value: Some(value.as_bytes()),
+        };
         let predicate = Predicate::compile(predicate).unwrap();
-        let matcher = predicate.matcher();
+        let matcher = predicate.matcher().in_partition(3);
         let is_match = matcher.evaluate(record) == Ok(true);
         assert_eq!(matcher.keeps(record), is_match, "the short way has another result for {value}");
         is_match
@@ -213,6 +127,27 @@ mod tests {
     fn mistakes_are_explained() {
         let error = |text| Predicate::compile(text).err().unwrap().to_string();
         assert!(!error("value >").is_empty());
-        assert_eq!(error("status >= 500"), "`status` is not known; there are `value` and `key`");
+        assert!(error("status >= 500").starts_with("`status` is not known; there are `value`, `key`"));
+        assert_eq!(error("false && value.path.startWith('/')"), "there is no function `startWith`");
+        assert_eq!(error("value.all(item, sise(item) > 1)"), "there is no function `sise`");
+        assert!(error("key.matches('(')").starts_with("`(` is no regular expression"));
+    }
+
+    #[test]
+    fn all_parts_of_a_record_can_be_compared() {
+        assert!(matches("headers['type'] == 'order' && headers.none == null && !('other' in headers)", ""));
+        assert!(matches("partition == 3 && offset == 7", ""));
+        assert!(matches("timestamp - duration('24h') == timestamp('1970-01-01T00:00:00Z')", ""));
+        assert!(matches("key.matches('^u.e') && matches(key, value) && !key.matches('^s')", "er$"));
+    }
+
+    #[test]
+    fn simple_comparisons_agree_with_the_interpreter() {
+        let values = ["4", "5", "6", "5.0", "null", r#""a""#, r#""b""#, r#""bc""#, r#"4, "a": 6"#];
+        for (operator, count) in [("==", 3), ("!=", 9), ("<", 2), ("<=", 5), (">", 3), (">=", 6)] {
+            let predicate = format!("value.a {operator} 5 || value.a {operator} 'b'");
+            let found = values.iter().filter(|value| matches(&predicate, &format!(r#"{{"a": {value}}}"#)));
+            assert_eq!(found.count(), count, "{predicate}");
+        }
     }
 }

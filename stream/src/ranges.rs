@@ -146,8 +146,11 @@ impl Ranges {
         Some(entry.chunk.clone().from(offset))
     }
 
-    /// Keeps a range that begins at `offset`.
+    /// Keeps a range that begins at `offset`, unless it is larger than all the room.
     pub fn insert(&mut self, log: Log, offset: i64, chunk: Chunk, now: Instant) {
+        if weight(&chunk) > self.capacity {
+            return;
+        }
         self.bytes += weight(&chunk);
         let entry = Entry { chunk, since: now, is_used: false };
         match self.entries.insert((log, offset), entry) {

@@ -5,6 +5,9 @@
 
 use kafka_protocol::messages::ApiKey;
 
+/// The last version of `Fetch` that is checked. Versions 17 and 18 only add fields for brokers that replicate.
+pub const LAST_FETCH: i16 = 16;
+
 /// A field of a message.
 enum Field {
     /// Of so many bytes.
@@ -30,11 +33,15 @@ pub fn is_whole(key: ApiKey, version: i16, body: &[u8]) -> bool {
     let since = |first: i16, len: usize| if version >= first { len } else { 0 };
     let topics = |partition: usize| List(vec![Text, List(vec![Fixed(partition)])]);
     let (flexible_from, fields) = match key {
-        ApiKey::Fetch if version <= 12 => {
+        ApiKey::Fetch if version <= LAST_FETCH => {
+            let topic = || if version >= 13 { Fixed(16) } else { Text };
             let partition = 16 + since(9, 4) + since(12, 4) + since(5, 8);
-            let mut fields = vec![Fixed(17 + since(7, 8)), topics(partition)];
+            let mut fields = vec![
+                Fixed(17 + since(7, 8) - since(15, 4)),
+                List(vec![topic(), List(vec![Fixed(partition)])]),
+            ];
             // Topics that a fetch session no longer has.
-            fields.extend((version >= 7).then(|| List(vec![Text, Field::Numbers])));
+            fields.extend((version >= 7).then(|| List(vec![topic(), Field::Numbers])));
             fields.extend((version >= 11).then_some(Text));
             (12, fields)
         }
@@ -164,6 +171,13 @@ mod tests {
                     vec![ForgottenTopic::default().with_topic(name()).with_partitions(vec![1])];
             }
             check(ApiKey::Fetch, version, &request);
+        }
+        for version in 13..=LAST_FETCH {
+            // The id begins with a zero and `topic`, like a name behind its length.
+            let topic =
+                FetchTopic::default().with_topic_id("00746f70696300000000000000000000".parse().unwrap());
+            let topic = topic.with_partitions(vec![FetchPartition::default(); 2]);
+            check(ApiKey::Fetch, version, &FetchRequest::default().with_topics(vec![topic]));
         }
         for version in 1..=10 {
             let topic = ListOffsetsTopic::default()

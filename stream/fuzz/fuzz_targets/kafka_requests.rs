@@ -7,6 +7,7 @@ use libfuzzer_sys::fuzz_target;
 use stream::request::is_whole;
 
 fuzz_target!(|data: &[u8]| {
+    drop(["PLAIN", "SCRAM-SHA-256"].map(|mechanism| stream::hosts::user(mechanism, data)));
     let [kind, version, body @ ..] = data else { return };
     let key = [ApiKey::Fetch, ApiKey::ListOffsets, ApiKey::OffsetForLeaderEpoch][usize::from(kind % 3)];
     let versions = key.valid_versions();

@@ -1,12 +1,16 @@
 //! Values of any bytes: the quick check of a predicate drops no record that matches, and conditions on datagrams never panic.
 #![no_main]
 
+use std::sync::{Arc, LazyLock};
+
 use libfuzzer_sys::fuzz_target;
 use stream::batch::Filter as _;
 use stream::datagram::Condition;
+use stream::schema::{Schema, Schemas};
 use stream::{Predicate, Record};
 
-const PREDICATES: [&str; 5] = [
+const PREDICATES: [&str; 6] = [
+    "headers['a'] == 'x'",
     "value.a == 5",
     "value.a.b > -3 && value.c < 7",
     "value.a == 'x' && key == 'k'",
@@ -14,12 +18,21 @@ const PREDICATES: [&str; 5] = [
     "value.contains('ab')",
 ];
 
+static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
+    let avro = r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": ["int", "string", "A", {"type": "map", "values": "A"}]}]}"#;
+    let protobuf = r#"syntax = "proto3"; message A { A a = 1; int32 b = 2; map<string, A> c = 3; message B { string a = 1; } }"#;
+    let compile = |kind, text| Some(Arc::new(Schema::compile(kind, text, &[]).expect("a schema")));
+    [(0, compile("AVRO", avro)), (1, compile("PROTOBUF", protobuf))].into()
+});
+
 fuzz_target!(|data: &[u8]| {
-    let record = Record { offset: 0, key: Some(b"k"), value: Some(data) };
+    let record = Record { key: Some(b"k"), value: Some(data), headers: data, ..Record::default() };
     for text in PREDICATES {
         let Ok(predicate) = Predicate::compile(text) else { panic!("{text} is no predicate") };
-        let matcher = predicate.matcher();
-        assert_eq!(matcher.keeps(record), matcher.evaluate(record) == Ok(true), "{text}");
+        for schemas in [None, Some(&*SCHEMAS)] {
+            let matcher = predicate.matcher().with_schemas(schemas);
+            assert_eq!(matcher.keeps(record), matcher.evaluate(record) == Ok(true), "{text}");
+        }
     }
     let conditions =
         [Condition::text("a", "x"), Condition::number("a", 0.0..=5.0), Condition::Bytes(3, b"ab".to_vec())];

@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn run(select: &str, values: &[&str]) -> Result<Vec<Change>, Failure> {
-        let record = |value: &&'static str| Record { offset: 0, key: None, value: Some(value.as_bytes()) };
+        let record = |value: &&'static str| Record { value: Some(value.as_bytes()), ..Record::default() };
         let values: Vec<&'static str> = values.iter().map(|value| &*value.to_string().leak()).collect();
         Operator::load(&module(select))?.start().select(&values.iter().map(record).collect::<Vec<_>>())
     }

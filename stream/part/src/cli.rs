@@ -102,6 +102,10 @@ fn show_status(status: &KafkaStatus) {
         bytes(status.broker_bytes),
         bytes(status.node_bytes)
     ));
+    if !status.peers.is_empty() {
+        say(format_args!("  peers: {}", status.peers.join(", ")));
+    }
+    status.problems.iter().for_each(|problem| say(format_args!("  {problem}")));
     if status.topics.is_empty() {
         say(format_args!("  nobody has read a topic yet"));
         return;
@@ -125,7 +129,10 @@ fn show_status(status: &KafkaStatus) {
             &topic.lag.to_string(),
         ]);
         if let Some(failure) = &topic.failure {
-            say(format_args!("  its module has failed: {failure}"));
+            say(format_args!("  error: {failure}"));
+        }
+        if let Some(reason) = &topic.undecodable {
+            say(format_args!("  some values are left out: {reason}"));
         }
     }
 }

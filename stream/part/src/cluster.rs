@@ -1,52 +1,71 @@
 //! The brokers and their topics, and requests of the node itself.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use kafka_protocol::messages::{MetadataRequest, TopicName};
+use kafka_protocol::messages::metadata_response::{
+    MetadataResponse, MetadataResponsePartition, MetadataResponseTopic,
+};
+use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
+use stream::ranges::Log;
 use tokio::time::{Instant, timeout};
 
-use crate::BoxError;
-use crate::connection::{Access, Connection, MAX_ANSWER, question, read_answer};
+use crate::access::Access;
+use crate::connection::{question, read_answer};
+use crate::health::Health;
+use crate::{BoxError, codes};
 
 /// How long a broker may take for an answer, besides the time it may wait for records.
 const ANSWER: Duration = Duration::from_secs(15);
-/// Idle connections to a broker that are kept.
-const MAX_IDLE: usize = 16;
+/// The version in which the node reads: it names topics by their ids.
+const FETCH: i16 = 13;
 /// The version in which the node asks for metadata: it has the ids of topics.
 pub(crate) const METADATA: i16 = 12;
 
 /// The Kafka cluster, as the node knows it.
 pub(crate) struct Cluster {
     bootstrap: Vec<String>,
-    pub(crate) access: Access,
+    access: Mutex<Arc<Access>>,
     known: Mutex<Known>,
     /// Topics that the node asks for: those of views, and those that clients read.
     followed: Mutex<HashSet<String>>,
     /// When the last look at the cluster began. Held during a look.
     looked: tokio::sync::Mutex<Option<Instant>>,
-    idle: Mutex<HashMap<String, Vec<Connection>>>,
+    pub(crate) health: Mutex<Health>,
 }
 
 #[derive(Default)]
 struct Known {
     id: String,
     brokers: BTreeMap<i32, Broker>,
+    controller: i32,
+    /// Brokers that have left the cluster, but still have replicas of followed topics.
+    missing: BTreeMap<i32, Broker>,
+    /// The partitions of each topic are sorted by their numbers.
     topics: HashMap<String, MetadataResponseTopic>,
+    /// Topics that the node may not see.
+    refused: HashSet<String>,
+}
+
+impl Known {
+    fn partition(&self, topic: &str, index: i32) -> Option<(u128, &MetadataResponsePartition)> {
+        let topic = self.topics.get(topic)?;
+        let place = topic.partitions.binary_search_by_key(&index, |found| found.partition_index).ok()?;
+        Some((topic.topic_id.as_u128(), &topic.partitions[place]))
+    }
 }
 
 /// A broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Broker {
     /// Host and port.
-    pub(crate) address: String,
+    pub(crate) address: Arc<str>,
     /// `broker.rack`, if it is set.
-    pub(crate) rack: Option<String>,
+    pub(crate) rack: Option<Arc<str>>,
 }
 
 /// Who leads a partition.
@@ -56,10 +75,43 @@ pub(crate) struct Leader {
     pub(crate) broker: Broker,
 }
 
+impl Leader {
+    /// Returns the log of the partition under this leader.
+    pub(crate) fn log(&self, partition: i32, committed: bool, view: u64) -> Log {
+        Log { topic: self.topic_id, partition, epoch: self.epoch, committed, view }
+    }
+}
+
 impl Cluster {
     pub(crate) fn new(bootstrap: Vec<String>, access: Access) -> Self {
-        let (known, followed, looked, idle) = Default::default();
-        Self { bootstrap, access, known, followed, looked, idle }
+        let (known, followed, looked, health) = Default::default();
+        Self { bootstrap, access: Mutex::new(Arc::new(access)), known, followed, looked, health }
+    }
+
+    pub(crate) fn access(&self) -> Arc<Access> {
+        Arc::clone(&lock(&self.access))
+    }
+
+    /// Takes on other credentials. Further requests use new connections.
+    pub(crate) fn set_access(&self, access: Access) {
+        *lock(&self.access) = Arc::new(access);
+    }
+
+    /// Looks at the cluster again if a client was told newer facts: a topic that was made again, more partitions, or a new leader.
+    pub(crate) async fn catch_up(&self, told: &[MetadataResponseTopic]) {
+        let is_newer = |topic: &MetadataResponseTopic| {
+            let (known, name) = (self.known(), topic.name.as_ref().map_or("", |name| name.as_str()));
+            known.topics.contains_key(name)
+                && topic.partitions.iter().any(|new| {
+                    let old = known.partition(name, new.partition_index);
+                    old.is_none_or(|(id, old)| {
+                        id != topic.topic_id.as_u128() || old.leader_epoch < new.leader_epoch
+                    })
+                })
+        };
+        if told.iter().any(is_newer) {
+            _ = self.refresh().await;
+        }
     }
 
     /// Asks for the topics from now on.
@@ -87,44 +139,50 @@ impl Cluster {
         }
         let begun = Instant::now();
         let names: Vec<String> = lock(&self.followed).iter().cloned().collect();
-        let topic = |name: &String| {
-            MetadataRequestTopic::default().with_name(Some(TopicName(StrBytes::from_string(name.clone()))))
-        };
+        let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let topics = names.iter().map(topic).collect();
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
-        let mut failure = "no broker is configured".into();
-        for broker in self.any() {
-            match self.ask(&broker, METADATA, &request, Duration::ZERO).await {
-                Ok(metadata) => {
-                    self.learn(metadata, &names);
-                    *looked = Some(begun);
-                    return Ok(());
-                }
-                Err(error) => failure = format!("broker {broker}: {error}").into(),
-            }
-        }
-        Err(failure)
+        self.learn(self.ask_any(METADATA, &request, Duration::ZERO).await?, &names);
+        *looked = Some(begun);
+        Ok(())
     }
 
     fn learn(&self, metadata: MetadataResponse, names: &[String]) {
         let brokers = metadata.brokers.into_iter().map(|broker| {
-            let address = format!("{}:{}", broker.host, broker.port);
-            (broker.node_id.0, Broker { address, rack: broker.rack.map(|rack| rack.to_string()) })
+            let address = format!("{}:{}", broker.host, broker.port).into();
+            (broker.node_id.0, Broker { address, rack: broker.rack.map(|rack| rack.as_str().into()) })
         });
-        let topics = metadata.topics.into_iter().filter(|topic| topic.error_code == 0);
-        let topics = topics.filter_map(|topic| Some((topic.name.as_ref()?.to_string(), topic)));
-        let known = Known {
+        let mut known = Known {
             id: metadata.cluster_id.map_or_else(String::new, |id| id.to_string()),
             brokers: brokers.collect(),
-            topics: topics.collect(),
+            controller: metadata.controller_id.0,
+            ..Known::default()
         };
+        for mut topic in metadata.topics {
+            let Some(name) = topic.name.as_ref().map(|name| name.to_string()) else { continue };
+            topic.partitions.sort_unstable_by_key(|partition| partition.partition_index);
+            match topic.error_code {
+                0 => _ = known.topics.insert(name, topic),
+                codes::TOPIC_REFUSED => _ = known.refused.insert(name),
+                _ => {}
+            }
+        }
         let mut followed = lock(&self.followed);
-        for gone in names.iter().filter(|name| !known.topics.contains_key(*name)) {
+        for gone in
+            names.iter().filter(|name| !known.topics.contains_key(*name) && !known.refused.contains(*name))
+        {
             followed.remove(gone);
         }
         drop(followed);
-        *self.known() = known;
+        let mut old = self.known();
+        let replicas =
+            known.topics.values().flat_map(|topic| &topic.partitions).flat_map(|found| &found.replica_nodes);
+        let missing = replicas.map(|id| id.0).filter(|id| !known.brokers.contains_key(id));
+        known.missing = missing
+            .filter_map(|id| Some((id, old.brokers.get(&id).or(old.missing.get(&id))?.clone())))
+            .collect();
+        *old = known;
     }
 
     /// Returns the id that the cluster has given itself.
@@ -134,7 +192,7 @@ impl Cluster {
 
     /// Returns the address of a broker.
     pub(crate) fn broker(&self, id: i32) -> Option<String> {
-        Some(self.known().brokers.get(&id)?.address.clone())
+        Some(self.known().brokers.get(&id)?.address.to_string())
     }
 
     /// Returns the ids of all brokers.
@@ -142,12 +200,33 @@ impl Cluster {
         self.known().brokers.keys().copied().collect()
     }
 
-    /// Returns the addresses by which the node may reach any broker.
+    /// Returns the address of the broker that makes topics. With ZooKeeper, all others refuse to.
+    pub(crate) fn controller(&self) -> Option<String> {
+        let id = self.known().controller;
+        self.broker(id)
+    }
+
+    /// Returns the addresses by which the node may reach any broker. Brokers that did not answer come last.
     pub(crate) fn any(&self) -> Vec<String> {
+        let others = self.expected().into_iter().filter(|address| !self.bootstrap.contains(address));
+        let mut all: Vec<String> = self.bootstrap.iter().cloned().chain(others).collect();
+        let health = lock(&self.health);
+        all.sort_by_key(|address| health.get(address).is_some_and(Option::is_some));
+        all
+    }
+
+    /// Returns the addresses of the brokers that should answer.
+    pub(crate) fn expected(&self) -> Vec<String> {
         let known = self.known();
-        let known = known.brokers.values().map(|broker| &broker.address);
-        let others = known.filter(|address| !self.bootstrap.contains(address));
-        self.bootstrap.iter().chain(others).cloned().collect()
+        if known.brokers.is_empty() {
+            return self.bootstrap.clone();
+        }
+        known
+            .brokers
+            .values()
+            .chain(known.missing.values())
+            .map(|broker| broker.address.to_string())
+            .collect()
     }
 
     /// Returns a topic with its partitions.
@@ -158,10 +237,26 @@ impl Cluster {
     /// Returns the leader of a partition.
     pub(crate) fn leader(&self, topic: &str, partition: i32) -> Option<Leader> {
         let known = self.known();
-        let topic = known.topics.get(topic)?;
-        let found = topic.partitions.iter().find(|found| found.partition_index == partition)?;
+        let (topic_id, found) = known.partition(topic, partition)?;
         let broker = known.brokers.get(&found.leader_id.0)?.clone();
-        Some(Leader { topic_id: topic.topic_id.as_u128(), epoch: found.leader_epoch, broker })
+        Some(Leader { topic_id, epoch: found.leader_epoch, broker })
+    }
+
+    /// Returns the error code for a partition of which [`Cluster::leader`] knows no leader.
+    pub(crate) fn why_no_leader(&self, topic: &str, partition: i32) -> i16 {
+        let known = self.known();
+        match known.partition(topic, partition) {
+            Some(_) => codes::NOT_LEADER,
+            None if known.refused.contains(topic) => codes::TOPIC_REFUSED,
+            None => codes::UNKNOWN_TOPIC,
+        }
+    }
+
+    /// Returns a broker if its replica of the partition is in sync.
+    pub(crate) fn replica(&self, topic: &str, partition: i32, broker: i32) -> Option<Broker> {
+        let known = self.known();
+        let is_in_sync = known.partition(topic, partition)?.1.isr_nodes.contains(&broker.into());
+        known.brokers.get(&broker).filter(|_| is_in_sync).cloned()
     }
 
     /// Returns the topic as a read names it, without partitions.
@@ -184,36 +279,63 @@ impl Cluster {
         request: &R,
         patience: Duration,
     ) -> Result<R::Response, BoxError> {
-        let answer = timeout(ANSWER + patience, self.exchange(broker, &question(version, request)?)).await;
-        read_answer::<R>(version, answer.map_err(|_| "no answer in time")??)
+        self.exchange(broker, version, request, patience, |_| true).await
     }
 
-    async fn exchange(&self, broker: &str, message: &[u8]) -> Result<bytes::Bytes, BoxError> {
-        let idle = lock(&self.idle).get_mut(broker).and_then(Vec::pop);
-        if let Some(mut connection) = idle
-            && let Ok(answer) = connection.exchange(message, MAX_ANSWER).await
-        {
-            self.keep(broker, connection);
-            return Ok(answer);
+    /// Asks the first broker that answers.
+    pub(crate) async fn ask_any<R: Request>(
+        &self,
+        version: i16,
+        request: &R,
+        patience: Duration,
+    ) -> Result<R::Response, BoxError> {
+        let mut failure = "no broker is configured".into();
+        for broker in self.any() {
+            match self.ask(&broker, version, request, patience).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => failure = format!("broker {broker}: {error}").into(),
+            }
         }
-        // The broker may have closed an idle connection.
-        let mut connection = self.access.log_in(broker).await?;
-        let answer = connection.exchange(message, MAX_ANSWER).await?;
-        self.keep(broker, connection);
+        Err(failure)
+    }
+
+    /// Reads records.
+    pub(crate) async fn fetch(
+        &self,
+        broker: &str,
+        request: &FetchRequest,
+    ) -> Result<FetchResponse, BoxError> {
+        let patience = Duration::from_millis(request.max_wait_ms.max(0) as u64);
+        // A broker does not listen to a connection while it throttles it.
+        self.exchange(broker, FETCH, request, patience, |answer| answer.throttle_time_ms <= 0).await
+    }
+
+    async fn exchange<R: Request>(
+        &self,
+        broker: &str,
+        version: i16,
+        request: &R,
+        patience: Duration,
+        is_reusable: fn(&R::Response) -> bool,
+    ) -> Result<R::Response, BoxError> {
+        let (access, question) = (self.access(), question(version, request)?);
+        let answer = timeout(ANSWER + patience, access.exchange(broker, &question)).await;
+        let (answer, connection) = answer.map_err(|_| "no answer in time")??;
+        let answer = read_answer::<R>(version, answer)?;
+        if is_reusable(&answer) {
+            access.keep(broker, connection);
+        }
         Ok(answer)
-    }
-
-    fn keep(&self, broker: &str, connection: Connection) {
-        let mut idle = lock(&self.idle);
-        let connections = idle.entry(broker.to_owned()).or_default();
-        if connections.len() < MAX_IDLE {
-            connections.push(connection);
-        }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
         lock(&self.known)
     }
+}
+
+/// Returns the name of a topic as messages have it.
+pub(crate) fn topic_name(name: &str) -> TopicName {
+    TopicName(StrBytes::from_string(name.to_owned()))
 }
 
 /// Locks a table. A panic of another thread leaves it whole.

@@ -1,7 +1,5 @@
 //! `[kafka]` and `[[kafka.view]]`.
 
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash as _, Hasher as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,16 +9,16 @@ use naming::Digest;
 use node_part::config::values::{file, listen, loopback, networks, server_tls, size, tls};
 use node_part::config::{Document, Located, Reader};
 use node_part::tls::{ServerTls, Tls};
+use reqwest::Url;
 use stream::Predicate;
-use stream::batch::{Filtered, filter, transform};
 use stream::login::Mechanism;
 use stream::predicate::NoPredicate;
-use stream_operator::{Failure, Operator};
+use stream_operator::Operator;
 
 use crate::BoxError;
+pub use crate::address::Address;
+use crate::view::{MODULE, Rule, View};
 
-/// Begins the text of a view that has a module.
-pub(crate) const MODULE: &str = "wasm:";
 const MECHANISMS: [(&str, Mechanism); 3] = [
     ("plain", Mechanism::Plain),
     ("scram-sha-256", Mechanism::ScramSha256),
@@ -34,6 +32,16 @@ pub struct Config {
     pub brokers: Vec<String>,
     /// Address for clients. Broker N has the port that is N + 1 higher.
     pub listen: SocketAddr,
+    /// The address that clients are told in place of `listen`.
+    pub advertised: Option<Address>,
+    /// Nodes to which clients can go if this one dies. `None` if they meet in Kafka.
+    pub peers: Option<Vec<Address>>,
+    /// Connections of all clients at a time.
+    pub max_connections: usize,
+    /// Connections from one address at a time.
+    pub max_connections_per_client: usize,
+    /// The registry with the schemas of values.
+    pub schema_registry: Option<Url>,
     /// Networks that may connect.
     pub clients: Vec<IpNet>,
     /// Bytes of memory for record batches.
@@ -76,45 +84,6 @@ enum Shows {
     Module(PathBuf),
 }
 
-/// A view that consumers can read.
-pub(crate) struct View {
-    /// The topic that consumers subscribe to.
-    pub(crate) topic: String,
-    /// The topic with the records.
-    pub(crate) source: String,
-    /// What other nodes know the rule by: a predicate, or the digest of a module.
-    pub(crate) text: String,
-    pub(crate) rule: Rule,
-    /// Differs from that of views with another text, and is not 0.
-    pub(crate) id: u64,
-}
-
-/// What decides which records a view shows.
-pub(crate) enum Rule {
-    Predicate(Predicate),
-    Operator(Operator),
-}
-
-impl Rule {
-    pub(crate) fn predicate(text: &str) -> Result<Self, NoPredicate> {
-        Predicate::compile(text).map(Self::Predicate)
-    }
-
-    /// Returns the batches with only the records that the view shows.
-    ///
-    /// # Errors
-    /// If the module fails.
-    pub(crate) fn apply(&self, data: &[u8]) -> Result<Filtered, Failure> {
-        match self {
-            Self::Predicate(predicate) => Ok(filter(data, &predicate.matcher())),
-            Self::Operator(operator) => {
-                let mut run = operator.start();
-                transform(data, |records| run.select(records))
-            }
-        }
-    }
-}
-
 impl ViewConfig {
     /// Loads the module, if there is one.
     ///
@@ -122,7 +91,10 @@ impl ViewConfig {
     /// If it cannot be used.
     pub(crate) fn open(&self) -> Result<Arc<View>, BoxError> {
         let (text, rule) = match &self.shows {
-            Shows::Where(text) => (text.clone(), Rule::predicate(text)?),
+            Shows::Where(text) => {
+                let broken = |error| Rule::Broken(format!("`where` is no predicate: {error}"));
+                (text.clone(), Rule::predicate(text).unwrap_or_else(broken))
+            }
             Shows::Module(path) => {
                 let failed = |error: BoxError| {
                     format!(
@@ -137,14 +109,6 @@ impl ViewConfig {
             }
         };
         Ok(Arc::new(View::new(self.topic.clone(), self.source.clone(), text, rule)))
-    }
-}
-
-impl View {
-    pub(crate) fn new(topic: String, source: String, text: String, rule: Rule) -> Self {
-        let mut hasher = DefaultHasher::new();
-        text.hash(&mut hasher);
-        Self { topic, source, rule, id: hasher.finish().max(1), text }
     }
 }
 
@@ -168,29 +132,78 @@ impl Config {
             let remedy = "use a SASL_SSL listener of the brokers and add [kafka.sasl], or remove `certificate` and `key`";
             table.error(&table.span, message, remedy);
         }
-        let views: Vec<Located<ViewConfig>> =
-            table.tables("view", "[[kafka.view]]").into_iter().filter_map(view).collect();
-        for (index, view) in views.iter().enumerate() {
-            if views[..index].iter().any(|other| other.value.topic == view.value.topic) {
-                let message = format!("two views are named `{}`", view.value.topic);
-                table.error(&view.span, message, "give each view a `topic` of its own");
-            }
-            if views.iter().any(|other| other.value.topic == view.value.source) {
-                let message = format!("the `source` of view `{}` is a view", view.value.topic);
-                table.error(
-                    &view.span,
-                    message,
-                    "name the topic with the records, and combine both `where` with &&",
-                );
-            }
-        }
+        let advertised = table.parsed("advertised", "an address such as \"node1.example:9092\"");
+        let advertised = advertised.map(|address| address.value);
+        let peers = table.parsed_list("peers", "addresses such as \"node2.example:9092\"");
+        let peers = peers.map(|peers| peers.value.into_iter().map(|peer| peer.value).collect());
+        // Any member of the group in which peers meet could draw clients, and their passwords, to itself.
+        let peers =
+            peers.or_else(|| (user.is_some() || tls.is_some() || server_tls.is_some()).then(Vec::new));
+        let mut limit = |key| table.integer(key, 1..=1_000_000).map(|limit| limit.value as usize);
+        let max_connections = limit("max_connections").unwrap_or(20_000);
+        let max_connections_per_client =
+            limit("max_connections_per_client").unwrap_or(max_connections.div_ceil(2));
+        let (schema_registry, views) = (schema_registry(&mut table), views(&mut table));
         let span = place.unwrap_or_else(|| table.span.clone());
         table.finish();
         document.listens("[kafka]", address, &span);
         let brokers = brokers?.value.into_iter().map(|broker| broker.value).collect();
-        let views = views.into_iter().map(|view| view.value).collect();
-        Some(Self { brokers, listen: address, clients, memory, tls, server_tls, user, views })
+        Some(Self {
+            brokers,
+            listen: address,
+            advertised,
+            peers,
+            max_connections,
+            max_connections_per_client,
+            schema_registry,
+            clients,
+            memory,
+            tls,
+            server_tls,
+            user,
+            views,
+        })
     }
+
+    /// Returns whether both use TLS and logins in the same places. A reload changes credentials, but turns nothing on or off.
+    pub(crate) fn is_secured_like(&self, other: &Self) -> bool {
+        let shape = |config: &Self| {
+            (
+                config.tls.is_some(),
+                config.user.is_some(),
+                config.server_tls.as_ref().map(|tls| tls.identity.is_some()),
+            )
+        };
+        shape(self) == shape(other)
+    }
+}
+
+fn schema_registry(table: &mut Reader<'_, '_>) -> Option<Url> {
+    let url = table.parsed::<Url>("schema_registry", "a URL such as \"http://registry:8081\"")?;
+    if !["http", "https"].contains(&url.value.scheme()) {
+        table.error(&url.span, "`schema_registry` is no URL of HTTP", "begin it with http:// or https://");
+    }
+    Some(url.value)
+}
+
+fn views(table: &mut Reader<'_, '_>) -> Vec<ViewConfig> {
+    let views: Vec<Located<ViewConfig>> =
+        table.tables("view", "[[kafka.view]]").into_iter().filter_map(view).collect();
+    for (index, view) in views.iter().enumerate() {
+        if views[..index].iter().any(|other| other.value.topic == view.value.topic) {
+            let message = format!("two views are named `{}`", view.value.topic);
+            table.error(&view.span, message, "give each view a `topic` of its own");
+        }
+        if views.iter().any(|other| other.value.topic == view.value.source) {
+            let message = format!("the `source` of view `{}` is a view", view.value.topic);
+            table.error(
+                &view.span,
+                message,
+                "name the topic with the records, and combine both `where` with &&",
+            );
+        }
+    }
+    views.into_iter().map(|view| view.value).collect()
 }
 
 fn user(table: &mut Reader<'_, '_>) -> Option<User> {
@@ -214,7 +227,13 @@ fn view(mut table: Reader<'_, '_>) -> Option<Located<ViewConfig>> {
         (Some(text), None) => {
             if let Err(error) = Predicate::compile(&text.value) {
                 let message = format!("`where` is no predicate: {error}");
-                table.error(&text.span, message, "give an expression such as 'value.status >= 500'");
+                match error {
+                    // A wrong call stops only its own view.
+                    NoPredicate::Call(_) => {
+                        table.warn(&text.span, message, "mend the call: consumers of the view get no records")
+                    }
+                    _ => table.error(&text.span, message, "give an expression such as 'value.status >= 500'"),
+                }
             }
             Some(Shows::Where(text.value))
         }
@@ -275,8 +294,12 @@ mod tests {
         let unknown = problems(&(head.to_owned() + &view("a", "b", "status > 1")));
         assert_eq!(
             unknown,
-            ["6: `where` is no predicate: `status` is not known; there are `value` and `key`"]
+            [
+                "6: `where` is no predicate: `status` is not known; there are `value`, `key`, `headers`, `timestamp`, `partition` and `offset`"
+            ]
         );
+        let misspelled = problems(&(head.to_owned() + &view("a", "b", "key.startWith(value)")));
+        assert_eq!(misspelled, ["6: `where` is no predicate: there is no function `startWith`"]);
         let tls = "[kafka.server_tls]\nca = \"/ca\"\ncertificate = \"/c\"\nkey = \"/k\"\n";
         let certificate =
             "1: brokers would take all clients for the node, by the `certificate` in [kafka.server_tls]";

@@ -1,32 +1,28 @@
 //! Connections that carry Kafka's messages: a length of four bytes, and the message.
 
 use std::io::{self, ErrorKind};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{
     RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
-use node_part::tls::{Connector, Stream};
+use node_part::tls::Stream;
 use ring::rand::{SecureRandom as _, SystemRandom};
-use socket2::{SockRef, TcpKeepalive};
 use stream::login::{Login, Mechanism};
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
     BufReader, BufWriter, split,
 };
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::BoxError;
 
 /// Bytes that a connection keeps for each direction, however long its messages are.
 const BUFFER: usize = 16 << 10;
-/// How long a broker may take to accept a connection, with TLS.
-const CONNECT: Duration = Duration::from_secs(5);
-/// How long a broker may be unreachable before a connection to it ends.
-const LOST: Duration = Duration::from_secs(30);
+/// The longest answer of a broker. The protocol allows no more.
+pub(crate) const MAX_ANSWER: usize = i32::MAX as usize;
+/// Bytes that are reserved at once for an answer to the node, so that records are not copied while they arrive.
+const RESERVED: usize = 16 << 20;
 /// The versions in which the node logs in.
 const HANDSHAKE: i16 = 1;
 const AUTHENTICATE: i16 = 1;
@@ -75,11 +71,11 @@ impl Connection {
         self.writer.write_all(message).await?;
         self.writer.flush().await?;
         let len = self.reader.read_u32().await? as usize;
-        read(&mut self.reader, len, most).await
+        read_reserving(&mut self.reader, len, most, RESERVED).await
     }
 
     /// Proves to a broker who the node is.
-    async fn log_in(&mut self, login: &Login) -> Result<(), BoxError> {
+    pub(crate) async fn log_in(&mut self, login: &Login) -> Result<(), BoxError> {
         let name = StrBytes::from_static_str(login.mechanism.name());
         let handshake = self.ask(HANDSHAKE, &SaslHandshakeRequest::default().with_mechanism(name)).await?;
         if handshake.error_code != 0 {
@@ -116,50 +112,22 @@ impl Connection {
     }
 }
 
-/// The longest answer to a question of the node itself.
-pub(crate) const MAX_ANSWER: usize = 64 << 20;
-
-/// How the node reaches brokers.
-pub(crate) struct Access {
-    pub(crate) tls: Option<Connector>,
-    pub(crate) login: Option<Login>,
-}
-
-impl Access {
-    /// Connects to a broker for a client, which logs in by itself.
-    pub(crate) async fn connect(&self, broker: &str) -> io::Result<Connection> {
-        let connected = async {
-            let tcp = TcpStream::connect(broker).await?;
-            tcp.set_nodelay(true)?;
-            let socket = SockRef::from(&tcp);
-            let keepalive = TcpKeepalive::new().with_time(LOST).with_interval(LOST);
-            socket.set_tcp_keepalive(&keepalive)?;
-            socket.set_tcp_user_timeout(Some(LOST))?;
-            match &self.tls {
-                Some(tls) => tls.connect(tcp, broker).await,
-                None => Ok(Stream::Plain(tcp)),
-            }
-        };
-        Ok(timeout(CONNECT, connected).await??.into())
-    }
-
-    /// Connects to a broker for the node itself.
-    pub(crate) async fn log_in(&self, broker: &str) -> Result<Connection, BoxError> {
-        let mut connection = self.connect(broker).await?;
-        if let Some(login) = &self.login {
-            timeout(CONNECT, connection.log_in(login)).await??;
-        }
-        Ok(connection)
-    }
-}
-
 /// Reads the rest of a message of `len` bytes. Memory grows with what arrives, not with what is announced.
 pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), len: usize, most: usize) -> io::Result<Bytes> {
+    read_reserving(from, len, most, BUFFER).await
+}
+
+async fn read_reserving(
+    from: &mut (impl AsyncRead + Unpin),
+    len: usize,
+    most: usize,
+    reserved: usize,
+) -> io::Result<Bytes> {
     if len > most {
         let text = format!("a message of {len} bytes is longer than {most}");
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
-    let mut message = BytesMut::with_capacity(len.min(BUFFER));
+    let mut message = BytesMut::with_capacity(len.min(reserved));
     let mut from = from.take(len as u64);
     while message.len() < len {
         message.reserve((len - message.len()).min(message.len().max(BUFFER)));
@@ -211,7 +179,9 @@ pub(crate) fn encode(
     message: &impl Encodable,
     version: i16,
 ) -> Result<Bytes, BoxError> {
-    let mut frame = BytesMut::zeroed(4);
+    let mut frame =
+        BytesMut::with_capacity(4 + header.compute_size(header_version)? + message.compute_size(version)?);
+    frame.resize(4, 0);
     header.encode(&mut frame, header_version)?;
     message.encode(&mut frame, version)?;
     let len = (frame.len() - 4) as u32;

@@ -37,6 +37,8 @@ pub(crate) struct Counts {
     pub(crate) given_bytes: Count,
     /// Batches that views lack because they cannot be read.
     pub(crate) unreadable_batches: Count,
+    /// Reads that brokers delayed because of a quota.
+    pub(crate) throttled_reads: Count,
     /// One for each topic and view that is read. Only topics that exist get here.
     topics: Mutex<BTreeMap<String, Arc<Flow>>>,
 }
@@ -51,6 +53,7 @@ pub(crate) struct Flow {
     /// By partition: records between a reader and the end, and when that was.
     lags: Mutex<HashMap<i32, (i64, Instant)>>,
     failure: Mutex<Option<String>>,
+    undecodable: Mutex<Option<String>>,
 }
 
 /// A topic or a view in the status.
@@ -67,8 +70,10 @@ pub(crate) struct TopicStatus {
     pub(crate) bytes_out: u64,
     /// Records between the slowest reader and the end, over all partitions.
     pub(crate) lag: i64,
-    /// How the module of a view fails.
+    /// The reason why consumers get no records.
     pub(crate) failure: Option<String>,
+    /// The last reason why a view could not decode a value.
+    pub(crate) undecodable: Option<String>,
 }
 
 impl Counts {
@@ -81,10 +86,20 @@ impl Counts {
         }
     }
 
-    /// Notes how the module of a view has failed, or that it works. Views of other nodes have no name.
-    pub(crate) fn note_failure(&self, view: &str, failure: Option<String>) {
-        if !view.is_empty() {
-            *lock(&self.topic(view).failure) = failure;
+    /// Notes why consumers of a topic or view get no records, or that they do. Views of other nodes have no name.
+    pub(crate) fn note_failure(&self, topic: &str, failure: Option<String>) {
+        if !topic.is_empty()
+            && std::mem::replace(&mut *lock(&self.topic(topic).failure), failure.clone()) != failure
+            && let Some(error) = failure
+        {
+            tracing::error!(topic, error, "consumers get no records");
+        }
+    }
+
+    /// Notes why a view could not decode a value. The log gets the first reason.
+    pub(crate) fn note_undecodable(&self, view: &str, reason: String) {
+        if !view.is_empty() && lock(&self.topic(view).undecodable).replace(reason.clone()).is_none() {
+            tracing::warn!(view, reason, "a view leaves out values that it cannot decode");
         }
     }
 
@@ -95,8 +110,11 @@ impl Counts {
 }
 
 impl Flow {
-    /// Counts an answer: what the consumer would have read, and what it got.
+    /// Counts an answer: what the consumer would have read, and what it got. Records end a failure.
     pub(crate) fn add(&self, read: Amount, sent: Amount) {
+        if sent.bytes > 0 {
+            *lock(&self.failure) = None;
+        }
         self.records_in.add(read.records);
         self.bytes_in.add(read.bytes);
         self.records_out.add(sent.records);
@@ -122,6 +140,7 @@ impl Flow {
             bytes_out: self.bytes_out.get(),
             lag: lock(&self.lags).values().map(|(lag, _)| lag.max(&0)).sum(),
             failure: lock(&self.failure).clone(),
+            undecodable: lock(&self.undecodable).clone(),
         }
     }
 }

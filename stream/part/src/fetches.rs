@@ -1,14 +1,19 @@
 //! Reads ranges of partitions: once, however many consumers want them.
 //!
 //! ```text
-//!  all records  ──► memory ──► the partition's leader
+//!  all records  ──► memory ──► the partition's leader, or a replica in the node's rack
 //!  a view       ──► memory ──► a node in the leader's rack, if it is another one
 //!                       └────► all records, and the predicate
 //! ```
 //!
 //! A read belongs to no consumer. What it returns stays in memory for others.
 
-use std::collections::HashMap;
+mod brokers;
+mod expiry;
+mod filtering;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
@@ -16,33 +21,32 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::{FetchRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
 use naming::NodeId;
 use stream::batch::batches;
 use stream::ranges::{Amount, Chunk, Log, Ranges};
+use stream::tails::Tails;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::sleep;
 
-use crate::cluster::{Cluster, lock};
-use crate::config::View;
+use self::brokers::{Advice, Role, Source};
+use crate::cluster::{Cluster, lock, topic_name};
+use crate::codes::{NOT_LEADER, OUT_OF_RANGE, TOPIC_REFUSED, UNKNOWN};
 use crate::counts::Counts;
 use crate::neighbours::{Found, Neighbours};
+use crate::registry::Registry;
+use crate::view::View;
 
-/// The version in which the node reads: it names topics by their ids.
-const FETCH: i16 = 13;
 /// Bytes that the node reads of a partition at a time, and of all that it asks for in one request.
 const CHUNK: i32 = 1 << 20;
 const ANSWER: i32 = 8 << 20;
 /// How long a broker or node may wait for new records.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
-/// Error codes of Kafka.
-const UNKNOWN: i16 = -1;
-pub(crate) const OUT_OF_RANGE: i16 = 1;
-/// The broker does not lead the partition. Clients then ask for the leader.
-pub(crate) const NOT_LEADER: i16 = 6;
+/// How long the end of a partition counts as current after a broker has told it.
+const FRESH: Duration = Duration::from_millis(100);
+/// Failed reads that are remembered, at most.
+const MAX_FAILED: usize = 65_536;
 
 /// What somebody wants to read.
 #[derive(Clone)]
@@ -57,7 +61,15 @@ pub(crate) struct Wanted {
 /// The records from the offset on: at least a batch if there is one. Or an error code of Kafka.
 pub(crate) type Outcome = Result<Chunk, i16>;
 pub(crate) type Fetch = Shared<BoxFuture<'static, Outcome>>;
-type Running = Mutex<HashMap<(Log, i64), Fetch>>;
+
+/// Reads by their logs and offsets.
+#[derive(Default)]
+struct Ledger {
+    /// Each belongs to a partition that a connected consumer has asked for.
+    running: HashMap<(Log, i64), Fetch>,
+    /// The answer to the consumer may have left before its read failed. The next answer waits for a new try.
+    failed: HashSet<(Log, i64)>,
+}
 
 /// Where a partition begins and ends.
 #[derive(Clone, Copy, Debug)]
@@ -65,12 +77,13 @@ pub(crate) struct Ends {
     pub(crate) log_start: i64,
     pub(crate) last_stable: i64,
     pub(crate) high_watermark: i64,
+    told: Instant,
 }
 
 /// Who is asked for records.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Place {
-    Broker(String),
+    Broker(Source),
     /// A node that filters.
     Node(NodeId),
     /// This node filters.
@@ -89,12 +102,16 @@ struct Group {
 
 pub(crate) struct Fetches {
     pub(crate) cluster: Arc<Cluster>,
-    neighbours: Neighbours,
-    pub(crate) ranges: Mutex<Ranges>,
-    /// Reads that are under way. Each belongs to a partition that a connected consumer has asked for.
-    running: Arc<Running>,
+    pub(crate) neighbours: Neighbours,
+    pub(crate) registry: Option<Registry>,
+    ranges: Mutex<Ranges>,
+    tails: Mutex<Tails>,
+    ledger: Arc<Mutex<Ledger>>,
+    advice: Mutex<Advice>,
     /// By the id of the topic and the partition.
-    pub(crate) ends: Mutex<HashMap<(u128, i32), Ends>>,
+    ends: Mutex<HashMap<(u128, i32), Ends>>,
+    /// The number of requests so far.
+    requests: AtomicUsize,
     /// As many predicates are evaluated at a time as there are processors.
     processors: Arc<Semaphore>,
     pub(crate) counts: Arc<Counts>,
@@ -104,21 +121,39 @@ pub(crate) struct Fetches {
 struct Asked {
     wanted: Wanted,
     reply: Option<oneshot::Sender<Outcome>>,
-    running: Arc<Running>,
+    ledger: Arc<Mutex<Ledger>>,
+    /// Whether the answer is needed at once, also without records.
+    is_urgent: bool,
 }
 
 impl Asked {
     fn finish(mut self, outcome: Outcome) {
-        // Who comes from now on finds the records in memory.
-        lock(&self.running).remove(&(self.wanted.log, self.wanted.offset));
+        let (key, mut ledger) = ((self.wanted.log, self.wanted.offset), lock(&self.ledger));
+        // Later readers find the records in memory.
+        ledger.running.remove(&key);
+        if ledger.failed.len() >= MAX_FAILED {
+            ledger.failed.clear();
+        }
+        match outcome {
+            // A view that fails must not delay the other topics of its consumers.
+            Ok(_) | Err(UNKNOWN) => ledger.failed.remove(&key),
+            Err(_) => ledger.failed.insert(key),
+        };
+        drop(ledger);
         _ = self.reply.take().map(|reply| reply.send(outcome));
+    }
+
+    /// Ends the read without records and without an error. Its readers ask again.
+    fn retry(self) {
+        let next = self.wanted.offset;
+        self.finish(Ok(Chunk { next, ..Chunk::default() }));
     }
 }
 
 impl Drop for Asked {
     fn drop(&mut self) {
         if self.reply.is_some() {
-            lock(&self.running).remove(&(self.wanted.log, self.wanted.offset));
+            lock(&self.ledger).running.remove(&(self.wanted.log, self.wanted.offset));
         }
     }
 }
@@ -128,11 +163,50 @@ impl Fetches {
         cluster: Arc<Cluster>,
         neighbours: Neighbours,
         memory: u64,
-        counts: Arc<Counts>,
+        registry: Option<Registry>,
     ) -> Arc<Self> {
         let processors = Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from)));
-        let (ranges, running, ends) = (Mutex::new(Ranges::new(memory)), Arc::default(), Mutex::default());
-        Arc::new(Self { cluster, neighbours, ranges, running, ends, processors, counts })
+        let ranges = Mutex::new(Ranges::new(memory));
+        let (tails, ledger, advice, ends, requests, counts) = Default::default();
+        Arc::new(Self {
+            cluster,
+            neighbours,
+            registry,
+            ranges,
+            tails,
+            ledger,
+            advice,
+            ends,
+            requests,
+            processors,
+            counts,
+        })
+    }
+
+    /// Returns whether the partition is known to have records from the offset on.
+    pub(crate) fn is_behind(&self, wanted: &Wanted) -> bool {
+        let end = |ends: Ends| if wanted.log.committed { ends.last_stable } else { ends.high_watermark };
+        self.ends(&wanted.log).is_some_and(|ends| wanted.offset < end(ends))
+    }
+
+    /// Returns whether an answer without records could mislead: the last read has failed, or the partition may have grown unseen.
+    pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
+        self.doubts(&lock(&self.ledger), wanted)
+    }
+
+    fn doubts(&self, ledger: &Ledger, wanted: &Wanted) -> bool {
+        let key = (wanted.log, wanted.offset);
+        // A read that waits at the broker returns as soon as there is a record.
+        let is_stale = |ends: Ends| {
+            ends.told.elapsed() > FRESH && !ledger.running.contains_key(&key) && !self.is_behind(wanted)
+        };
+        ledger.failed.contains(&key) || self.ends(&wanted.log).is_none_or(is_stale)
+    }
+
+    /// Returns a higher offset at which a view has the same records as at `offset`, if one is known.
+    pub(crate) fn skip(&self, view: &View, partition: i32, offset: i64) -> Option<i64> {
+        let log = self.cluster.leader(&view.source, partition)?.log(partition, false, view.id);
+        lock(&self.tails).skip(log, offset)
     }
 
     /// Returns where a partition begins and ends, as the last answer said.
@@ -156,10 +230,10 @@ impl Fetches {
     pub(crate) fn begin(self: &Arc<Self>, wanted: Vec<Wanted>) -> Vec<Fetch> {
         let mut groups: HashMap<Group, Vec<Asked>> = HashMap::new();
         let mut turns: HashMap<Log, u32> = HashMap::new();
-        let mut running = lock(&self.running);
+        let mut ledger = lock(&self.ledger);
         let fetches = wanted.into_iter().map(|wanted| {
             let key = (wanted.log, wanted.offset);
-            if let Some(fetch) = running.get(&key) {
+            if let Some(fetch) = ledger.running.get(&key) {
                 return fetch.clone();
             }
             let Some(place) = self.place(&wanted) else {
@@ -167,20 +241,21 @@ impl Fetches {
             };
             let (reply, outcome) = oneshot::channel();
             let fetch = outcome.map(|outcome| outcome.unwrap_or(Err(NOT_LEADER))).boxed().shared();
-            running.insert(key, fetch.clone());
-            let asked = Asked { wanted, reply: Some(reply), running: Arc::clone(&self.running) };
+            let is_urgent = self.doubts(&ledger, &wanted);
+            ledger.running.insert(key, fetch.clone());
+            let asked = Asked { wanted, reply: Some(reply), ledger: Arc::clone(&self.ledger), is_urgent };
             let turn = turns.entry(key.0).and_modify(|turn| *turn += 1).or_default();
             let Log { committed, view, .. } = key.0;
             groups.entry(Group { place, committed, view, turn: *turn }).or_default().push(asked);
             fetch
         });
         let fetches = fetches.collect();
-        drop(running);
-        for (Group { place, committed, .. }, asked) in groups {
+        drop(ledger);
+        for (Group { place, .. }, asked) in groups {
             let this = Arc::clone(self);
             match place {
-                Place::Broker(broker) => _ = tokio::spawn(this.ask_broker(broker, committed, asked)),
-                Place::Node(node) => _ = tokio::spawn(this.ask_node(node, committed, asked)),
+                Place::Broker(broker) => _ = tokio::spawn(this.ask_broker(broker, asked)),
+                Place::Node(node) => _ = tokio::spawn(this.ask_node(node, asked)),
                 Place::Here => self.filter_all(asked),
             }
         }
@@ -189,44 +264,25 @@ impl Fetches {
 
     fn place(&self, wanted: &Wanted) -> Option<Place> {
         let leader = self.cluster.leader(&wanted.topic, wanted.log.partition)?;
+        let source = self.source(wanted, &leader);
         if wanted.view.is_none() {
-            return Some(Place::Broker(leader.broker.address));
+            return Some(Place::Broker(source));
         }
-        let node = leader.broker.rack.and_then(|rack| self.neighbours.node_in(&rack, wanted.log));
-        Some(node.map_or(Place::Here, Place::Node))
+        let rack = leader.broker.rack.filter(|_| source.role != Role::Replica);
+        Some(
+            rack.and_then(|rack| self.neighbours.node_in(&rack, wanted.log)).map_or(Place::Here, Place::Node),
+        )
     }
 
-    async fn ask_broker(self: Arc<Self>, broker: String, committed: bool, asked: Vec<Asked>) {
-        let request = request(committed, &asked, |topic| self.cluster.topic_to_fetch(topic));
-        let answer = self.cluster.ask(&broker, FETCH, &request, PATIENCE).await;
-        let answer = answer.unwrap_or_else(|error| {
-            tracing::warn!(%error, broker, "a broker gives no records");
-            Default::default()
-        });
-        let topics = answer.responses.into_iter();
-        let partitions = topics.flat_map(|topic| {
-            let id = topic.topic_id.as_u128();
-            topic.partitions.into_iter().map(move |data| ((id, data.partition_index), (data, None)))
-        });
-        let len = self.learn(asked, partitions.collect()).await;
-        self.counts.broker_bytes.add(len);
-    }
-
-    async fn ask_node(self: Arc<Self>, node: NodeId, committed: bool, asked: Vec<Asked>) {
+    async fn ask_node(self: Arc<Self>, node: NodeId, mut asked: Vec<Asked>) {
         let Some(view) = asked.first().and_then(|asked| asked.wanted.view.clone()) else { return };
-        let topic = |topic: &str| {
-            Some(FetchTopic::default().with_topic(TopicName(StrBytes::from_string(topic.to_owned()))))
-        };
-        let request = request(committed, &asked, topic);
+        let request =
+            self.request(&mut asked, |topic| Some(FetchTopic::default().with_topic(topic_name(topic))));
         let Some(Found { answer, amounts }) =
             self.neighbours.ask(node, &self.cluster.id(), &view, &request).await
         else {
             // The next try goes to a broker.
-            for asked in asked {
-                let next = asked.wanted.offset;
-                asked.finish(Ok(Chunk { next, ..Chunk::default() }));
-            }
-            return;
+            return asked.into_iter().for_each(Asked::retry);
         };
         let ids = asked.iter().map(|asked| (Arc::clone(&asked.wanted.topic), asked.wanted.log.topic));
         let ids: HashMap<Arc<str>, u128> = ids.collect();
@@ -253,7 +309,9 @@ impl Fetches {
                 Some((data, amount)) if data.error_code == 0 => {
                     Ok(self.keep(&asked.wanted, data, amount, total))
                 }
-                Some((data, _)) if data.error_code == OUT_OF_RANGE => Err(OUT_OF_RANGE),
+                Some((data, _)) if [OUT_OF_RANGE, TOPIC_REFUSED].contains(&data.error_code) => {
+                    Err(data.error_code)
+                }
                 _ => Err(NOT_LEADER),
             };
             (asked, outcome)
@@ -274,8 +332,12 @@ impl Fetches {
             log_start: data.log_start_offset,
             last_stable: data.last_stable_offset,
             high_watermark: data.high_watermark,
+            told: Instant::now(),
         };
-        lock(&self.ends).insert((log.topic, log.partition), ends);
+        // Another node may not know them yet.
+        if ends.high_watermark >= 0 {
+            lock(&self.ends).insert((log.topic, log.partition), ends);
+        }
         let records = data.records.unwrap_or_default();
         let (mut len, mut count, mut next) = (0, 0, *offset);
         for batch in batches(&records) {
@@ -298,84 +360,40 @@ impl Fetches {
         if let Some(first) = batches(&chunk.batches).next() {
             let from = first.base_offset().min(wanted.offset);
             lock(&self.ranges).insert(wanted.log, from, chunk.clone(), Instant::now());
+            if wanted.view.is_some() {
+                lock(&self.tails).note(wanted.log, from, &chunk);
+            }
         }
         chunk
     }
 
-    /// Reads the sources of views, and keeps the matching records.
-    fn filter_all(self: &Arc<Self>, asked: Vec<Asked>) {
-        let source = |asked: &Asked| {
-            let log = Log { view: 0, ..asked.wanted.log };
-            Wanted { view: None, log, ..asked.wanted.clone() }
-        };
-        let (mut known, mut unknown) = (Vec::new(), Vec::new());
-        for asked in asked {
-            match self.known(&source(&asked)) {
-                Some(chunk) => known.push((asked, futures_util::future::ready(Ok(chunk)).boxed().shared())),
-                None => unknown.push(asked),
+    /// Makes a request for the partitions of a [`Group`]. `topic` names a topic.
+    fn request(&self, asked: &mut [Asked], topic: impl Fn(&str) -> Option<FetchTopic>) -> FetchRequest {
+        // A broker fills its answer in order, and only the first batch may be longer than `CHUNK`. So each partition is first in turn.
+        asked.rotate_left(self.requests.fetch_add(1, Ordering::Relaxed) % asked.len().max(1));
+        let committed = asked.iter().any(|asked| asked.wanted.log.committed);
+        let wait = if asked.iter().any(|asked| asked.is_urgent) { Duration::ZERO } else { PATIENCE };
+        let mut topics: Vec<(&str, FetchTopic)> = Vec::new();
+        for Asked { wanted, .. } in &*asked {
+            let partition = FetchPartition::default()
+                .with_partition(wanted.log.partition)
+                .with_current_leader_epoch(wanted.log.epoch)
+                .with_fetch_offset(wanted.offset)
+                .with_partition_max_bytes(CHUNK);
+            match topics.iter_mut().find(|(name, _)| *name == &*wanted.topic) {
+                Some((_, topic)) => topic.partitions.push(partition),
+                None => topics.extend(
+                    topic(&wanted.topic)
+                        .map(|topic| (&*wanted.topic, topic.with_partitions(vec![partition]))),
+                ),
             }
         }
-        let fetches = self.begin(unknown.iter().map(source).collect());
-        for (asked, fetch) in known.into_iter().chain(unknown.into_iter().zip(fetches)) {
-            tokio::spawn(Arc::clone(self).filter(asked, fetch));
-        }
+        FetchRequest::default()
+            .with_max_wait_ms(wait.as_millis() as i32)
+            .with_min_bytes(1)
+            .with_max_bytes(ANSWER)
+            .with_isolation_level(committed.into())
+            .with_session_epoch(-1)
+            .with_topics(topics.into_iter().map(|(_, topic)| topic).collect())
     }
-
-    async fn filter(self: Arc<Self>, asked: Asked, source: Fetch) {
-        let outcome = match (source.await, asked.wanted.view.clone()) {
-            (Ok(chunk), Some(view)) if !chunk.batches.is_empty() => self.matching(chunk, view).await,
-            (other, _) => other,
-        };
-        let outcome = outcome.map(|chunk| self.store(&asked.wanted, chunk));
-        asked.finish(outcome);
-    }
-
-    async fn matching(&self, chunk: Chunk, view: Arc<View>) -> Outcome {
-        let processor = self.processors.acquire().await;
-        let (data, topic) = (chunk.batches.clone(), view.topic.clone());
-        let filtered = tokio::task::spawn_blocking(move || view.rule.apply(&data)).await;
-        drop(processor);
-        let filtered = match filtered.map_err(|_| NOT_LEADER)? {
-            Ok(filtered) => filtered,
-            Err(error) => {
-                tracing::error!(topic, %error, before = chunk.next, "the module of a view fails; its consumers get no records");
-                self.counts.note_failure(&topic, Some(error.to_string()));
-                // Consumers try again at once.
-                sleep(PATIENCE).await;
-                return Err(UNKNOWN);
-            }
-        };
-        self.counts.note_failure(&topic, None);
-        if filtered.unreadable > 0 {
-            self.counts.unreadable_batches.add(filtered.unreadable as u64);
-            tracing::error!(topic, before = chunk.next, "a view lacks batches that cannot be read");
-        }
-        let kept = Amount { records: filtered.kept as u64, bytes: filtered.batches.len() as u64 };
-        Ok(Chunk { batches: filtered.batches, source: chunk.kept, kept, ..chunk })
-    }
-}
-
-/// Makes a request for several partitions. `topic` names a topic.
-fn request(committed: bool, asked: &[Asked], topic: impl Fn(&str) -> Option<FetchTopic>) -> FetchRequest {
-    let mut topics: Vec<(&str, FetchTopic)> = Vec::new();
-    for Asked { wanted, .. } in asked {
-        let partition = FetchPartition::default()
-            .with_partition(wanted.log.partition)
-            .with_current_leader_epoch(wanted.log.epoch)
-            .with_fetch_offset(wanted.offset)
-            .with_partition_max_bytes(CHUNK);
-        match topics.iter_mut().find(|(name, _)| *name == &*wanted.topic) {
-            Some((_, topic)) => topic.partitions.push(partition),
-            None => topics.extend(
-                topic(&wanted.topic).map(|topic| (&*wanted.topic, topic.with_partitions(vec![partition]))),
-            ),
-        }
-    }
-    FetchRequest::default()
-        .with_max_wait_ms(PATIENCE.as_millis() as i32)
-        .with_min_bytes(1)
-        .with_max_bytes(ANSWER)
-        .with_isolation_level(committed.into())
-        .with_session_epoch(-1)
-        .with_topics(topics.into_iter().map(|(_, topic)| topic).collect())
 }

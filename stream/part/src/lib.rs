@@ -10,82 +10,101 @@
 //! | module | contents |
 //! |---|---|
 //! | [`config`] | `[kafka]` and `[[kafka.view]]` |
-//! | `connection` | connections with TLS and logins, and the messages on them |
+//! | `address`, `ports` | the node's address, and a port for each broker |
+//! | `connection`, `access`, `codes` | messages, connections with TLS and logins, error codes |
 //! | `relay` | passes messages between a client and a broker |
-//! | `produce`, `rewrite` | requests of producers, and replies that name brokers |
+//! | `produce`, `rewrite`, `versions`, `commits` | requests of producers, and replies that the node changes |
+//! | `rights` | access rules for hosts |
 //! | `reads` | answers consumers |
-//! | `fetches`, `expiry` | what is read of partitions, and how long it is kept |
-//! | `neighbours` | nodes in other racks |
-//! | `cluster` | brokers, topics, and requests of the node itself |
-//! | `topics` | the topics behind views |
+//! | `fetches` | what is read of partitions, and how long it is kept |
+//! | `neighbours`, `peers` | nodes in other racks, and nodes for the same clients |
+//! | `cluster`, `offsets`, `health` | brokers, topics, and requests of the node itself |
+//! | `view`, `topics`, `registry` | views, the topics behind them, and the schemas of values |
 //! | `trial` | tries a predicate |
 //! | [`filters`], `records` | filters of datagrams, and topics that get what matches |
 //! | `counts`, `status` | counters, status, metrics |
 //! | [`cli`] | `smartswitch stream` |
 
+mod access;
+mod address;
 pub mod cli;
 mod cluster;
+mod codes;
+mod commits;
 pub mod config;
 mod connection;
 mod counts;
-mod expiry;
 mod fetches;
 pub mod filters;
+mod health;
 mod neighbours;
+mod offsets;
+mod peers;
+mod ports;
 mod produce;
 mod reads;
 mod records;
+mod registry;
 mod relay;
 mod rewrite;
+mod rights;
 mod status;
 mod topics;
 mod trial;
+mod versions;
+mod view;
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use kafka_protocol::messages::GroupId;
+use naming::Digest;
 use naming_directory_part::Directory;
 use node_part::config::Document;
 use node_part::limits::{Admission, Connections};
-use node_part::listen::{self, ListenError};
 use node_part::metrics::Metrics;
 use node_part::node::Node;
 use node_part::status::Status;
-use node_part::tls::{Acceptor, Connector, Stream};
+use node_part::tls::Acceptor;
 use node_part::{BoxError, Draining, GRACE, Part};
 use stream::datagram::Mailbox;
-use stream::login::Login;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 pub use config::Config;
 pub use neighbours::Channels;
 
-use cluster::Cluster;
-use config::{View, ViewConfig};
-use connection::Access;
-use counts::Counts;
+use access::Access;
+use cluster::{Cluster, lock};
+use config::ViewConfig;
 use fetches::Fetches;
 use neighbours::Neighbours;
+use peers::Peers;
+use ports::Ports;
 use reads::Reads;
+use registry::Registry;
 use relay::Relay;
+use rights::Rules;
+use view::View;
 
 /// How often the node asks for brokers and topics.
 const REFRESH: Duration = Duration::from_secs(5);
-/// Connections at a time. A client has some to each broker.
-const CONNECTIONS: Connections = Connections { all: 4096, per_client: 1024, stall: Duration::from_secs(60) };
+/// How long a start or a reload waits for the brokers.
+const FIRST_LOOK: Duration = Duration::from_secs(2);
+/// How long a client may take nothing of a reply, or be unreachable.
+const STALL: Duration = Duration::from_secs(60);
 
 /// What can fail to open: the address, and files with certificates and a password.
 pub struct Opened {
     config: Config,
-    listener: TcpListener,
-    tls: Option<Acceptor>,
+    ports: Ports,
+    registry: Option<Registry>,
+    tls: Option<Arc<Acceptor>>,
     access: Access,
     views: Vec<Arc<View>>,
 }
@@ -93,15 +112,16 @@ pub struct Opened {
 /// Kafka in a node.
 pub struct KafkaPart {
     config: Config,
-    tls: Option<Acceptor>,
+    ports: Mutex<Ports>,
+    tls: Mutex<Option<Arc<Acceptor>>>,
     relay: Arc<Relay>,
     admission: Admission,
-    /// Tells that there are other views.
+    /// Tells that there are other views or credentials.
     reloaded: Notify,
     /// Topics that get datagrams, with what waits for them.
     datagrams: Vec<(String, Arc<Mailbox>)>,
     /// Taken when the part begins to serve.
-    begins: Mutex<Option<(TcpListener, Channels)>>,
+    channels: Mutex<Option<Channels>>,
 }
 
 impl Opened {
@@ -110,20 +130,10 @@ impl Opened {
     /// # Errors
     /// If the address is taken, or a file cannot be read.
     pub fn open(config: Config) -> Result<Self, BoxError> {
-        let tls = config.tls.as_ref().map(|tls| Acceptor::open(tls, "[kafka.tls]")).transpose()?;
-        let server_tls = config.server_tls.as_ref();
-        let server_tls = server_tls.map(|tls| Connector::open(tls, "[kafka.server_tls]")).transpose()?;
-        let login = config.user.as_ref().map(|user| {
-            let path = &user.password_file;
-            let password = std::fs::read_to_string(path).map_err(|error| {
-                format!("cannot read {}, the `password_file` in [kafka.sasl]: {error}", path.display())
-            })?;
-            let password = password.trim_end_matches(['\r', '\n']).to_owned();
-            Ok::<_, String>(Login { mechanism: user.mechanism, user: user.user.clone(), password })
-        });
-        let access = Access { tls: server_tls, login: login.transpose()? };
+        let (tls, access) = (acceptor(&config)?, Access::open(&config)?);
+        let registry = config.schema_registry.clone().map(Registry::open).transpose()?;
         let views = config.views.iter().map(ViewConfig::open).collect::<Result<_, _>>()?;
-        Ok(Self { listener: open(config.listen)?, config, tls, access, views })
+        Ok(Self { ports: Ports::open(config.listen)?, registry, config, tls, access, views })
     }
 }
 
@@ -136,145 +146,108 @@ impl KafkaPart {
         channels: Channels,
         datagrams: Vec<(String, Arc<Mailbox>)>,
     ) -> Self {
-        let Opened { config, listener, tls, access, views } = opened;
+        let Opened { config, ports, registry, tls, access, views } = opened;
         let cluster = Arc::new(Cluster::new(config.brokers.clone(), access));
-        let neighbours = Neighbours::new(directory, identity.rack.clone());
-        let counts = Arc::new(Counts::default());
-        let fetches = Fetches::new(Arc::clone(&cluster), neighbours, config.memory, counts);
-        let reads = Reads::new(fetches, &views, config.memory);
-        let relay = Arc::new(Relay { cluster, reads, first_port: config.listen.port() });
-        let admission = Admission::new(config.clients.clone(), CONNECTIONS);
-        let begins = Mutex::new(Some((listener, channels)));
-        Self { config, tls, relay, admission, reloaded: Notify::new(), datagrams, begins }
+        let neighbours = Neighbours::new(directory, identity.rack.clone(), registry.is_some());
+        let reads = Reads::new(
+            Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry),
+            config.memory,
+        );
+        reads.views.configure(views);
+        let listen = Some(config.listen).filter(|listen| !listen.ip().is_unspecified());
+        let peers = Peers::new(config.advertised.clone().or(listen.map(Into::into)), config.peers.clone());
+        let relay = Arc::new(Relay { cluster, reads, rules: Rules::default(), peers });
+        let limits = Connections {
+            all: config.max_connections,
+            per_client: config.max_connections_per_client,
+            stall: STALL,
+        };
+        let admission = Admission::new(config.clients.clone(), limits);
+        let (ports, tls, channels) = (Mutex::new(ports), Mutex::new(tls), Mutex::new(Some(channels)));
+        Self { config, ports, tls, relay, admission, reloaded: Notify::new(), datagrams, channels }
+    }
+
+    /// Opens the ports of the brokers, so that they are open when the node is ready. If no broker answers soon, they are opened later.
+    pub async fn open_ports(&self) {
+        _ = timeout(FIRST_LOOK, self.relay.cluster.refresh()).await;
+        lock(&self.ports).open_for(self.relay.cluster.brokers());
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
-        let begins = self.begins.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some((listener, channels)) = begins else { return Ok(()) };
-        let mut neighbours = JoinSet::new();
-        neighbours.spawn(channels.serve(Arc::clone(&self.relay.reads)));
+        let Some(channels) = lock(&self.channels).take() else { return Ok(()) };
+        let mut background = JoinSet::new();
+        background.spawn(channels.serve(Arc::clone(&self.relay.reads)));
+        background.spawn(Arc::clone(&self).watch_brokers());
+        let part = Arc::clone(&self);
+        background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
         let mut writers = JoinSet::new();
         for (topic, mailbox) in self.datagrams.clone() {
             writers.spawn(records::write(Arc::clone(&self.relay.cluster), topic, mailbox, draining.clone()));
         }
-        let (mut listeners, mut open_for) = (JoinSet::new(), BTreeSet::new());
-        // Clients wait until the views exist. Some of them ask for an unknown topic only once in five minutes.
-        let mut first = Some(listener);
-        while !*draining.borrow() {
-            if let Err(error) = self.relay.cluster.refresh().await {
-                tracing::warn!(%error, "no Kafka broker answers; trying again");
-            }
-            for view in self.relay.reads.views().values() {
-                topics::make(&self.relay.cluster, view).await;
-            }
-            for broker in self.relay.cluster.brokers() {
-                if let Some(listener) = self.listen_for(broker, &mut open_for) {
-                    listeners.spawn(Arc::clone(&self).accept(listener, Some(broker), draining.clone()));
-                }
-            }
-            if let Some(listener) = first.take() {
-                listeners.spawn(Arc::clone(&self).accept(listener, None, draining.clone()));
-            }
-            self.relay.reads.fetches.expire().await;
-            tokio::select! {
-                _ = tokio::time::sleep(REFRESH) => {}
-                () = self.reloaded.notified() => {}
-                _ = draining.wait_for(|draining| *draining) => {}
-            }
+        let mut listeners = JoinSet::new();
+        tokio::select! {
+            () = self.follow_cluster(&mut listeners, draining.clone()) => {}
+            _ = draining.wait_for(|draining| *draining) => {}
         }
         let end = async {
             while listeners.join_next().await.is_some() {}
             while writers.join_next().await.is_some() {}
         };
-        _ = tokio::time::timeout(GRACE, end).await;
+        _ = timeout(GRACE, end).await;
         Ok(())
     }
 
-    /// Opens the port of a broker, unless it is open.
-    fn listen_for(&self, broker: i32, open_for: &mut BTreeSet<i32>) -> Option<TcpListener> {
-        if open_for.contains(&broker) {
-            return None;
-        }
-        let Some(port) = self.relay.port(broker) else {
-            tracing::error!(broker, "the id of this broker is too high for a port");
-            return None;
-        };
-        match open(SocketAddr::new(self.config.listen.ip(), port)) {
-            Ok(listener) => {
-                open_for.insert(broker);
-                Some(listener)
-            }
-            Err(error) => {
-                tracing::error!(%error, broker, "clients cannot reach a broker");
-                None
-            }
-        }
-    }
-
-    /// Accepts clients that want to talk to a broker, or to any of them, until the node drains.
-    async fn accept(self: Arc<Self>, listener: TcpListener, broker: Option<i32>, mut draining: Draining) {
-        let mut connections = JoinSet::new();
+    /// Keeps views, access rules and ports in step with the cluster. Never ends.
+    async fn follow_cluster(self: &Arc<Self>, listeners: &mut JoinSet<()>, draining: Draining) {
         loop {
-            let (tcp, client) = tokio::select! {
-                accepted = listen::accept(&listener) => accepted,
-                Some(_) = connections.join_next() => continue,
-                _ = draining.wait_for(|draining| *draining) => break,
-            };
-            let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
-            let (part, draining) = (Arc::clone(&self), draining.clone());
-            connections.spawn(async move {
-                if let Err(error) = part.serve_client(tcp, broker, draining).await {
-                    tracing::debug!(%client, %error, "a Kafka connection ends");
-                }
-                drop(place);
-            });
+            if let Err(error) = self.refresh().await {
+                tracing::warn!(%error, "no Kafka broker answers; trying again");
+            }
+            // Clients have waited until the views exist. Some of them ask for an unknown topic only once in five minutes.
+            lock(&self.ports).open_for(self.relay.cluster.brokers());
+            for (listener, broker) in lock(&self.ports).waiting.drain(..) {
+                listeners.spawn(Arc::clone(self).accept(listener, broker, draining.clone()));
+            }
+            self.relay.reads.fetches.expire().await;
+            _ = timeout(REFRESH, self.reloaded.notified()).await;
         }
-        drop(listener);
-        while connections.join_next().await.is_some() {}
     }
 
-    async fn serve_client(
-        &self,
-        tcp: TcpStream,
-        broker: Option<i32>,
-        draining: Draining,
-    ) -> Result<(), BoxError> {
-        tcp.set_nodelay(true)?;
-        let address = tcp.local_addr()?.ip().to_canonical().to_string();
-        let client = match &self.tls {
-            Some(tls) => tls.accept(tcp).await?,
-            None => Stream::Plain(tcp),
-        };
-        // Clients check that the certificate has the name by which they connect.
-        let host = client.server_name().map_or(address, str::to_owned);
-        let cluster = &self.relay.cluster;
-        // Brokers that take no logins would take clients for the node, by its certificate.
-        if cluster.id().is_empty() {
-            return Err("no broker has accepted this node yet".into());
+    async fn refresh(&self) -> Result<(), BoxError> {
+        let Relay { cluster, reads, rules, .. } = &*self.relay;
+        cluster.refresh().await?;
+        topics::inspect(cluster, &reads.views.configured(), &reads.views).await;
+        for view in reads.views.served().values() {
+            topics::make(cluster, view).await;
         }
-        let brokers = match broker {
-            Some(id) => cluster.broker(id).into_iter().collect(),
-            None => cluster.any(),
-        };
-        // A client that wants any broker gets the first that accepts a connection.
-        let mut failure = "no broker is known".into();
-        for address in brokers {
-            match cluster.access.connect(&address).await {
-                Ok(broker) => {
-                    return Arc::clone(&self.relay)
-                        .serve(client.into(), broker, address, host, draining)
-                        .await;
-                }
-                Err(error) => failure = format!("broker {address}: {error}").into(),
-            }
+        rules.refresh(cluster).await
+    }
+
+    async fn watch_brokers(self: Arc<Self>) {
+        loop {
+            self.relay.cluster.probe().await;
+            self.relay.cluster.access().close_idle();
+            sleep(REFRESH).await;
         }
-        Err(failure)
+    }
+
+    /// Returns the group in which peers meet. Its name is the same for nodes that show the same records to the same clients.
+    fn group(&self) -> GroupId {
+        let Reads { views, fetches, .. } = &*self.relay.reads;
+        let views = views
+            .configured()
+            .into_iter()
+            .map(|view| format!("{} {} {}", view.topic, view.source, view.text));
+        let mut facts: Vec<String> =
+            views.chain(self.config.clients.iter().map(ToString::to_string)).collect();
+        facts.sort();
+        facts.extend([fetches.neighbours.rack.as_str().to_owned(), fetches.registry.is_some().to_string()]);
+        GroupId(format!("smartswitch-{:.16}", Digest::of(facts.join("\n").as_bytes()).to_string()).into())
     }
 }
 
-fn open(address: SocketAddr) -> Result<TcpListener, ListenError> {
-    let failed = |source| ListenError::new("Kafka", address, "tcp", "`listen` in [kafka]", source);
-    listen::open(address).map_err(failed)
+fn acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, BoxError> {
+    Ok(config.tls.as_ref().map(|tls| Acceptor::open(tls, "[kafka.tls]")).transpose()?.map(Arc::new))
 }
 
 impl Part for KafkaPart {
@@ -294,16 +267,26 @@ impl Part for KafkaPart {
         status::router(self)
     }
 
-    fn reloads(&self, path: &str, _: &Document<'_>) -> bool {
+    fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
+        let is_credential =
+            ["kafka.sasl", "kafka.tls", "kafka.server_tls"].iter().any(|table| path.starts_with(table));
         path.starts_with("kafka.view")
+            || is_credential && Config::read(new).is_some_and(|new| new.is_secured_like(&self.config))
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
-        if let Some(config) = Config::read(new) {
-            let views = config.views.iter().map(ViewConfig::open).collect::<Result<Vec<_>, _>>()?;
-            self.relay.reads.set_views(&views);
-            self.reloaded.notify_one();
+        let Some(config) = Config::read(new) else { return Ok(()) };
+        let Relay { cluster, reads, .. } = &*self.relay;
+        let views = config.views.iter().map(ViewConfig::open).collect::<Result<Vec<_>, _>>()?;
+        if config.is_secured_like(&self.config) {
+            let (tls, access) = (acceptor(&config)?, Access::open(&config)?);
+            *lock(&self.tls) = tls;
+            cluster.set_access(access);
         }
+        // A new view must not hide a topic, not even for a moment.
+        _ = Handle::current().block_on(timeout(FIRST_LOOK, topics::inspect(cluster, &views, &reads.views)));
+        reads.views.configure(views);
+        self.reloaded.notify_one();
         Ok(())
     }
 

@@ -18,10 +18,13 @@ use tokio::sync::mpsc;
 
 use crate::BoxError;
 use crate::cluster::lock;
-use crate::config::View;
-use crate::fetches::{OUT_OF_RANGE, PATIENCE};
-use crate::reads::{Reads, VERSION};
+use crate::codes::OUT_OF_RANGE;
+use crate::fetches::PATIENCE;
+use crate::reads::Reads;
+use crate::view::{MODULE, View};
 
+/// The version in which nodes read from each other: the last one that names topics.
+const VERSION: i16 = 12;
 /// Reads of views by other nodes. The number is part of the protocol between nodes.
 const VIEWS: Calls = Calls::new(20, "kafka-views").max_bytes(1 << 20, 64 << 20).concurrent(1024);
 /// How long a node may take for an answer, besides the time it may wait for records.
@@ -109,8 +112,9 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Answer, BoxError> {
         return Err("its request is damaged".into());
     }
     let request = FetchRequest::decode(&mut question.fetch, VERSION)?;
-    let (answer, amounts) = reads.find(request, &question.predicate).await?;
-    let mut fetch = BytesMut::new();
+    let predicate = question.predicate.trim_start_matches(reads.fetches.neighbours.dialect);
+    let (answer, amounts) = reads.find(request, predicate).await?;
+    let mut fetch = BytesMut::with_capacity(answer.compute_size(VERSION)?);
     answer.encode(&mut fetch, VERSION)?;
     reads.fetches.counts.given_bytes.add(fetch.len() as u64);
     let amounts = amounts.into_iter().map(|Amount { records, bytes }| LookedAt { records, bytes });
@@ -120,14 +124,17 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Answer, BoxError> {
 /// A node without a directory is alone.
 pub(crate) struct Neighbours {
     directory: Option<Arc<Directory>>,
-    rack: Rack,
+    pub(crate) rack: Rack,
+    /// Stands in front of each predicate in a question. A node that would evaluate it in another way cannot compile it then.
+    dialect: &'static str,
     /// Nodes that gave no answer, with the id of the view, and when.
     silent: Mutex<HashMap<(NodeId, u64), Instant>>,
 }
 
 impl Neighbours {
-    pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack) -> Self {
-        Self { directory, rack, silent: Mutex::default() }
+    pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack, has_registry: bool) -> Self {
+        let dialect = if has_registry { "schemas:" } else { "cel:" };
+        Self { directory, rack, dialect, silent: Mutex::default() }
     }
 
     /// Returns the node in another rack that filters a partition. `None` if it is this node's own rack, or there is no node.
@@ -176,11 +183,15 @@ impl Neighbours {
             .ok_or("there is no [fabric]")?;
         let mut fetch = BytesMut::new();
         request.encode(&mut fetch, VERSION)?;
-        let question =
-            Question { cluster: cluster.to_owned(), predicate: view.text.clone(), fetch: fetch.freeze() };
+        let dialect = if view.text.starts_with(MODULE) { "" } else { self.dialect };
+        let question = Question {
+            cluster: cluster.to_owned(),
+            predicate: format!("{dialect}{}", view.text),
+            fetch: fetch.freeze(),
+        };
         let answer = endpoint.call(node, &VIEWS, question.encode_to_vec().into(), PATIENCE + ANSWER).await?;
         if answer.is_empty() {
-            return Err("it does not have this Kafka cluster, or not the module of this view".into());
+            return Err("it does not have this Kafka cluster, or cannot apply the rule of this view".into());
         }
         let Answer { mut fetch, amounts } = Answer::decode(answer)?;
         let amounts = amounts.into_iter().map(|LookedAt { records, bytes }| Amount { records, bytes });

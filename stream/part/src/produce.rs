@@ -1,35 +1,58 @@
 //! Passes records of producers on, without holding them.
 //!
-//! Nobody can write to a view. A request may have records for several topics, so the node cannot refuse it as a whole. It changes the first
-//! letter of a view's name on the way. The broker does not know that topic and refuses its records, and the node gives the reply the right
+//! Nobody can write to a view, or against a rule for hosts.
+//! A request may have records for several topics, so the node cannot refuse it as a whole. It changes the first
+//! letter of such a topic on the way. The broker does not know that topic and refuses its records, and the node gives the reply the right
 //! name and reason.
 
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
 
-use kafka_protocol::messages::{ProduceResponse, TopicName};
+use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::protocol::StrBytes;
 use tokio::io::{AsyncBufRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::config::View;
+use crate::cluster::topic_name;
+use crate::codes;
 use crate::connection::pass;
+use crate::view::View;
 
 /// The last version that names topics. From this version on, lengths are of variable size.
 pub(crate) const VERSION: i16 = 12;
 const FLEXIBLE: i16 = 9;
-/// Error code: records cannot be written to this topic. Clients do not try again.
-const INVALID_TOPIC: i16 = 17;
-/// The first letter of a view's name becomes this, plus its place in [`Produced::views`]. No topic has such a letter.
+/// The first version with transactions.
+const TRANSACTIONAL: i16 = 3;
+/// The first letter of a refused topic becomes this, plus its place in [`Produced::refusals`]. No topic has such a letter.
 const LETTER: u8 = 1;
-const MAX_VIEWS: usize = 30;
+const MAX_REFUSALS: usize = 30;
 
 /// What the broker's reply needs.
 #[derive(Default)]
 pub(crate) struct Produced {
     /// Whether there is a reply. Producers may want none.
     pub(crate) has_reply: bool,
-    /// Views that the request names.
-    pub(crate) views: Vec<Arc<View>>,
+    pub(crate) refusals: Vec<Refusal>,
+}
+
+/// A topic to which the client cannot write.
+pub(crate) struct Refusal {
+    topic: String,
+    code: i16,
+    reason: String,
+}
+
+impl Refusal {
+    pub(crate) fn of_view(View { topic, source, .. }: &View) -> Self {
+        let reason = format!("{topic} is a view of {source}: write to {source}");
+        Self { topic: topic.clone(), code: codes::INVALID_TOPIC, reason }
+    }
+
+    pub(crate) fn of_host(topic: &str) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            code: codes::TOPIC_REFUSED,
+            reason: format!("this host may not write to {topic}"),
+        }
+    }
 }
 
 /// A message on its way to the broker.
@@ -41,26 +64,28 @@ struct Passing<'a, R, W> {
     is_flexible: bool,
 }
 
-/// Passes the rest of a request on, from the client's id on. `view` finds views by their names.
+/// Passes the rest of a request on, from the client's id on. `refuse` gets the name of each topic.
 pub(crate) async fn produce(
     from: &mut (impl AsyncBufRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     len: usize,
     version: i16,
-    view: impl Fn(&str) -> Option<Arc<View>>,
+    refuse: impl Fn(&str) -> Option<Refusal>,
 ) -> io::Result<Produced> {
     let mut message = Passing { from, to, left: len, is_flexible: false };
     // The client's id has a length of two bytes in all versions.
     message.text().await?;
     message.is_flexible = version >= FLEXIBLE;
     message.tags().await?;
-    // The id of the transaction.
-    message.text().await?;
+    if version >= TRANSACTIONAL {
+        // The id of the transaction.
+        message.text().await?;
+    }
     let acknowledgements = i16::from_be_bytes(message.bytes().await?);
-    let mut produced = Produced { has_reply: acknowledgements != 0, views: Vec::new() };
+    let mut produced = Produced { has_reply: acknowledgements != 0, refusals: Vec::new() };
     let _timeout: [u8; 4] = message.bytes().await?;
     for _ in 0..message.count().await? {
-        message.topic(&mut produced.views, &view).await?;
+        message.topic(&mut produced.refusals, &refuse).await?;
         for _ in 0..message.count().await? {
             let _partition: [u8; 4] = message.bytes().await?;
             let records = message.count().await?;
@@ -73,18 +98,18 @@ pub(crate) async fn produce(
     Ok(produced)
 }
 
-/// Tells the client why it cannot write to views.
-pub(crate) fn explain(response: &mut ProduceResponse, views: &[Arc<View>]) {
+/// Tells the client why it cannot write to some topics.
+pub(crate) fn explain(response: &mut ProduceResponse, refusals: &[Refusal]) {
     for topic in &mut response.responses {
         let letter = topic.name.as_bytes().first().copied().unwrap_or(u8::MAX);
-        let Some(view) = letter.checked_sub(LETTER).and_then(|place| views.get(usize::from(place))) else {
+        let Some(refusal) = letter.checked_sub(LETTER).and_then(|place| refusals.get(usize::from(place)))
+        else {
             continue;
         };
-        topic.name = TopicName(StrBytes::from_string(view.topic.clone()));
-        let text = format!("{} is a view of {}: write to {}", view.topic, view.source, view.source);
+        topic.name = topic_name(&refusal.topic);
         for partition in &mut topic.partition_responses {
-            partition.error_code = INVALID_TOPIC;
-            partition.error_message = Some(StrBytes::from_string(text.clone()));
+            partition.error_code = refusal.code;
+            partition.error_message = Some(StrBytes::from_string(refusal.reason.clone()));
         }
     }
 }
@@ -152,23 +177,26 @@ impl<R: AsyncBufRead + Unpin, W: AsyncWrite + Unpin> Passing<'_, R, W> {
         Ok(())
     }
 
-    /// Passes the name of a topic. That of a view gets another first letter.
+    /// Passes the name of a topic. A refused one gets another first letter.
     async fn topic(
         &mut self,
-        views: &mut Vec<Arc<View>>,
-        view: impl Fn(&str) -> Option<Arc<View>>,
+        refusals: &mut Vec<Refusal>,
+        refuse: impl Fn(&str) -> Option<Refusal>,
     ) -> io::Result<()> {
         let len = self.text_len().await?;
         self.take(len)?;
         let mut name = vec![0; len.min(usize::from(u16::MAX))];
         self.from.read_exact(&mut name).await?;
-        let found = std::str::from_utf8(&name).ok().and_then(view);
-        if let (Some(view), Some(letter)) = (found, name.first_mut()) {
-            if views.len() == MAX_VIEWS {
-                return Err(io::Error::new(ErrorKind::InvalidData, "a producer writes to too many views"));
+        let found = std::str::from_utf8(&name).ok().and_then(refuse);
+        if let (Some(refusal), Some(letter)) = (found, name.first_mut()) {
+            if refusals.len() == MAX_REFUSALS {
+                return Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "a producer writes to too many refused topics",
+                ));
             }
-            *letter = LETTER + views.len() as u8;
-            views.push(view);
+            *letter = LETTER + refusals.len() as u8;
+            refusals.push(refusal);
         }
         self.to.write_all(&name).await
     }
@@ -183,11 +211,8 @@ mod tests {
     use kafka_protocol::protocol::{Decodable as _, Encodable as _};
 
     use super::*;
-    use crate::config::Rule;
-
-    fn name(name: &str) -> TopicName {
-        TopicName(StrBytes::from_string(name.to_owned()))
-    }
+    use crate::codes::INVALID_TOPIC;
+    use crate::view::Rule;
 
     /// What the broker gets of a request, and what the node remembers.
     async fn passed(version: i16, message: &[u8]) -> io::Result<(Bytes, Produced)> {
@@ -197,8 +222,8 @@ mod tests {
             "true".to_owned(),
             Rule::predicate("true").unwrap(),
         );
-        let (view, mut to) = (Arc::new(view), Vec::new());
-        let found = |name: &str| (name == view.topic).then(|| Arc::clone(&view));
+        let mut to = Vec::new();
+        let found = |name: &str| (name == view.topic).then(|| Refusal::of_view(&view));
         // After the key, the version and the number of the request.
         let produced = produce(&mut &message[8..], &mut to, message.len() - 8, version, found).await?;
         Ok(([&message[..8], &to].concat().into(), produced))
@@ -210,7 +235,9 @@ mod tests {
             let topic = |topic| {
                 let partition =
                     PartitionProduceData::default().with_records(Some(Bytes::from_static(b"records")));
-                TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![partition; 2])
+                TopicProduceData::default()
+                    .with_name(topic_name(topic))
+                    .with_partition_data(vec![partition; 2])
             };
             let topics = vec![topic("clicks"), topic("clicks.errors"), topic("other")];
             let request = ProduceRequest::default().with_acks(-1).with_topic_data(topics.clone());
@@ -227,7 +254,7 @@ mod tests {
             let passed = ProduceRequest::decode(&mut passed, version).unwrap();
             assert!(produced.has_reply);
             assert_eq!(passed.topic_data[0], topics[0]);
-            assert_eq!(passed.topic_data[1].name, name("\u{1}licks.errors"));
+            assert_eq!(passed.topic_data[1].name, topic_name("\u{1}licks.errors"));
             assert_eq!(passed.topic_data[2], topics[2]);
 
             let answer = |topic: &TopicProduceData| {
@@ -238,7 +265,7 @@ mod tests {
             };
             let answers = passed.topic_data.iter().map(answer).collect();
             let mut response = ProduceResponse::default().with_responses(answers);
-            explain(&mut response, &produced.views);
+            explain(&mut response, &produced.refusals);
             let errors = response
                 .responses
                 .iter()

@@ -3,46 +3,35 @@
 //! A consumer of a view gets the matching records only. The node reads on until one matches, because some clients ask again at once if
 //! they get none.
 
+mod gather;
+mod part;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt as _;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kafka_protocol::messages::fetch_request::FetchPartition;
-use kafka_protocol::messages::fetch_response::{AbortedTransaction, FetchableTopicResponse, PartitionData};
-use kafka_protocol::messages::{FetchRequest, FetchResponse, ProducerId, TopicName};
-use stream::ranges::{Amount, Chunk, Log};
-use tokio::time::{Instant, sleep_until};
+use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
+use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
+use stream::ranges::Amount;
 
-use crate::BoxError;
+use self::gather::Limits;
+use self::part::{Part, nothing};
 use crate::cluster::lock;
-use crate::config::{MODULE, Rule, View};
 use crate::counts::Flow;
-use crate::fetches::{Fetches, Outcome, PATIENCE, Wanted};
+use crate::fetches::{Fetches, PATIENCE, Wanted};
+use crate::view::{MODULE, Rule, View, Views};
+use crate::{BoxError, codes};
 
-/// The version in which clients and nodes read: the last one that names topics.
-pub(crate) const VERSION: i16 = 12;
-/// Bytes of an answer at most, unless one batch is longer.
-const MAX_ANSWER: u64 = 8 << 20;
-/// A client has to wait for so long at most.
-const MAX_WAIT: Duration = Duration::from_secs(30);
-/// Time for brokers to answer a client that does not want to wait.
-const LEAST_WAIT: Duration = Duration::from_millis(100);
-/// Ranges of memory that are taken before other tasks get their turn.
-const TURN: usize = 64;
+/// Bytes of an answer at most, unless one batch is longer. Brokers have the same default.
+const MAX_ANSWER: u64 = 55 << 20;
 /// Predicates of other nodes that are kept.
 const MAX_PREDICATES: usize = 256;
-/// Error code: there is no such topic or partition.
-const UNKNOWN_TOPIC: i16 = 3;
-
-type Views = HashMap<String, Arc<View>>;
 
 pub(crate) struct Reads {
     pub(crate) fetches: Arc<Fetches>,
-    views: RwLock<Arc<Views>>,
+    pub(crate) views: Views,
     /// Views for other nodes, by their predicate.
     foreign: Mutex<HashMap<String, Arc<View>>>,
     /// Bytes of answers that clients have not taken yet.
@@ -51,94 +40,44 @@ pub(crate) struct Reads {
     most_unsent: u64,
 }
 
-/// What a consumer reads by a name.
-pub(crate) enum Subject {
-    /// The records of a topic, or those that a view shows.
-    Records { topic: Arc<str>, view: Option<Arc<View>>, flow: Option<Arc<Flow>> },
-    /// Nothing: an error code of Kafka.
-    Refused(i16),
-}
-
-/// A partition in an answer.
-struct Part {
-    /// Places of the topic and the partition in the answer.
-    place: (usize, usize),
-    /// What is read next.
-    wanted: Wanted,
+/// The records that a consumer reads by a name: those of a topic, or those that a view shows of it.
+struct Subject {
+    topic: Arc<str>,
+    view: Option<Arc<View>>,
     flow: Option<Arc<Flow>>,
-    limit: u64,
-    chunks: Vec<Chunk>,
-    /// Records in `chunks`, and those that were looked at.
-    kept: Amount,
-    source: Amount,
-    error: i16,
-}
-
-impl Part {
-    /// Takes what was read, as far as there is `room` in the answer.
-    fn take(&mut self, outcome: Outcome, room: &mut u64) {
-        match outcome {
-            Ok(chunk) if !chunk.batches.is_empty() && *room > 0 => {
-                let chunk = chunk.up_to((*room).min(self.limit - self.kept.bytes));
-                *room = room.saturating_sub(chunk.kept.bytes);
-                self.wanted.offset = chunk.next;
-                self.kept += chunk.kept;
-                self.source += chunk.source;
-                self.chunks.push(chunk);
-            }
-            Ok(_) => {}
-            // A client that gets records first sees the error with its next read.
-            Err(error) if self.chunks.is_empty() => self.error = error,
-            Err(_) => self.limit = 0,
-        }
-    }
-
-    fn is_open(&self) -> bool {
-        self.error == 0 && self.kept.bytes < self.limit
-    }
 }
 
 impl Reads {
-    pub(crate) fn new(fetches: Arc<Fetches>, views: &[Arc<View>], memory: u64) -> Arc<Self> {
-        let reads = Self {
-            fetches,
-            views: RwLock::default(),
-            foreign: Mutex::default(),
-            unsent: AtomicU64::new(0),
-            most_unsent: memory,
-        };
-        reads.set_views(views);
-        Arc::new(reads)
+    pub(crate) fn new(fetches: Arc<Fetches>, memory: u64) -> Arc<Self> {
+        let (views, foreign, unsent) = Default::default();
+        Arc::new(Self { fetches, views, foreign, unsent, most_unsent: memory })
     }
 
-    /// Takes on other views. Consumers of views that stay notice nothing.
-    pub(crate) fn set_views(&self, views: &[Arc<View>]) {
-        let views = views.iter().map(|view| (view.topic.clone(), Arc::clone(view))).collect();
-        *self.views.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(views);
-    }
-
-    /// Returns all views by their topics.
-    pub(crate) fn views(&self) -> Arc<Views> {
-        Arc::clone(&self.views.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Answers a consumer. `rights` has 0 for the topics that it may read, and the errors for others.
+    /// Answers a consumer. `names` has an item for each topic of the request: its name, or an error code if it may not be read.
     pub(crate) async fn answer(
         &self,
         request: FetchRequest,
-        rights: &HashMap<TopicName, i16>,
+        names: Vec<Result<TopicName, i16>>,
     ) -> FetchResponse {
-        let views = self.views();
-        let subject = |name: &TopicName| {
-            let error = rights.get(name).copied().unwrap_or(UNKNOWN_TOPIC);
-            if error != 0 {
-                return Subject::Refused(error);
-            }
+        let (views, counts) = (self.views.served(), &self.fetches.counts);
+        let subject = |name: TopicName| {
             let view = views.get(name.as_str()).cloned();
             let topic = view.as_ref().map_or(name.as_str(), |view| &view.source).into();
-            Subject::Records { topic, view, flow: Some(self.fetches.counts.topic(name)) }
+            Subject { topic, view, flow: Some(counts.topic(&name)) }
         };
-        self.read(request, subject).await.0
+        let subjects = names.iter().map(|name| name.clone().map(subject)).collect();
+        let (response, _) = self.read(request, subjects).await;
+        for (name, topic) in names.iter().zip(&response.responses) {
+            let Ok(name) = name else { continue };
+            if topic.partitions.iter().any(|data| data.error_code == codes::TOPIC_REFUSED) {
+                let source = views.get(name.as_str()).map_or(name.as_str(), |view| &view.source);
+                counts.note_failure(
+                    name,
+                    Some(format!("the node may not read `{source}`; allow its user `Read` on it")),
+                );
+            }
+        }
+        response
     }
 
     /// Finds matching records for another node. Also returns the amount that was looked at, for each partition.
@@ -154,7 +93,7 @@ impl Reads {
         let view = match known {
             Some(view) => view,
             None if predicate.starts_with(MODULE) => {
-                let views = self.views();
+                let views = self.views.served();
                 let view = views.values().find(|view| view.text == predicate);
                 Arc::clone(view.ok_or("this node has no view with the module that the other node asks for")?)
             }
@@ -169,210 +108,87 @@ impl Reads {
                 view
             }
         };
-        let topics: Vec<String> = request.topics.iter().map(|topic| topic.topic.to_string()).collect();
-        self.fetches.cluster.follow(topics.iter().map(String::as_str)).await;
-        let subject = |name: &TopicName| Subject::Records {
-            topic: name.as_str().into(),
-            view: Some(Arc::clone(&view)),
-            flow: None,
-        };
-        Ok(self.read(request, subject).await)
+        let subjects = request.topics.iter().map(|asked| {
+            Ok(Subject { topic: asked.topic.as_str().into(), view: Some(Arc::clone(&view)), flow: None })
+        });
+        let subjects = subjects.collect();
+        Ok(self.read(request, subjects).await)
     }
 
-    /// Reads until there are enough records, or the time is over.
+    /// Answers a request, which has a subject or an error code for each of its topics.
     async fn read(
         &self,
         request: FetchRequest,
-        subject: impl Fn(&TopicName) -> Subject,
+        subjects: Vec<Result<Subject, i16>>,
     ) -> (FetchResponse, Vec<Amount>) {
-        let (mut topics, mut parts) = self.parts(&request, subject);
+        let sources: Vec<&str> = subjects.iter().flatten().map(|subject| &*subject.topic).collect();
+        self.fetches.cluster.follow(sources).await;
+        let (mut topics, mut parts) = self.parts(&request, &subjects);
         let has_errors = topics.iter().flat_map(|topic| &topic.partitions).any(|data| data.error_code != 0);
-        let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
-        let end = Instant::now() + wait.min(if has_errors { PATIENCE } else { MAX_WAIT });
-        let unsent = self.unsent.load(Ordering::Relaxed);
-        let mut room =
-            MAX_ANSWER.min(request.max_bytes as u64).min(self.most_unsent.saturating_sub(unsent)).max(1);
-        let least = (request.min_bytes.max(1) as u64).min(room);
-        let mut has_asked = false;
-        loop {
-            let is_paused = self.take_known(&mut parts, &mut room);
-            let has_records = parts.iter().any(|part| part.kept.records > 0);
-            let is_enough = has_records && parts.iter().map(|part| part.kept.bytes).sum::<u64>() >= least;
-            // A client that does not want to wait gets what brokers have.
-            let is_late = has_asked && Instant::now() >= end;
-            if is_enough || parts.iter().any(|part| part.error != 0) || is_late {
-                break;
-            }
-            if is_paused {
-                tokio::task::yield_now().await;
-                continue;
-            }
-            let is_waiting = parts.is_empty();
-            let mut open: Vec<&mut Part> = parts.iter_mut().filter(|part| part.is_open()).collect();
-            if room == 0 || open.is_empty() && !is_waiting {
-                break;
-            }
-            has_asked = true;
-            let fetches = self.fetches.begin(open.iter().map(|part| part.wanted.clone()).collect());
-            let fetches = fetches.into_iter().enumerate();
-            let mut fetches: FuturesUnordered<_> =
-                fetches.map(|(index, fetch)| fetch.map(move |outcome| (index, outcome))).collect();
-            // A client may ask for no partition, only to wait.
-            let mut found = tokio::select! {
-                Some(found) = fetches.next() => Some(found),
-                () = sleep_until(end.max(Instant::now() + LEAST_WAIT)) => None,
-            };
-            // Other answers may have taken the room meanwhile.
-            let unsent = self.unsent.load(Ordering::Relaxed);
-            room = room.min(self.most_unsent.saturating_sub(unsent).max(1));
-            while let Some((index, outcome)) = found {
-                open[index].take(outcome, &mut room);
-                found = fetches.next().now_or_never().flatten();
-            }
-        }
-        self.read_ahead(&parts);
-        let none = |topic: &FetchableTopicResponse| vec![Amount::default(); topic.partitions.len()];
-        let mut amounts: Vec<Vec<Amount>> = topics.iter().map(none).collect();
-        for part in parts {
-            let (topic, partition) = part.place;
-            amounts[topic][partition] = part.source;
-            topics[topic].partitions[partition] = self.data(part);
-        }
-        (FetchResponse::default().with_responses(topics), amounts.concat())
-    }
-
-    /// Reads the next records while the client takes these, unless it is at the end.
-    fn read_ahead(&self, parts: &[Part]) {
-        let is_behind = |part: &&Part| {
-            let end = self.fetches.ends(&part.wanted.log).map_or(-1, |ends| ends.last_stable);
-            !part.chunks.is_empty() && part.wanted.offset < end && self.fetches.known(&part.wanted).is_none()
+        let wait =
+            Duration::from_millis(if request.min_bytes > 0 { request.max_wait_ms.max(0) as u64 } else { 0 });
+        let limits = Limits {
+            wait: if has_errors { wait.min(PATIENCE) } else { wait },
+            min_bytes: request.min_bytes.max(0) as u64,
+            max_bytes: MAX_ANSWER.min(request.max_bytes.max(0) as u64),
         };
-        self.fetches.begin(parts.iter().filter(is_behind).map(|part| part.wanted.clone()).collect());
+        self.gather(&mut parts, limits).await;
+        // A client pauses for this time. It need not while it gets records from memory.
+        let throttle = parts
+            .iter()
+            .all(Part::is_empty)
+            .then(|| parts.iter().map(|part| self.fetches.throttle(&part.wanted)).max());
+        let throttle_ms = throttle.flatten().unwrap_or_default().as_millis() as i32;
+        let (mut parts, mut amounts) = (parts.into_iter(), Vec::new());
+        for data in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            let part = if data.error_code == 0 { parts.next() } else { None };
+            amounts.push(part.as_ref().map_or_else(Amount::default, |part| part.source));
+            if let Some(part) = part {
+                let ends = self.fetches.ends(&part.wanted.log);
+                *data = part.into_data(ends);
+            }
+        }
+        (FetchResponse::default().with_throttle_time_ms(throttle_ms).with_responses(topics), amounts)
     }
 
-    /// Returns an answer without records, and the partitions that can be read.
+    /// Returns an answer without records, and a part for each of its partitions that has no error.
     fn parts(
         &self,
         request: &FetchRequest,
-        subject: impl Fn(&TopicName) -> Subject,
+        subjects: &[Result<Subject, i16>],
     ) -> (Vec<FetchableTopicResponse>, Vec<Part>) {
         let (mut topics, mut parts) = (Vec::new(), Vec::new());
-        for asked in &request.topics {
-            let subject = subject(&asked.topic);
-            let mut partitions = Vec::new();
+        for (asked, subject) in request.topics.iter().zip(subjects) {
+            let mut topic = FetchableTopicResponse::default()
+                .with_topic(asked.topic.clone())
+                .with_topic_id(asked.topic_id);
             for partition in &asked.partitions {
-                let part = match &subject {
-                    Subject::Refused(error) => Err(*error),
-                    Subject::Records { topic, view, flow } => self
-                        .wanted(topic, view.as_ref(), partition, request.isolation_level == 1)
-                        .map(|wanted| (wanted, flow.clone()))
-                        .ok_or(UNKNOWN_TOPIC),
-                };
-                let error = part.as_ref().err().copied().unwrap_or_default();
-                partitions.push(nothing(partition.partition).with_error_code(error));
-                parts.extend(part.ok().map(|(wanted, flow)| Part {
-                    place: (topics.len(), partitions.len() - 1),
-                    wanted,
-                    flow,
-                    limit: partition.partition_max_bytes.max(1) as u64,
-                    chunks: Vec::new(),
-                    kept: Amount::default(),
-                    source: Amount::default(),
-                    error: 0,
-                }));
+                let subject = subject.as_ref().map_err(|error| *error);
+                let part =
+                    subject.and_then(|subject| self.part(subject, partition, request.isolation_level == 1));
+                let error = part.map(|part| parts.push(part)).err().unwrap_or(0);
+                topic.partitions.push(nothing(partition.partition).with_error_code(error));
             }
-            topics.push(
-                FetchableTopicResponse::default().with_topic(asked.topic.clone()).with_partitions(partitions),
-            );
+            topics.push(topic);
         }
         (topics, parts)
     }
 
-    fn wanted(
-        &self,
-        topic: &Arc<str>,
-        view: Option<&Arc<View>>,
-        asked: &FetchPartition,
-        committed: bool,
-    ) -> Option<Wanted> {
-        let leader = self.fetches.cluster.leader(topic, asked.partition)?;
-        let log = Log {
-            topic: leader.topic_id,
-            partition: asked.partition,
-            epoch: leader.epoch,
-            committed,
-            view: view.map_or(0, |view| view.id),
-        };
-        Some(Wanted { topic: Arc::clone(topic), view: view.cloned(), log, offset: asked.fetch_offset })
+    fn part(&self, subject: &Subject, asked: &FetchPartition, committed: bool) -> Result<Part, i16> {
+        let (Subject { topic, view, flow }, cluster) = (subject, &self.fetches.cluster);
+        let leader = cluster
+            .leader(topic, asked.partition)
+            .ok_or_else(|| cluster.why_no_leader(topic, asked.partition))?;
+        if view.is_none() && (0..leader.epoch).contains(&asked.current_leader_epoch) {
+            return Err(codes::OLD_EPOCH);
+        }
+        let log = leader.log(asked.partition, committed, view.as_ref().map_or(0, |view| view.id));
+        let wanted = Wanted { topic: Arc::clone(topic), view: view.clone(), log, offset: asked.fetch_offset };
+        Ok(Part::new(wanted, flow.clone(), asked.partition_max_bytes.max(0) as u64))
     }
 
-    /// Takes what is in memory. Returns whether there may be more.
-    fn take_known(&self, parts: &mut [Part], room: &mut u64) -> bool {
-        let mut turns = 0;
-        for part in parts {
-            while *room > 0
-                && part.is_open()
-                && let Some(chunk) = self.fetches.known(&part.wanted)
-            {
-                if turns == TURN {
-                    return true;
-                }
-                part.take(Ok(chunk), room);
-                turns += 1;
-            }
-        }
-        false
+    /// Returns the bytes that further answers may take.
+    fn free_bytes(&self) -> u64 {
+        self.most_unsent.saturating_sub(self.unsent.load(Ordering::Relaxed))
     }
-
-    /// Returns the answer for a partition.
-    fn data(&self, part: Part) -> PartitionData {
-        let Part { wanted, flow, chunks, kept, source, error, .. } = part;
-        let mut data = nothing(wanted.log.partition).with_error_code(error);
-        if let Some(ends) = self.fetches.ends(&wanted.log) {
-            // Some clients compare the end with their offset to notice that they have read everything.
-            data.high_watermark = ends.high_watermark;
-            data.last_stable_offset = ends.last_stable;
-            data.log_start_offset = ends.log_start;
-            if let Some(flow) = &flow {
-                flow.note_lag(wanted.log.partition, ends.high_watermark - wanted.offset);
-            }
-        }
-        if let Some(flow) = flow {
-            flow.add(source, kept);
-        }
-        if wanted.log.committed {
-            let aborted = aborted(&chunks).into_iter().map(|(producer, first)| {
-                AbortedTransaction::default().with_producer_id(ProducerId(producer)).with_first_offset(first)
-            });
-            data.aborted_transactions = Some(aborted.collect());
-        }
-        data.records = Some(match <[Chunk; 1]>::try_from(chunks) {
-            Ok([chunk]) => chunk.batches,
-            Err(chunks) => {
-                let mut records = BytesMut::with_capacity(kept.bytes as usize);
-                chunks.iter().for_each(|chunk| records.extend_from_slice(&chunk.batches));
-                records.freeze()
-            }
-        });
-        data
-    }
-}
-
-/// Returns the aborted transactions of several chunks: their producers and first offsets. One that is in two chunks comes once, because
-/// clients end a transaction once.
-fn aborted(chunks: &[Chunk]) -> Vec<(i64, i64)> {
-    let mut aborted: Vec<_> = chunks.iter().flat_map(|chunk| chunk.aborted.iter().copied()).collect();
-    aborted.sort_unstable_by_key(|(producer, first)| (*first, *producer));
-    aborted.dedup();
-    aborted
-}
-
-/// The answer for a partition of which nothing is known.
-fn nothing(partition: i32) -> PartitionData {
-    PartitionData::default()
-        .with_partition_index(partition)
-        .with_high_watermark(-1)
-        .with_last_stable_offset(-1)
-        .with_log_start_offset(-1)
-        .with_records(Some(Bytes::new()))
 }

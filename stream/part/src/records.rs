@@ -5,16 +5,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::indexmap::IndexMap;
+use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{ProduceRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
 use node_part::Draining;
 use stream::datagram::Mailbox;
 use tokio::time::{sleep, timeout};
 
 use crate::BoxError;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, topic_name};
+use crate::codes::TOO_LARGE;
 
 /// The version in which the node writes: it names topics.
 const PRODUCE: i16 = 9;
@@ -24,8 +24,6 @@ const LINGER: Duration = Duration::from_millis(20);
 const BATCH: usize = 512 << 10;
 /// How long a broker may take for a batch. Less than a node has to end.
 const SEND: Duration = Duration::from_secs(4);
-/// Error code of Kafka: the batch is larger than the topic allows.
-const TOO_LARGE: i16 = 10;
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -115,7 +113,7 @@ async fn send(cluster: &Cluster, topic: &str, turn: usize, records: &[Record]) -
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
     RecordBatchEncoder::encode(&mut batch, records, &options).map_err(|error| error.to_string())?;
     let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch.freeze()));
-    let name = TopicName(StrBytes::from_string(topic.to_owned()));
+    let name = topic_name(topic);
     let data = TopicProduceData::default().with_name(name).with_partition_data(vec![data]);
     let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![data]);
     let answer = cluster.ask(&leader.broker.address, PRODUCE, &request, Duration::ZERO).await?;

@@ -4,34 +4,43 @@
 //! reads, after it has asked the broker on the client's connection what the client may read. Where a request names a view, the node asks
 //! for the source.
 
-use std::collections::{HashMap, HashSet};
+mod login;
+mod reading;
+
+use std::collections::HashMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, FetchRequest, FetchResponse, ListOffsetsRequest, MetadataRequest,
-    MetadataResponse, OffsetForLeaderEpochRequest, RequestHeader, SaslHandshakeRequest,
-    SaslHandshakeResponse, TopicName,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, FetchRequest, ListOffsetsRequest, MetadataResponse,
+    OffsetForLeaderEpochRequest, RequestHeader,
 };
-use kafka_protocol::protocol::{Decodable, Request as Question, StrBytes};
+use kafka_protocol::protocol::{Decodable, Request as Question};
 use node_part::Draining;
+use stream::hosts::{Client, Operation};
 use stream::request::is_whole;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
+use self::login::{ANONYMOUS, Login};
+use self::reading::{Key, Right};
 use crate::BoxError;
-use crate::cluster::{Cluster, METADATA};
+use crate::address::Address;
+use crate::cluster::Cluster;
+use crate::codes::{LEADER_NOT_AVAILABLE, TOPIC_REFUSED, UNSUPPORTED_VERSION};
 use crate::connection::{Connection, MAX_ANSWER, Reader, Writer, pass, question, read, read_answer};
-use crate::fetches::NOT_LEADER;
-use crate::produce::{Produced, produce};
+use crate::peers::Peers;
+use crate::produce::{self, Produced, Refusal, produce};
 use crate::reads::Reads;
-use crate::rewrite::{Request, UNSUPPORTED_VERSION, answer};
+use crate::rewrite::{Request, answer};
+use crate::rights::Rules;
+use crate::versions::SHARE_GROUPS;
 
 /// Requests of a connection that wait for their replies, at most. Then the client has to wait.
 const MAX_WAITING: usize = 64;
@@ -39,26 +48,34 @@ const MAX_WAITING: usize = 64;
 const MAX_REQUEST: usize = 1 << 20;
 /// How long a client may take for an answer of the node.
 const TAKE: Duration = Duration::from_secs(60);
-/// How long the node relies on what the broker said about a client's rights.
-const RIGHTS: Duration = Duration::from_secs(5);
-/// The bit for reading in the operations that a client may do.
-const READ: i32 = 1 << 3;
-/// Error codes of Kafka.
-const LEADER_NOT_AVAILABLE: i16 = 5;
-const TOPIC_REFUSED: i16 = 29;
-const UNSUPPORTED_MECHANISM: i16 = 33;
-
-/// Returns the topics in a request or an answer.
-type List<M, T> = fn(&mut M) -> &mut Vec<T>;
-/// Returns the name of a topic in a request or an answer.
-type Name<T> = fn(&mut T) -> &mut TopicName;
+/// Requests that the node decodes.
+const DECODED: [ApiKey; 6] = [
+    ApiKey::ApiVersions,
+    ApiKey::SaslHandshake,
+    ApiKey::SaslAuthenticate,
+    ApiKey::Fetch,
+    ApiKey::ListOffsets,
+    ApiKey::OffsetForLeaderEpoch,
+];
+/// The names of clients that forget `bootstrap.servers`.
+const FORGETFUL: [&str; 1] = ["apache-kafka-java"];
+/// Clients that ask for metadata in this version go back to `bootstrap.servers` by themselves (KIP-1102).
+const REBOOTSTRAP: i16 = 13;
 
 /// What all connections share.
 pub(crate) struct Relay {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) reads: Arc<Reads>,
-    /// Port of the first broker address; see [`Relay::port`].
-    pub(crate) first_port: u16,
+    pub(crate) rules: Rules,
+    pub(crate) peers: Peers,
+}
+
+/// The three parties of a connection.
+pub(crate) struct Route {
+    pub(crate) client: IpAddr,
+    /// The node, as the client knows it.
+    pub(crate) node: Address,
+    pub(crate) broker: String,
 }
 
 /// A reply that somebody waits for. Replies come in the order of the requests.
@@ -89,33 +106,33 @@ struct Requests {
     /// Address of the broker.
     address: String,
     waiting: mpsc::Sender<Reply>,
-    /// Errors for topics that the client may not read, and 0 for those that it may.
-    rights: HashMap<TopicName, i16>,
+    identity: Client,
+    login: Login,
+    /// Whether the client is one of [`FORGETFUL`].
+    is_forgetful: bool,
+    rights: HashMap<Key, Right>,
     rights_until: Instant,
 }
 
 impl Relay {
-    /// Returns the port that stands for a broker. `None` if its id is too high for one.
-    pub(crate) fn port(&self, broker: i32) -> Option<u16> {
-        u16::try_from(broker).ok()?.checked_add(1)?.checked_add(self.first_port)
-    }
-
-    /// Serves a client until it or the broker ends the connection, or the node drains. The client knows the node by the name `host`.
+    /// Serves a client until it or the broker ends the connection, or the node drains.
     pub(crate) async fn serve(
         self: Arc<Self>,
         client: Connection,
         broker: Connection,
-        address: String,
-        host: String,
+        route: Route,
         draining: Draining,
     ) -> Result<(), BoxError> {
         let (waiting, replies) = mpsc::channel(MAX_WAITING);
-        let replies = pass_replies(Arc::clone(&self), broker.reader, client.writer, host, replies);
+        let replies = pass_replies(Arc::clone(&self), broker.reader, client.writer, route.node, replies);
         let requests = Requests {
             relay: self,
             client: client.reader,
             broker: broker.writer,
-            address,
+            address: route.broker,
+            identity: Client { address: route.client, user: Some(ANONYMOUS.to_owned()) },
+            login: Login::NotBegun,
+            is_forgetful: false,
             waiting,
             rights: HashMap::new(),
             rights_until: Instant::now(),
@@ -131,7 +148,7 @@ impl Relay {
 
     /// Gives views the partitions of their sources. Without epochs, because the epochs of a view and of its source differ.
     pub(crate) fn show_views(&self, metadata: &mut MetadataResponse) {
-        let views = self.reads.views();
+        let views = self.reads.views.served();
         for topic in &mut metadata.topics {
             let view = topic.name.as_ref().and_then(|name| views.get(name.as_str()));
             let Some(view) = view.filter(|_| topic.error_code == 0) else { continue };
@@ -142,6 +159,9 @@ impl Relay {
                     topic.partitions = source.partitions;
                     topic.partitions.retain(|partition| partition.partition_index < known);
                     topic.partitions.iter_mut().for_each(|partition| partition.leader_epoch = -1);
+                }
+                None if self.cluster.why_no_leader(&view.source, 0) == TOPIC_REFUSED => {
+                    topic.error_code = TOPIC_REFUSED
                 }
                 None => topic.error_code = LEADER_NOT_AVAILABLE,
             }
@@ -154,7 +174,7 @@ async fn pass_replies(
     relay: Arc<Relay>,
     mut broker: Reader,
     mut client: Writer,
-    host: String,
+    node: Address,
     mut replies: mpsc::Receiver<Reply>,
 ) -> Result<(), BoxError> {
     loop {
@@ -181,7 +201,7 @@ async fn pass_replies(
             Some(Reply::Changed(request)) => {
                 let len = broker.read_u32().await? as usize;
                 let reply = read(&mut broker, len, MAX_ANSWER).await?;
-                client.write_all(&request.rewritten(&relay, reply, &host)?).await?;
+                client.write_all(&request.rewritten(&relay, reply, &node)?).await?;
             }
             Some(Reply::ForNode(node)) => {
                 let len = broker.read_u32().await? as usize;
@@ -213,45 +233,59 @@ impl Requests {
             let (key, version) = (i16::from_be_bytes([k0, k1]), i16::from_be_bytes([v0, v1]));
             let known = ApiKey::try_from(key).ok();
             let parsed = Head { key, version, correlation: i32::from_be_bytes(correlation) };
+            let mut produced = Produced::default();
             match known {
-                Some(
-                    key @ (ApiKey::Fetch
-                    | ApiKey::ListOffsets
-                    | ApiKey::OffsetForLeaderEpoch
-                    | ApiKey::SaslHandshake),
-                ) => {
-                    let body = read(&mut self.client, rest, MAX_REQUEST).await?;
-                    let mut message = Bytes::from([&head[..], &body].concat());
-                    if !self.answer(key, parsed, &mut message).await? {
-                        self.begin(len, &head).await?;
-                        self.broker.write_all(&body).await?;
-                        self.end(Reply::Passed).await?;
-                    }
+                // The node could not apply views and rules for hosts to these.
+                _ if SHARE_GROUPS.contains(&key)
+                    || known == Some(ApiKey::Produce) && version > produce::VERSION =>
+                {
+                    return Err(format!("the node does not offer request {key} in version {version}").into());
                 }
                 Some(key @ ApiKey::ApiVersions) if version > key.valid_versions().max => {
                     pass(&mut self.client, &mut tokio::io::sink(), rest).await?;
                     self.reply(unknown_version(key, parsed)?).await?;
+                    continue;
                 }
-                Some(key @ ApiKey::Produce) => {
+                Some(key) if DECODED.contains(&key) => {
+                    let body = read(&mut self.client, rest, MAX_REQUEST).await?;
+                    if self.answer(key, parsed, &mut [&head[..], &body].concat().into()).await? {
+                        continue;
+                    }
                     self.begin(len, &head).await?;
-                    let views = self.relay.reads.views();
-                    let view = |name: &str| views.get(name).cloned();
-                    let produced = produce(&mut self.client, &mut self.broker, rest, version, view).await?;
-                    if produced.has_reply {
-                        self.end(reply_to(Request { key, version, produced })).await?;
-                    } else {
+                    self.broker.write_all(&body).await?;
+                }
+                Some(ApiKey::Produce) => {
+                    self.begin(len, &head).await?;
+                    produced = self.produce(rest, version).await?;
+                    if !produced.has_reply {
                         self.broker.flush().await?;
+                        continue;
                     }
                 }
-                key => {
+                _ => {
                     self.begin(len, &head).await?;
                     pass(&mut self.client, &mut self.broker, rest).await?;
-                    let produced = Produced::default();
-                    self.end(key.map_or(Reply::Passed, |key| reply_to(Request { key, version, produced })))
-                        .await?;
                 }
             }
+            let names_peers = self.is_forgetful && known == Some(ApiKey::Metadata) && version < REBOOTSTRAP;
+            if names_peers {
+                self.relay.peers.settle().await;
+            }
+            let request = known.map(|key| Request { key, version, produced, names_peers });
+            let changed = request.filter(|request| request.is_rewritten(&self.relay));
+            self.end(changed.map_or(Reply::Passed, Reply::Changed)).await?;
         }
+    }
+
+    /// Passes the rest of a producer's request.
+    async fn produce(&mut self, len: usize, version: i16) -> Result<Produced, BoxError> {
+        let (views, rules, client) =
+            (self.relay.reads.views.served(), self.relay.rules.current()?, &self.identity);
+        let refuse = |topic: &str| match views.get(topic) {
+            Some(view) => Some(Refusal::of_view(view)),
+            None => rules.refuse(client, Operation::Write, topic).then(|| Refusal::of_host(topic)),
+        };
+        Ok(produce(&mut self.client, &mut self.broker, len, version, refuse).await?)
     }
 
     /// Begins to send a request to the broker.
@@ -286,27 +320,22 @@ impl Requests {
     async fn answer(&mut self, key: ApiKey, head: Head, body: &mut Bytes) -> Result<bool, BoxError> {
         let Head { version, correlation, .. } = head;
         RequestHeader::decode(body, key.request_header_version(version))?;
-        if key == ApiKey::SaslHandshake {
-            if version == 0 {
-                return Err("the client logs in without Kafka's headers: it is too old".into());
-            }
-            let handshake = SaslHandshakeRequest::decode(body, version)?;
-            if handshake.mechanism.as_str() != "GSSAPI" {
+        let answer = match key {
+            ApiKey::ApiVersions => {
+                let software =
+                    ApiVersionsRequest::decode(body, version).unwrap_or_default().client_software_name;
+                self.is_forgetful |= FORGETFUL.contains(&software.as_str());
                 return Ok(false);
             }
-            tracing::warn!(
-                "a client wants to log in by Kerberos, which does not pass a node; use SCRAM, PLAIN or OAUTHBEARER"
-            );
-            let refusal = SaslHandshakeResponse::default().with_error_code(UNSUPPORTED_MECHANISM);
-            self.reply(answer(key, version, correlation, &refusal)?).await?;
-            return Ok(true);
-        }
-        if !is_whole(key, version, body) {
-            return Err(format!("a request that is damaged, or of the unknown version {version}").into());
-        }
-        let answer = match key {
+            ApiKey::SaslHandshake => {
+                answer(key, version, correlation, &self.handshake(version, body).await?)?
+            }
+            ApiKey::SaslAuthenticate => return self.note_authenticate(version, body).map(|()| false),
+            _ if !is_whole(key, version, body) => {
+                return Err(format!("a request that is damaged, or of the unknown version {version}").into());
+            }
             ApiKey::Fetch => {
-                let response = self.fetch(FetchRequest::decode(body, version)?).await?;
+                let response = self.fetch(version, FetchRequest::decode(body, version)?).await?;
                 answer(key, version, correlation, &response)?
             }
             ApiKey::ListOffsets => {
@@ -337,102 +366,11 @@ impl Requests {
             }
         };
         self.reply(answer).await?;
+        if key == ApiKey::SaslHandshake && version == 0 {
+            self.pass_tokens().await?;
+        }
         Ok(true)
     }
-
-    async fn fetch(&mut self, request: FetchRequest) -> Result<FetchResponse, BoxError> {
-        if names_twice(&request) {
-            return Err("a read that names a partition twice".into());
-        }
-        let names: Vec<TopicName> = request.topics.iter().map(|topic| topic.topic.clone()).collect();
-        self.learn_rights(&names).await?;
-        let (reads, rights) = (&self.relay.reads, &self.rights);
-        let views = reads.views();
-        let readable = names.iter().filter(|name| rights.get(*name) == Some(&0));
-        let sources =
-            readable.map(|name| views.get(name.as_str()).map_or(name.as_str(), |view| &view.source));
-        self.relay.cluster.follow(sources).await;
-        Ok(reads.answer(request, rights).await)
-    }
-
-    fn has_views<'n>(&self, mut names: impl Iterator<Item = &'n TopicName>) -> bool {
-        let views = self.relay.reads.views();
-        names.any(|name| views.contains_key(name.as_str()))
-    }
-
-    /// Asks the broker what the client may read, unless it has said so a moment ago.
-    async fn learn_rights(&mut self, names: &[TopicName]) -> Result<(), BoxError> {
-        let is_known = names.iter().all(|name| self.rights.contains_key(name));
-        if names.is_empty() || is_known && Instant::now() < self.rights_until {
-            return Ok(());
-        }
-        let topics = names.iter().map(|name| MetadataRequestTopic::default().with_name(Some(name.clone())));
-        let request = MetadataRequest::default()
-            .with_topics(Some(topics.collect()))
-            .with_allow_auto_topic_creation(false)
-            .with_include_topic_authorized_operations(true);
-        let metadata = self.ask(METADATA, &request).await?;
-        let rights = metadata.topics.into_iter().filter_map(|topic| {
-            let error = match topic.error_code {
-                0 if topic.topic_authorized_operations & READ == 0 => TOPIC_REFUSED,
-                LEADER_NOT_AVAILABLE => NOT_LEADER,
-                error => error,
-            };
-            Some((topic.name?, error))
-        });
-        (self.rights, self.rights_until) = (rights.collect(), Instant::now() + RIGHTS);
-        Ok(())
-    }
-
-    /// Asks for the source of each view, and for other topics in the client's name. The functions return the topics of the request and of
-    /// the answer, and their names.
-    async fn ask_by_topic<R: Question + Clone, T, A>(
-        &mut self,
-        mut request: R,
-        version: i16,
-        (topics, name): (List<R, T>, Name<T>),
-        (answers, answered): (List<R::Response, A>, Name<A>),
-    ) -> Result<R::Response, BoxError> {
-        let mut all = std::mem::take(topics(&mut request));
-        let names: Vec<TopicName> = all.iter_mut().map(|topic| name(topic).clone()).collect();
-        self.learn_rights(&names).await?;
-        let (views, mut found, mut others) = (self.relay.reads.views(), Vec::new(), Vec::new());
-        for mut topic in all {
-            let asked = name(&mut topic).clone();
-            let view = views.get(asked.as_str()).filter(|_| self.rights.get(&asked) == Some(&0));
-            let Some(view) = view else {
-                others.push(topic);
-                continue;
-            };
-            // Several views may have the same source, which a request must not name twice.
-            *name(&mut topic) = TopicName(StrBytes::from_string(view.source.clone()));
-            let mut one = request.clone();
-            topics(&mut one).push(topic);
-            let mut response = self.relay.cluster.ask(&self.address, version, &one, Duration::ZERO).await?;
-            for mut answer in answers(&mut response).drain(..) {
-                *answered(&mut answer) = asked.clone();
-                found.push(answer);
-            }
-        }
-        *topics(&mut request) = others;
-        let mut response = self.ask(version, &request).await?;
-        answers(&mut response).extend(found);
-        Ok(response)
-    }
-}
-
-/// Whether a read names a partition twice. Each takes a place in the questions to brokers.
-fn names_twice(request: &FetchRequest) -> bool {
-    let mut seen = HashSet::new();
-    let mut partitions = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |partition| (&topic.topic, partition.partition)));
-    !partitions.all(|partition| seen.insert(partition))
-}
-
-fn reply_to(request: Request) -> Reply {
-    if request.is_rewritten() { Reply::Changed(request) } else { Reply::Passed }
 }
 
 /// Answers as a broker does that does not know the version. The client then asks in an older one.

@@ -10,8 +10,9 @@ use axum::routing::get;
 use node_part::metrics::Metrics;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::lock;
 use crate::counts::TopicStatus;
-use crate::{KafkaPart, trial};
+use crate::{KafkaPart, rights, trial};
 
 /// Kafka in `/api/status`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -19,6 +20,12 @@ pub(crate) struct KafkaStatus {
     /// Address for clients.
     pub(crate) listen: String,
     pub(crate) brokers: usize,
+    /// Brokers that do not answer, and rights that the node lacks.
+    #[serde(default)]
+    pub(crate) problems: Vec<String>,
+    /// Nodes to which clients can go if this one dies.
+    #[serde(default)]
+    pub(crate) peers: Vec<String>,
     pub(crate) connections: usize,
     /// Bytes of records that are in memory.
     pub(crate) memory_bytes: u64,
@@ -52,18 +59,21 @@ async fn try_predicate(State(part): State<Arc<KafkaPart>>, Query(asked): Query<A
 impl KafkaPart {
     pub(crate) fn describe(&self) -> KafkaStatus {
         let reads = &self.relay.reads;
-        let (views, counts) = (reads.views(), &reads.fetches.counts);
-        for view in views.keys() {
+        let (views, counts) = (reads.views.configured(), &reads.fetches.counts);
+        for view in &views {
             // A view that nobody reads is shown, too.
-            counts.topic(view);
+            counts.topic(&view.topic);
         }
-        let source = |topic: TopicStatus| TopicStatus {
-            source: views.get(&topic.topic).map(|view| view.source.clone()),
-            ..topic
+        let source = |topic: TopicStatus| {
+            let view = views.iter().find(|view| view.topic == topic.topic);
+            let failure = view.and_then(|view| reads.views.failure(view)).or(topic.failure);
+            TopicStatus { source: view.map(|view| view.source.clone()), failure, ..topic }
         };
         KafkaStatus {
             listen: self.config.listen.to_string(),
             brokers: self.relay.cluster.brokers().len(),
+            problems: self.problems(),
+            peers: self.relay.peers.addresses().iter().map(ToString::to_string).collect(),
             connections: self.admission.open(),
             memory_bytes: reads.fetches.memory(),
             broker_bytes: counts.broker_bytes.get(),
@@ -74,9 +84,23 @@ impl KafkaPart {
         }
     }
 
+    fn problems(&self) -> Vec<String> {
+        let health = lock(&self.relay.cluster.health);
+        let away = health.iter().filter_map(|(broker, reason)| {
+            Some(format!("broker {broker} does not answer: {}", reason.as_ref()?))
+        });
+        away.chain(self.relay.rules.are_hidden().then(|| rights::HIDDEN.to_owned())).collect()
+    }
+
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
         let status = self.describe();
+        for (broker, failure) in lock(&self.relay.cluster.health).iter() {
+            let (help, labels) = ("1 if the broker answers the node.", [("broker", broker.as_str())]);
+            metrics.gauge("smartswitch_kafka_broker_alive", help, &labels, failure.is_none().into());
+        }
+        let throttled = self.relay.reads.fetches.counts.throttled_reads.get();
         for (name, help, value) in [
+            ("throttled_reads", "Reads that brokers delayed because of a quota.", throttled),
             ("broker_bytes", "Bytes of records that brokers sent.", status.broker_bytes),
             ("node_bytes", "Bytes of records that other nodes sent.", status.node_bytes),
             ("given_bytes", "Bytes of records that other nodes got.", status.given_bytes),

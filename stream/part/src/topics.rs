@@ -1,16 +1,19 @@
 //! The topics behind views. They are real and empty, so that the brokers keep the committed offsets and access rules of views.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
-use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest, TopicName};
+use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::{Instant, sleep};
 
 use crate::BoxError;
-use crate::cluster::Cluster;
-use crate::config::View;
+use crate::cluster::{Cluster, topic_name};
+use crate::codes::TOPIC_EXISTS;
+use crate::offsets::End;
+use crate::view::{View, Views};
 
 /// The versions in which the node makes topics and partitions.
 const CREATE_TOPICS: i16 = 5;
@@ -19,17 +22,41 @@ const CREATE_PARTITIONS: i16 = 2;
 const SETTLE: Duration = Duration::from_millis(100);
 /// How long the brokers may take to make a topic.
 const CREATE: Duration = Duration::from_secs(10);
-/// Error code: somebody else has made the topic.
-const EXISTS: i16 = 36;
+
+/// Finds out which topics with the names of `candidates` have records. If a leader does not answer, the last result stays.
+pub(crate) async fn inspect(cluster: &Cluster, candidates: &[Arc<View>], views: &Views) {
+    let names: Vec<&str> = candidates.iter().map(|view| view.topic.as_str()).collect();
+    cluster.follow(names.clone()).await;
+    let mut partitions = Vec::new();
+    for name in &names {
+        let count = cluster.topic(name).map_or(0, |topic| topic.partitions.len() as i32);
+        partitions.extend((0..count).map(|index| ((*name).to_owned(), index)));
+    }
+    let ends = cluster.offsets(&partitions, End::Latest).await;
+    let starts = cluster.offsets(&partitions, End::Earliest).await;
+    for name in names {
+        let own = partitions.iter().filter(|(topic, _)| topic == name);
+        let has_records: Vec<_> =
+            own.map(|partition| Some(starts.get(partition)? < ends.get(partition)?)).collect();
+        let is_occupied = has_records.contains(&Some(true));
+        if is_occupied || !has_records.contains(&None) {
+            views.note_occupied(name, is_occupied);
+        }
+    }
+}
 
 /// Makes the topic of a view, with as many partitions as its source.
 pub(crate) async fn make(cluster: &Cluster, view: &View) {
     cluster.follow([view.source.as_str(), &view.topic]).await;
     let Some(source) = cluster.topic(&view.source) else {
-        tracing::warn!(view = view.topic, source = view.source, "the source of a view is no topic yet");
+        tracing::warn!(
+            view = view.topic,
+            source = view.source,
+            "the source of a view is no topic yet, or the node may not read it"
+        );
         return;
     };
-    let (name, count) = (TopicName(StrBytes::from_string(view.topic.clone())), source.partitions.len());
+    let (name, count) = (topic_name(&view.topic), source.partitions.len());
     let made = match cluster.topic(&view.topic) {
         Some(topic) if topic.partitions.len() >= count => return,
         Some(_) => {
@@ -52,7 +79,7 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) {
         }
     };
     let refused = made.and_then(|results: Vec<(i16, Option<StrBytes>)>| {
-        match results.into_iter().find(|(error, _)| ![0, EXISTS].contains(error)) {
+        match results.into_iter().find(|(error, _)| ![0, TOPIC_EXISTS].contains(error)) {
             Some((error, text)) => {
                 Err(text.map_or_else(|| format!("error {error}"), |text| text.to_string()).into())
             }
@@ -60,7 +87,7 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) {
         }
     });
     if let Err(error) = refused {
-        tracing::error!(%error, view = view.topic, "cannot make the topic of a view; let the node create topics, or make it yourself: empty, with {count} partitions");
+        tracing::error!(%error, view = view.topic, "cannot make the topic of a view; allow the node `Create` and `Alter` on it, or make it yourself: empty, with {count} partitions");
         return;
     }
     // The brokers know the topic a moment later.
@@ -74,14 +101,8 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) {
     }
 }
 
-/// Asks the first broker that answers.
+/// Asks the controller.
 async fn ask<R: Request>(cluster: &Cluster, version: i16, request: &R) -> Result<R::Response, BoxError> {
-    let mut failure = "no broker is known".into();
-    for broker in cluster.any() {
-        match cluster.ask(&broker, version, request, CREATE).await {
-            Ok(answer) => return Ok(answer),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
+    let controller = cluster.controller().ok_or("the cluster has no controller now")?;
+    cluster.ask(&controller, version, request, CREATE).await
 }

@@ -1,26 +1,22 @@
 //! Tries a predicate on the last records of a topic, before there is a view.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{ListOffsetsRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
 use serde::{Deserialize, Serialize};
 use stream::Predicate;
 use stream::batch::each_record;
-use stream::ranges::Log;
+use stream::predicate::Matcher;
 
 use crate::BoxError;
-use crate::cluster::Cluster;
-use crate::expiry::{EARLIEST, LIST_OFFSETS};
 use crate::fetches::{Fetches, Wanted};
+use crate::offsets::End;
 
-/// Asks for the offset behind the last record, in place of a timestamp.
-const LATEST: i64 = -1;
 /// Records that are looked at, at most.
 const MAX_RECORDS: u64 = 1_000_000;
+/// Answers without records after which a partition is left. A broker that throttles or names a replica sends one.
+const MAX_EMPTY_ANSWERS: u32 = 3;
 /// Matching records that are returned, at most, and bytes of their keys and values.
 const MAX_MATCHES: usize = 1000;
 const MAX_TEXT: usize = 1000;
@@ -68,49 +64,37 @@ pub(crate) async fn run(
     for partition in topic.partitions {
         let partition = partition.partition_index;
         let leader = cluster.leader(source, partition).ok_or("a partition has no leader now; try again")?;
-        let [start, end] =
-            [EARLIEST, LATEST].map(|place| offset(cluster, &leader.broker.address, source, partition, place));
-        let (start, end) = (start.await?, end.await?);
-        let log = Log { topic: leader.topic_id, partition, epoch: leader.epoch, committed: false, view: 0 };
+        let [start, end] = [End::Earliest, End::Latest].map(|end| cluster.offset(source, partition, end));
+        let (start, end) =
+            start.await.zip(end.await).ok_or("the leader of a partition does not answer; try again")?;
+        let (log, mut empty_answers) = (leader.log(partition, false, 0), 0);
         let range = start.max(end - each)..end;
         let mut wanted = Wanted { topic: source.into(), view: None, log, offset: range.start };
-        while wanted.offset < end {
+        while wanted.offset < end && empty_answers < MAX_EMPTY_ANSWERS {
             let fetch = fetches.begin(vec![wanted.clone()]).remove(0).await;
             let chunk =
                 fetch.map_err(|error| format!("partition {partition} gives error {error} of Kafka"))?;
-            if chunk.next <= wanted.offset {
-                break;
-            }
+            empty_answers += u32::from(chunk.next <= wanted.offset);
             wanted.offset = chunk.next;
-            trial.add(&predicate, partition, &range, &chunk.batches);
+            let schemas = match &fetches.registry {
+                Some(registry) => Some(registry.load(schema_ids(&chunk.batches)).await?),
+                None => None,
+            };
+            let matcher = predicate.matcher().in_partition(partition).with_schemas(schemas.as_deref());
+            trial.add(&matcher, partition, &range, &chunk.batches);
         }
     }
     Ok(trial)
 }
 
-/// Asks the leader of a partition for its first or last offset.
-async fn offset(
-    cluster: &Cluster,
-    broker: &str,
-    topic: &str,
-    partition: i32,
-    place: i64,
-) -> Result<i64, BoxError> {
-    let partition = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(place);
-    let topic = ListOffsetsTopic::default().with_name(TopicName(StrBytes::from_string(topic.to_owned())));
-    let request = ListOffsetsRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
-    let answer = cluster.ask(broker, LIST_OFFSETS, &request, Duration::ZERO).await?;
-    let found =
-        answer.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("an empty answer")?;
-    match found.error_code {
-        0 => Ok(found.offset),
-        error => Err(format!("the leader of the partition gives error {error} of Kafka").into()),
-    }
+fn schema_ids(batches: &[u8]) -> BTreeSet<u32> {
+    let mut ids = BTreeSet::new();
+    each_record(batches, |record| ids.extend(record.value.and_then(stream::schema::split).map(|(id, _)| id)));
+    ids
 }
 
 impl Trial {
-    fn add(&mut self, predicate: &Predicate, partition: i32, range: &Range<i64>, batches: &[u8]) {
-        let matcher = predicate.matcher();
+    fn add(&mut self, matcher: &Matcher<'_>, partition: i32, range: &Range<i64>, batches: &[u8]) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_TEXT)]).into_owned();
         each_record(batches, |record| {
             if !range.contains(&record.offset) {

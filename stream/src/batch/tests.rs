@@ -110,12 +110,56 @@ fn a_batch_that_is_cut_off_is_left_out() {
     assert_eq!(batches(&cut).count(), 1);
 }
 
+#[test]
+fn an_answer_has_an_empty_batch_only_at_its_end() {
+    let joined =
+        join(&[gap_before(2), gap_before(4), batch(4, &["a"]), mark(5), gap_before(8), gap_before(9)]);
+    assert_eq!(batches(&joined).map(Batch::next_offset).collect::<Vec<_>>(), [5, 6, 9]);
+}
+
+/// A message of format 0 or 1 with a right checksum. `rest` begins with the format.
+fn signed(offset: i64, rest: &[u8]) -> Vec<u8> {
+    let mut crc = flate2::Crc::new();
+    crc.update(rest);
+    [&offset.to_be_bytes()[..], &(rest.len() as u32 + 4).to_be_bytes(), &crc.sum().to_be_bytes(), rest]
+        .concat()
+}
+
+fn message(format: u8, codec: u8, offset: i64, value: &[u8]) -> Vec<u8> {
+    let timestamp = &1000_i64.to_be_bytes()[..8 * usize::from(format)];
+    signed(
+        offset,
+        &[&[format, codec], timestamp, &[0xff; 4], &(value.len() as u32).to_be_bytes(), value].concat(),
+    )
+}
+
+#[test]
+fn messages_of_older_formats_are_found_and_filtered() {
+    for (format, first) in [(0, 11), (1, 0)] {
+        let inner = [message(format, 0, first, b"b"), message(format, 0, first + 2, b"a")].concat();
+        let compressed = snap::raw::Encoder::new().compress_vec(&inner).unwrap();
+        let data =
+            [message(format, 0, 10, b"b"), message(format, 2, 13, &compressed), batch(14, &["b"]).into()]
+                .concat();
+        assert_eq!(batches(&data).map(Batch::next_offset).collect::<Vec<_>>(), [11, 14, 15]);
+        let filtered = filter(&data, &|record: Record<'_>| record.value == Some(b"b"));
+        assert_eq!(values(filtered.batches), [10, 11, 14].map(|offset| (offset, "b".to_owned())));
+    }
+}
+
 proptest! {
+    #[test]
+    fn any_message_keeps_its_place(offset: i64, format in 0..2_u8, rest in prop::collection::vec(prop_oneof![9 => Just(0), 1 => any::<u8>()], 9..40)) {
+        let filtered = filter(&signed(offset, &[&[format], &rest[..]].concat()), &|_: Record<'_>| true);
+        prop_assert_eq!(batches(&filtered.batches).map(Batch::next_offset).last(), Some(offset.saturating_add(1)));
+    }
+
     #[test]
     fn any_bytes_are_read_without_a_panic(head in prop::collection::vec(any::<u8>(), 0..80), len in 49..200_i32, codec in 0..8_i16) {
         let mut data = head;
         data.resize(12 + len as usize, 1);
         data[8..12].copy_from_slice(&len.to_be_bytes());
+        data[FORMAT] = 2;
         data[21..23].copy_from_slice(&codec.to_be_bytes());
         // With a right checksum, the records are read, too.
         sign(&mut data);

@@ -7,8 +7,8 @@ use cel::Value;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 /// Reads JSON. `None` if it is no JSON.
-pub(super) fn read(json: &[u8]) -> Option<Value> {
-    parse(json, Json)
+pub(crate) fn read(json: &[u8]) -> Option<Value> {
+    parse(json, AnyValue)
 }
 
 /// Reads only some fields of an object. `None` if it is no object.
@@ -51,7 +51,7 @@ impl<'de, 'f> Visitor<'de> for Object<'f> {
         let mut found = Vec::with_capacity(self.0.len());
         while let Some(field) = entries.next_key_seed(Named(self.0))? {
             match field {
-                Some(field) => found.push((field, entries.next_value_seed(Json)?)),
+                Some(field) => found.push((field, entries.next_value_seed(AnyValue)?)),
                 None => _ = entries.next_value::<IgnoredAny>()?,
             }
         }
@@ -82,10 +82,16 @@ impl<'f> Visitor<'_> for Named<'f> {
     }
 }
 
-#[derive(Clone, Copy)]
-struct Json;
+/// Makes a whole number a signed one, which is what literals are.
+pub(crate) fn unsigned(number: u64) -> Value {
+    i64::try_from(number).map_or(Value::Float(number as f64), Value::Int)
+}
 
-impl<'de> DeserializeSeed<'de> for Json {
+/// Reads a value of any type, from JSON or Avro.
+#[derive(Clone, Copy)]
+pub(crate) struct AnyValue;
+
+impl<'de> DeserializeSeed<'de> for AnyValue {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -93,11 +99,11 @@ impl<'de> DeserializeSeed<'de> for Json {
     }
 }
 
-impl<'de> Visitor<'de> for Json {
+impl<'de> Visitor<'de> for AnyValue {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
+        f.write_str("a value")
     }
 
     fn visit_unit<E: Error>(self) -> Result<Value, E> {
@@ -112,9 +118,8 @@ impl<'de> Visitor<'de> for Json {
         Ok(Value::Int(number))
     }
 
-    /// Whole numbers become signed ones, which is what literals are.
     fn visit_u64<E: Error>(self, number: u64) -> Result<Value, E> {
-        Ok(i64::try_from(number).map_or(Value::Float(number as f64), Value::Int))
+        Ok(unsigned(number))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Value, E> {
@@ -125,9 +130,13 @@ impl<'de> Visitor<'de> for Json {
         Ok(Value::from(text.to_owned()))
     }
 
+    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Value, E> {
+        Ok(Value::from(bytes.to_vec()))
+    }
+
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(Json)? {
+        while let Some(item) = items.next_element_seed(AnyValue)? {
             list.push(item);
         }
         Ok(Value::from(list))
@@ -136,7 +145,7 @@ impl<'de> Visitor<'de> for Json {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = HashMap::new();
         while let Some(name) = entries.next_key::<String>()? {
-            map.insert(name, entries.next_value_seed(Json)?);
+            map.insert(name, entries.next_value_seed(AnyValue)?);
         }
         Ok(Value::from(map))
     }

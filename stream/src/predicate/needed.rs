@@ -102,7 +102,8 @@ fn number(operator: &str, left: &IdedExpr, right: &IdedExpr) -> Option<Number> {
     is_in_value(left).then(|| Number { field: json::field(&field.field), range })
 }
 
-fn text(expression: &IdedExpr) -> Option<&str> {
+/// Returns the text of a literal.
+pub(super) fn text(expression: &IdedExpr) -> Option<&str> {
     match &expression.expr {
         Expr::Literal(LiteralValue::String(text)) => Some(text.inner()),
         _ => None,

@@ -1,0 +1,46 @@
+//! Forgets records that the brokers do not have any more.
+
+use std::time::{Duration, Instant};
+
+use super::Fetches;
+use crate::cluster::lock;
+use crate::offsets::End;
+use crate::registry::Registry;
+
+/// How long records are kept at most. Compaction removes records in the middle of a log, and tells nobody.
+const MAX_AGE: Duration = Duration::from_secs(600);
+
+impl Fetches {
+    /// Asks where the logs begin, and forgets what is before. Also forgets topics that are gone, and old records.
+    pub(crate) async fn expire(&self) {
+        lock(&self.advice).expire();
+        self.registry.iter().for_each(Registry::forget_unknown);
+        lock(&self.ends).retain(|(topic, _), _| self.cluster.topic_name(*topic).is_some());
+        lock(&self.tails).retain(|log| {
+            let leader = self
+                .cluster
+                .topic_name(log.topic)
+                .and_then(|topic| self.cluster.leader(&topic, log.partition));
+            leader.is_some_and(|leader| leader.epoch == log.epoch)
+        });
+        self.learn_starts().await;
+        let (now, ends) = (Instant::now(), lock(&self.ends).clone());
+        lock(&self.ranges).retain(|log, next, since| {
+            let start = ends.get(&(log.topic, log.partition)).map(|ends| ends.log_start);
+            start.is_some_and(|start| start < next) && now.duration_since(since) < MAX_AGE
+        });
+    }
+
+    /// Updates the starts of logs. Without an answer, a known one stays.
+    async fn learn_starts(&self) {
+        let named = |key: &(u128, i32)| Some((*key, (self.cluster.topic_name(key.0)?, key.1)));
+        let (keys, partitions): (Vec<_>, Vec<_>) = lock(&self.ends).keys().filter_map(named).unzip();
+        let starts = self.cluster.offsets(&partitions, End::Earliest).await;
+        let mut ends = lock(&self.ends);
+        for (key, partition) in keys.iter().zip(&partitions) {
+            if let (Some(ends), Some(start)) = (ends.get_mut(key), starts.get(partition)) {
+                ends.log_start = *start;
+            }
+        }
+    }
+}

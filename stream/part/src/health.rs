@@ -1,0 +1,24 @@
+//! Finds out which brokers answer the node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kafka_protocol::messages::ApiVersionsRequest;
+
+use crate::cluster::{Cluster, lock};
+
+/// The brokers by their addresses, each with the reason if it does not answer.
+pub(crate) type Health = BTreeMap<String, Option<String>>;
+
+impl Cluster {
+    /// Asks all brokers for a sign of life.
+    pub(crate) async fn probe(&self) {
+        let probe = |broker: String| async move {
+            let answer = self.ask(&broker, 0, &ApiVersionsRequest::default(), Duration::ZERO).await;
+            (broker, answer.err().map(|error| error.to_string()))
+        };
+        let health = join_all(self.expected().into_iter().map(probe)).await;
+        *lock(&self.health) = health.into_iter().collect();
+    }
+}

@@ -1,0 +1,121 @@
+//! Accepts clients: at `listen` for any broker, and at a port of its own for each.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use node_part::listen::{self, ListenError};
+use node_part::tls::Stream;
+use node_part::{BoxError, Draining};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::KafkaPart;
+use crate::address::Address;
+use crate::cluster::lock;
+use crate::relay::Route;
+
+/// The ports of a node.
+pub(crate) struct Ports {
+    listen: SocketAddr,
+    /// Brokers that have a port.
+    brokers: BTreeSet<i32>,
+    /// Open ports at which no task accepts yet, each with its broker.
+    pub(crate) waiting: Vec<(TcpListener, Option<i32>)>,
+}
+
+impl Ports {
+    /// Opens the port for any broker.
+    pub(crate) fn open(listen: SocketAddr) -> Result<Self, ListenError> {
+        Ok(Self { listen, brokers: BTreeSet::new(), waiting: vec![(open(listen)?, None)] })
+    }
+
+    /// Opens the ports of those brokers that have none.
+    pub(crate) fn open_for(&mut self, mut brokers: Vec<i32>) {
+        brokers.retain(|broker| !self.brokers.contains(broker));
+        for broker in brokers {
+            let port = Address::from(self.listen).port_of(broker);
+            match port.map(|port| open(SocketAddr::new(self.listen.ip(), port))) {
+                Some(Ok(listener)) => {
+                    self.brokers.insert(broker);
+                    self.waiting.push((listener, Some(broker)));
+                }
+                Some(Err(error)) => tracing::error!(%error, broker, "clients cannot reach a broker"),
+                None => tracing::error!(broker, "the id of this broker is too high for a port"),
+            }
+        }
+    }
+}
+
+impl KafkaPart {
+    /// Accepts clients that want to talk to a broker, or to any of them, until the node drains.
+    pub(crate) async fn accept(
+        self: Arc<Self>,
+        listener: TcpListener,
+        broker: Option<i32>,
+        mut draining: Draining,
+    ) {
+        let mut connections = JoinSet::new();
+        loop {
+            let (tcp, client) = tokio::select! {
+                accepted = listen::accept(&listener) => accepted,
+                Some(_) = connections.join_next() => continue,
+                _ = draining.wait_for(|draining| *draining) => break,
+            };
+            let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
+            let (part, draining) = (Arc::clone(&self), draining.clone());
+            connections.spawn(async move {
+                if let Err(error) = part.serve_client(tcp, broker, draining).await {
+                    tracing::debug!(%client, %error, "a Kafka connection ends");
+                }
+                drop(place);
+            });
+        }
+        drop(listener);
+        while connections.join_next().await.is_some() {}
+    }
+
+    async fn serve_client(
+        &self,
+        tcp: TcpStream,
+        broker: Option<i32>,
+        draining: Draining,
+    ) -> Result<(), BoxError> {
+        tcp.set_nodelay(true)?;
+        let address = tcp.local_addr()?.ip().to_canonical().to_string();
+        let (from, tls) = (tcp.peer_addr()?.ip(), lock(&self.tls).clone());
+        let client = match tls {
+            Some(tls) => tls.accept(tcp).await?,
+            None => Stream::Plain(tcp),
+        };
+        // Clients check that the certificate has the name by which they connect.
+        let host = client.server_name().map_or(address, str::to_owned);
+        let node =
+            self.config.advertised.clone().unwrap_or(Address { host, port: self.config.listen.port() });
+        let cluster = &self.relay.cluster;
+        // The rules are known once a broker has accepted the node's login. Brokers that take no logins would take clients for the node, by
+        // its certificate.
+        self.relay.rules.current()?;
+        let brokers = match broker {
+            Some(id) => cluster.broker(id).into_iter().collect(),
+            None => cluster.any(),
+        };
+        // A client that wants any broker gets the first that accepts a connection.
+        let mut failure = "no broker is known".into();
+        for address in brokers {
+            match cluster.access().connect(&address).await {
+                Ok(broker) => {
+                    let route = Route { client: from, node, broker: address };
+                    return Arc::clone(&self.relay).serve(client.into(), broker, route, draining).await;
+                }
+                Err(error) => failure = format!("broker {address}: {error}").into(),
+            }
+        }
+        Err(failure)
+    }
+}
+
+fn open(address: SocketAddr) -> Result<TcpListener, ListenError> {
+    let failed = |source| ListenError::new("Kafka", address, "tcp", "`listen` in [kafka]", source);
+    listen::open(address).map_err(failed)
+}

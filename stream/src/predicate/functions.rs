@@ -1,0 +1,55 @@
+//! The functions of predicates: those of the crate `cel`, and `matches`. The crate's own `matches` compiles its pattern for each call.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use cel::common::ast::{CallExpr, Expr, LiteralValue};
+use cel::extractors::This;
+use cel::{Context, ExecutionError, IdedExpr};
+use regex_lite::Regex;
+
+use super::needed::text;
+
+const MATCHES: &str = "matches";
+
+/// Returns a context with the functions for these calls.
+///
+/// # Errors
+/// If a function does not exist, or a pattern is no regular expression.
+pub(super) fn context(calls: &[&CallExpr]) -> Result<Context<'static, 'static>, String> {
+    let (mut context, mut patterns) = (Context::default(), HashMap::new());
+    for call in calls {
+        if call.func_name == MATCHES {
+            let ((Some(_), [pattern]) | (None, [_, pattern])) = (&call.target, call.args.as_slice()) else {
+                return Err("`matches` takes one pattern, as in `key.matches(\"^a\")`".to_owned());
+            };
+            if let Some(pattern) = text(pattern) {
+                patterns.insert(pattern.to_owned(), compile(pattern)?);
+            }
+        } else if !exists(call, &context) {
+            return Err(format!("there is no function `{}`", call.func_name));
+        }
+    }
+    let matches = move |This(text): This<Arc<String>>, pattern: Arc<String>| match patterns.get(&*pattern) {
+        Some(known) => Ok(known.is_match(&text)),
+        None => compile(&pattern)
+            .map(|pattern| pattern.is_match(&text))
+            .map_err(|error| ExecutionError::function_error(MATCHES, error)),
+    };
+    context.add_function(MATCHES, matches).map_err(|error| error.to_string())?;
+    Ok(context)
+}
+
+fn compile(pattern: &str) -> Result<Regex, String> {
+    Regex::new(pattern).map_err(|error| format!("`{pattern}` is no regular expression: {error}"))
+}
+
+/// Returns whether a function exists. The crate does not list its functions, so this calls it without arguments.
+fn exists(call: &CallExpr, context: &Context<'_, '_>) -> bool {
+    let is_operator = !call.func_name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
+    let null = |_| Box::new(IdedExpr { id: 0, expr: Expr::Literal(LiteralValue::Null) });
+    let probe =
+        CallExpr { func_name: call.func_name.clone(), target: call.target.as_ref().map(null), args: vec![] };
+    let probe = IdedExpr { id: 0, expr: Expr::Call(probe) };
+    is_operator || !matches!(context.resolve(&probe), Err(ExecutionError::UndeclaredReference(_)))
+}

@@ -1,0 +1,100 @@
+//! The variables, fields and functions that an expression names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cel::IdedExpr;
+use cel::common::ast::{CallExpr, EntryExpr, Expr};
+
+/// Names of types, as in `type(value.id) == int`.
+const TYPES: [&str; 10] =
+    ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
+const VARIABLES: [(&str, Variable); 5] = [
+    ("key", Variable::Key),
+    ("headers", Variable::Headers),
+    ("timestamp", Variable::Timestamp),
+    ("partition", Variable::Partition),
+    ("offset", Variable::Offset),
+];
+
+/// A variable besides `value`.
+#[derive(Clone, Copy)]
+pub(super) enum Variable {
+    Key,
+    Headers,
+    Timestamp,
+    Partition,
+    Offset,
+}
+
+/// The names in an expression.
+#[derive(Default)]
+pub(super) struct Names<'e> {
+    /// The fields of `value`; `None` if any of them may be read.
+    pub(super) fields: Option<BTreeSet<String>>,
+    pub(super) variables: BTreeMap<&'static str, Variable>,
+    pub(super) calls: Vec<&'e CallExpr>,
+    /// A name without a meaning.
+    pub(super) unknown: Option<&'e str>,
+    /// Names of the expression's own, as `item` in `value.items.exists(item, item > 1)`.
+    own: Vec<&'e str>,
+}
+
+impl<'e> Names<'e> {
+    pub(super) fn of(expression: &'e IdedExpr) -> Self {
+        let mut names = Self { fields: Some(BTreeSet::new()), ..Self::default() };
+        names.find(expression);
+        names
+    }
+
+    fn find(&mut self, expression: &'e IdedExpr) {
+        match &expression.expr {
+            Expr::Select(select) if field_of_value(expression).is_some() => {
+                if let Some(fields) = &mut self.fields {
+                    fields.insert(select.field.clone());
+                }
+            }
+            Expr::Select(select) => self.find(&select.operand),
+            Expr::Call(call) => {
+                self.calls.push(call);
+                call.target.iter().for_each(|target| self.find(target));
+                call.args.iter().for_each(|argument| self.find(argument));
+            }
+            Expr::List(list) => list.elements.iter().for_each(|element| self.find(element)),
+            Expr::Map(map) => {
+                for entry in &map.entries {
+                    if let EntryExpr::MapEntry(entry) = &entry.expr {
+                        self.find(&entry.key);
+                        self.find(&entry.value);
+                    }
+                }
+            }
+            Expr::Comprehension(all) => {
+                self.find(&all.iter_range);
+                let before = self.own.len();
+                self.own.extend([all.iter_var.as_str(), &all.accu_var]);
+                self.own.extend(all.iter_var2.as_deref());
+                for part in [&all.accu_init, &all.loop_cond, &all.loop_step, &all.result] {
+                    self.find(part);
+                }
+                self.own.truncate(before);
+            }
+            Expr::Ident(name) if name == "value" => self.fields = None,
+            Expr::Ident(name) => {
+                if let Some((name, variable)) = VARIABLES.iter().find(|(known, _)| known == name) {
+                    self.variables.insert(name, *variable);
+                } else if !TYPES.contains(&name.as_str()) && !self.own.contains(&name.as_str()) {
+                    self.unknown = Some(name);
+                }
+            }
+            Expr::Literal(_) => {}
+            Expr::Struct(_) | Expr::Unspecified => self.fields = None,
+        }
+    }
+}
+
+/// Returns `status` for `value.status`. `None` for `has(value.status)`, which needs an object that has the field.
+pub(super) fn field_of_value(expression: &IdedExpr) -> Option<&str> {
+    let Expr::Select(select) = &expression.expr else { return None };
+    let is_of_value = matches!(&select.operand.expr, Expr::Ident(name) if name == "value");
+    (is_of_value && !select.test).then_some(&select.field)
+}

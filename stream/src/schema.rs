@@ -1,0 +1,143 @@
+//! Values as the serializers of a schema registry write them: a zero, the schema's id in four bytes, and JSON, Avro or Protobuf.
+
+mod avro;
+mod protobuf;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use cel::Value;
+
+use crate::predicate::fields;
+
+/// Schemas by their ids. `None` for an id that the registry does not know.
+pub type Schemas = HashMap<u32, Option<Arc<Schema>>>;
+
+/// A compiled schema.
+pub struct Schema(Format);
+
+enum Format {
+    Json,
+    Avro(avro::Reader),
+    Protobuf(protobuf::Reader),
+}
+
+/// A schema that another one refers to.
+#[derive(Clone, Debug)]
+pub struct Reference {
+    /// The name of a type in Avro, or of an imported file in Protobuf.
+    pub name: String,
+    /// The schema.
+    pub text: String,
+}
+
+/// The text is no schema.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NoSchema(String);
+
+/// Splits a value into the id of its schema and the rest. `None` if it has no id.
+pub fn split(value: &[u8]) -> Option<(u32, &[u8])> {
+    let (id, rest) = value.strip_prefix(&[0])?.split_first_chunk()?;
+    Some((u32::from_be_bytes(*id), rest))
+}
+
+impl Schema {
+    /// Compiles a schema of the kind `AVRO`, `PROTOBUF` or `JSON`. `references` has all that it refers to, directly or not.
+    ///
+    /// # Errors
+    /// If the kind is another one, or the text cannot be compiled.
+    pub fn compile(kind: &str, text: &str, references: &[Reference]) -> Result<Self, NoSchema> {
+        let format = match kind {
+            "JSON" => Ok(Format::Json),
+            "AVRO" => avro::Reader::new(text, references).map(Format::Avro),
+            "PROTOBUF" => protobuf::Reader::new(text, references).map(Format::Protobuf),
+            _ => Err(format!("schemas of the kind {kind} are not known")),
+        };
+        format.map(Self).map_err(NoSchema)
+    }
+
+    /// Decodes the bytes behind the id. `None` if they do not fit the schema.
+    pub(crate) fn decode(&self, data: &[u8]) -> Option<Value> {
+        match &self.0 {
+            Format::Json => fields::read(data),
+            Format::Avro(reader) => reader.decode(data),
+            Format::Protobuf(reader) => reader.decode(data),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::LazyLock;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::batch::Filter as _;
+    use crate::{Predicate, Record};
+
+    static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
+        let schema = |kind, text, name: &str, other: &str| {
+            let reference = Reference { name: name.to_owned(), text: other.to_owned() };
+            Some(Arc::new(Schema::compile(kind, text, &[reference]).unwrap()))
+        };
+        let avro = schema(
+            "AVRO",
+            r#"{"type": "record", "name": "Click", "namespace": "shop", "fields": [{"name": "status", "type": "int"},
+                {"name": "level", "type": "Level"}, {"name": "tags", "type": {"type": "array", "items": ["null", "string"]}}]}"#,
+            "shop.Level",
+            r#"{"type": "enum", "name": "shop.Level", "symbols": ["INFO", "ERROR"]}"#,
+        );
+        let protobuf = schema(
+            "PROTOBUF",
+            r#"syntax = "proto3"; import "level.proto"; message Empty { int32 count = 1; }
+               message Shop { map<string, int32> stock = 1;
+                              message Click { uint32 status = 1; Level level = 2; repeated string tags = 3; } }"#,
+            "level.proto",
+            r#"syntax = "proto3"; enum Level { INFO = 0; ERROR = 1; }"#,
+        );
+        [(1, avro), (2, protobuf), (3, schema("JSON", "{}", "", "")), (4, None)].into()
+    });
+
+    /// Returns whether a value matches, the ids that are missing, and why it cannot be decoded.
+    fn outcome(text: &str, schemas: Option<&Schemas>, id: u8, data: &[u8]) -> (bool, Vec<u32>, String) {
+        let (predicate, value) = (Predicate::compile(text).unwrap(), [&[0, 0, 0, 0, id], data].concat());
+        let matcher = predicate.matcher().with_schemas(schemas);
+        let is_kept = matcher.keeps(Record { value: Some(&value), ..Record::default() });
+        let notes = matcher.into_notes();
+        (is_kept, notes.missing.into_iter().collect(), notes.undecodable.unwrap_or_default())
+    }
+
+    #[test]
+    fn one_predicate_fits_all_formats() {
+        let text = "value.status == 503 && value.level == 'ERROR' && value.tags == ['a']";
+        let json = br#"{"status": 503, "level": "ERROR", "tags": ["a"]}"#;
+        let (avro, protobuf) = (b"\xee\x07\x02\x02\x02\x02a\0", b"\x04\x02\0\x08\xf7\x03\x10\x01\x1a\x01a");
+        for (id, data) in [(1, &avro[..]), (2, protobuf), (3, json)] {
+            assert_eq!(outcome(text, Some(&SCHEMAS), id, data), (true, vec![], String::new()), "{id}");
+            assert!(!outcome("value.status < 500", Some(&SCHEMAS), id, data).0);
+        }
+        assert!(outcome(text, None, 3, json).0);
+        assert!(outcome("value.count == 0", Some(&SCHEMAS), 2, b"\0").0);
+    }
+
+    #[test]
+    fn values_that_cannot_be_decoded_are_explained() {
+        let outcome = |schemas, id| outcome("value.status >= 500", schemas, id, b"\xee");
+        assert!(outcome(None, 1).2.contains("`schema_registry`"));
+        assert_eq!(outcome(Some(&SCHEMAS), 1).2, "a value does not fit its schema, 1");
+        assert_eq!(outcome(Some(&SCHEMAS), 4).2, "the registry has no schema 4");
+        assert_eq!(outcome(Some(&SCHEMAS), 5).1, [5]);
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_decoded_without_a_panic(data in prop::collection::vec(prop_oneof![0..5_u8, any::<u8>()], 0..24)) {
+            for id in [1, 2] {
+                let value = SCHEMAS[&id].as_ref().unwrap().decode(&data);
+                prop_assert!(matches!(value, None | Some(Value::Map(_))));
+            }
+        }
+    }
+}

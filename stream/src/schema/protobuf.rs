@@ -1,0 +1,110 @@
+//! Protobuf as values of CEL. A message is a map by the names of its fields, and an enum is its name.
+
+use std::collections::HashMap;
+
+use cel::Value;
+use cel::objects::Key;
+use prost_reflect::{
+    DynamicMessage, FileDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage as _, Value as Field,
+};
+use protox::Compiler;
+use protox::file::{File, FileResolver, GoogleFileResolver};
+
+use super::Reference;
+use crate::batch::varint;
+use crate::predicate::fields::unsigned;
+
+/// The name under which the schema itself is compiled.
+const MAIN: &str = "(schema)";
+
+/// Reads the messages of one file.
+pub(super) struct Reader(FileDescriptor);
+
+/// The files that a schema can import: its references and Google's well-known types. None is read from disk.
+struct Files(Vec<Reference>);
+
+impl FileResolver for Files {
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        match self.0.iter().find(|file| file.name == name) {
+            Some(file) => File::from_source(name, &file.text),
+            None => GoogleFileResolver::new().open_file(name),
+        }
+    }
+}
+
+impl Reader {
+    pub(super) fn new(text: &str, references: &[Reference]) -> Result<Self, String> {
+        let main = Reference { name: MAIN.to_owned(), text: text.to_owned() };
+        let mut compiler = Compiler::with_file_resolver(Files([&[main], references].concat()));
+        compiler.open_file(MAIN).map_err(|error| error.to_string())?;
+        Ok(Self(compiler.descriptor_pool().get_file_by_name(MAIN).ok_or("the schema is empty")?))
+    }
+
+    pub(super) fn decode(&self, mut data: &[u8]) -> Option<Value> {
+        let descriptor = self.message_type(&mut data)?;
+        Some(message(&DynamicMessage::decode(descriptor, data).ok()?))
+    }
+
+    /// Reads the list of indexes in front of a message. `[1, 0]` is the first message inside the second one of the file, and an empty
+    /// list stands for `[0]`.
+    fn message_type(&self, data: &mut &[u8]) -> Option<MessageDescriptor> {
+        let mut number = || usize::try_from(varint(data)?).ok();
+        let depth = number()?;
+        let mut found = self.0.messages().nth(if depth == 0 { 0 } else { number()? })?;
+        for _ in 1..depth {
+            // Indexes count the messages in the text, without those that the compiler adds for maps.
+            let inner = found.child_messages().filter(|inner| !inner.is_map_entry()).nth(number()?)?;
+            found = inner;
+        }
+        Some(found)
+    }
+}
+
+/// Converts a message. A field that is not set has its default, unless Protobuf can tell that it is missing.
+fn message(message: &DynamicMessage) -> Value {
+    let descriptor = message.descriptor();
+    let fields = descriptor.fields().filter(|field| !field.supports_presence() || message.has_field(field));
+    let fields =
+        fields.map(|field| (field.name().to_owned(), value(&message.get_field(&field), &field.kind())));
+    fields.collect::<HashMap<_, _>>().into()
+}
+
+fn value(field: &Field, kind: &Kind) -> Value {
+    match field {
+        Field::Bool(truth) => Value::Bool(*truth),
+        Field::I32(number) => Value::Int((*number).into()),
+        Field::I64(number) => Value::Int(*number),
+        Field::U32(number) => Value::Int((*number).into()),
+        Field::U64(number) => unsigned(*number),
+        Field::F32(number) => Value::Float((*number).into()),
+        Field::F64(number) => Value::Float(*number),
+        Field::String(text) => text.as_str().into(),
+        Field::Bytes(bytes) => bytes.to_vec().into(),
+        Field::EnumNumber(number) => {
+            let known = kind.as_enum().and_then(|names| names.get_value(*number));
+            known.map_or(Value::Int((*number).into()), |known| known.name().into())
+        }
+        Field::Message(inner) => message(inner),
+        Field::List(items) => items.iter().map(|item| value(item, kind)).collect::<Vec<_>>().into(),
+        Field::Map(entries) => {
+            let inner = kind.as_message().map(|entry| entry.map_entry_value_field().kind());
+            let kind = inner.as_ref().unwrap_or(kind);
+            entries
+                .iter()
+                .map(|(name, item)| (key(name), value(item, kind)))
+                .collect::<HashMap<_, _>>()
+                .into()
+        }
+    }
+}
+
+fn key(key: &MapKey) -> Key {
+    match key {
+        MapKey::Bool(truth) => (*truth).into(),
+        MapKey::I32(number) => (*number).into(),
+        MapKey::I64(number) => (*number).into(),
+        MapKey::U32(number) => (*number).into(),
+        MapKey::U64(number) => (*number).into(),
+        MapKey::String(text) => text.as_str().into(),
+    }
+}
