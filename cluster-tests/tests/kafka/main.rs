@@ -1,6 +1,11 @@
 //! A real Kafka broker behind nodes, with unmodified clients.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod operating;
+mod reading;
+mod views;
+mod wire;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -63,6 +68,12 @@ fn smartswitch(arguments: &[&str]) -> String {
 fn write(server: &str, statuses: impl IntoIterator<Item = u32>, options: &[&str]) {
     let lines: String = statuses.into_iter().map(|status| format!("{{\"status\": {status}}}\n")).collect();
     kcat(None, &[&["-b", server, "-P", "-t", "clicks"], options].concat(), &lines).unwrap();
+}
+
+/// Writes lines to a partition, straight at the broker.
+fn append(topic: &str, partition: u32, lines: &str) {
+    kcat(None, &["-b", BROKER, "-P", "-t", topic, "-p", &partition.to_string()], &format!("{lines}\n"))
+        .unwrap();
 }
 
 /// Reads a whole topic.
@@ -280,6 +291,31 @@ fn consumers_read_only_what_the_brokers_allow() {
     assert!(read("reader", "wrong", "clicks").is_err());
 }
 
+/// The steps share a broker, which takes long to start.
+#[test]
+fn long_a_node_behaves_like_a_broker() {
+    enter_namespace();
+    let scratch = Scratch::new("kafka-protocol").unwrap();
+    let folder = scratch.path();
+    let more = format!("num.partitions=2\n{}", operating::LOGINS);
+    let broker =
+        Broker::start(folder, Settings { namespace: None, address: "127.0.0.1", more: &more }).unwrap();
+    let views = views::prepare();
+    let _node = start_node(folder, "node", &format!("[kafka]\nbrokers = [\"{BROKER}\"]\n{views}"));
+    reading::a_backlog_starves_no_partition();
+    reading::limits_and_ids_count_as_at_the_broker();
+    views::a_group_behind_the_last_match_has_no_lag();
+    views::retention_costs_no_later_match();
+    views::a_topic_with_records_is_not_hidden();
+    views::consumers_wait_for_a_registry_that_is_away();
+    operating::old_java_clients_learn_of_peers(folder, &views);
+    operating::rights_hold_after_a_reload_of_the_password(folder);
+    reading::a_quota_is_no_error();
+    operating::the_broker_is_shown_as(1);
+    drop(broker);
+    operating::the_broker_is_shown_as(0);
+}
+
 #[test]
 fn long_clients_in_five_languages_get_each_record_once() {
     enter_namespace();
@@ -416,12 +452,26 @@ fn long_consumers_follow_partitions_to_other_leaders() {
         let address = format!("127.0.0.{id}");
         let more = format!(
             "node.id={id}\nprocess.roles=broker\nlisteners=PLAINTEXT://{address}:19092\n\
-             controller.quorum.voters=1@127.0.0.1:19093"
+             controller.quorum.voters=1@127.0.0.1:19093\nbroker.rack=r{id}\n\
+             replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector"
         );
         Broker::start(&folder, Settings { namespace: None, address: &address, more: &more }).unwrap()
     });
     topics(&["--create", "--topic", "clicks", "--replica-assignment", "2:3:1"]);
-    let _node = start_node(folder, "node", &format!("[kafka]\nbrokers = [\"{BROKER}\"]\n{VIEW}"));
+    topics(&["--create", "--topic", "near", "--replica-assignment", "3:2"]);
+    let _node = start_node(
+        folder,
+        "node",
+        &format!("[node]\nrack = \"r2\"\n[kafka]\nbrokers = [\"{BROKER}\"]\n{VIEW}"),
+    );
+
+    // Records come from the replica in the node's rack.
+    append("near", 0, &"x".repeat(500_000));
+    assert_eq!(read(NODE, "near").len(), 1);
+    let sockets = run(command(None, "ss").unwrap().args(["-tniOp", "dst", "127.0.0.2:19092"]), "").unwrap();
+    let words = sockets.lines().filter(|line| line.contains("smartswitch")).flat_map(str::split_whitespace);
+    let received = words.filter_map(|word| word.strip_prefix("bytes_received:")?.parse::<u64>().ok());
+    assert!(received.sum::<u64>() > 500_000, "{sockets}");
 
     // The leader is killed while a consumer reads and a producer writes.
     let mut reader = command(None, "kcat").unwrap();
@@ -445,6 +495,10 @@ fn long_consumers_follow_partitions_to_other_leaders() {
     assert!(producer.wait().unwrap().success());
     assert!(consumer.wait_end(PATIENCE).unwrap().success(), "{}", consumer.log_tail());
     assert_eq!(consumer.output(), (1000..1900).map(line).collect::<String>());
+
+    // Without that replica, they come from the leader.
+    append("near", 0, "far");
+    assert_eq!(read(NODE, "near").len(), 2);
 
     // A topic that gets more partitions, and one that is made anew.
     topics(&["--alter", "--topic", "clicks", "--partitions", "2"]);
