@@ -99,9 +99,6 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
         }
         let topics = filters.as_ref().map_or_else(Vec::new, |filters| filters.topics());
         let kafka = kafka.map(|kafka| KafkaPart::new(kafka, &config.node, directory.clone(), views, topics));
-        if let Some(kafka) = &kafka {
-            kafka.open_ports().await;
-        }
         parts.extend(kafka.map(|kafka| Arc::new(kafka) as Arc<dyn Part>));
         if let Some(content) = content {
             let content =

@@ -64,6 +64,14 @@ groups:
           summary: "Server {{ $labels.server }} of pool {{ $labels.pool }} does not answer any node."
           action: "Start the memcached server, or remove it from the pool and run site.yml."
 
+      - alert: SmartSwitchKafkaBrokerDown
+        expr: min by (broker) (smartswitch_kafka_broker_alive) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Kafka's broker {{ $labels.broker }} does not answer at least one node."
+          action: "`smartswitch stream status` says why. Start the broker, or mend the node's login."
+
       - alert: SmartSwitchClientsRejected
         expr: increase(smartswitch_proxy_rejected_connections_total[5m]) > 0
         labels: {severity: warning}

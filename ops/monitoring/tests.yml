@@ -37,6 +37,7 @@ tests:
       - {series: 'smartswitch_info{instance="c",version="2"}', values: "1x90"}
       - {series: 'smartswitch_fabric_certificate_expires_seconds{instance="b"}', values: "91200x90"}
       - {series: 'smartswitch_proxy_server_alive{instance="b",pool="web",server="s"}', values: "0x90"}
+      - {series: 'smartswitch_kafka_broker_alive{instance="b",broker="k"}', values: "0x90"}
       - {series: 'smartswitch_proxy_rejected_connections_total{instance="b",pool="web"}', values: "0+5x90"}
       - {series: 'smartswitch_content_damaged_copies_total{instance="b"}', values: "0+1x90"}
     # Each fault raises exactly one alert, which promtool's tests of alerts would need the whole text for.
@@ -52,5 +53,6 @@ tests:
           - {labels: '{alertname="SmartSwitchCertificateExpires"}', value: 1}
           - {labels: '{alertname="SmartSwitchVersionsDiffer"}', value: 1}
           - {labels: '{alertname="SmartSwitchServerDown"}', value: 1}
+          - {labels: '{alertname="SmartSwitchKafkaBrokerDown"}', value: 1}
           - {labels: '{alertname="SmartSwitchClientsRejected"}', value: 1}
           - {labels: '{alertname="SmartSwitchDamagedCopies"}', value: 1}

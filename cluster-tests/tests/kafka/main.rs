@@ -308,7 +308,7 @@ fn long_a_node_behaves_like_a_broker() {
     views::retention_costs_no_later_match();
     views::a_topic_with_records_is_not_hidden();
     views::consumers_wait_for_a_registry_that_is_away();
-    operating::old_java_clients_learn_of_peers(folder, &views);
+    operating::forgetful_clients_learn_of_peers(folder, &views);
     operating::rights_hold_after_a_reload_of_the_password(folder);
     reading::a_quota_is_no_error();
     operating::the_broker_is_shown_as(1);

@@ -30,7 +30,7 @@ fn other_node(broker: &str, more: &str) -> String {
     )
 }
 
-pub(crate) fn old_java_clients_learn_of_peers(folder: &Path, views: &str) {
+pub(crate) fn forgetful_clients_learn_of_peers(folder: &Path, views: &str) {
     let _peer = start_node(
         folder,
         "peer",
@@ -45,6 +45,7 @@ pub(crate) fn old_java_clients_learn_of_peers(folder: &Path, views: &str) {
     };
     let has_peer = || brokers(NODE, "apache-kafka-java") == ["127.0.0.1:9094", "peer.example:7000"];
     wait::until_true("the peer", PATIENCE, has_peer).unwrap();
+    assert_eq!(brokers(NODE, "kafka-python").len(), 2);
     // The port of the broker is open as soon as a node is ready.
     assert_eq!(brokers("127.0.0.1:9294", "librdkafka"), ["peer.example:7002"]);
 }

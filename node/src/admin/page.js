@@ -288,6 +288,7 @@ function kafkaSection({ kafka }, { old, grown }) {
   });
   const amounts = `${bytes(kafka.broker_bytes)} from brokers, ${bytes(kafka.node_bytes)} from other nodes`;
   return [node("h2", {}, "Kafka", node("span", { class: "soft" }, `${kafka.listen}, ${amounts}`)),
+    ...kafka.problems.map(problem => node("p", { class: "bad" }, problem)),
     table("Topics and views", ["Topic", "~View of", "#Records in/s", "#Records out/s", "~#Sent", "#Dropped", "#Lag"], rows)];
 }
 

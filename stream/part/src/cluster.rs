@@ -84,7 +84,10 @@ impl Leader {
 
 impl Cluster {
     pub(crate) fn new(bootstrap: Vec<String>, access: Access) -> Self {
-        let (known, followed, looked, health) = Default::default();
+        let (known, followed, looked) = Default::default();
+        let health =
+            bootstrap.iter().map(|broker| (broker.clone(), Some("the node has just started".to_owned())));
+        let health = Mutex::new(health.collect());
         Self { bootstrap, access: Mutex::new(Arc::new(access)), known, followed, looked, health }
     }
 

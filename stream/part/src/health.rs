@@ -14,11 +14,12 @@ pub(crate) type Health = BTreeMap<String, Option<String>>;
 impl Cluster {
     /// Asks all brokers for a sign of life.
     pub(crate) async fn probe(&self) {
+        let expected = self.expected();
+        lock(&self.health).retain(|broker, _| expected.contains(broker));
         let probe = |broker: String| async move {
             let answer = self.ask(&broker, 0, &ApiVersionsRequest::default(), Duration::ZERO).await;
-            (broker, answer.err().map(|error| error.to_string()))
+            lock(&self.health).insert(broker, answer.err().map(|error| error.to_string()));
         };
-        let health = join_all(self.expected().into_iter().map(probe)).await;
-        *lock(&self.health) = health.into_iter().collect();
+        join_all(expected.into_iter().map(probe)).await;
     }
 }

@@ -73,7 +73,7 @@ use node_part::{BoxError, Draining, GRACE, Part};
 use stream::datagram::Mailbox;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
 pub use config::Config;
@@ -139,6 +139,8 @@ impl Opened {
 
 impl KafkaPart {
     /// Connects Kafka with other nodes. `directory` tells where they are, and `datagrams` names topics that get datagrams.
+    ///
+    /// Waits a moment for the brokers, so that their ports are open when the node is ready. Needs a tokio runtime with several threads.
     pub fn new(
         opened: Opened,
         identity: &Node,
@@ -146,8 +148,13 @@ impl KafkaPart {
         channels: Channels,
         datagrams: Vec<(String, Arc<Mailbox>)>,
     ) -> Self {
-        let Opened { config, ports, registry, tls, access, views } = opened;
+        let Opened { config, mut ports, registry, tls, access, views } = opened;
         let cluster = Arc::new(Cluster::new(config.brokers.clone(), access));
+        wait_briefly(async {
+            _ = cluster.refresh().await;
+            cluster.probe().await;
+        });
+        ports.open_for(cluster.brokers());
         let neighbours = Neighbours::new(directory, identity.rack.clone(), registry.is_some());
         let reads = Reads::new(
             Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry),
@@ -165,12 +172,6 @@ impl KafkaPart {
         let admission = Admission::new(config.clients.clone(), limits);
         let (ports, tls, channels) = (Mutex::new(ports), Mutex::new(tls), Mutex::new(Some(channels)));
         Self { config, ports, tls, relay, admission, reloaded: Notify::new(), datagrams, channels }
-    }
-
-    /// Opens the ports of the brokers, so that they are open when the node is ready. If no broker answers soon, they are opened later.
-    pub async fn open_ports(&self) {
-        _ = timeout(FIRST_LOOK, self.relay.cluster.refresh()).await;
-        lock(&self.ports).open_for(self.relay.cluster.brokers());
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
@@ -246,6 +247,11 @@ impl KafkaPart {
     }
 }
 
+/// Blocks a start or a reload until the brokers have answered, for [`FIRST_LOOK`] at most. The next refresh does the rest.
+fn wait_briefly(questions: impl Future<Output = ()>) {
+    _ = block_in_place(|| Handle::current().block_on(timeout(FIRST_LOOK, questions)));
+}
+
 fn acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, BoxError> {
     Ok(config.tls.as_ref().map(|tls| Acceptor::open(tls, "[kafka.tls]")).transpose()?.map(Arc::new))
 }
@@ -284,7 +290,7 @@ impl Part for KafkaPart {
             cluster.set_access(access);
         }
         // A new view must not hide a topic, not even for a moment.
-        _ = Handle::current().block_on(timeout(FIRST_LOOK, topics::inspect(cluster, &views, &reads.views)));
+        wait_briefly(topics::inspect(cluster, &views, &reads.views));
         reads.views.configure(views);
         self.reloaded.notify_one();
         Ok(())

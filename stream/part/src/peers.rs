@@ -39,6 +39,38 @@ const QUIET_BEATS: u32 = 3;
 const SETTLE: Duration = Duration::from_secs(8);
 /// The first id that peers get as brokers. Real brokers have lower ones, because each needs a port.
 const FIRST_ID: i32 = 1 << 20;
+/// Java's client goes back to `bootstrap.servers` by itself since it asks for metadata in this version (KIP-1102).
+const REBOOTSTRAP: i16 = 13;
+
+/// The library of a client. Only those that need peers hear of them: others would take them for brokers to no use.
+#[derive(Clone, Copy)]
+pub(crate) enum Library {
+    Java,
+    /// kafka-python or aiokafka.
+    Python,
+    Other,
+}
+
+impl Library {
+    /// Recognises a library by its `ApiVersions`. aiokafka does not name its software, but its default client id tells.
+    pub(crate) fn of(software: &str, client_id: &str) -> Self {
+        match software {
+            "apache-kafka-java" => Self::Java,
+            "kafka-python" => Self::Python,
+            "" if client_id.starts_with("aiokafka") => Self::Python,
+            _ => Self::Other,
+        }
+    }
+
+    /// Returns whether a client that asks for metadata in this version forgets `bootstrap.servers`.
+    pub(crate) fn needs_peers(self, version: i16) -> bool {
+        match self {
+            Self::Java => version < REBOOTSTRAP,
+            Self::Python => true,
+            Self::Other => false,
+        }
+    }
+}
 
 pub(crate) struct Peers {
     own: Option<Address>,

@@ -35,7 +35,7 @@ use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::codes::{LEADER_NOT_AVAILABLE, TOPIC_REFUSED, UNSUPPORTED_VERSION};
 use crate::connection::{Connection, MAX_ANSWER, Reader, Writer, pass, question, read, read_answer};
-use crate::peers::Peers;
+use crate::peers::{Library, Peers};
 use crate::produce::{self, Produced, Refusal, produce};
 use crate::reads::Reads;
 use crate::rewrite::{Request, answer};
@@ -57,10 +57,6 @@ const DECODED: [ApiKey; 6] = [
     ApiKey::ListOffsets,
     ApiKey::OffsetForLeaderEpoch,
 ];
-/// The names of clients that forget `bootstrap.servers`.
-const FORGETFUL: [&str; 1] = ["apache-kafka-java"];
-/// Clients that ask for metadata in this version go back to `bootstrap.servers` by themselves (KIP-1102).
-const REBOOTSTRAP: i16 = 13;
 
 /// What all connections share.
 pub(crate) struct Relay {
@@ -108,8 +104,7 @@ struct Requests {
     waiting: mpsc::Sender<Reply>,
     identity: Client,
     login: Login,
-    /// Whether the client is one of [`FORGETFUL`].
-    is_forgetful: bool,
+    library: Library,
     rights: HashMap<Key, Right>,
     rights_until: Instant,
 }
@@ -132,7 +127,7 @@ impl Relay {
             address: route.broker,
             identity: Client { address: route.client, user: Some(ANONYMOUS.to_owned()) },
             login: Login::NotBegun,
-            is_forgetful: false,
+            library: Library::Other,
             waiting,
             rights: HashMap::new(),
             rights_until: Instant::now(),
@@ -267,7 +262,7 @@ impl Requests {
                     pass(&mut self.client, &mut self.broker, rest).await?;
                 }
             }
-            let names_peers = self.is_forgetful && known == Some(ApiKey::Metadata) && version < REBOOTSTRAP;
+            let names_peers = known == Some(ApiKey::Metadata) && self.library.needs_peers(version);
             if names_peers {
                 self.relay.peers.settle().await;
             }
@@ -319,12 +314,12 @@ impl Requests {
     /// Answers a request. Returns false if the broker has to.
     async fn answer(&mut self, key: ApiKey, head: Head, body: &mut Bytes) -> Result<bool, BoxError> {
         let Head { version, correlation, .. } = head;
-        RequestHeader::decode(body, key.request_header_version(version))?;
+        let header = RequestHeader::decode(body, key.request_header_version(version))?;
         let answer = match key {
             ApiKey::ApiVersions => {
                 let software =
                     ApiVersionsRequest::decode(body, version).unwrap_or_default().client_software_name;
-                self.is_forgetful |= FORGETFUL.contains(&software.as_str());
+                self.library = Library::of(&software, &header.client_id.unwrap_or_default());
                 return Ok(false);
             }
             ApiKey::SaslHandshake => {

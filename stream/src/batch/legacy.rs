@@ -15,6 +15,9 @@ use crate::compression::decompress;
 
 /// Bytes of a message of format 0 without key and value.
 pub(super) const SHORTEST: usize = 26;
+/// The number of the codec, and the place of the checksum in the header of its frames.
+const LZ4: i16 = 3;
+const LZ4_CHECKSUM: usize = 6;
 
 /// Returns a batch of format 2 with the records of a message. `None` if the message is damaged.
 pub(super) fn upgrade(message: Batch<'_>) -> Option<BytesMut> {
@@ -22,7 +25,10 @@ pub(super) fn upgrade(message: Batch<'_>) -> Option<BytesMut> {
     if attributes & CODEC == 0 {
         return write(&[outer], attributes);
     }
-    let inner = decompress(attributes & CODEC, outer.value?)?;
+    let inner = match (message.0[FORMAT], attributes & CODEC) {
+        (0, LZ4) => early_lz4(outer.value?)?,
+        (_, codec) => decompress(codec, outer.value?)?,
+    };
     let mut records = batches(&inner).map(|inner| Some(read(inner)?.1)).collect::<Option<Vec<_>>>()?;
     // Inner offsets are relative in format 1. In format 0 the difference is 0.
     let shift = outer.offset.checked_sub(records.last()?.offset)?;
@@ -33,6 +39,15 @@ pub(super) fn upgrade(message: Batch<'_>) -> Option<BytesMut> {
         }
     }
     write(&records, attributes)
+}
+
+/// Decompresses LZ4 of format 0, whose header has a wrong checksum (KIP-57). The checksum is one byte, so this tries all.
+fn early_lz4(frame: &[u8]) -> Option<Vec<u8>> {
+    let mut frame = frame.to_vec();
+    (0..=u8::MAX).find_map(|checksum| {
+        *frame.get_mut(LZ4_CHECKSUM)? = checksum;
+        decompress(LZ4, &frame)
+    })
 }
 
 /// Returns the attributes and the content of a message.

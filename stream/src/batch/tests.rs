@@ -147,6 +147,18 @@ fn messages_of_older_formats_are_found_and_filtered() {
     }
 }
 
+#[test]
+fn lz4_of_format_0_is_read_despite_its_checksum() {
+    let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
+    std::io::Write::write_all(&mut encoder, &message(0, 0, 5, b"a")).unwrap();
+    let mut frame = encoder.finish().unwrap();
+    frame[6] ^= 1;
+    assert_eq!(
+        values(filter(&message(0, 3, 5, &frame), &|_: Record<'_>| true).batches),
+        [(5, "a".to_owned())]
+    );
+}
+
 proptest! {
     #[test]
     fn any_message_keeps_its_place(offset: i64, format in 0..2_u8, rest in prop::collection::vec(prop_oneof![9 => Just(0), 1 => any::<u8>()], 9..40)) {

@@ -28,6 +28,9 @@ impl Requests {
         version: i16,
         body: &mut Bytes,
     ) -> Result<SaslHandshakeResponse, BoxError> {
+        if matches!(self.login, Login::Agreed(_)) {
+            return Err("a second handshake in one login".into());
+        }
         let request = SaslHandshakeRequest::decode(body, version)?;
         let mechanism = request.mechanism.as_str();
         if mechanism == "GSSAPI" || version == 0 && tokens(mechanism) == 0 {

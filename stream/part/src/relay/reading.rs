@@ -96,7 +96,7 @@ impl Requests {
     fn learn_rights(&mut self, topics: Vec<MetadataResponseTopic>) -> Result<(), BoxError> {
         let rules = self.relay.rules.current()?;
         for topic in topics {
-            // The answer shares its memory with all names in it.
+            // A copy of the name does not keep the whole answer in memory.
             let name = topic_name(topic.name.as_ref().map_or("", |name| name.as_str()));
             let right = match topic.error_code {
                 0 if topic.topic_authorized_operations & READ == 0 => Err(codes::TOPIC_REFUSED),
