@@ -469,7 +469,7 @@ fn long_consumers_follow_partitions_to_other_leaders() {
     append("near", 0, &"x".repeat(500_000));
     assert_eq!(read(NODE, "near").len(), 1);
     let sockets = run(command(None, "ss").unwrap().args(["-tniOp", "dst", "127.0.0.2:19092"]), "").unwrap();
-    let words = sockets.lines().filter(|line| line.contains("smartswitch")).flat_map(str::split_whitespace);
+    let words = sockets.lines().filter(|line| !line.contains("java")).flat_map(str::split_whitespace);
     let received = words.filter_map(|word| word.strip_prefix("bytes_received:")?.parse::<u64>().ok());
     assert!(received.sum::<u64>() > 500_000, "{sockets}");
 

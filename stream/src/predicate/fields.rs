@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 
 /// Reads JSON. `None` if it is no JSON.
 pub(crate) fn read(json: &[u8]) -> Option<Value> {
-    parse(json, AnyValue)
+    parse(json, Json)
 }
 
 /// Reads only some fields of an object. `None` if it is no object.
@@ -51,7 +51,7 @@ impl<'de, 'f> Visitor<'de> for Object<'f> {
         let mut found = Vec::with_capacity(self.0.len());
         while let Some(field) = entries.next_key_seed(Named(self.0))? {
             match field {
-                Some(field) => found.push((field, entries.next_value_seed(AnyValue)?)),
+                Some(field) => found.push((field, entries.next_value_seed(Json)?)),
                 None => _ = entries.next_value::<IgnoredAny>()?,
             }
         }
@@ -87,11 +87,10 @@ pub(crate) fn unsigned(number: u64) -> Value {
     i64::try_from(number).map_or(Value::Float(number as f64), Value::Int)
 }
 
-/// Reads a value of any type, from JSON or Avro.
 #[derive(Clone, Copy)]
-pub(crate) struct AnyValue;
+struct Json;
 
-impl<'de> DeserializeSeed<'de> for AnyValue {
+impl<'de> DeserializeSeed<'de> for Json {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -99,11 +98,11 @@ impl<'de> DeserializeSeed<'de> for AnyValue {
     }
 }
 
-impl<'de> Visitor<'de> for AnyValue {
+impl<'de> Visitor<'de> for Json {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
+        f.write_str("JSON")
     }
 
     fn visit_unit<E: Error>(self) -> Result<Value, E> {
@@ -130,13 +129,9 @@ impl<'de> Visitor<'de> for AnyValue {
         Ok(Value::from(text.to_owned()))
     }
 
-    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Value, E> {
-        Ok(Value::from(bytes.to_vec()))
-    }
-
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(AnyValue)? {
+        while let Some(item) = items.next_element_seed(Json)? {
             list.push(item);
         }
         Ok(Value::from(list))
@@ -145,7 +140,7 @@ impl<'de> Visitor<'de> for AnyValue {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = HashMap::new();
         while let Some(name) = entries.next_key::<String>()? {
-            map.insert(name, entries.next_value_seed(AnyValue)?);
+            map.insert(name, entries.next_value_seed(Json)?);
         }
         Ok(Value::from(map))
     }
