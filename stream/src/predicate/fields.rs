@@ -7,7 +7,7 @@ use cel::Value;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 /// Reads JSON. `None` if it is no JSON.
-pub(super) fn read(json: &[u8]) -> Option<Value> {
+pub(crate) fn read(json: &[u8]) -> Option<Value> {
     parse(json, Json)
 }
 
@@ -82,6 +82,11 @@ impl<'f> Visitor<'_> for Named<'f> {
     }
 }
 
+/// Makes a whole number a signed one, which is what literals are.
+pub(crate) fn unsigned(number: u64) -> Value {
+    i64::try_from(number).map_or(Value::Float(number as f64), Value::Int)
+}
+
 #[derive(Clone, Copy)]
 struct Json;
 
@@ -112,9 +117,8 @@ impl<'de> Visitor<'de> for Json {
         Ok(Value::Int(number))
     }
 
-    /// Whole numbers become signed ones, which is what literals are.
     fn visit_u64<E: Error>(self, number: u64) -> Result<Value, E> {
-        Ok(i64::try_from(number).map_or(Value::Float(number as f64), Value::Int))
+        Ok(unsigned(number))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Value, E> {
