@@ -4,34 +4,39 @@
 //! |---|---|
 //! | `/` | a page that shows the status live, with `/page.css`, `/page.js` and `/icon.svg` |
 //! | `/healthz` | `ok`, or 503 while the node drains |
+//! | `/healthz/PART` | the same, and 503 while the part waits for something |
 //! | `/metrics` | Prometheus text |
 //! | `/api/status` | the state of the node and its parts as JSON |
 //! | `/api/PART/...` | routes of the parts |
 //! | `POST /api/reload`, `POST /api/reload?dry_run=true` | [`Report`](crate::reload::Report) as JSON |
 //!
-//! Requests that change something need the header [`CHANGE_HEADER`], which no page of another site can send. All requests must
-//! call the node by an address or a name of its own; `admin/hosts.rs` says why.
+//! Requests that change something need the header [`CHANGE_HEADER`], which no page of another site can send, and the right to
+//! do so (`admin/rights.rs`). All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
 
 mod hosts;
+pub(crate) mod rights;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Json, Response};
 use axum::routing::{get, post};
-use node_part::Draining;
-use node_part::admin::CHANGE_HEADER;
-use node_part::http::{Limits, Server};
+use axum::{Extension, Router};
+use hyper_util::service::TowerToHyperService;
+use node_part::admin::{CHANGE_HEADER, TOKEN_VARIABLE};
+use node_part::http::{Limits, Peer, Server};
 use node_part::listen::{self, ListenError};
+use node_part::tls::Acceptor;
+use node_part::{BoxError, Draining};
 use tokio::net::TcpListener;
+use tower::ServiceExt as _;
 
-use crate::config;
-use crate::reload::Reloader;
-use crate::status::Registry;
+use crate::reload::{ReloadError, Reloader};
+use crate::status::PartStatus;
+use crate::{config, parts};
 use hosts::Hosts;
 
 const PAGE: &str = include_str!("admin/page.html");
@@ -53,54 +58,67 @@ const LIMITS: Limits = Limits {
 
 #[derive(Clone)]
 struct Admin {
-    registry: Arc<Registry>,
     reloader: Arc<Reloader>,
     server: Arc<Server>,
     hosts: Arc<Hosts>,
     draining: Draining,
 }
 
-/// Opens the address of the admin server.
-///
-/// # Errors
-/// If it is taken, or not this machine's.
-pub fn listen(config: &config::Admin) -> Result<TcpListener, ListenError> {
-    let failed = |source| ListenError::new("the admin server", config.listen, "tcp", "--admin", source);
-    listen::open(config.listen).map_err(failed)
+/// The admin server, before it serves.
+pub(crate) struct Listener {
+    tcp: TcpListener,
+    tls: Option<Arc<Acceptor>>,
+    config: config::Admin,
 }
 
-/// Serves on `listener` until `draining` turns true and the open requests are answered.
-pub async fn run(
-    listener: TcpListener,
-    registry: Arc<Registry>,
-    reloader: Arc<Reloader>,
-    config: config::Admin,
-    draining: Draining,
-) {
-    let server = Server::new("admin", config.allow, LIMITS);
-    let hosts = Arc::new(Hosts::new(config.hosts));
-    let admin = Admin { registry, reloader, server: Arc::clone(&server), hosts, draining: draining.clone() };
-    server.serve(listener, router(admin), draining).await;
+impl Listener {
+    pub(crate) fn open(config: config::Admin) -> Result<Self, BoxError> {
+        let tls =
+            config.tls.as_ref().map(|tls| Acceptor::open(tls, "[admin.tls]").map(Arc::new)).transpose()?;
+        let failed = |source| ListenError::new("the admin server", config.listen, "tcp", "--admin", source);
+        Ok(Self { tcp: listen::open(config.listen).map_err(failed)?, tls, config })
+    }
+
+    pub(crate) fn url(&self) -> std::io::Result<String> {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        Ok(format!("{scheme}://{}/", self.tcp.local_addr()?))
+    }
+
+    /// Serves until `draining` turns true and the open requests are answered.
+    pub(crate) async fn serve(self, reloader: Arc<Reloader>, draining: Draining) {
+        let Self { tcp, tls, config } = self;
+        let server = Server::new("admin", config.allow, LIMITS);
+        let hosts = Arc::new(Hosts::new(config.hosts));
+        let router =
+            router(Admin { reloader, server: Arc::clone(&server), hosts, draining: draining.clone() });
+        let service = |peer: Peer| TowerToHyperService::new(router.layer(Extension(peer)));
+        server.serve_with(tcp, || tls.clone(), service, draining).await;
+    }
 }
 
 fn router(admin: Admin) -> Router {
-    let own = Router::new()
+    Router::new()
         .route("/", get(page))
         .route("/page.css", get(|| asset("text/css", STYLE)))
         .route("/page.js", get(|| asset("text/javascript", SCRIPT)))
         .route("/icon.svg", get(|| asset("image/svg+xml", ICON)))
         .route("/healthz", get(health))
+        .route("/healthz/{part}", get(health_of_part))
         .route("/metrics", get(metrics))
         .route("/api/status", get(status))
         .route("/api/reload", post(reload))
-        .with_state(admin.clone());
-    let parts = admin.registry.parts().iter().map(|part| Arc::clone(part).routes());
-    let all = parts.fold(own, Router::merge).fallback(nothing_here);
-    all.layer(middleware::from_fn_with_state(admin, check_request))
+        .fallback(ask_parts)
+        .with_state(admin.clone())
+        .layer(middleware::from_fn_with_state(admin, check_request))
 }
 
-/// Refuses requests for foreign names, and changes that a page of another site asks for.
-async fn check_request(State(admin): State<Admin>, request: Request, next: Next) -> Response {
+/// Refuses requests for foreign names, changes that a page of another site asks for, and changes without the right.
+async fn check_request(
+    State(admin): State<Admin>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
     if let Some(name) = admin.hosts.foreign(request.headers()) {
         let reason = format!(
             "`{name}` is not known as a name of this node: add it to `hosts` in [admin], without the port, or ask by IP address\n"
@@ -111,12 +129,40 @@ async fn check_request(State(admin): State<Admin>, request: Request, next: Next)
         let reason = format!("a change needs the header `{CHANGE_HEADER}`, which `smartswitch` sends\n");
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
+    let path = request.uri().path();
+    let only_reads =
+        request.method().is_safe() || parts::all().iter().any(|kind| kind.reading_routes().contains(&path));
+    if !only_reads && !admin.reloader.rights.may_change(peer, request.headers()).await {
+        let reason = format!(
+            "you may read this node, but not change it: run the command on its machine as root or as its user, or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"
+        );
+        return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], reason).into_response();
+    }
     next.run(request).await
+}
+
+/// Passes a request on to the parts that run by now.
+async fn ask_parts(State(admin): State<Admin>, request: Request) -> Response {
+    let registry = &admin.reloader.registry;
+    let asked = part_of(request.uri());
+    if let Some(part) = registry.describe().iter().find(|part| !part.runs && Some(&*part.name) == asked) {
+        return unavailable(part);
+    }
+    registry.routes().fallback(nothing_here).oneshot(request).await.into_response()
+}
+
+/// Returns `kafka` for `/api/kafka/try`.
+fn part_of(uri: &Uri) -> Option<&str> {
+    uri.path().strip_prefix("/api/")?.split('/').next()
+}
+
+fn unavailable(part: &PartStatus) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, part.lines().join("\n") + "\n").into_response()
 }
 
 /// Answers requests for parts that this node does not have.
 async fn nothing_here(uri: Uri) -> Response {
-    let reason = match uri.path().strip_prefix("/api/").and_then(|path| path.split('/').next()) {
+    let reason = match part_of(&uri) {
         Some(part) if !part.is_empty() => {
             format!("this node has no part in a {part}: add [{part}] to its configuration\n")
         }
@@ -141,8 +187,17 @@ async fn health(State(admin): State<Admin>) -> Response {
     "ok\n".into_response()
 }
 
+async fn health_of_part(State(admin): State<Admin>, Path(name): Path<String>) -> Response {
+    match admin.reloader.registry.describe().iter().find(|part| part.name == name) {
+        None => (StatusCode::NOT_FOUND, "this node has no such part; `smartswitch status` lists them\n")
+            .into_response(),
+        Some(part) if part.troubles.is_empty() => health(State(admin)).await,
+        Some(part) => unavailable(part),
+    }
+}
+
 async fn metrics(State(admin): State<Admin>) -> Response {
-    let mut metrics = admin.registry.metrics();
+    let mut metrics = admin.reloader.registry.metrics();
     admin.server.metrics(&mut metrics);
     ([(header::CONTENT_TYPE, METRICS_TYPE)], metrics.render()).into_response()
 }
@@ -154,14 +209,15 @@ struct ReloadQuery {
 }
 
 async fn reload(State(admin): State<Admin>, Query(query): Query<ReloadQuery>) -> Response {
-    let reloaded = tokio::task::spawn_blocking(move || admin.reloader.reload(query.dry_run)).await;
-    match reloaded {
-        Ok(Ok(report)) => Json(report).into_response(),
-        Ok(Err(error)) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
-        Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the reload ended in a panic\n").into_response(),
+    match admin.reloader.reload(query.dry_run).await {
+        Ok(report) => Json(report).into_response(),
+        Err(error @ ReloadError::Panicked) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response()
+        }
+        Err(error) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
     }
 }
 
 async fn status(State(admin): State<Admin>) -> Response {
-    ([(header::CACHE_CONTROL, "no-store")], Json(admin.registry.status())).into_response()
+    ([(header::CACHE_CONTROL, "no-store")], Json(admin.reloader.registry.status())).into_response()
 }

@@ -1,28 +1,28 @@
 //! The command line.
 
+use std::error::Error;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::str::FromStr;
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory as _, Parser, Subcommand, ValueHint};
-use tracing_subscriber::EnvFilter;
-
-use content_part::cli::{ForgetOptions, GetOptions, PathOptions};
-use hdfs_part::cli::HdfsOptions;
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
 use memcached_bridge::store::MIN_MEMORY_BYTES;
-use naming_directory_part::cli::DirectoryOptions;
 use node_part::admin::say;
+use node_part::config::ByteSize;
 use node_part::config::size::NotASize;
-use node_part::config::{ByteSize, Document, Severity};
-use stream_part::cli::StreamOptions;
 
-use crate::config::File;
-use crate::generate::GenerateOptions;
-use crate::import::ImportOptions;
-use crate::pki::PkiOptions;
-use crate::reload::ask::ReloadOptions;
-use crate::telemetry::Telemetry;
+use crate::check::{CheckOptions, check};
+use crate::generate::{GenerateOptions, generate};
+use crate::import::{ImportOptions, import};
+use crate::parts::{self, Commands};
+use crate::pki::{PkiOptions, pki};
+use crate::reload::ask::{ReloadOptions, reload};
+use crate::run::run;
+use crate::status::ask::{StatusOptions, status};
+use crate::telemetry::{Filter, Format, Telemetry};
+use crate::top::top;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,6 +30,7 @@ Examples:
   smartswitch --listen 127.0.0.1:0 --memory 1GiB
   smartswitch check node.toml              every problem of a configuration, with its line and a remedy
   smartswitch --config node.toml           a node as the file describes it
+  smartswitch status                       what each part serves, and what it waits for
   smartswitch top                          live rates in the terminal
   smartswitch directory status             the name directory: its shards, their leaders and members
   curl http://127.0.0.1:9311/metrics       for Prometheus; / is a page for people
@@ -50,60 +51,23 @@ Examples:
 Once everything is served, exactly one line that begins with `ready:` goes to standard output. The log goes to standard
 error. SIGTERM and SIGINT let requests in flight finish, and then end the node.";
 
-const CHECK_EXAMPLES: &str = "\
-A configuration that serves memcached over kernel sockets:
-
-  [embedded]
-  listen = \"0.0.0.0:11211\"
-  memory = \"1GiB\"
-  clients = [\"10.0.0.0/8\"]
-
-One that switches packets between memcached servers and their clients:
-
-  [node]
-  address = \"10.0.0.254/24\"
-
-  [dataplane]
-  cores = [1]
-
-  [[dataplane.port]]
-  name = \"clients\"
-  device = \"net_af_xdp0,iface=eth1\"
-
-  [[dataplane.port]]
-  name = \"servers\"
-  device = \"net_af_xdp1,iface=eth2\"
-
-  [[pool]]
-  name = \"web\"
-  vip = \"10.0.0.100\"
-  clients = [\"10.0.0.0/24\"]
-
-  [[pool.server]]
-  name = \"mc1\"
-  mac = \"02:00:00:00:01:01\"
-  port = \"servers\"
-
-`smartswitch help config` lists every key. Ends with 1 if there are errors, with 0 if there are
-warnings at most.";
-
 /// One node: a switch that answers memcached requests where they pass, or memcached itself over kernel sockets.
 #[derive(Debug, Parser)]
 #[command(name = "smartswitch", version, after_help = EXAMPLES)]
-pub struct Cli {
-    /// The command; `None` runs a node with the options in `run`.
-    #[command(subcommand)]
-    command: Option<Command>,
+struct Cli {
     #[command(flatten)]
     run: RunOptions,
     /// What is logged: error, warn, info, debug or trace, or filters such as `node=debug` (also SMARTSWITCH_LOG).
     #[arg(long, global = true, value_name = "FILTER", display_order = 100)]
-    pub log: Option<String>,
+    log: Option<Filter>,
+    /// How it is logged: text or json (also SMARTSWITCH_LOG_FORMAT).
+    #[arg(long, global = true, value_name = "FORMAT", display_order = 101)]
+    log_format: Option<Format>,
 }
 
-/// What to do.
+// The commands of the node itself. clap would show a doc comment as the description of the program.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+enum Command {
     /// Run a node until it is told to stop (the default).
     #[command(after_help = RUN_EXAMPLES)]
     Run(RunOptions),
@@ -112,26 +76,14 @@ pub enum Command {
     /// List every key of a configuration, with its default and meaning.
     #[command(override_help = CONFIGURATION)]
     Config,
+    /// Show what each part of a running node serves, and what it waits for.
+    Status(StatusOptions),
     /// Show the live rates of a running node.
     Top(TopOptions),
     /// Have a running node read its configuration again.
     Reload(ReloadOptions),
     /// Turn twemproxy's configuration into one of a node.
     Import(ImportOptions),
-    /// Get a file from the nearest copy.
-    Get(GetOptions),
-    /// Remove the copies of a file from the nodes.
-    Forget(ForgetOptions),
-    /// List the files of an origin.
-    Ls(PathOptions),
-    /// Show which nodes have copies of a file, or which memcached server has a key: /mc/POOL/KEY.
-    Where(PathOptions),
-    /// Ask the bridge for HDFS.
-    Hdfs(HdfsOptions),
-    /// Ask about Kafka: what is read, and what a view would show.
-    Stream(StreamOptions),
-    /// Ask the name directory, and add or remove its members.
-    Directory(DirectoryOptions),
     /// Write man pages and shell completions, for packages.
     #[command(hide = true)]
     Generate(GenerateOptions),
@@ -161,21 +113,6 @@ pub struct RunOptions {
     /// sets, or smartswitch in XDG_DATA_HOME, /var/lib (as root) or ~/.local/share.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub data: Option<PathBuf>,
-}
-
-/// Options of `check`.
-#[derive(Debug, Args)]
-#[command(after_help = CHECK_EXAMPLES)]
-pub struct CheckOptions {
-    /// The configuration.
-    #[arg(value_name = "FILE", value_hint = ValueHint::FilePath, required_unless_present = "config")]
-    file: Option<PathBuf>,
-    /// The configuration, as `run` takes it.
-    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "file")]
-    config: Option<PathBuf>,
-    /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}]}.
-    #[arg(long)]
-    pub json: bool,
 }
 
 /// Options of `top`.
@@ -210,62 +147,67 @@ fn seconds(text: &str) -> Result<f64, String> {
     if (0.05..=3600.0).contains(&seconds) { Ok(seconds) } else { Err("give 0.05 to 3600 seconds".to_owned()) }
 }
 
-impl Cli {
-    /// Returns the command. Ends the program if options of `run` stand before another command, where they would do nothing.
-    pub fn into_command(self) -> Command {
-        match self.command {
-            None => Command::Run(self.run),
-            Some(command) if self.run == RunOptions::default() => command,
-            Some(_) => {
-                let message = "options of a node stand before a command; write them after it, as in `smartswitch run --config FILE`";
-                Self::command().error(ErrorKind::ArgumentConflict, message).exit()
-            }
-        }
-    }
+fn commands_of_parts() -> impl Iterator<Item = Commands> {
+    parts::all().into_iter().filter_map(|kind| kind.commands())
+}
 
-    /// Starts the log on standard error. Traces go nowhere yet.
-    pub fn start_log(&self) -> Telemetry {
-        let filter = self.log.clone().or_else(|| std::env::var("SMARTSWITCH_LOG").ok());
-        let filter = EnvFilter::try_new(filter.as_deref().unwrap_or("info")).unwrap_or_else(|error| {
-            eprintln!("smartswitch: the log filter is ignored: {error}");
-            EnvFilter::new("info")
-        });
-        Telemetry::start(filter)
+/// Returns the whole command line, with the commands of all parts.
+pub(crate) fn command_line() -> clap::Command {
+    commands_of_parts()
+        .fold(Command::augment_subcommands(Cli::command()), |all, commands| (commands.add)(all))
+}
+
+/// Returns an option, or else the value of an environment variable that is not empty.
+fn or_variable<T: FromStr<Err = String>>(option: Option<T>, name: &str) -> Result<Option<T>, String> {
+    match std::env::var(name) {
+        Ok(text) if option.is_none() && !text.is_empty() => {
+            text.parse().map(Some).map_err(|error| format!("{name}: {error}"))
+        }
+        _ => Ok(option),
     }
 }
 
-/// Checks a configuration and prints what is wrong with it.
-pub fn check(options: &CheckOptions) -> ExitCode {
-    // clap requires one of them.
-    let path = options.file.as_deref().or(options.config.as_deref()).unwrap_or(Path::new(""));
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) => {
-            eprintln!("smartswitch: {error}");
-            return ExitCode::FAILURE;
+/// Does what the command line says.
+///
+/// # Errors
+/// If the command fails. The message says what to do.
+pub fn execute() -> Result<ExitCode, Box<dyn Error>> {
+    let matches = command_line().get_matches();
+    let cli = Cli::from_arg_matches(&matches)?;
+    let refuse = |kind, message: &str| -> ! { command_line().error(kind, message).exit() };
+    let filter = or_variable(cli.log, "SMARTSWITCH_LOG")
+        .unwrap_or_else(|error| refuse(ErrorKind::InvalidValue, &error));
+    let format = or_variable(cli.log_format, "SMARTSWITCH_LOG_FORMAT")
+        .unwrap_or_else(|error| refuse(ErrorKind::InvalidValue, &error));
+    let telemetry = Telemetry::start(filter, format.unwrap_or_default());
+    let command = match matches.subcommand_name() {
+        None => Command::Run(cli.run),
+        Some(_) if cli.run != RunOptions::default() => {
+            let message = "options of a node stand before a command; write them after it, as in `smartswitch run --config FILE`";
+            refuse(ErrorKind::ArgumentConflict, message)
         }
+        Some(name) => match commands_of_parts().find(|commands| (commands.has)(name)) {
+            Some(commands) => return (commands.execute)(&matches).map(|()| ExitCode::SUCCESS),
+            None => Command::from_arg_matches(&matches)?,
+        },
     };
-    let (config, problems) = file.read(Document::check_files);
-    let ok = config.is_some();
-    if options.json {
-        say(format_args!("{}", serde_json::json!({ "ok": ok, "problems": problems })));
-    } else {
-        for problem in &problems {
-            say(format_args!("{problem}"));
-        }
-        let count = |severity| problems.iter().filter(|problem| problem.severity == severity).count();
-        let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
-        let file = &file.name;
-        match (errors, warnings) {
-            (0, 0) => say(format_args!("{file}: no problems")),
-            _ => say(format_args!("{file}: errors: {errors}, warnings: {warnings}")),
-        }
+    match command {
+        Command::Run(options) => match (run(&options, telemetry), format) {
+            (Ok(()), _) => {}
+            (Err(error), Some(Format::Json)) => {
+                tracing::error!("{error}");
+                return Ok(ExitCode::FAILURE);
+            }
+            (Err(error), _) => return Err(error),
+        },
+        Command::Check(options) => return check(&options),
+        Command::Config => say(format_args!("{}", CONFIGURATION.trim_end())),
+        Command::Status(options) => status(&options)?,
+        Command::Top(options) => top(&options)?,
+        Command::Reload(options) => reload(&options)?,
+        Command::Import(options) => import(&options)?,
+        Command::Generate(options) => generate(&options)?,
+        Command::Pki(options) => pki(&options)?,
     }
-    if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// Prints the page about all keys of a configuration.
-pub fn show_configuration() -> ExitCode {
-    say(format_args!("{}", CONFIGURATION.trim_end()));
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }

@@ -1,67 +1,74 @@
 //! The configuration file as a whole: the sections of the node itself, and those of its parts.
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
-use node_part::config::values::{hosts, listen, loopback, networks};
-use node_part::config::{Document, Problem, Reader, Severity};
+use node_part::config::values::{hosts, identity, listen, loopback, networks};
+use node_part::config::{Document, File, Problem, Reader, Severity};
 use node_part::node::Node;
 use node_part::sampling::Sampling;
+use node_part::tls::Tls;
 
 use memcached_part::proxy::TracedKeys;
+
+use crate::admin::rights::Token;
+use crate::telemetry::Filter;
+use crate::{certificates, parts};
 
 /// Configuration of a node that is started without a file: memcached on the loopback interface, and a directory of its own.
 const DEFAULT: &str = "[embedded]\n[directory]\n";
 
-/// The whole configuration.
+/// The sections of the node itself.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Name, id, rack and data folder of the node.
     pub node: Node,
     /// The admin server.
     pub admin: Admin,
-    /// Traces.
+    /// The log and traces.
     pub telemetry: Telemetry,
-    /// The packet path, if there is one.
-    pub switch: Option<fabric_switch::Config>,
-    /// memcached.
-    pub memcached: memcached_part::config::Config,
-    /// The node's part in the name directory, if it has one.
-    pub directory: Option<naming_directory_part::Config>,
-    /// Files, if it has any.
-    pub content: Option<content_part::Config>,
-    /// Kafka, if there is a cluster.
-    pub kafka: Option<stream_part::Config>,
-    /// Filters of datagrams on the packet path.
-    pub filters: Vec<stream_part::filters::FilterConfig>,
-    /// HDFS, if there is a cluster.
-    pub hdfs: Option<hdfs_part::Config>,
 }
 
 impl Config {
-    /// Reads all sections. What the parts hold can be used only if the document has no errors.
+    /// Reads all sections, those of the parts too. The result can be used only if the document has no errors.
     pub fn read(document: &Document<'_>) -> Self {
         let node = Node::read(document);
         let admin = admin(document);
         let telemetry = document.table("telemetry").map(telemetry).unwrap_or_default();
-        let directory = naming_directory_part::Config::read(document, node.id);
-        let switch = fabric_switch::Config::read(document);
-        let memcached = memcached_part::config::Config::read(document, switch.as_ref());
-        let content = content_part::Config::read(document);
-        let hdfs = hdfs_part::Config::read(document);
-        let kafka = stream_part::Config::read(document);
-        let filters = stream_part::filters::FilterConfig::read(document, kafka.as_ref());
-        if !["embedded", "pool", "directory", "dataplane", "content", "kafka"]
-            .iter()
-            .any(|section| document.has(section))
-        {
-            let remedy = "add [embedded] to serve memcached over sockets, [[pool]] to serve servers behind the node, [directory] to keep names, [content] to serve files, or [dataplane] for the packet path";
+        let kinds = parts::all();
+        kinds.iter().for_each(|kind| drop(kind.read(document)));
+        let sections: Vec<&str> = kinds.iter().flat_map(|kind| kind.main_sections()).copied().collect();
+        if !sections.iter().any(|section| document.has(section)) {
+            let remedy = format!(
+                "add one of the sections {}; `smartswitch help config` explains them",
+                sections.join(", ")
+            );
             document.error(&(0..0), "the node would serve nothing", remedy);
         }
-        Self { node, admin, telemetry, switch, memcached, directory, content, hdfs, kafka, filters }
+        Self { node, admin, telemetry }
     }
+}
+
+/// Returns the problems of a configuration's text. With an error among them, no node starts.
+pub fn check_text(file: &File) -> Vec<Problem> {
+    let document = file.document();
+    Config::read(&document);
+    document.finish()
+}
+
+/// Returns all problems of a configuration on this machine, for `check`, the start and a reload.
+pub fn check(file: &File) -> Vec<Problem> {
+    let document = file.document();
+    Config::read(&document);
+    document.check_machine();
+    certificates::check(&document);
+    document.finish()
+}
+
+/// Returns whether one of `problems` is an error.
+pub fn has_errors(problems: &[Problem]) -> bool {
+    problems.iter().any(|problem| problem.severity == Severity::Error)
 }
 
 /// `[admin]`
@@ -73,11 +80,21 @@ pub struct Admin {
     pub allow: Vec<IpNet>,
     /// Names that requests may call the node by, besides `localhost` and the host's own name.
     pub hosts: Vec<String>,
+    /// File with the token that allows changes.
+    pub token_file: Option<PathBuf>,
+    /// TLS to clients.
+    pub tls: Option<Tls>,
 }
 
 impl Default for Admin {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 9311)), allow: loopback(), hosts: Vec::new() }
+        Self {
+            listen: SocketAddr::from(([127, 0, 0, 1], 9311)),
+            allow: loopback(),
+            hosts: Vec::new(),
+            token_file: None,
+            tls: None,
+        }
     }
 }
 
@@ -89,6 +106,11 @@ fn admin(document: &Document<'_>) -> Admin {
             admin.allow = allow.value;
         }
         admin.hosts = hosts(&mut table, "hosts");
+        admin.token_file = table.file("token_file").map(|path| path.value);
+        if let Some(path) = admin.token_file.clone() {
+            table.probe("token_file", move || Token::read(&path));
+        }
+        admin.tls = table.table_in("admin.", "tls").and_then(|table| identity(table, "admin.", None));
         table.finish();
     }
     document.listens("[admin]", admin.listen, &place.unwrap_or_default());
@@ -98,6 +120,8 @@ fn admin(document: &Document<'_>) -> Admin {
 /// `[telemetry]`
 #[derive(Clone, Debug, Default)]
 pub struct Telemetry {
+    /// What is logged.
+    pub log: Filter,
     /// OpenTelemetry collector that gets traces by OTLP over HTTP, such as `http://127.0.0.1:4318`.
     pub otlp: Option<String>,
     /// Share of requests over kernel sockets that are traced, 0 to 1.
@@ -117,6 +141,8 @@ impl Telemetry {
 }
 
 fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
+    let log =
+        table.parsed::<Filter>("log", "a level such as \"debug\", or filters such as \"info,node=debug\"");
     let otlp = table.text("otlp");
     if let Some(otlp) = &otlp
         && !otlp.value.starts_with("http://")
@@ -133,72 +159,28 @@ fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
     table.finish();
     let sample = sample.map_or(Telemetry::SAMPLE, |sample| sample.value);
     Telemetry {
+        log: log.map(|log| log.value).unwrap_or_default(),
         otlp: otlp.map(|otlp| otlp.value),
         sample,
         keys: keys.map_or(TracedKeys::default(), |word| word.value),
     }
 }
 
-/// A configuration file that can be read.
-#[derive(Clone, Debug)]
-pub struct File {
-    /// Name in messages.
-    pub name: String,
-    /// The text.
-    pub text: String,
-}
-
-/// Why a file cannot be read.
-#[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
-pub enum Unreadable {
-    #[error("cannot read {name}: {source}; check the path and its permissions")]
-    File { name: String, source: std::io::Error },
-    #[error("cannot read {name}: it is no text; a configuration is TOML in UTF-8")]
-    NoText { name: String },
-}
-
-impl File {
-    /// Reads the file at `path`.
-    ///
-    /// # Errors
-    /// [`Unreadable`]
-    pub fn open(path: &Path) -> Result<Self, Unreadable> {
-        let name = path.display().to_string();
-        match std::fs::read_to_string(path) {
-            Ok(text) => Ok(Self { name, text }),
-            Err(source) if source.kind() == ErrorKind::InvalidData => Err(Unreadable::NoText { name }),
-            Err(source) => Err(Unreadable::File { name, source }),
-        }
+/// Returns the configuration of a node that is started without a file. `serve` is a folder with files for HTTP.
+///
+/// # Errors
+/// If the folder has no name, as `/` has none.
+pub fn default_file(serve: Option<&Path>) -> Result<File, String> {
+    let mut text = DEFAULT.to_owned();
+    if let Some(folder) = serve {
+        let failed = |error| format!("cannot serve {}: {error}", folder.display());
+        let path = folder.canonicalize().map_err(failed)?;
+        let name = path.file_name().ok_or("the root folder has no name: serve a folder in it")?;
+        let [name, path] =
+            [name, path.as_os_str()].map(|text| toml::Value::from(text.to_string_lossy().into_owned()));
+        text += &format!("[content]\n[[origin]]\nname = {name}\npath = {path}\n");
     }
-
-    /// Returns the configuration of a node that is started without a file. `serve` is a folder with files for HTTP.
-    ///
-    /// # Errors
-    /// If the folder has no name, as `/` has none.
-    pub fn default_configuration(serve: Option<&Path>) -> Result<Self, String> {
-        let mut text = DEFAULT.to_owned();
-        if let Some(folder) = serve {
-            let failed = |error| format!("cannot serve {}: {error}", folder.display());
-            let path = folder.canonicalize().map_err(failed)?;
-            let name = path.file_name().ok_or("the root folder has no name: serve a folder in it")?;
-            let [name, path] =
-                [name, path.as_os_str()].map(|text| toml::Value::from(text.to_string_lossy().into_owned()));
-            text += &format!("[content]\n[[origin]]\nname = {name}\npath = {path}\n");
-        }
-        Ok(Self { name: "the default configuration".to_owned(), text })
-    }
-
-    /// Reads all sections. `change` may set keys first, as options of the command line do. Returns the configuration, unless it has
-    /// errors, and all problems.
-    pub fn read<'t>(&'t self, change: impl FnOnce(&mut Document<'t>)) -> (Option<Config>, Vec<Problem>) {
-        let mut document = Document::parse(&self.name, &self.text);
-        change(&mut document);
-        let config = Config::read(&document);
-        let problems = document.finish();
-        let is_good = problems.iter().all(|problem| problem.severity != Severity::Error);
-        (is_good.then_some(config), problems)
-    }
+    Ok(File::new("the default configuration", &text))
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@ use std::error::Error;
 use std::fs;
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 use clap_complete::Shell;
 
-use crate::cli::Cli;
+use crate::cli::command_line;
 
 /// Where each shell looks for completions, below `/usr/share`.
 const COMPLETIONS: [(Shell, &str); 3] = [
@@ -31,11 +31,11 @@ pub struct GenerateOptions {
 pub fn generate(options: &GenerateOptions) -> Result<(), Box<dyn Error>> {
     let man = options.dir.join("man/man1");
     fs::create_dir_all(&man)?;
-    clap_mangen::generate_to(Cli::command(), man)?;
+    clap_mangen::generate_to(command_line(), man)?;
     for (shell, folder) in COMPLETIONS {
         let folder = options.dir.join(folder);
         fs::create_dir_all(&folder)?;
-        clap_complete::generate_to(shell, &mut Cli::command(), "smartswitch", folder)?;
+        clap_complete::generate_to(shell, &mut command_line(), "smartswitch", folder)?;
     }
     Ok(())
 }

@@ -11,9 +11,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use node_part::admin::say;
-use node_part::config::Severity;
+use node_part::config::{File, Severity};
 
-use crate::config::File;
+use crate::config::check_text;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -79,8 +79,7 @@ pub fn import(options: &ImportOptions) -> Result<(), Box<dyn Error>> {
 
 /// Returns the first error of a node's configuration, if it has one.
 fn first_error(toml: &str) -> Option<String> {
-    let file = File { name: "the converted configuration".to_owned(), text: toml.to_owned() };
-    let (_, problems) = file.read(|_| {});
+    let problems = check_text(&File::new("the converted configuration", toml));
     let error = problems.into_iter().find(|problem| problem.severity == Severity::Error)?;
     Some(format!("{}; {}", error.message, error.remedy))
 }

@@ -1,13 +1,16 @@
 //! The `smartswitch` program: the command line, the configuration file, the admin server, and the wiring of the parts.
 //!
-//! The parts do the work, and are crates of their own: `memcached-part`, `fabric-switch`, `naming-directory-part`. This crate makes
-//! them in [`run`], and otherwise knows them as [`node_part::Part`].
+//! The parts do the work, and are crates of their own. `parts` lists them; the rest of this crate knows them as [`node_part::Part`].
 //!
 //! | module | what it has |
 //! |---|---|
 //! | [`cli`] | the command line |
 //! | [`config`] | the configuration file |
-//! | [`run`] | makes the parts, runs them, drains them |
+//! | [`check`] | `smartswitch check` |
+//! | `parts` | the list of parts, and how each is made |
+//! | [`run`], `starter`, `upkeep` | open the parts, try again those that wait, run and drain them |
+//! | `certificates` | when the certificates of all parts end |
+//! | `service` | the user of the package's service |
 //! | [`status`] | state and metrics of all parts |
 //! | [`admin`] | health, metrics, status and a page over HTTP |
 //! | [`reload`] | a changed configuration for a running node |
@@ -19,15 +22,20 @@
 //! | [`top`] | `smartswitch top`: live rates in a terminal |
 
 pub mod admin;
+mod certificates;
+pub mod check;
 pub mod cli;
 pub mod config;
 pub mod generate;
 pub mod import;
-mod interests;
 pub mod journal;
+mod parts;
 pub mod pki;
 pub mod reload;
 pub mod run;
+mod service;
+mod starter;
 pub mod status;
 pub mod telemetry;
 pub mod top;
+mod upkeep;

@@ -131,6 +131,7 @@ fn node(options: &NodeOptions) -> Result<(), Box<dyn Error>> {
     };
     let written = facts(&files.certificate)?.swap_remove(0);
     let Files { ca, certificate, key } = &files;
+    [&options.dir, ca, certificate, key].into_iter().try_for_each(|path| crate::service::let_read(path))?;
     if options.json {
         let files = json!({ "ca": ca, "certificate": certificate, "key": key });
         say(format_args!("{}", json!({ "files": files, "certificate": in_json(&written) })));

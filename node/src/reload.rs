@@ -4,17 +4,26 @@
 //! request; other changes wait for a restart, and the report says so. A file with errors changes nothing.
 
 pub mod ask;
+pub(crate) mod socket;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use node_part::BoxError;
-use node_part::config::difference::{self, Change, TakesEffect};
-use node_part::config::{Document, Problem, Severity};
+use node_part::config::difference::{self, Change, TakesEffect, first_key};
+use node_part::config::{Document, File, Problem, Unreadable};
+use node_part::{BoxError, tls};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
-use crate::config::{File, Unreadable};
+use crate::admin::rights::Rights;
+use crate::certificates;
+use crate::config::{self, Config};
+use crate::starter::Starter;
 use crate::status::Registry;
+use crate::telemetry::Log;
+
+/// The keys of the node itself that a reload takes on.
+const OWN_KEYS: [&str; 2] = ["admin.token_file", "telemetry.log"];
 
 /// The outcome of a reload.
 #[derive(Debug, Deserialize, Serialize)]
@@ -30,7 +39,7 @@ pub struct Report {
 impl Report {
     /// Returns whether the file has no errors.
     pub fn is_good(&self) -> bool {
-        self.problems.iter().all(|problem| problem.severity != Severity::Error)
+        !config::has_errors(&self.problems)
     }
 }
 
@@ -46,85 +55,150 @@ pub enum ReloadError {
     Unreadable(#[from] Unreadable),
     #[error("{0}")]
     Part(BoxError),
+    #[error("the reload ended in a panic")]
+    Panicked,
 }
 
-/// Reloads the configuration of a running node.
-pub struct Reloader {
-    registry: Arc<Registry>,
-    file: Option<(PathBuf, Mutex<Texts>)>,
+/// Has the configuration in force, and gives it to the parts. Its methods block, and have to be called inside a tokio runtime.
+pub(crate) struct Reloader {
+    pub(crate) registry: Registry,
+    pub(crate) rights: Rights,
+    /// Changes with each reload.
+    pub(crate) reloaded: watch::Sender<()>,
+    log: Log,
+    path: Option<PathBuf>,
+    /// The configuration that the node was started with.
+    started: File,
+    /// Locked during a reload and while a part opens, so that no part misses a change.
+    current: Mutex<Current>,
 }
 
-/// Earlier texts of the file.
-struct Texts {
-    /// When the node was started.
-    started: String,
-    /// When it was last reloaded.
-    applied: String,
+struct Current {
+    file: File,
+    starter: Starter,
 }
 
 impl Reloader {
-    /// A reloader for the parts in `registry`. `file` is the configuration that the node was started with, if there is one.
-    pub fn new(file: Option<(PathBuf, File)>, registry: Arc<Registry>) -> Self {
-        let texts = |File { text, .. }: File| Mutex::new(Texts { started: text.clone(), applied: text });
-        Self { registry, file: file.map(|(path, file)| (path, texts(file))) }
+    /// `path` is where `file` was read, unless the node runs without one.
+    pub(crate) fn new(
+        path: Option<PathBuf>,
+        file: File,
+        starter: Starter,
+        registry: Registry,
+        log: Log,
+    ) -> Self {
+        let current = Mutex::new(Current { file: file.clone(), starter });
+        Self {
+            registry,
+            rights: Rights::default(),
+            reloaded: watch::Sender::default(),
+            log,
+            path,
+            started: file,
+            current,
+        }
     }
 
-    /// Reads the file again and, unless it is a `dry_run`, gives it to the parts. Blocks while they open listeners. Has to be called
-    /// inside a tokio runtime.
-    ///
-    /// # Errors
-    /// [`ReloadError`]. Parts before the one that failed have taken on the new configuration.
-    pub fn reload(&self, dry_run: bool) -> Result<Report, ReloadError> {
-        let (path, texts) = self.file.as_ref().ok_or(ReloadError::NoFile)?;
-        let file = File::open(path)?;
-        let (config, problems) = file.read(|_| {});
-        // One reload at a time.
-        let mut texts = texts.lock().unwrap_or_else(PoisonError::into_inner);
-        if config.is_none() {
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens the parts for the first time.
+    pub(crate) fn start(&self) -> Result<(), BoxError> {
+        self.read_files(&self.started);
+        self.current().starter.start(&self.started, &self.registry)
+    }
+
+    /// Tries again to open the parts that wait.
+    pub(crate) fn retry(&self) {
+        let Current { file, starter } = &mut *self.current();
+        starter.retry(file, &self.registry);
+    }
+
+    /// Reads the certificates and the token of the configuration in force again.
+    pub(crate) fn renew(&self) {
+        self.read_files(&self.current().file);
+    }
+
+    fn read_files(&self, file: &File) {
+        let document = file.document();
+        self.rights.read_token(Config::read(&document).admin.token_file.as_deref());
+        for error in tls::renew_all() {
+            tracing::warn!(%error, "a certificate stays as it was");
+        }
+        let certificates = certificates::read(&document);
+        *self.registry.certificates() = certificates;
+    }
+
+    /// Reads the file again and, unless it is a `dry_run`, gives it to the parts. If one of them fails, those before it have taken on
+    /// the new configuration.
+    pub(crate) async fn reload(self: Arc<Self>, dry_run: bool) -> Result<Report, ReloadError> {
+        tokio::task::spawn_blocking(move || self.reload_now(dry_run))
+            .await
+            .map_err(|_| ReloadError::Panicked)?
+    }
+
+    fn reload_now(&self, dry_run: bool) -> Result<Report, ReloadError> {
+        let mut current = self.current();
+        let mut file = File::open(self.path.as_ref().ok_or(ReloadError::NoFile)?)?;
+        file.options.clone_from(&self.started.options);
+        let problems = config::check(&file);
+        if config::has_errors(&problems) {
             return Ok(Report { applied: false, changes: Vec::new(), problems });
         }
-        let document = Document::parse(&file.name, &file.text);
-        let changes = self.changes(&texts, &document, &file.text);
+        let document = file.document();
+        let changes = self.changes(&current, &document);
         if !dry_run {
-            for part in self.registry.parts() {
-                part.reload(&document).map_err(ReloadError::Part)?;
+            self.registry
+                .parts()
+                .iter()
+                .try_for_each(|part| part.reload(&document))
+                .map_err(ReloadError::Part)?;
+            self.read_files(&file);
+            if changes.iter().any(|change| change.path == "telemetry.log") {
+                self.log.set(&Config::read(&document).telemetry.log);
             }
-            texts.applied = file.text;
+            current.file = file.clone();
+            current.starter.retry(&file, &self.registry);
+            self.reloaded.send_replace(());
             changes.iter().for_each(|change| tracing::info!("{change}"));
             tracing::info!(changes = changes.len(), "the configuration is reloaded");
         }
         Ok(Report { applied: !dry_run, changes, problems })
     }
 
-    fn changes(&self, texts: &Texts, document: &Document<'_>, text: &str) -> Vec<Change> {
-        let effect = |path: &str| match self.registry.parts().iter().any(|part| part.reloads(path, document))
-        {
-            true => TakesEffect::Reload,
-            false => TakesEffect::Restart,
+    fn changes(&self, Current { file, starter }: &Current, new: &Document<'_>) -> Vec<Change> {
+        let parts = self.registry.parts();
+        let effect = |path: &str| {
+            let is_taken = OWN_KEYS.contains(&path)
+                || starter.waits(&first_key(path))
+                || parts.iter().any(|part| part.reloads(path, new));
+            if is_taken { TakesEffect::Reload } else { TakesEffect::Restart }
         };
-        let since = |before: &str, wanted: TakesEffect| {
-            // Both texts were read as configurations: they are TOML.
-            let mut changes = difference::between(before, text, effect).unwrap_or_default();
-            changes.retain(|change| change.takes_effect == wanted);
-            changes
+        let since = |before: &File, wanted: TakesEffect| {
+            // Both were read as configurations: they are TOML.
+            let changes = difference::between(&before.document(), new, effect).unwrap_or_default();
+            changes.into_iter().filter(move |change| change.takes_effect == wanted)
         };
-        let mut changes = since(&texts.applied, TakesEffect::Reload);
-        changes.extend(since(&texts.started, TakesEffect::Restart));
-        changes
+        let mut waiting: Vec<Change> = since(&self.started, TakesEffect::Restart).collect();
+        for (section, started) in starter.late() {
+            let is_in_section = |change: &Change| first_key(&change.path) == *section;
+            waiting.retain(|change| !is_in_section(change));
+            waiting.extend(since(started, TakesEffect::Restart).filter(is_in_section));
+        }
+        since(file, TakesEffect::Reload).chain(waiting).collect()
     }
 
     /// Reloads and writes the outcome to the log, as SIGHUP asks for.
-    pub async fn log_reload(self: &Arc<Self>) {
-        let reloader = Arc::clone(self);
-        match tokio::task::spawn_blocking(move || reloader.reload(false)).await {
-            Ok(Ok(report)) => {
+    pub(crate) async fn log_reload(self: Arc<Self>) {
+        match self.reload(false).await {
+            Ok(report) => {
                 report.problems.iter().for_each(|problem| tracing::warn!("{problem}"));
                 if !report.applied {
                     tracing::error!("the configuration has errors; the node goes on with the one it has");
                 }
             }
-            Ok(Err(error)) => tracing::error!(%error, "the configuration is not reloaded"),
-            Err(_) => tracing::error!("the reload ended in a panic"),
+            Err(error) => tracing::error!(%error, "the configuration is not reloaded"),
         }
     }
 }

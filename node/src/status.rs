@@ -1,18 +1,55 @@
 //! The state of the node and all its parts.
 
-use std::sync::Arc;
+pub mod ask;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use axum::Router;
 use node_part::Part;
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 use serde::{Deserialize, Serialize};
 
-/// The running parts, for the admin server.
-pub struct Registry {
+use crate::certificates::Certificate;
+
+/// The parts of the running node, for the admin server.
+pub(crate) struct Registry {
     name: String,
     started: Instant,
-    parts: Vec<Arc<dyn Part>>,
+    entries: Mutex<Vec<Entry>>,
+    certificates: Mutex<Vec<Certificate>>,
+}
+
+#[derive(Clone)]
+struct Entry {
+    name: &'static str,
+    /// `None` while the part cannot be opened.
+    part: Option<Arc<dyn Part>>,
+    routes: Router,
+    troubles: Vec<String>,
+}
+
+/// A part, as `/api/status` has it under `parts`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PartStatus {
+    /// The part's name, such as `kafka`.
+    pub name: String,
+    /// Whether the part has started.
+    pub runs: bool,
+    /// What the part serves, and where.
+    pub serves: Vec<String>,
+    /// What the part waits for.
+    pub troubles: Vec<String>,
+}
+
+impl PartStatus {
+    /// Describes the part for people: one line, and one more for each trouble.
+    pub fn lines(&self) -> Vec<String> {
+        let state = if self.runs { self.serves.join(", ") } else { "not started".to_owned() };
+        let troubles = self.troubles.iter().map(|trouble| format!("  WAITS: {trouble}"));
+        std::iter::once(format!("{}: {state}", self.name)).chain(troubles).collect()
+    }
 }
 
 /// The node itself, as `/api/status` has it under `node`.
@@ -27,18 +64,79 @@ pub struct NodeStatus {
 }
 
 impl Registry {
-    /// A registry of `parts`. `name` is the node's.
-    pub fn new(name: impl Into<String>, started: Instant, parts: Vec<Arc<dyn Part>>) -> Self {
-        Self { name: name.into(), started, parts }
+    /// A registry without parts. `name` is the node's.
+    pub(crate) fn new(name: String, started: Instant) -> Self {
+        Self { name, started, entries: Mutex::default(), certificates: Mutex::default() }
     }
 
-    /// Returns the parts in the order of their start.
-    pub fn parts(&self) -> &[Arc<dyn Part>] {
-        &self.parts
+    fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the certificates that are in use.
+    pub(crate) fn certificates(&self) -> MutexGuard<'_, Vec<Certificate>> {
+        self.certificates.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, name: &'static str, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut entries = self.entries();
+        let index = entries.iter().position(|entry| entry.name == name).unwrap_or_else(|| {
+            entries.push(Entry { name, part: None, routes: Router::new(), troubles: Vec::new() });
+            entries.len() - 1
+        });
+        change(&mut entries[index])
+    }
+
+    /// Notes a part that was opened.
+    pub(crate) fn add(&self, name: &'static str, part: &Arc<dyn Part>) {
+        let routes = Arc::clone(part).routes();
+        self.change(name, |entry| (entry.part, entry.routes) = (Some(Arc::clone(part)), routes));
+    }
+
+    /// Forgets a part that the configuration does not have.
+    pub(crate) fn remove(&self, name: &str) {
+        self.entries().retain(|entry| entry.name != name);
+    }
+
+    /// Notes the troubles of a part, and logs the new ones. Returns whether the last one has just ended.
+    pub(crate) fn set_troubles(&self, part: &'static str, troubles: Vec<String>) -> bool {
+        let before = self.change(part, |entry| std::mem::replace(&mut entry.troubles, troubles.clone()));
+        for trouble in troubles.iter().filter(|trouble| !before.contains(trouble)) {
+            tracing::warn!(part, "a part waits, and tries again: {trouble}");
+        }
+        let has_recovered = troubles.is_empty() && !before.is_empty();
+        if has_recovered {
+            tracing::info!(part, "a part waits no more");
+        }
+        has_recovered
+    }
+
+    /// Returns the parts that were opened.
+    pub(crate) fn parts(&self) -> Vec<Arc<dyn Part>> {
+        self.entries().iter().filter_map(|entry| entry.part.clone()).collect()
+    }
+
+    /// Returns the routes of all parts that were opened.
+    pub(crate) fn routes(&self) -> Router {
+        self.entries().iter().map(|entry| entry.routes.clone()).fold(Router::new(), Router::merge)
+    }
+
+    /// Describes the parts that serve something or wait for something.
+    pub(crate) fn describe(&self) -> Vec<PartStatus> {
+        let entries = self.entries().clone();
+        let describe = |Entry { name, part, troubles, .. }: Entry| {
+            let serves = part.iter().flat_map(|part| part.serves()).collect();
+            PartStatus { name: name.to_owned(), runs: part.is_some(), serves, troubles }
+        };
+        entries
+            .into_iter()
+            .map(describe)
+            .filter(|part| !part.serves.is_empty() || !part.troubles.is_empty())
+            .collect()
     }
 
     /// Returns the state of everything.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let mut status = Status::default();
         let node = NodeStatus {
             name: self.name.clone(),
@@ -46,19 +144,27 @@ impl Registry {
             uptime_seconds: self.started.elapsed().as_secs_f64(),
         };
         status.set("node", &node);
-        self.parts.iter().for_each(|part| part.status(&mut status));
+        status.set("parts", &self.describe());
+        self.parts().iter().for_each(|part| part.status(&mut status));
         status
     }
 
     /// Returns all counters and gauges.
-    pub fn metrics(&self) -> Metrics {
+    pub(crate) fn metrics(&self) -> Metrics {
         let mut metrics = Metrics::default();
         let labels = [("node", self.name.as_str()), ("version", env!("CARGO_PKG_VERSION"))];
         let help = "Always 1; its labels name the node and the version.";
         metrics.gauge("smartswitch_info", help, &labels, 1.0);
         let uptime = self.started.elapsed().as_secs_f64();
         metrics.gauge("smartswitch_uptime_seconds", "Seconds since the node started.", &[], uptime);
-        self.parts.iter().for_each(|part| part.metrics(&mut metrics));
+        for PartStatus { name, runs, troubles, .. } in self.describe() {
+            let labels = [("part", name.as_str())];
+            metrics.gauge("smartswitch_part_runs", "1 if the part has started.", &labels, f64::from(runs));
+            let help = "Things that the part waits for; `smartswitch status` names them.";
+            metrics.gauge("smartswitch_part_troubles", help, &labels, troubles.len() as f64);
+        }
+        self.certificates().iter().for_each(|certificate| certificate.collect(&mut metrics));
+        self.parts().iter().for_each(|part| part.metrics(&mut metrics));
         metrics
     }
 }

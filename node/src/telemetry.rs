@@ -1,7 +1,7 @@
 //! The log, and traces of a sample of requests for an OpenTelemetry collector.
 //!
 //! The log goes to standard error from the first line on. Where traces go only the configuration says, which is read
-//! later: the place for them is there from the beginning, and empty until [`Telemetry::export`] fills it.
+//! later: the place for them is there from the beginning, and empty until [`Telemetry::configure`] fills it.
 //!
 //! Spans are made of requests that came over kernel sockets, one of `1 / sample`; the packet path counts and makes none.
 //! Spans of pools are made after the request, by [`Spans`](memcached_part::proxy::Spans). Reads of files have spans on all nodes that
@@ -10,6 +10,8 @@
 //! request waits for a trace.
 
 use std::io::{self, IsTerminal};
+use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_part::sampling::TRACE;
@@ -19,7 +21,7 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
 use tracing_opentelemetry::OpenTelemetryLayer;
-use tracing_subscriber::filter::{FilterExt as _, filter_fn};
+use tracing_subscriber::filter::{FilterExt as _, LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -33,8 +35,69 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 type Traces = Option<OpenTelemetryLayer<Registry, SdkTracer>>;
 
-/// Where traces go. Dropping it sends what is left.
+/// What is logged: a level, or filters such as `info,node=debug`.
+#[derive(Clone, Debug)]
+pub struct Filter(String);
+
+impl Default for Filter {
+    fn default() -> Self {
+        Self("info".to_owned())
+    }
+}
+
+impl FromStr for Filter {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // `EnvFilter` takes a misspelled level for the name of a module, and then logs nothing.
+        let is_module = |word: &str| word == env!("CARGO_CRATE_NAME") || word.contains(['=', '_', ':', '[']);
+        if let Some(word) =
+            text.split(',').find(|word| !is_module(word) && word.parse::<LevelFilter>().is_err())
+        {
+            return Err(format!("`{word}` is no log level: there are error, warn, info, debug and trace"));
+        }
+        EnvFilter::try_new(text).map_err(|error| format!("`{text}` is no log filter: {error}"))?;
+        Ok(Self(text.to_owned()))
+    }
+}
+
+/// The form of the log's lines.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Format {
+    /// For people, and for the journal.
+    #[default]
+    Text,
+    /// One JSON object on each line.
+    Json,
+}
+
+impl FromStr for Format {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "text" => Ok(Self::Text),
+            "json" => Ok(Self::Json),
+            _ => Err(format!("`{text}` is no log format: there are text and json")),
+        }
+    }
+}
+
+/// Changes what is logged.
+#[derive(Clone)]
+pub(crate) struct Log(Arc<dyn Fn(EnvFilter) + Send + Sync>);
+
+impl Log {
+    pub(crate) fn set(&self, filter: &Filter) {
+        self.0(EnvFilter::new(&filter.0));
+    }
+}
+
+/// The log, and where traces go. Dropping it sends what is left.
 pub struct Telemetry {
+    log: Log,
+    /// Whether the command line or the environment has said what is logged. That overrides the configuration at the start.
+    has_filter: bool,
     traces: reload::Handle<Traces, Registry>,
     provider: Option<SdkTracerProvider>,
 }
@@ -49,31 +112,43 @@ pub struct ExportError {
 
 impl Telemetry {
     /// Starts the log, with `filter` for what it shows.
-    pub fn start(filter: EnvFilter) -> Self {
+    pub fn start(filter: Option<Filter>, format: Format) -> Self {
+        let has_filter = filter.is_some();
+        let (filter, level) = reload::Layer::new(EnvFilter::new(filter.unwrap_or_default().0));
         let (traces, handle) = reload::Layer::new(Traces::None);
         let log = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
-        let log = match journal::is_journal() {
-            true => log.event_format(journal::Journal::default()).boxed(),
-            false => log.boxed(),
+        let log = match format {
+            Format::Json => log.json().flatten_event(true).boxed(),
+            Format::Text if journal::is_journal() => log.event_format(journal::Journal::default()).boxed(),
+            Format::Text => log.boxed(),
         };
         // One filter of two conditions. Two nested filters would make a span of each packet of QUIC, and show none.
         let log = log.with_filter(filter.and(filter_fn(|metadata| metadata.target() != TRACE)));
         // The filter stands outside: one inside what is reloaded would not be known to the registry.
         let traces = traces.with_filter(filter_fn(|metadata| metadata.target() == TRACE));
         tracing_subscriber::registry().with(traces).with(log).init();
-        Self { traces: handle, provider: None }
+        // The subscriber lives as long as the process.
+        let log = Log(Arc::new(move |filter| _ = level.reload(filter)));
+        Self { log, has_filter, traces: handle, provider: None }
     }
 
-    /// Sends spans to a collector from now on: those of [`TRACE`], and what the tracer that is returned makes. `None` if there
+    pub(crate) fn log(&self) -> Log {
+        self.log.clone()
+    }
+
+    /// Sets what is logged, and sends spans to a collector from now on: those of [`TRACE`], and what the tracer that is returned makes. `None` if there
     /// is no collector.
     ///
     /// # Errors
     /// If the exporter cannot be made; whether the collector is there is not tried.
-    pub fn export(
+    pub fn configure(
         &mut self,
         config: &config::Telemetry,
         node: &str,
     ) -> Result<Option<SdkTracer>, ExportError> {
+        if !self.has_filter {
+            self.log.set(&config.log);
+        }
         let Some(collector) = &config.otlp else { return Ok(None) };
         let error = |reason: String| ExportError { collector: collector.clone(), reason };
         let exporter = SpanExporter::builder()

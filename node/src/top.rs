@@ -1,6 +1,7 @@
 //! `smartswitch top`: the live rates of a running node, from its status.
 
 mod latency;
+mod parts;
 mod rates;
 mod scroll;
 mod view;
@@ -17,7 +18,7 @@ use node_part::admin::{Admin, say};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::TopOptions;
-use crate::status::NodeStatus;
+use crate::status::{NodeStatus, PartStatus};
 use rates::Rates;
 use scroll::Scroll;
 
@@ -26,6 +27,7 @@ use scroll::Scroll;
 #[serde(default)]
 struct Status {
     node: NodeStatus,
+    parts: Vec<PartStatus>,
     workers: Vec<WorkerStatus>,
     ports: Vec<PortStatus>,
     stations: u64,

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use socket2::{Domain, Socket, Type};
-use support::{DEADLINE, Node, SMARTSWITCH, connect};
+use support::{DEADLINE, Node, SMARTSWITCH, connect, said, write_config};
 
 /// Status and body of the answer to a request with these lines.
 fn ask(node: &Node, lines: &[&str]) -> (u16, String) {
@@ -76,4 +76,38 @@ fn an_address_off_the_allowlist_is_closed_before_it_asks() {
     stranger.set_read_timeout(Some(DEADLINE)).unwrap();
     assert_eq!(stranger.read(&mut [0; 16]).unwrap(), 0);
     assert_eq!(node.metric("smartswitch_http_refused_clients_total"), 1.0);
+}
+
+#[test]
+fn root_and_the_token_change_the_node_and_other_users_only_read() {
+    let (old, new) = ("0123456789abcdef", "fedcba9876543210");
+    let file = write_config("token", &format!("{old}\n"));
+    let node = Node::start_configured("rights", &format!("token_file = {file:?}"), "");
+    let ask_as = |user: &str, request: &str, header: &str| {
+        let (method, path) = request.split_once(' ').unwrap();
+        let mut curl = Command::new("setpriv");
+        curl.args([
+            "--reuid",
+            user,
+            "curl",
+            "-qso",
+            "/dev/null",
+            "-w",
+            "%{http_code}",
+            "-H",
+            "x-smartswitch: 1",
+        ]);
+        said(curl.args(["-X", method, "-H", header, &format!("http://{}{path}", node.admin)]), 0)
+    };
+    let reload_with =
+        |token: &str| ask_as("nobody", "POST /api/reload", &format!("authorization: Bearer {token}"));
+    assert_eq!(ask_as("nobody", "GET /metrics", "a: b"), "200");
+    assert_eq!(ask_as("nobody", "POST /api/directory/split?prefix=/a", "a: b"), "401");
+    assert_eq!(ask_as("root", "POST /api/reload", "x-forwarded-for: 10.0.0.1"), "401");
+    assert_eq!([old, new, ""].map(reload_with), ["200", "401", "401"]);
+    std::fs::write(&file, new).unwrap();
+    said(&mut node.command("reload"), 0);
+    assert_eq!([old, new].map(reload_with), ["401", "200"]);
+    std::fs::write(&file, "short").unwrap();
+    assert!(said(&mut node.command("reload"), 1).contains("at least 16"));
 }

@@ -94,7 +94,7 @@ async fn a_reload_takes_on_what_is_in_the_files_unless_it_is_of_no_use() {
     // What is half there changes nothing.
     std::fs::write(place.join("node.crt"), "-----BEGIN CERTIFICATE-----\n").unwrap();
     let output = reload(&node);
-    let message = String::from_utf8_lossy(&output.stderr).into_owned();
+    let message = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(!output.status.success() && message.contains("node.crt"), "{message}");
     connect(&old, address).await.unwrap();
 

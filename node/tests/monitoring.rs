@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod support;
+mod troubles;
 
 use std::collections::BTreeSet;
 use std::path::Path;

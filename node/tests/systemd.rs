@@ -4,11 +4,14 @@
 mod support;
 
 use std::fs::File;
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
 use std::os::linux::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
+use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
-use support::{DEADLINE, Node, fresh_directory};
+use support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, write_config};
 
 #[test]
 fn systemd_learns_when_the_node_serves_and_when_it_stops() {
@@ -38,4 +41,35 @@ fn systemd_learns_when_the_node_serves_and_when_it_stops() {
     // Lines for the journal have a priority and no time.
     let log = std::fs::read_to_string(path).unwrap();
     assert!(log.lines().any(|line| line.starts_with("<6> INFO node::run: stopped")), "{log}");
+}
+
+#[test]
+fn a_start_that_fails_has_systemd_close_the_sockets() {
+    let notify = fresh_directory().join("notify");
+    let systemd = UnixDatagram::bind(&notify).unwrap();
+    let kept = File::from(OwnedFd::from(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let name = kept.metadata().unwrap().st_ino();
+    let mut start = Command::new("sh");
+    start.args([
+        "-c",
+        "export LISTEN_PID=$$ LISTEN_FDS=1; exec \"$0\" --config /nonexistent 3<&0",
+        SMARTSWITCH,
+    ]);
+    said(start.env("NOTIFY_SOCKET", notify).stdin(kept), 1);
+    systemd.set_nonblocking(true).unwrap();
+    let mut message = [0; 1024];
+    let length = systemd.recv(&mut message).unwrap();
+    assert_eq!(String::from_utf8_lossy(&message[..length]), format!("FDSTOREREMOVE=1\nFDNAME={name}"));
+}
+
+#[test]
+fn a_reload_of_the_service_tells_its_outcome_without_the_admin_server() {
+    let text = "[admin]\nlisten = \"127.0.0.1:0\"\nallow = []\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
+    let (folder, file) = (fresh_directory(), write_config("service", text));
+    let environment = format!("export RUNTIME_DIRECTORY={}", folder.display());
+    let node = Node::start_after(&environment, &["--config", file.to_str().unwrap()], Stdio::inherit());
+    let reload = |code| said(node.command("reload").arg("--socket").arg(folder.join("reload.sock")), code);
+    reload(0);
+    std::fs::write(&file, format!("{text}memroy = 1\n")).unwrap();
+    assert!(reload(1).contains("did you mean `memory`?"));
 }

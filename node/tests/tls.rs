@@ -378,3 +378,19 @@ fn files_that_cannot_be_used_are_named_with_a_remedy() {
     let message = fails("tls-mismatch", &one.certificate, &other.key);
     assert!(message.contains("cannot use") && message.contains("openssl pkey"), "{message}");
 }
+
+#[test]
+fn a_reload_renews_the_certificates_of_the_built_in_server_and_the_admin_server() {
+    let (before, after) = (Authority::new("own-before"), Authority::new("own-after"));
+    let (identity, renewed) = (before.sign("127.0.0.1"), after.sign("127.0.0.1"));
+    let node =
+        Node::start_beside("tls-own", "", &format!("[embedded.tls]\n{0}[admin.tls]\n{0}", identity.keys()));
+    std::fs::copy(&renewed.certificate, &identity.certificate).unwrap();
+    std::fs::copy(&renewed.key, &identity.key).unwrap();
+    for (trusted, code) in [(&after, 1), (&before, 0), (&before, 1), (&after, 0)] {
+        let mut reload = Command::new(support::SMARTSWITCH);
+        reload.args(["reload", "--admin", &format!("https://{}", node.admin)]);
+        support::said(reload.env("SSL_CERT_FILE", &trusted.ca), code);
+    }
+    assert_eq!(ask(&mut dial(node.memcached, &after.client(&TLS13, None)), b"mn\r\n", 4), b"MN\r\n");
+}

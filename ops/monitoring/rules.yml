@@ -10,6 +10,14 @@ groups:
           summary: "Node {{ $labels.instance }} does not answer."
           action: "Run `systemctl status smartswitch` on the host. If its disk is lost, run replace.yml."
 
+      - alert: SmartSwitchPartWaits
+        expr: smartswitch_part_troubles > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The part {{ $labels.part }} of node {{ $labels.instance }} cannot do all of its work."
+          action: "`smartswitch status` on the host says what it waits for. It goes on by itself once that is mended."
+
       - alert: SmartSwitchShardWithoutLeader
         expr: max by (shard) (smartswitch_directory_has_leader) == 0
         for: 1m
@@ -47,6 +55,13 @@ groups:
         annotations:
           summary: "The certificate of node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           action: "Run site.yml. It renews certificates, and no node restarts."
+
+      - alert: SmartSwitchCertificateFileExpires
+        expr: smartswitch_certificate_expires_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.file }} of [{{ $labels.section }}] on node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          action: "Renew it, and run `systemctl reload smartswitch`."
 
       - alert: SmartSwitchVersionsDiffer
         expr: count(count by (version) (smartswitch_info)) > 1

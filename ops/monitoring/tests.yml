@@ -10,6 +10,8 @@ tests:
       - {series: 'up{job="smartswitch",instance="c"}', values: "1x90"}
       - {series: 'smartswitch_directory_has_leader{instance="a",shard="1"}', values: "1x90"}
       - {series: 'smartswitch_directory_voters{instance="a",shard="1"}', values: "3x90"}
+      - {series: 'smartswitch_part_troubles{instance="a",part="hdfs"}', values: "0x90"}
+      - {series: 'smartswitch_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
       - {series: 'smartswitch_directory_waits{instance="a"}', values: "0x90"}
       - {series: 'smartswitch_info{instance="a",version="1"}', values: "1x90"}
       - {series: 'smartswitch_fabric_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
@@ -19,6 +21,8 @@ tests:
       - {eval_time: 80m, alertname: SmartSwitchShardWithoutLeader}
       - {eval_time: 80m, alertname: SmartSwitchShardWithFewCopies}
       - {eval_time: 80m, alertname: SmartSwitchNodeWaits}
+      - {eval_time: 80m, alertname: SmartSwitchPartWaits}
+      - {eval_time: 80m, alertname: SmartSwitchCertificateFileExpires}
       - {eval_time: 80m, alertname: SmartSwitchCertificateExpires}
       - {eval_time: 80m, alertname: SmartSwitchVersionsDiffer}
       - {eval_time: 80m, alertname: SmartSwitchServerDown}
@@ -31,6 +35,8 @@ tests:
       - {series: 'up{job="smartswitch",instance="c"}', values: "1x90"}
       - {series: 'smartswitch_directory_has_leader{instance="b",shard="1"}', values: "0x90"}
       - {series: 'smartswitch_directory_voters{instance="b",shard="1"}', values: "2x90"}
+      - {series: 'smartswitch_part_troubles{instance="b",part="hdfs"}', values: "1x90"}
+      - {series: 'smartswitch_certificate_expires_seconds{instance="b"}', values: "91200x90"}
       - {series: 'smartswitch_directory_waits{instance="b"}', values: "1x90"}
       - {series: 'smartswitch_directory_lives_failed_total{instance="b"}', values: "0+1x90"}
       - {series: 'smartswitch_info{instance="b",version="1"}', values: "1x90"}
@@ -48,6 +54,8 @@ tests:
           - {labels: '{alertname="SmartSwitchShardWithoutLeader"}', value: 1}
           - {labels: '{alertname="SmartSwitchShardWithFewCopies"}', value: 1}
           - {labels: '{alertname="SmartSwitchNodeWaits"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPartWaits"}', value: 1}
+          - {labels: '{alertname="SmartSwitchCertificateFileExpires"}', value: 1}
           - {labels: '{alertname="SmartSwitchDirectoryWritesFail"}', value: 1}
           - {labels: '{alertname="SmartSwitchCertificateExpires"}', value: 1}
           - {labels: '{alertname="SmartSwitchVersionsDiffer"}', value: 1}

@@ -22,13 +22,13 @@ fn a_founder_that_lost_its_disk_is_refused_and_what_it_acknowledged_is_kept() {
     fleet.start(3);
     let said = fleet.start_refused(2);
     assert!(said.contains("its disk was lost or emptied"), "{said}");
-    let remedy = format!("add-node NEW --replace {}", id(2));
-    assert!(said.contains(&remedy), "{said}");
+    let remedy = "add-node NEW --replace OLD";
+    assert!(said.contains(remedy), "{said}");
 
     fleet.start(1);
     load.goes_on("those that have their disks");
     let said = fleet.start_refused(2);
-    assert!(said.contains(&remedy), "also while a majority serves: {said}");
+    assert!(said.contains(remedy), "also while a majority serves: {said}");
 
     fleet.join(4, &[1, 3]);
     fleet.registered(1, 4);

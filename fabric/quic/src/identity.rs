@@ -47,6 +47,8 @@ pub enum IdentityError {
     Empty { path: PathBuf, wanted: &'static str },
     #[error("cannot use {}: {reason}; `smartswitch pki show FILE` says what is in a certificate", path.display())]
     Unfit { path: PathBuf, reason: String },
+    #[error("the certificate in {} expired at {}; renew it: `smartswitch pki node DIR --id {node} --renew`", path.display(), crate::pki::date(*at))]
+    Expired { path: PathBuf, node: NodeId, at: SystemTime },
     #[error("the certificate in {} is no node's: {reason}", path.display())]
     NoNode { path: PathBuf, reason: NoNode },
     #[error("the certificate in {} is for node {found}, but this is node {own}", path.display())]
@@ -82,8 +84,11 @@ impl Identity {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let verifier = verifier.build().map_err(|error| unfit(ca, error))?;
         let checked = verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
-        checked.map_err(|error| unfit(certificate, error))?;
         let expires = expiry(&chain).map_err(|error| unfit(certificate, error))?;
+        if expires < SystemTime::now() {
+            return Err(IdentityError::Expired { path: certificate.clone(), node, at: expires });
+        }
+        checked.map_err(|error| unfit(certificate, error))?;
 
         let secret = hmac::Key::new(hmac::HMAC_SHA256, secret_key.secret_der());
         let server = server(Arc::clone(&verifier), chain.clone(), secret_key.clone_key());

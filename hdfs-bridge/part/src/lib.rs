@@ -172,6 +172,11 @@ impl Part for HdfsPart {
         self.collect(metrics);
     }
 
+    fn troubles(&self) -> Vec<String> {
+        let away = listen::none_accepts(self.config.namenodes.iter().map(|namenode| &*namenode.address));
+        Vec::from_iter(away.map(|why| format!("no NameNode answers: {why}; check `namenodes` in [hdfs]")))
+    }
+
     fn routes(self: Arc<Self>) -> Router {
         prefetch::routes(self)
     }

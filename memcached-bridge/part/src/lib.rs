@@ -62,8 +62,6 @@ pub struct Memcached {
     path: Option<Arc<PathPools>>,
     neighbours: Arc<Neighbours>,
     discovery: Discovery,
-    /// How other nodes are reached, until the part runs.
-    fabric: Mutex<Option<(Arc<Directory>, Channels)>>,
 }
 
 impl Memcached {
@@ -84,26 +82,18 @@ impl Memcached {
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
         let neighbours = Arc::new(Neighbours::new(clock));
         let shared = Shared { clock, tracking: &tracking, returned: &neighbours.returned() };
-        let proxies = Proxies::start(&config, shared, spans, draining)?.map(Arc::new);
-        neighbours.add(proxies.iter().flat_map(|proxies| proxies.tracking()).chain(tracking));
         let opened = match config.embedded.clone().zip(embedded) {
             Some((embedded, backing)) => Some(Opened::open(embedded, backing, clock, sampling).await?),
             None => None,
         };
+        // The last step that can fail, because its threads serve at once.
+        let proxies = Proxies::start(&config, shared, spans, draining)?.map(Arc::new);
+        neighbours.add(proxies.iter().flat_map(|proxies| proxies.tracking()).chain(tracking));
         let embedded = opened.as_ref().map(Opened::shared);
         let discovery = Discovery::new();
         discovery.follow(&config);
-        let (config, opened, fabric) = (Mutex::new(config), Mutex::new(opened), Mutex::default());
-        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery, fabric })
-    }
-
-    /// Lets the built-in server answer requests. To be called when nothing else can keep the node from starting: the items on its disk are
-    /// those of the last run only until then.
-    ///
-    /// # Errors
-    /// If the disk cannot be used.
-    pub fn begin(&self) -> Result<(), BoxError> {
-        Ok(self.embedded.iter().try_for_each(|embedded| embedded.begin())?)
+        let (config, opened) = (Mutex::new(config), Mutex::new(opened));
+        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery })
     }
 
     /// Returns the state of each pool, however it is served.
@@ -115,8 +105,9 @@ impl Memcached {
     }
 
     /// Lets the node agree with the others of `directory` on what they cache. Without this, pools that other nodes may serve are not cached.
-    pub fn join(&self, directory: Arc<Directory>, channels: Channels) {
-        *self.fabric.lock().unwrap_or_else(PoisonError::into_inner) = Some((directory, channels));
+    /// Never ends, because writes may wait for other nodes until the last client has gone.
+    pub async fn join(&self, directory: Arc<Directory>, channels: Channels) {
+        Arc::clone(&self.neighbours).keep(directory, channels).await;
     }
 }
 
@@ -207,12 +198,8 @@ impl Part for Memcached {
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
         async move {
             let mut tasks = JoinSet::new();
-            // It ends with the runtime, because writes may wait for other nodes until the last client has gone.
-            if let Some((directory, channels)) =
-                self.fabric.lock().unwrap_or_else(PoisonError::into_inner).take()
-            {
-                tokio::spawn(Arc::clone(&self.neighbours).keep(directory, channels));
-            }
+            // Not earlier: a start that fails leaves the items on disk to the next one.
+            self.embedded.iter().try_for_each(|embedded| embedded.begin())?;
             if let Some(opened) = self.opened.lock().unwrap_or_else(PoisonError::into_inner).take() {
                 tasks.spawn(opened.serve(draining.clone(), GRACE));
             }

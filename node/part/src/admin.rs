@@ -4,12 +4,14 @@ use std::error::Error;
 use std::io::{BufRead, BufReader, Read, Write as _};
 use std::time::Duration;
 
+use reqwest::blocking::{Client, Response};
+use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
-use ureq::Body;
-use ureq::http::Response;
 
 /// Header that every request has that changes something. Pages of other sites cannot send it.
 pub const CHANGE_HEADER: &str = "x-smartswitch";
+/// The environment variable with the token that allows changes.
+pub const TOKEN_VARIABLE: &str = "SMARTSWITCH_TOKEN";
 /// How long a node may take to answer a question.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change may take: a new member of the directory has to catch up first.
@@ -41,8 +43,7 @@ impl Admin {
         path: &str,
         query: &[(&str, String)],
     ) -> Result<T, Box<dyn Error>> {
-        let request = agent(Some(TIMEOUT)).get(format!("{}{path}", self.url)).query_pairs(pairs(query));
-        json(self.answer(path, request.call())?)
+        json(self.ask(Method::GET, path, query, Some(TIMEOUT))?)
     }
 
     /// Asks for a change, and returns the answer.
@@ -54,9 +55,7 @@ impl Admin {
         path: &str,
         query: &[(&str, String)],
     ) -> Result<T, Box<dyn Error>> {
-        let request =
-            agent(Some(CHANGE_TIMEOUT)).post(format!("{}{path}", self.url)).query_pairs(pairs(query));
-        json(self.answer(path, request.header(CHANGE_HEADER, "1").send_empty())?)
+        json(self.ask(Method::POST, path, query, Some(CHANGE_TIMEOUT))?)
     }
 
     /// Gets `path` as bytes, without a deadline.
@@ -64,8 +63,7 @@ impl Admin {
     /// # Errors
     /// As [`get`](Self::get).
     pub fn open(&self, path: &str, query: &[(&str, String)]) -> Result<impl Read, Box<dyn Error>> {
-        let request = agent(None).get(format!("{}{path}", self.url)).query_pairs(pairs(query));
-        Ok(self.answer(path, request.call())?.into_body().into_reader())
+        self.ask(Method::GET, path, query, None)
     }
 
     /// Gets `path` line by line, until the node ends the answer.
@@ -96,37 +94,47 @@ impl Admin {
         query: &[(&str, String)],
         mut take: impl FnMut(&str) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
-        let request = agent(None).post(format!("{}{path}", self.url)).query_pairs(pairs(query));
-        let answer = self.answer(path, request.header(CHANGE_HEADER, "1").send_empty())?;
-        BufReader::new(answer.into_body().into_reader()).lines().try_for_each(|line| take(&line?))
+        BufReader::new(self.ask(Method::POST, path, query, None)?).lines().try_for_each(|line| take(&line?))
     }
 
-    fn answer(
+    fn ask(
         &self,
+        method: Method,
         path: &str,
-        answer: Result<Response<Body>, ureq::Error>,
-    ) -> Result<Response<Body>, Box<dyn Error>> {
+        query: &[(&str, String)],
+        timeout: Option<Duration>,
+    ) -> Result<Response, Box<dyn Error>> {
         let url = format!("{}{path}", self.url);
-        let mut response = answer.map_err(|error| {
+        let silent = |error: &dyn Error| {
+            let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
             format!(
-                "no node answers at {url}: {error}; is it running, is --admin its `listen` in [admin], and is this machine in its `allow`?"
+                "no node answers at {url}: {cause}; is it running, is --admin its `listen` in [admin], and is this machine in its `allow`?"
             )
-        })?;
-        match response.status().as_u16() {
-            200 => Ok(response),
-            _ => Err(response.body_mut().read_to_string()?.trim().into()),
+        };
+        let target = Url::parse_with_params(&url, query).map_err(|error| silent(&error))?;
+        let client = client(&target, timeout).map_err(|error| silent(&error))?;
+        let mut request = client.request(method.clone(), target);
+        if method == Method::POST {
+            request = request.header(CHANGE_HEADER, "1");
+            if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
+                request = request.bearer_auth(token.trim());
+            }
+        }
+        let response = request.send().map_err(|error| silent(&error))?;
+        match response.status() {
+            StatusCode::OK => Ok(response),
+            _ => Err(response.text()?.trim().into()),
         }
     }
 }
 
-fn agent(timeout: Option<Duration>) -> ureq::Agent {
-    ureq::Agent::config_builder().timeout_global(timeout).http_status_as_error(false).build().into()
+/// Returns a client that trusts the machine's authorities, or those in `SSL_CERT_FILE`. Plain HTTP works without any.
+fn client(url: &Url, timeout: Option<Duration>) -> reqwest::Result<Client> {
+    crate::tls::install_provider();
+    let client = Client::builder().timeout(timeout);
+    if url.scheme() == "https" { client.build() } else { client.tls_certs_only([]).build() }
 }
 
-fn pairs<'q>(query: &'q [(&str, String)]) -> impl Iterator<Item = (&'q str, &'q str)> {
-    query.iter().map(|(key, value)| (*key, value.as_str()))
-}
-
-fn json<T: DeserializeOwned>(mut response: Response<Body>) -> Result<T, Box<dyn Error>> {
-    Ok(response.body_mut().with_config().limit(u64::MAX).read_json()?)
+fn json<T: DeserializeOwned>(response: Response) -> Result<T, Box<dyn Error>> {
+    Ok(serde_json::from_slice(&response.bytes()?)?)
 }

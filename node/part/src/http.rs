@@ -3,11 +3,10 @@
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::response::Response;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -15,7 +14,6 @@ use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
-use hyper_util::service::TowerToHyperService;
 use ipnet::IpNet;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -34,6 +32,8 @@ pub struct Peer {
     pub address: IpAddr,
     /// Whether it uses TLS.
     pub is_encrypted: bool,
+    /// The ends of the connection: the client's and the server's. `None` for a request that another node passes on.
+    pub ends: Option<(SocketAddr, SocketAddr)>,
 }
 
 /// The limits of a server.
@@ -65,12 +65,8 @@ impl Server {
         Arc::new(Self { name, headers, admission: Admission::new(allow, limits) })
     }
 
-    /// Serves `router` on `listener` until `draining` turns true and the open requests are answered.
-    pub async fn serve(&self, listener: TcpListener, router: Router, draining: Draining) {
-        self.serve_with(listener, || None, |_| TowerToHyperService::new(router), draining).await;
-    }
-
-    /// The same with a `service` for each connection, and with TLS while `tls` returns an acceptor.
+    /// Serves on `listener` until `draining` turns true and the open requests are answered: with a `service` for each connection, and
+    /// with TLS while `tls` returns an acceptor.
     pub async fn serve_with<S>(
         &self,
         listener: TcpListener,
@@ -92,7 +88,8 @@ impl Server {
             let (http, service, tls, watcher, patience) =
                 (http.clone(), service.clone(), tls(), connections.watcher(), self.headers);
             let connection = async move {
-                let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted };
+                let ends = Some((client, tcp.local_addr()?));
+                let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted, ends };
                 match tokio::time::timeout(patience, greet(tcp, tls)).await?? {
                     Stream::Plain(tcp) => {
                         watcher.watch(http.serve_connection(TokioIo::new(tcp), service(peer(false)))).await?

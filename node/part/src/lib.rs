@@ -55,8 +55,8 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// One thing that a node does.
 ///
-/// A part is made by its own constructor, which opens everything that can fail to open: ports, files, addresses. From then on
-/// the node calls these methods.
+/// A part is made by its own constructor, which opens everything that can fail to open: ports, files, addresses. If that fails, the
+/// node tries again later. From then on it calls these methods.
 pub trait Part: Send + Sync {
     /// Names what the part serves and where, such as `memcached 127.0.0.1:11211 (tcp, udp)`. The node prints it once, in the
     /// line that begins with `ready:`.
@@ -67,6 +67,12 @@ pub trait Part: Send + Sync {
 
     /// Adds the part's counters and gauges.
     fn metrics(&self, metrics: &mut Metrics);
+
+    /// Names what keeps the part from doing all of its work, such as a server that is away, each with a remedy. The node asks every few
+    /// seconds, on a thread that may block, and shows the answer in its log, status and metrics.
+    fn troubles(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Returns the part's own routes of the admin server. They begin with `/api/` and the part's name.
     fn routes(self: Arc<Self>) -> Router {

@@ -6,7 +6,7 @@ mod ports;
 mod unix;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -17,7 +17,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 pub use address::{Address, AddressError, unix_path};
-pub use ports::is_own_port;
+pub use ports::{is_own_port, local_user};
 pub use unix::{SocketFile, connect as connect_unix};
 
 use crate::systemd;
@@ -26,6 +26,8 @@ use crate::systemd;
 const BACKLOG: i32 = 1024;
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+/// How long a server may take to accept a connection before it counts as away.
+const CONNECT: Duration = Duration::from_secs(3);
 /// Time for systemd to close its copy of a socket.
 const RELEASE: Duration = Duration::from_millis(500);
 /// Accepting works again once it has not failed for this long. At the limit of open files, each connection that ends lets
@@ -227,6 +229,20 @@ impl Failures {
         self.last.take_if(|last| now.duration_since(*last) >= SETTLED)?;
         Some(std::mem::take(&mut self.count))
     }
+}
+
+/// Returns why none of `servers`, each `HOST:PORT`, accepts a connection; `None` if one does. Blocks for seconds.
+pub fn none_accepts<'s>(servers: impl IntoIterator<Item = &'s str>) -> Option<String> {
+    let connect = |server: &str| {
+        let attempt = |address| std::net::TcpStream::connect_timeout(&address, CONNECT);
+        let mut outcome = Err(io::Error::from(io::ErrorKind::NotFound));
+        for address in server.to_socket_addrs()? {
+            outcome = outcome.or_else(|_| attempt(address));
+        }
+        outcome
+    };
+    let failure = |server| connect(server).err().map(|error| format!("{server}: {error}"));
+    Some(servers.into_iter().map(failure).collect::<Option<Vec<_>>>()?.join(", "))
 }
 
 /// Raises the soft limit of open files to the hard one. Each connection is an open file, and the soft limit is often 1024.

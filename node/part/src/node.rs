@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use naming::{NodeId, Rack};
 
 use crate::config::Document;
-use crate::config::values;
+use crate::config::{machine, values};
 
 /// `[node]`, without the keys `address` and `mac`, which the packet path reads.
 #[derive(Clone, Debug)]
@@ -35,6 +35,9 @@ impl Node {
         let id = table.parsed::<NodeId>("id", "up to 16 hexadecimal digits in quotes, such as \"1\"");
         let rack = table.parsed::<Rack>("rack", "the name of a rack, such as \"row1/rack2\"");
         let data = values::absolute(&mut table, "data");
+        if let Some(data) = data.clone().filter(|_| document.has("directory")) {
+            table.probe("data", move || machine::writable(&data.join("directory")));
+        }
         table.leave_to_others(&["address", "mac"]);
         table.finish();
         let id = id.map_or(default.id, |id| id.value);

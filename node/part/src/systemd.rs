@@ -2,6 +2,9 @@
 //!
 //! systemd gets a copy of each listening socket. So clients that connect while the node restarts wait, and are not refused. The next
 //! process gets the copies, and finds its sockets among them by their address. Without systemd, nothing here has an effect.
+//!
+//! systemd has the copies only from [`ready`] until the next process begins. If that process does not get ready, the sockets end with it.
+//! Clients are then refused, and can go elsewhere.
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -9,13 +12,16 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::linux::fs::MetadataExt as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use listenfd::ListenFd;
 use nix::sys::socket::{self, AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr};
 use socket2::Socket;
 
-/// Sockets of this process that systemd has copies of.
+/// Whether the node serves.
+static IS_READY: AtomicBool = AtomicBool::new(false);
+/// Sockets of this process that systemd has copies of, once the node serves.
 static KEPT: Mutex<Vec<Kept>> = Mutex::new(Vec::new());
 /// Sockets of the process before this one that nobody has taken yet.
 static INHERITED: Mutex<Vec<TcpListener>> = Mutex::new(Vec::new());
@@ -26,12 +32,42 @@ struct Kept {
     inode: u64,
 }
 
+impl Kept {
+    fn is_open(&self) -> bool {
+        inode(self.descriptor) == Some(self.inode)
+    }
+
+    /// Gives systemd a copy. Returns whether it was sent.
+    fn store(&self) -> bool {
+        send(&format!("FDSTORE=1\nFDNAME={}", self.inode), &[self.descriptor])
+            .inspect_err(|error| tracing::warn!(%error, "clients will be refused while the node restarts"))
+            .unwrap_or(false)
+    }
+}
+
 /// Takes on the listeners of the process before this one. Must be called before there are other threads, because it changes the
 /// environment.
 pub fn inherit() {
     let mut passed = ListenFd::from_env();
     let listeners = (0..passed.len()).filter_map(|index| passed.take_tcp_listener(index).ok().flatten());
-    lock(&INHERITED).extend(listeners);
+    for listener in listeners {
+        inode(listener.as_raw_fd()).map(release);
+        lock(&INHERITED).push(listener);
+    }
+}
+
+/// Reports that the node serves, and gives systemd copies of its listeners. Closes inherited listeners that nobody has taken.
+pub fn ready() {
+    lock(&INHERITED).clear();
+    let mut kept = lock(&KEPT);
+    kept.retain(|kept| kept.is_open() && kept.store());
+    IS_READY.store(true, Ordering::Relaxed);
+    notify("READY=1");
+}
+
+/// Has systemd close all its copies, because the node has failed, and may fail again.
+pub fn release_all() {
+    lock(&KEPT).drain(..).for_each(|kept| _ = release(kept.inode));
 }
 
 /// Reports the state of the service, such as `READY=1`.
@@ -52,10 +88,9 @@ pub(crate) fn take(address: SocketAddr) -> Option<Socket> {
 pub(crate) fn keep(listener: &Socket) {
     let descriptor = listener.as_raw_fd();
     let Some(inode) = inode(descriptor) else { return };
-    match send(&format!("FDSTORE=1\nFDNAME={inode}"), &[descriptor]) {
-        Ok(true) => lock(&KEPT).push(Kept { descriptor, inode }),
-        Ok(false) => {}
-        Err(error) => tracing::warn!(%error, "clients will be refused while the node restarts"),
+    let (new, mut kept) = (Kept { descriptor, inode }, lock(&KEPT));
+    if !IS_READY.load(Ordering::Relaxed) || new.store() {
+        kept.push(new);
     }
 }
 
@@ -64,33 +99,17 @@ pub(crate) fn keep(listener: &Socket) {
 pub fn release_closed() -> bool {
     let mut kept = lock(&KEPT);
     let before = kept.len();
-    kept.retain(|kept| inode(kept.descriptor) == Some(kept.inode) || !release(kept.inode));
+    kept.retain(|kept| kept.is_open() || !release(kept.inode));
     kept.len() < before
-}
-
-/// Closes the listeners of the process before this one that nobody has taken.
-pub fn release_inherited() {
-    release_unused(|_| true);
 }
 
 /// Closes listeners at `port` that this node had before a restart or a reload. Returns whether there were any. systemd closes its
 /// copies a moment later.
 pub(crate) fn make_room(port: u16) -> bool {
-    let inherited = release_unused(|address| address.port() == port);
-    release_closed() || inherited
-}
-
-fn release_unused(condition: impl Fn(SocketAddr) -> bool) -> bool {
     let mut inherited = lock(&INHERITED);
     let before = inherited.len();
-    inherited.retain(|listener| {
-        let unused = listener.local_addr().is_ok_and(&condition);
-        if unused {
-            inode(listener.as_raw_fd()).map(release);
-        }
-        !unused
-    });
-    inherited.len() < before
+    inherited.retain(|listener| !listener.local_addr().is_ok_and(|address| address.port() == port));
+    release_closed() || inherited.len() < before
 }
 
 fn release(inode: u64) -> bool {

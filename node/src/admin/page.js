@@ -373,6 +373,16 @@ function workerSection({ workers }, { old, grown }) {
   return [table("Workers", ["Worker", "~=", "#Busy", "#Received/s", "#Sent/s", "Drops"], rows)];
 }
 
+function troubleCards({ parts }) {
+  return parts.filter(part => part.troubles.length).map(part =>
+    tile(part.name, part.runs ? "waits" : "not started", part.troubles.join(". "), { alarm: true }));
+}
+
+function partSection({ parts }) {
+  const rows = parts.map(part => [part.name, part.troubles.length ? "waits" : "serves", part.serves.join(", ")]);
+  return [node("h2", {}, "Parts"), table("What this node serves", ["Part", "State", "~Where"], rows)];
+}
+
 function draw(status) {
   const since = rates(status);
   const { old, grown } = since;
@@ -399,6 +409,7 @@ function draw(status) {
   ];
   if (status.ports.length) tiles.push(tile("Dropped", `${short(dropped)} /s`, `${short(dropsOf(status))} since the start`, { alarm: dropped > 0 }));
   document.getElementById("main").replaceChildren(
+    ...troubleCards(status),
     node("div", { class: "tiles" }, ...tiles),
     graph(status.pools.length > 0),
     ...status.routes.flatMap(routeSection),
@@ -409,7 +420,8 @@ function draw(status) {
     ...kafkaSection(status, since),
     ...directorySection(),
     ...portSection(status, since),
-    ...workerSection(status, since));
+    ...workerSection(status, since),
+    ...partSection(status));
 }
 
 function state(good, text) {
@@ -423,7 +435,7 @@ async function look() {
   try {
     const response = await fetch("/api/status", { cache: "no-store", signal: AbortSignal.timeout(3000) });
     if (!response.ok) throw new Error(`status ${response.status}`);
-    draw({ workers: [], ports: [], stations: 0, pools: [], routes: [], ...await response.json() });
+    draw({ parts: [], workers: [], ports: [], stations: 0, pools: [], routes: [], ...await response.json() });
     state(true, "live");
   } catch (error) {
     console.error(error);

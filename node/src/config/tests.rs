@@ -2,6 +2,7 @@ mod complete;
 mod documentation;
 mod embedded_pools;
 mod servers;
+mod typed;
 
 use memcached_bridge::proxy::route::Reads;
 use naming_directory_part::Shards;
@@ -11,13 +12,24 @@ use super::*;
 
 /// A configuration that was read, and its problems.
 struct Checked {
-    config: Option<Config>,
+    config: Option<Sections>,
     problems: Vec<Problem>,
 }
 
+/// The sections that tests look at.
+struct Sections {
+    node: Node,
+    switch: Option<fabric_switch::Config>,
+    memcached: memcached_part::config::Config,
+    directory: Option<naming_directory_part::Config>,
+}
+
 fn parse(name: &str, text: &str) -> Checked {
-    let file = File { name: name.to_owned(), text: text.to_owned() };
-    let (config, problems) = file.read(|_| {});
+    let (problems, document) = (check_text(&File::new(name, text)), Document::parse(name, text));
+    let (node, switch) = (Node::read(&document), fabric_switch::Config::read(&document));
+    let memcached = memcached_part::config::Config::read(&document, switch.as_ref());
+    let directory = naming_directory_part::Config::read(&document, node.id);
+    let config = (!has_errors(&problems)).then_some(Sections { node, switch, memcached, directory });
     Checked { config, problems }
 }
 
@@ -752,7 +764,7 @@ fn a_member_of_the_directory_is_read() {
     assert_eq!(without_founders.found(node.id), None, "a node with peers waits to be added");
     let alone = naming_directory_part::Config { fabric: None, ..without_founders };
     assert_eq!(alone.found(node.id).map(ids), Some(vec![0x2a]));
-    let (default, problems) = File::default_configuration(None).unwrap().read(|_| {});
+    let Checked { config: default, problems } = parse("default", DEFAULT);
     assert_eq!(problems, []);
     assert!(default.unwrap().directory.is_some_and(|directory| directory.fabric.is_none()));
     assert!(parse("f", "[embedded]\n").config.unwrap().directory.is_none());

@@ -1,12 +1,13 @@
 //! `smartswitch reload`: asks a running node to read its configuration again.
 
 use std::error::Error;
+use std::path::PathBuf;
 
 use clap::Args;
 use node_part::admin::{Admin, say};
 use node_part::config::difference::TakesEffect;
 
-use super::Report;
+use super::{Report, socket};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -15,7 +16,8 @@ Examples:
   kill -HUP PID                  the same, with the differences in the node's log
 
 What changes in a [[pool]] that is served over TCP takes effect at once; clients stay connected, and no request is lost.
-So does a [fabric] that was not there before; certificates are read again. Other changes wait for a restart. A file with errors changes nothing: the command ends with 1 and says what is wrong.";
+So does a [fabric] that was not there before; certificates and passwords are read again. Other changes wait for a restart.
+A file with errors changes nothing: the command ends with 1 and says what is wrong.";
 
 /// Options of `reload`.
 #[derive(Debug, Args)]
@@ -24,6 +26,9 @@ pub struct ReloadOptions {
     /// The node's admin server.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
     pub admin: String,
+    /// Ask at this Unix socket of the service if it exists, and not at the admin server.
+    #[arg(long, value_name = "PATH", conflicts_with = "dry_run")]
+    pub socket: Option<PathBuf>,
     /// Show what would change, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -38,7 +43,11 @@ pub struct ReloadOptions {
 /// If the node cannot be asked, or its file has errors.
 pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
     let dry_run = [("dry_run", options.dry_run.to_string())];
-    let report: Report = Admin::new(&options.admin).post("/api/reload", &dry_run)?;
+    let report: Report = match &options.socket {
+        Some(path) if path.exists() => socket::ask(path)?,
+        // After an upgrade of the package, the running node may be of a release without the socket.
+        _ => Admin::new(&options.admin).post("/api/reload", &dry_run)?,
+    };
     if options.json {
         say(format_args!("{}", serde_json::to_string(&report)?));
     } else {
@@ -60,7 +69,10 @@ fn show(report: &Report, dry_run: bool) {
     let now = report.changes.len() - waiting;
     let verb = if dry_run { "would take" } else { "took" };
     match waiting {
-        _ if report.changes.is_empty() => say(format_args!("nothing has changed")),
+        _ if report.changes.is_empty() && dry_run => say(format_args!("nothing has changed")),
+        _ if report.changes.is_empty() => {
+            say(format_args!("nothing has changed in the configuration; its files were read again"))
+        }
         0 => say(format_args!("changes that {verb} effect: {now}")),
         _ => say(format_args!("changes that {verb} effect: {now}, that wait for a restart: {waiting}")),
     }

@@ -29,6 +29,8 @@ pub(super) struct Rates {
     pub(super) server_latency: BTreeMap<String, Latency>,
     /// Commands of the embedded server.
     pub(super) commands: BTreeMap<String, f64>,
+    /// Bytes of other parts, by their place in the status.
+    pub(super) traffic: BTreeMap<String, f64>,
 }
 
 impl Rates {
@@ -40,7 +42,8 @@ impl Rates {
             if seconds > 0.0 { (before, seconds) } else { (&fresh, after.node.uptime_seconds) };
         let rate =
             |old: Option<u64>, new: u64| new.saturating_sub(old.unwrap_or(0)) as f64 / seconds.max(1e-3);
-        let mut rates = Rates { seconds, ..Rates::default() };
+        let traffic = super::parts::traffic(before, after, seconds.max(1e-3));
+        let mut rates = Rates { seconds, traffic, ..Rates::default() };
         for port in &after.ports {
             let old = before.ports.iter().find(|old| old.name == port.name);
             rates.received.insert(port.name.clone(), rate(old.map(|old| old.rx_packets), port.rx_packets));

@@ -58,7 +58,7 @@ pub(super) fn draw(
 }
 
 fn paint(line: String) -> Line<'static> {
-    if line.contains("DOWN") {
+    if line.contains("DOWN") || line.contains("WAITS") {
         return Line::from(line).fg(Color::Red);
     }
     if line.starts_with(' ') { Line::from(line) } else { Line::from(line).bold() }
@@ -67,6 +67,7 @@ fn paint(line: String) -> Line<'static> {
 /// Everything as lines of text.
 pub(super) fn lines(status: &Status, rates: &Rates) -> Vec<String> {
     let mut lines = vec![headline(status), format!("{} requests/s", count(rates.requests))];
+    lines.extend(super::parts::lines(status, &rates.traffic));
     if let Some(embedded) = &status.embedded {
         lines.extend(embedded_lines(embedded, rates));
     }

@@ -9,7 +9,7 @@ pub mod pair;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -85,7 +85,8 @@ impl Node {
             rest.split([' ', '/', ',', '\n']).next().unwrap().parse::<SocketAddr>()
         };
         let serves = ["pool web ", "memcached "].into_iter().find(|serves| ready.contains(serves));
-        let admin = word("admin http://").unwrap();
+        let admin =
+            word(if ready.contains("admin https") { "admin https://" } else { "admin http://" }).unwrap();
         // A Unix socket has no port.
         let memcached = serves.and_then(|serves| word(serves).ok()).unwrap_or(admin);
         Self { process, memcached, admin, ready, data }
@@ -102,6 +103,13 @@ impl Node {
     /// What one connection answers to `commands` and `quit`.
     pub fn ask(&self, commands: &str) -> String {
         ask(self.memcached, commands)
+    }
+
+    /// Returns a command of `smartswitch` that asks this node. Spaces part its words.
+    pub fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(SMARTSWITCH);
+        command.args(words.split(' ')).args(["--admin", &self.admin.to_string()]);
+        command
     }
 
     /// Status and body of `path` on the admin server.
@@ -183,4 +191,12 @@ pub fn write_config(name: &str, text: &str) -> PathBuf {
     let file = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}.toml", std::process::id()));
     std::fs::write(&file, text).unwrap();
     file
+}
+
+/// Runs a command that has to end with `code`. Returns all that it prints.
+pub fn said(command: &mut Command, code: i32) -> String {
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    let text = String::from_utf8([stdout, stderr].concat()).unwrap();
+    assert_eq!(status.code(), Some(code), "{command:?}: {text}");
+    text
 }

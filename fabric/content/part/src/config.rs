@@ -119,6 +119,9 @@ fn origin(
             None
         }
     };
+    if let Some(place) = place.clone() {
+        table.probe("path", move || crate::origin::probe(&place));
+    }
     table.finish_with(|table| {
         let name = name?;
         if origins.contains_key(&name.value) {

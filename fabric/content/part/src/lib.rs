@@ -259,6 +259,10 @@ impl Part for ContentPart {
         self.server.metrics(metrics);
     }
 
+    fn troubles(&self) -> Vec<String> {
+        self.files.own().values().filter_map(|own| origin::probe(&own.place).err()).collect()
+    }
+
     fn routes(self: Arc<Self>) -> Router {
         status::router(self)
     }

@@ -28,7 +28,7 @@ use crate::http;
 pub(crate) const ORDERS: Streams = Streams::new(22, "content-orders");
 /// The client of the requests that a node makes for a command.
 pub(crate) const THIS_NODE: Peer =
-    Peer { address: std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), is_encrypted: false };
+    Peer { address: std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
 /// Pause between two reports of a node.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Redirects within the node that an order follows.

@@ -38,9 +38,17 @@ pub(crate) trait Origin: Send + Sync {
 /// Opens an origin of this node.
 pub(crate) fn open(place: &Place) -> Result<Arc<dyn Origin>, String> {
     Ok(match place {
-        Place::Folder(path) => Arc::new(folder::Folder::open(path)?),
+        Place::Folder(path) => Arc::new(folder::Folder::new(path)),
         Place::Web(web) => Arc::new(http::Server::new(web.url.clone())?),
     })
+}
+
+/// Tries whether the folder of an origin can be served now.
+pub(crate) fn probe(place: &Place) -> Result<(), String> {
+    match place {
+        Place::Folder(path) => folder::Folder::open(path).map(drop),
+        Place::Web(_) => Ok(()),
+    }
 }
 
 /// Returns the identity of an origin. Two nodes with the same URL have the same origin, two nodes with a folder have different

@@ -14,6 +14,7 @@ use node_part::limits::PerClient;
 use node_part::listen::Address;
 
 use super::types::{Embedded, Frontend, PoolTcp};
+use crate::passwords;
 
 /// memcached's bound.
 const MAX_VALUE_BYTES: u64 = 1 << 30;
@@ -167,7 +168,17 @@ pub(super) fn embedded(table: &mut Reader<'_, '_>, embedded: &mut Embedded) {
 }
 
 fn password_file(table: &mut Reader<'_, '_>) -> Option<PathBuf> {
-    table.file("password_file").map(|path| path.value)
+    let path = table.file("password_file")?.value;
+    let probed = path.clone();
+    table.probe("password_file", move || passwords::read(&probed, "its section"));
+    Some(path)
+}
+
+pub(super) fn server_password_file(table: &mut Reader<'_, '_>) -> Option<PathBuf> {
+    let path = table.file("server_password_file")?.value;
+    let probed = path.clone();
+    table.probe("server_password_file", move || passwords::read_login(&probed));
+    Some(path)
 }
 
 fn stall_timeout(table: &mut Reader<'_, '_>) -> Duration {

@@ -115,7 +115,7 @@ fn pool_tcp(table: &mut Reader<'_, '_>) -> (Option<PoolTcp>, Option<Span>) {
         connect_timeout: millis(table, "connect_timeout_ms", 500),
         reply_timeout: millis(table, "reply_timeout_ms", 1000),
         server_tls: server_tls(table, "pool."),
-        server_password_file: table.file("server_password_file").map(|path| path.value),
+        server_password_file: listener::server_password_file(table),
     };
     let is_served = tcp.frontend.is_some() || !table.has("vip");
     (is_served.then_some(tcp), listen)

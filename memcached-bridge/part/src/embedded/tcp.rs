@@ -59,7 +59,7 @@ pub(super) async fn accept(
         match admit(client, shared) {
             Ok(seat) => _ = connections.spawn(serve(tcp, seat, Arc::clone(&budget), draining.clone())),
             Err(Refused::Full) => reject(tcp, shared),
-            Err(Refused::Stranger) => {}
+            Err(Refused::Stranger) => limits::log_refused(&tcp, client.ip()),
         }
     }
 }

@@ -36,6 +36,7 @@ fn admit(shell: &Rc<Shell>, index: u16, tcp: TcpStream, client: SocketAddr) {
     let frontend = shell.frontend(index);
     if !frontend.admits(client.ip()) {
         frontend.counters.refused_clients.fetch_add(1, Ordering::Relaxed);
+        node_part::limits::log_refused(&tcp, client.ip());
         return;
     }
     let Some(share) = frontend.clients.admit(client.ip(), shell.now().0) else {

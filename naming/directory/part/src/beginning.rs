@@ -36,7 +36,12 @@ pub(super) async fn keep(directory: Arc<Directory>) {
     let mut said = None;
     loop {
         let Some(waiting) = directory.waiting.borrow().clone() else { break };
-        if said.as_ref() != Some(&waiting.text) {
+        // A single founder would take its peers for silent, and found a second directory.
+        if !waiting.ask.is_empty() && directory.unconnected().is_some() {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        if !waiting.text.is_empty() && said.as_ref() != Some(&waiting.text) {
             tracing::warn!("the node has no part in the directory yet: {}", waiting.text);
             said = Some(waiting.text);
         }

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use fabric_quic::Files;
 use naming::NodeId;
-use naming_directory_transport::quic::Place;
+use naming_directory_transport::quic::{Place, identity};
 use node_part::config::values::file;
-use node_part::config::{Document, Located, Reader, Span};
+use node_part::config::{Document, Located, Reader, Span, machine};
 
 use crate::shards::{self, Shards};
 
@@ -39,7 +39,7 @@ impl Config {
     pub fn read(document: &Document<'_>, node: NodeId) -> Option<Self> {
         let errors = document.errors();
         let section = document.table("fabric").map(|table| table.span.clone());
-        let fabric = document.table("fabric").and_then(|table| fabric(table, node));
+        let fabric = document.table("fabric").and_then(|table| fabric(document, table, node));
         let Some(table) = document.table("directory") else {
             if let Some(section) = section {
                 document.warn(&section, "[fabric] connects nothing without [directory]", "add [directory]");
@@ -64,7 +64,7 @@ impl Config {
     }
 }
 
-fn fabric(mut table: Reader<'_, '_>, node: NodeId) -> Option<Fabric> {
+fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> Option<Fabric> {
     let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"10.0.0.254:6364\"");
     let listen = table.required("listen", "\"10.0.0.254:6364\"", listen);
     let address =
@@ -85,11 +85,18 @@ fn fabric(mut table: Reader<'_, '_>, node: NodeId) -> Option<Fabric> {
             "add `address = \"HOST:PORT\"`: the one address of them at which other nodes reach this one";
         table.error(&listen.span, format!("others cannot reach {}", listen.value), remedy);
     }
-    table.finish();
-    let (listen, [Some(ca), Some(certificate), Some(key)]) = (listen?.value, files) else { return None };
-    let address = address.map_or(listen, |address| address.value);
-    let files = Files { ca, certificate, key };
-    Some(Fabric { place: Place { listen, files, peers: known }, address })
+    table.finish_with(|table| {
+        let (listen, [Some(ca), Some(certificate), Some(key)]) = (listen?.value, files) else { return None };
+        let address = address.map_or(listen, |address| address.value);
+        let place = Place { listen, files: Files { ca, certificate, key }, peers: known };
+        let probed = place.clone();
+        table.probe("certificate", move || identity(node, &probed));
+        // The packet path brings addresses of its own.
+        if !document.has("dataplane") {
+            table.probe("listen", move || machine::own_address(listen));
+        }
+        Some(Fabric { place, address })
+    })
 }
 
 fn peer(mut table: Reader<'_, '_>, own: NodeId, known: &mut BTreeMap<NodeId, SocketAddr>) {

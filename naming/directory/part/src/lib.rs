@@ -6,6 +6,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `beginning` | with a new store: what others know of this node |
+//! | `connection` | the way to other nodes, tried again until it opens |
 //! | `nodes` | which nodes live and where they are, as the directory says |
 //! | `liveness` | the node's own registration, kept alive |
 //! | [`members`] | adding and removing members |
@@ -21,6 +22,7 @@ mod balance;
 mod beginning;
 pub mod cli;
 mod config;
+mod connection;
 mod http;
 mod liveness;
 pub mod members;
@@ -32,7 +34,7 @@ pub mod view;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -102,6 +104,7 @@ pub struct Directory {
     rack: Rack,
     /// How it talks with others; may come while it runs.
     fabric: watch::Sender<Option<Fabric>>,
+    unconnected: Mutex<connection::Unconnected>,
     link: Link,
     /// Where the link's network and the server run.
     thread: Thread,
@@ -126,7 +129,7 @@ impl Directory {
     /// called on a tokio runtime.
     ///
     /// # Errors
-    /// If the data cannot be used, or other nodes would not believe this one.
+    /// If the data is damaged or another node's. A disk, a certificate or an address that fails is tried again while the part runs.
     pub async fn open(config: Config, identity: &Node, others: Vec<Serve>) -> Result<Self, OpenError> {
         let node = identity.id;
         let path = store(identity.data().ok_or(OpenError::NoPlace)?);
@@ -134,12 +137,15 @@ impl Directory {
         let (fabric, shards) = (config.fabric, config.shards);
 
         let thread = Thread::spawn().map_err(OpenError::Thread)?;
-        let link = {
+        let link = Link::open(node, None, others)?;
+        let unconnected = fabric.clone().and_then(|fabric| {
             let _on = thread.enter();
-            Link::open(node, fabric.as_ref().map(|fabric| &fabric.place), others)?
-        };
+            let error = OpenError::from(link.connect(&fabric.place).err()?);
+            Some((fabric, error.to_string()))
+        });
         let (split_names, accepts) = (shards.split_names, shards.accept);
-        let settings = Settings { split_names, accepts, ..Settings::new(node, path, begin) };
+        let settings =
+            Settings { split_names, accepts, waits_for_disk: true, ..Settings::new(node, path, begin) };
         let (server, waiting) = start(thread.runtime().clone(), settings, link.transport()).await?;
         let (server, waiting) = (Arc::new(server), watch::Sender::new(waiting));
         let client = Client::new(node, link.transport(), client_settings(node, fabric.as_ref()));
@@ -148,13 +154,15 @@ impl Directory {
         let both = Arc::new(Both { server: Arc::clone(&server), client: Arc::new(client.clone()) });
         link.deliver_to(&both);
 
-        let (rack, fabric) = (identity.rack.clone(), watch::Sender::new(fabric));
+        let (rack, fabric) =
+            (identity.rack.clone(), watch::Sender::new(fabric.filter(|_| unconnected.is_none())));
         let published = Published::default();
         let balanced = Arc::default();
         Ok(Self {
             node,
             rack,
             fabric,
+            unconnected: Mutex::new(unconnected),
             link,
             thread,
             server,
@@ -199,24 +207,10 @@ impl Directory {
         self.epoch.subscribe()
     }
 
-    /// Takes on a `[fabric]` where there was none, new peers, and the certificate that is in its files now.
-    ///
-    /// # Errors
-    /// If other nodes would not believe this one, or the address is taken; then nothing has changed.
-    pub fn connect(&self, fabric: &Fabric) -> Result<(), LinkError> {
-        let _on = self.thread.enter();
-        self.link.connect(&fabric.place)?;
-        self.fabric.send_if_modified(|running| {
-            let changed = running.as_ref() != Some(fabric);
-            *running = Some(fabric.clone());
-            changed
-        });
-        Ok(())
-    }
-
     /// What it waits for before it takes part in a directory, if it does, in words.
     pub fn waits(&self) -> Option<String> {
-        self.waiting.borrow().as_ref().map(|waiting| waiting.text.clone())
+        let text = self.waiting.borrow().as_ref()?.text.clone();
+        Some(if text.is_empty() { "it waits for its disk".to_owned() } else { text })
     }
 
     /// Nodes that the configuration names.
@@ -227,6 +221,7 @@ impl Directory {
     /// Serves until `draining` turns true, then hands leadership to other nodes and ends.
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(connection::keep(Arc::clone(&self)));
         tasks.spawn(beginning::keep(Arc::clone(&self)));
         tasks.spawn(liveness::keep(Arc::clone(&self)));
         tasks.spawn(nodes::watch(Arc::clone(&self)));
@@ -257,12 +252,14 @@ impl Directory {
     /// Returns whether a reload can take on `fabric`: the node had none, or it differs only in its peers. A node that waits for a
     /// directory keeps asking the peers that it was started with.
     fn takes(&self, fabric: &Fabric) -> bool {
-        let running = self.fabric.borrow();
-        let Some(running) = running.as_ref() else { return true };
+        let takes_peers =
+            |known: &Fabric| known.place.peers == fabric.place.peers || self.waiting.borrow().is_none();
+        let running = self.fabric.borrow().clone();
+        let Some(running) = running else {
+            return self.unconnected().as_ref().is_none_or(|(wanted, _)| takes_peers(wanted));
+        };
         let same_place = Place { peers: fabric.place.peers.clone(), ..running.place.clone() } == fabric.place;
-        same_place
-            && running.address == fabric.address
-            && (running.place.peers == fabric.place.peers || self.waiting.borrow().is_none())
+        same_place && running.address == fabric.address && takes_peers(&running)
     }
 }
 
@@ -281,6 +278,12 @@ impl Part for Directory {
         self.collect(metrics);
     }
 
+    fn troubles(&self) -> Vec<String> {
+        let unconnected =
+            self.unconnected().as_ref().map(|(_, why)| format!("other nodes cannot be reached: {why}"));
+        unconnected.into_iter().chain(self.server.disk_failure()).collect()
+    }
+
     fn routes(self: Arc<Self>) -> Router {
         http::router(self)
     }
@@ -297,7 +300,13 @@ impl Part for Directory {
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         match Config::read(new, self.node).and_then(|config| config.fabric) {
             Some(fabric) if self.takes(&fabric) => Ok(self.connect(&fabric)?),
-            _ => Ok(()),
+            // The rest waits for a restart, but a renewed certificate does not.
+            Some(fabric) => {
+                let running =
+                    self.fabric.borrow().clone().filter(|running| running.place.files == fabric.place.files);
+                Ok(running.map_or(Ok(()), |running| self.connect(&running))?)
+            }
+            None => Ok(()),
         }
     }
 

@@ -55,7 +55,6 @@
 //! founder that it has as a voter is refused, even if the founder is only late.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use naming::NodeId;
 use naming_directory::ShardId;
@@ -90,36 +89,23 @@ pub(crate) enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum Refused {
-    #[error(
-        "this node's store is new, but node {by} has node {node} as a voter of shard {shard}: its disk was lost or emptied, \
-         together with its promises; {}", Remedy(*.node)
-    )]
+    #[error("this node's store is new, but node {by} has node {node} as a voter of shard {shard}: {REMEDY}")]
     Voter { node: NodeId, by: NodeId, shard: ShardId },
     #[error(
-        "this node's store is new, but node {by} has a directory that node {node} founded with another store: its disk was lost \
-         or emptied, together with its promises; {}", Remedy(*.node)
+        "this node's store is new, but node {by} has a directory that node {node} founded with another store: {REMEDY}"
     )]
     Founder { node: NodeId, by: NodeId },
     #[error(
-        "node {by} is about to found a directory with a store that node {node} has lost: if no founder has a shard \
-         yet (`smartswitch directory status`), empty the directory's data on all founders, and start them again; \
-         otherwise {}", Remedy(*.node)
+        "node {by} is about to found a directory with another store of node {node}: {REMEDY}. Only if no other machine has this \
+         id and no founder has a shard yet, empty the directory's data on all founders instead, and start them again"
     )]
     Founding { node: NodeId, by: NodeId },
 }
 
-struct Remedy(NodeId);
-
-impl fmt::Display for Remedy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "do not start it again under this id: give it an unused `id` in [node] and the files that `smartswitch \
-             pki node DIR --id NEW` makes, start it, and run `smartswitch directory add-node NEW --replace {}` on a member",
-            self.0
-        )
-    }
-}
+/// A node cannot tell whether it has lost its disk or is a copy of a healthy node. The advice is safe in both cases.
+const REMEDY: &str = "either another machine has the same id, or its disk was lost or emptied; in both cases give this node an unused `id` \
+    in [node] and the files that `smartswitch pki node DIR --id NEW` makes, and start it. If `smartswitch directory status` on a member \
+    then shows that the old id does not answer, and no other machine has it, run `smartswitch directory add-node NEW --replace OLD` there";
 
 /// The state of a node that does not take part yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -335,7 +321,9 @@ impl Beginning {
                  them, and that none of them has lost its disk since the first start"
             ),
         };
-        if !self.written.is_empty() {
+        // Founders record one after the other. Only records that contradict each other or the configuration need an operator.
+        let contradicts = |answer: &Answer| !answer.written.is_empty() && answer.written != self.written;
+        if !self.written.is_empty() && (self.differs || self.answers.values().any(contradicts)) {
             let changed = if self.differs { ", whatever its configuration says by now" } else { "" };
             text += &format!(
                 "; its disk says that the founders are {}{changed}: to begin with others, empty the directory's data on all of \

@@ -85,6 +85,8 @@ pub(crate) struct Shared {
     /// Hints about shards that this node may not replicate.
     pub(crate) hints: OnceLock<Hints>,
     pub(crate) end: EndSignal,
+    /// The reason why the store is not open.
+    pub(crate) disk_failure: tokio::sync::watch::Sender<Option<String>>,
 }
 
 impl Shared {

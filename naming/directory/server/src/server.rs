@@ -61,8 +61,17 @@ impl Server {
             began: Instant::now(),
             hints: OnceLock::new(),
             end: EndSignal::default(),
+            disk_failure: Default::default(),
         });
-        let driver = Driver::open(&shared, 0)?;
+        let driver = match Driver::open(&shared, 0) {
+            Err(error @ (StoreError::Io { .. } | StoreError::Open { .. } | StoreError::Write(_)))
+                if shared.settings.waits_for_disk =>
+            {
+                shared.disk_failure.send_replace(Some(error.to_string()));
+                None
+            }
+            opened => Some(opened?),
+        };
         let (until, ended) = channel::<()>();
         let lives = Arc::clone(&shared);
         runtime.spawn(async move {
@@ -100,6 +109,11 @@ impl Server {
     /// part. The store is closed then, and the process should end.
     pub async fn ended(&self) -> Ended {
         self.shared.end.wait().await
+    }
+
+    /// The reason why the store is not open, while the server tries to open it.
+    pub fn disk_failure(&self) -> Option<String> {
+        self.shared.disk_failure.borrow().clone()
     }
 
     /// The counters since the start.
@@ -189,9 +203,11 @@ impl Drop for Server {
 }
 
 /// Runs one life after the other.
-async fn live(shared: Arc<Shared>, first: Driver, mut events: Events) {
-    let mut driver = first;
-    for life in 1.. {
+async fn live(shared: Arc<Shared>, mut first: Option<Driver>, mut events: Events) {
+    for life in 0.. {
+        let opened = if first.is_some() { first.take() } else { reopen(&shared, life, &mut events).await };
+        let Some(mut driver) = opened else { return };
+        shared.disk_failure.send_replace(None);
         let end = driver.run(&mut events).await;
         // Closing the store may wait for the disk, so it must not block the network. A panic counts as a
         // panic of this task.
@@ -207,10 +223,6 @@ async fn live(shared: Arc<Shared>, first: Driver, mut events: Events) {
             }
         }
         count(&shared.counters.lives_failed);
-        driver = match reopen(&shared, life, &mut events).await {
-            Some(driver) => driver,
-            None => return,
-        };
     }
 }
 
@@ -227,7 +239,10 @@ async fn reopen(shared: &Arc<Shared>, life: u64, events: &mut Events) -> Option<
         let own = Arc::clone(shared);
         match spawn_blocking(move || Driver::open(&own, life)).await {
             Ok(Ok(driver)) => return Some(driver),
-            Ok(Err(error)) => tracing::error!(%error, "cannot open the directory's store; trying again"),
+            Ok(Err(error)) => {
+                tracing::error!(%error, "cannot open the directory's store; trying again");
+                shared.disk_failure.send_replace(Some(error.to_string()));
+            }
             Err(failed) => {
                 rethrow(failed);
                 return None;

@@ -16,6 +16,8 @@ pub struct Settings {
     pub path: PathBuf,
     /// The behaviour with a new store.
     pub begin: Begin,
+    /// Whether the server starts although its disk fails, and opens the store as soon as it can.
+    pub waits_for_disk: bool,
     /// The length of a tick.
     pub tick: Duration,
     /// The settings of each group. `id` and `seed` are set when a group is opened.
@@ -80,6 +82,7 @@ impl Settings {
             node,
             path: path.into(),
             begin,
+            waits_for_disk: false,
             tick: Duration::from_millis(10),
             group,
             history_bytes: 16 << 20,

@@ -41,7 +41,7 @@ pub enum LinkError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(
-        "the certificate in {} is for node {found}, but this is node {own}: use the files that `smartswitch pki node DIR --id {own}` makes, or run this node as {found}", path.display()
+        "the certificate in {} is for node {found}, but this is node {own}; use the files that `smartswitch pki node DIR --id {own}` makes, or run this node as {found}", path.display()
     )]
     OtherNode { path: PathBuf, found: NodeId, own: NodeId },
     #[error(transparent)]
@@ -112,7 +112,11 @@ impl Link {
     }
 }
 
-fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
+/// Reads the certificate of `node`.
+///
+/// # Errors
+/// If other nodes would not believe it.
+pub fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
     let identity = Identity::open(&place.files)?;
     if identity.node() != node {
         let (path, found) = (place.files.certificate.clone(), identity.node());

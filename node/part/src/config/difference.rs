@@ -9,6 +9,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+use super::Document;
+
 /// A key that was added, changed or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Change {
@@ -49,16 +51,16 @@ impl fmt::Display for Change {
     }
 }
 
-/// Returns the differences between two texts, sorted by path. `takes_effect` returns when a change at a path takes effect.
+/// Returns the differences between two configurations, sorted by path. `takes_effect` returns when a change at a path takes effect.
 ///
 /// # Errors
-/// If one of the texts is no TOML.
+/// If one of them has a number that TOML does not allow.
 pub fn between(
-    before: &str,
-    after: &str,
+    before: &Document<'_>,
+    after: &Document<'_>,
     takes_effect: impl Fn(&str) -> TakesEffect,
 ) -> Result<Vec<Change>, toml::de::Error> {
-    let (before, after) = (leaves(&before.parse()?), leaves(&after.parse()?));
+    let (before, after) = (leaves(before)?, leaves(after)?);
     let mut paths: Vec<&String> = before.keys().chain(after.keys()).collect();
     paths.sort_unstable();
     paths.dedup();
@@ -73,10 +75,11 @@ pub fn between(
 }
 
 /// Returns every value that is no table, by its path.
-fn leaves(table: &Table) -> BTreeMap<String, String> {
+fn leaves(document: &Document<'_>) -> Result<BTreeMap<String, String>, toml::de::Error> {
+    let table = toml::de::Deserializer::from(toml::Spanned::new(0..0, document.tables.clone()));
     let mut leaves = BTreeMap::new();
-    collect("", table, &mut leaves);
-    leaves
+    collect("", &Table::deserialize(table)?, &mut leaves);
+    Ok(leaves)
 }
 
 fn collect(prefix: &str, table: &Table, leaves: &mut BTreeMap<String, String>) {
@@ -134,6 +137,14 @@ mod tests {
         [[pool.server]]
         name = "mc2"
     "#;
+
+    fn between(
+        before: &str,
+        after: &str,
+        effect: impl Fn(&str) -> TakesEffect,
+    ) -> Result<Vec<Change>, toml::de::Error> {
+        super::between(&Document::parse("before", before), &Document::parse("after", after), effect)
+    }
 
     fn shown(after: &str) -> Vec<String> {
         let effect = |path: &str| match path.starts_with("pool.") {
@@ -202,6 +213,5 @@ mod tests {
         let changes = between("[[a]]\nx = 1", "[[a]]\nx = 2\n[[a]]\nx = 3", |_| TakesEffect::Reload).unwrap();
         let shown: Vec<String> = changes.iter().map(Change::to_string).collect();
         assert_eq!(shown, ["~ a[0].x: 1 -> 2", "+ a[1].x = 3"]);
-        assert!(between("a = ", "", |_| TakesEffect::Reload).is_err());
     }
 }

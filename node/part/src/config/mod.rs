@@ -8,14 +8,20 @@
 //! | [`reader`] | tables, key by key |
 //! | [`values`] | kinds of values that several parts have: names, sizes, networks, files |
 //! | [`problem`] | problems and their remedies |
+//! | `file`, `merge`, `variables` | a file with its `conf.d`, and environment variables |
+//! | [`machine`] | files, folders and addresses that a configuration needs |
 //! | [`size`] | byte sizes |
 //! | [`difference`] | what a changed file changes |
 
 pub mod difference;
+mod file;
+pub mod machine;
+mod merge;
 pub mod problem;
 pub mod reader;
 pub mod size;
 pub mod values;
+mod variables;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -23,11 +29,13 @@ use std::cell::RefCell;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+pub use file::{File, Unreadable};
 pub use problem::{Problem, Severity};
 pub use reader::{Located, Reader, Span};
 pub use size::ByteSize;
 
 use crate::listen::Address;
+use machine::{NamedFile, Probe};
 use problem::{Problems, nearest};
 
 /// A configuration file. Each part asks for its sections; sections may be read more than once.
@@ -37,7 +45,6 @@ pub struct Document<'t> {
     /// Sections that some part has asked for.
     known: RefCell<Vec<&'static str>>,
     listeners: RefCell<Vec<Listener>>,
-    checks_files: bool,
 }
 
 /// An address that a section of the file listens on.
@@ -50,30 +57,33 @@ struct Listener {
 impl<'t> Document<'t> {
     /// Parses `text`. `file` is its name in messages.
     pub fn parse(file: &'t str, text: &'t str) -> Self {
-        let mut problems = Problems::new(file, text);
-        let (tables, errors) = DeTable::parse_recoverable(text);
-        for error in errors {
-            let span = error.span().unwrap_or(0..0);
-            let remedy =
-                "mend the syntax: `key = value`, once for each key; texts stand in quotes, lists in [ ]";
-            problems.error(&span, format!("not TOML: {}", error.message()), remedy);
-        }
+        Self::parse_all([(file, text)])
+    }
+
+    /// Parses several files as one. Each has a name and a text.
+    pub fn parse_all(files: impl IntoIterator<Item = (&'t str, &'t str)>) -> Self {
+        let (mut tables, mut problems) = (DeTable::new(), Problems::default());
+        files.into_iter().for_each(|(name, text)| merge::add_file(&mut tables, name, text, &mut problems));
         Self {
-            tables: tables.into_inner(),
+            tables,
             problems: RefCell::new(problems),
             known: RefCell::default(),
             listeners: RefCell::default(),
-            checks_files: false,
         }
     }
 
-    /// Lets [`finish`](Self::finish) report files that the configuration names and that cannot be read.
-    pub fn check_files(&mut self) {
-        self.checks_files = true;
+    /// Reports what the sections that were read need of the [`machine`], and do not find.
+    pub fn check_machine(&self) {
+        machine::check(&mut self.problems.borrow_mut());
+    }
+
+    /// Returns the files that are named in the sections that were read.
+    pub fn files(&self) -> Vec<NamedFile> {
+        self.problems.borrow().files.clone()
     }
 
     /// Sets `key` in the section `[section]` to a text, as an option of the command line does.
-    pub fn set(&mut self, section: &'static str, key: &'static str, value: &str) {
+    fn set(&mut self, section: &'static str, key: &'static str, value: &str) {
         let section = Spanned::new(0..0, Cow::Borrowed(section));
         let table =
             self.tables.entry(section).or_insert_with(|| Spanned::new(0..0, DeValue::Table(DeTable::new())));
@@ -105,9 +115,15 @@ impl<'t> Document<'t> {
         if listeners.iter().any(|known| known.owner == owner && known.span == span) {
             return;
         }
-        let is_any = address.tcp().is_some_and(|address| address.port() == 0);
-        if let Some(other) = listeners.iter().find(|other| !is_any && other.address == address) {
-            let message = format!("{} and {owner} both listen on {address}", other.owner);
+        // The packet path brings addresses of its own.
+        if let Some(address) = address.tcp().filter(|_| !self.has("dataplane")) {
+            let run = Box::new(move || machine::own_address(address));
+            self.problems.borrow_mut().probes.push(Probe { span: span.clone(), table: 0..0, run });
+        }
+        if let Some(other) = listeners.iter().find(|other| other.address.overlaps(&address)) {
+            let is_all = address.tcp().is_some_and(|address| address.ip().is_unspecified());
+            let shared = if is_all { &other.address } else { &address };
+            let message = format!("{} and {owner} both listen on {shared}", other.owner);
             let remedy = if address.tcp().is_some() { "port" } else { "path" };
             self.error(&span, message, format!("give one of them another {remedy}"));
         }
@@ -133,9 +149,6 @@ impl<'t> Document<'t> {
     pub fn finish(self) -> Vec<Problem> {
         let mut problems = self.problems.into_inner();
         let known = self.known.into_inner();
-        if self.checks_files {
-            problems.check_files();
-        }
         for name in self.tables.keys().filter(|name| !known.contains(&name.get_ref().as_ref())) {
             let remedy = match nearest(name.get_ref(), &known) {
                 Some(near) => format!("did you mean `{near}`?"),

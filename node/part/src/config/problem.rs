@@ -1,17 +1,17 @@
 //! Problems of a configuration: what is wrong, where, and what to do.
 
 use std::fmt;
-use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+
+use super::machine::{NamedFile, Probe};
 
 /// How bad a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The node does not start.
+    /// The node, or one of its parts, does not start.
     Error,
     /// The node starts, but probably does not do what was meant.
     Warning,
@@ -45,26 +45,65 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The problems found so far in one file.
+/// The problems found so far.
+#[derive(Default)]
 pub(super) struct Problems<'a> {
-    file: &'a str,
-    text: &'a str,
+    sources: Vec<Source<'a>>,
     found: Vec<(usize, Problem)>,
     /// Files that the configuration names.
-    files: Vec<NamedFile>,
+    pub(super) files: Vec<NamedFile>,
+    pub(super) probes: Vec<Probe>,
 }
 
-/// A file, and the key that names it.
-struct NamedFile {
-    path: PathBuf,
-    /// Name of the key in messages, such as ``the `key` in [pool.tls]``.
-    key: String,
-    span: Range<usize>,
+/// One file of the configuration.
+#[derive(Clone, Copy, Default)]
+struct Source<'a> {
+    name: &'a str,
+    text: &'a str,
+    /// The place of its first byte.
+    start: usize,
 }
 
 impl<'a> Problems<'a> {
-    pub(super) fn new(file: &'a str, text: &'a str) -> Self {
-        Self { file, text, found: Vec::new(), files: Vec::new() }
+    /// Adds a file. Returns the place of its first byte.
+    pub(super) fn add_file(&mut self, name: &'a str, text: &'a str) -> usize {
+        // The end of a file is a place, too.
+        let start = self.sources.last().map_or(0, |last| last.start + last.text.len() + 1);
+        self.sources.push(Source { name, text, start });
+        start
+    }
+
+    pub(super) fn file_at(&self, span: &Range<usize>) -> &'a str {
+        self.split(span.start).0
+    }
+
+    /// Returns the name of the file with a place, its text before the place, and its text from there on.
+    fn split(&self, at: usize) -> (&'a str, &'a str, &'a str) {
+        let Source { name, text, start } =
+            self.sources.iter().rfind(|source| source.start <= at).copied().unwrap_or_default();
+        let (before, behind) = text.split_at(text.floor_char_boundary(at - start));
+        (name, before, behind)
+    }
+
+    pub(super) fn syntax_error(&mut self, span: &Range<usize>, message: &str) {
+        let column = self.split(span.start).1.rsplit('\n').next().map_or(0, str::len);
+        self.name_pasted(&(span.start - column..usize::MAX));
+        let remedy = "mend the syntax: `key = value`, once for each key; texts stand in quotes, lists in [ ]";
+        self.add(Severity::Error, span, format!("not TOML: {message}"), remedy.to_owned());
+    }
+
+    /// Reports the first character in `span` that only looks right. Ends at a comment, or with the line.
+    fn name_pasted(&mut self, span: &Range<usize>) {
+        let characters = self.split(span.start).2.char_indices();
+        let mut characters =
+            characters.take_while(|(at, character)| *at < span.len() && !"#\n".contains(*character));
+        if let Some((at, character, (name, remedy))) =
+            characters.find_map(|(at, character)| Some((span.start + at, character, pasted(character)?)))
+        {
+            let message =
+                format!("here is {name} (U+{:04X}), as in text from a web page", u32::from(character));
+            self.add(Severity::Error, &(at..at), message, remedy.to_owned());
+        }
     }
 
     pub(super) fn error(
@@ -73,6 +112,7 @@ impl<'a> Problems<'a> {
         message: impl Into<String>,
         remedy: impl Into<String>,
     ) {
+        self.name_pasted(span);
         self.add(Severity::Error, span, message.into(), remedy.into());
     }
 
@@ -83,25 +123,6 @@ impl<'a> Problems<'a> {
         remedy: impl Into<String>,
     ) {
         self.add(Severity::Warning, span, message.into(), remedy.into());
-    }
-
-    /// Notes that a key names the file at `path`.
-    pub(super) fn name_file(&mut self, path: PathBuf, key: String, span: Range<usize>) {
-        self.files.push(NamedFile { path, key, span });
-    }
-
-    /// Reports the named files that are missing or cannot be read.
-    pub(super) fn check_files(&mut self) {
-        for NamedFile { path, key, span } in std::mem::take(&mut self.files) {
-            let opened = std::fs::File::open(&path).and_then(|file| file.metadata());
-            let error = match opened {
-                Ok(found) if found.is_dir() => io::ErrorKind::IsADirectory.into(),
-                Ok(_) => continue,
-                Err(error) => error,
-            };
-            let message = format!("cannot read {}, {key}: {error}", path.display());
-            self.error(&span, message, "check the path and who may read it");
-        }
     }
 
     pub(super) fn errors(&self) -> usize {
@@ -122,12 +143,26 @@ impl<'a> Problems<'a> {
     }
 
     fn add(&mut self, severity: Severity, span: &Range<usize>, message: String, remedy: String) {
-        let before = &self.text[..self.text.floor_char_boundary(span.start)];
+        let (file, before, _) = self.split(span.start);
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
-        let file = self.file.to_owned();
+        let file = file.to_owned();
         self.found.push((span.start, Problem { severity, file, line, column, message, remedy }));
     }
+}
+
+/// Returns the name of a character that looks like one of TOML or like nothing, and a remedy.
+fn pasted(character: char) -> Option<(&'static str, &'static str)> {
+    Some(match character {
+        '\u{a0}' | '\u{202f}' => ("a no-break space", "type a plain space in its place"),
+        '\u{2000}'..='\u{200a}' | '\u{3000}' => ("a special space", "type a plain space in its place"),
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' => {
+            ("an invisible character", "delete it, or type the line anew")
+        }
+        '\u{2018}'..='\u{201f}' | '«' | '»' => ("a curly quote", "type straight quotes: \""),
+        '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "type `-` in its place"),
+        _ => return None,
+    })
 }
 
 /// Returns the word among `known` that `word` is probably a misspelling of.

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::machine::{NamedFile, Probe};
 use super::problem::{Problems, nearest};
 use super::size::{ByteSize, NotASize};
 
@@ -33,7 +34,7 @@ pub struct Reader<'a, 't> {
     pub span: Span,
     entries: Vec<(Spanned<Cow<'t, str>>, Spanned<DeValue<'t>>)>,
     known: Vec<&'static str>,
-    present: Vec<&'static str>,
+    present: Vec<(&'static str, Span)>,
     problems: &'a RefCell<Problems<'t>>,
 }
 
@@ -64,10 +65,14 @@ impl<'a, 't> Reader<'a, 't> {
         self.problems.borrow_mut().warn(span, message, remedy);
     }
 
+    pub(super) fn errors(&self) -> usize {
+        self.problems.borrow().errors()
+    }
+
     fn take(&mut self, key: &'static str) -> Option<Spanned<DeValue<'t>>> {
         self.known.push(key);
         let index = self.entries.iter().position(|(name, _)| name.get_ref() == key)?;
-        self.present.push(key);
+        self.present.push((key, self.entries[index].1.span()));
         Some(self.entries.swap_remove(index).1)
     }
 
@@ -80,7 +85,7 @@ impl<'a, 't> Reader<'a, 't> {
 
     /// Returns whether `key` was there, right or wrong.
     pub fn has(&self, key: &str) -> bool {
-        self.present.contains(&key)
+        self.present.iter().any(|(present, _)| *present == key)
     }
 
     /// Returns the value of `key` as `read` understands it; `None` if the key is missing, or wrong and reported.
@@ -104,8 +109,7 @@ impl<'a, 't> Reader<'a, 't> {
     /// Reports `key` as missing if `value` is `None` and nothing else was reported for the key.
     pub fn required<T>(&mut self, key: &'static str, example: &str, value: Option<T>) -> Option<T> {
         let misspelled = |name: &str| nearest(name, &[key]).is_some();
-        let reported =
-            self.present.contains(&key) || self.entries.iter().any(|(name, _)| misspelled(name.get_ref()));
+        let reported = self.has(key) || self.entries.iter().any(|(name, _)| misspelled(name.get_ref()));
         if value.is_none() && !reported {
             self.error(
                 &self.span,
@@ -121,13 +125,27 @@ impl<'a, 't> Reader<'a, 't> {
         self.read(key, "a text in quotes", |value| Ok(text(value)?.to_owned()))
     }
 
-    /// Reads the path of a file that the node reads. [`Document::check_files`](super::Document::check_files) has it checked.
+    /// Reads the path of a file that the node reads. [`Document::check_machine`](super::Document::check_machine) has it checked.
     pub fn file(&mut self, key: &'static str) -> Option<Located<PathBuf>> {
         let Located { value, span } = self.text(key)?;
         let path = PathBuf::from(value);
-        let name = format!("the `{key}` in {}", self.title);
-        self.problems.borrow_mut().name_file(path.clone(), name, span.clone());
+        let (section, table) = (self.title.to_string(), self.span.clone());
+        self.problems.borrow_mut().files.push(NamedFile {
+            path: path.clone(),
+            key,
+            section,
+            span: span.clone(),
+            table,
+        });
         Some(Located { value: path, span })
+    }
+
+    /// Notes a [probe](super::machine) for `key`, which was read before.
+    pub fn probe<T, E: Display>(&self, key: &str, open: impl FnOnce() -> Result<T, E> + 'static) {
+        let span =
+            self.present.iter().find(|(present, _)| *present == key).map_or(&self.span, |(_, span)| span);
+        let run = Box::new(move || open().map(drop).map_err(|error| error.to_string()));
+        self.problems.borrow_mut().probes.push(Probe { span: span.clone(), table: self.span.clone(), run });
     }
 
     /// Reads a text and parses it as a `T`.
@@ -136,7 +154,7 @@ impl<'a, 't> Reader<'a, 't> {
         key: &'static str,
         expected: &str,
     ) -> Option<Located<T>> {
-        self.read(key, expected, |value| text(value)?.parse().map_err(|error: T::Err| error.to_string()))
+        self.read(key, expected, parse)
     }
 
     /// Reads a number of bytes, such as `"64MiB"` or `4096`.
@@ -201,7 +219,7 @@ impl<'a, 't> Reader<'a, 't> {
         key: &'static str,
         expected: &str,
     ) -> Option<Located<Vec<Located<T>>>> {
-        self.list(key, expected, |value| text(value)?.parse().map_err(|error: T::Err| error.to_string()))
+        self.list(key, expected, parse)
     }
 
     /// Reads a list of whole numbers in `range`.
@@ -317,6 +335,15 @@ fn text<'v>(value: &'v DeValue<'_>) -> Result<&'v str, String> {
         DeValue::String(text) => Ok(text),
         other => Err(not("a text", other)),
     }
+}
+
+/// Parses a text. Where an IP address is wanted, `localhost` is 127.0.0.1.
+fn parse<T: FromStr<Err: Display>>(value: &DeValue<'_>) -> Result<T, String> {
+    let text = text(value)?;
+    text.parse().or_else(|error: T::Err| {
+        let port = text.strip_prefix("localhost").filter(|port| port.is_empty() || port.starts_with(':'));
+        port.and_then(|port| format!("127.0.0.1{port}").parse().ok()).ok_or_else(|| error.to_string())
+    })
 }
 
 fn integer(value: &DeValue<'_>, range: &std::ops::RangeInclusive<u64>) -> Result<u64, String> {

@@ -3,15 +3,20 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A number of bytes. Written as `4096`, `64KiB`, `16MiB` or `1GiB`; `KB`, `MB` and `GB` are powers of 1000.
+/// A number of bytes. Written as `4096`, `64KiB`, `16MiB` or `1GiB`; `KB`, `MB` and `GB` are powers of 1000. A single
+/// letter, as in `512M`, is a power of 1024, as it is for memcached and nginx.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
-const UNITS: [(&str, u64); 10] = [
+const UNITS: [(&str, u64); 14] = [
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
     ("GiB", 1 << 30),
     ("TiB", 1 << 40),
+    ("K", 1 << 10),
+    ("M", 1 << 20),
+    ("G", 1 << 30),
+    ("T", 1 << 40),
     ("KB", 1_000),
     ("MB", 1_000_000),
     ("GB", 1_000_000_000),
@@ -57,9 +62,16 @@ mod tests {
 
     #[test]
     fn sizes_are_read_and_written() {
-        for (text, bytes) in
-            [("0", 0), ("4096", 4096), ("64MiB", 64 << 20), ("1 GiB", 1 << 30), ("10kb", 10_000), ("7B", 7)]
-        {
+        for (text, bytes) in [
+            ("0", 0),
+            ("4096", 4096),
+            ("64MiB", 64 << 20),
+            ("1 GiB", 1 << 30),
+            ("10kb", 10_000),
+            ("7B", 7),
+            ("512M", 512 << 20),
+            ("1g", 1 << 30),
+        ] {
             assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
         }
         for wrong in ["", "MiB", "1.5GiB", "-1", "64 MiBs", "99999999999TiB"] {

@@ -3,17 +3,18 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use ipnet::IpNet;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::size::ByteSize;
-use super::{Located, Reader, Span};
+use super::{Located, Reader, Span, machine};
 use crate::limits::{MAX_PER_SECOND, Rate};
-use crate::tls::{ServerTls, Tls};
+use crate::tls::{Acceptor, Connector, ServerTls, Tls};
 
 const HOSTS: &str = "names without scheme and port, such as \"node1.example\"";
-const NETWORKS: &str = "networks such as \"10.0.0.0/24\", or \"10.0.0.1/32\" for one address";
+const NETWORKS: &str = "networks such as \"10.0.0.0/24\", or addresses such as \"10.0.0.1\"";
 
 /// Reads `name`: 1 to 64 letters, digits and a few signs.
 pub fn name(table: &mut Reader<'_, '_>) -> Option<Located<String>> {
@@ -72,24 +73,42 @@ pub fn listen(table: &mut Reader<'_, '_>, address: &mut SocketAddr) -> Option<Sp
     Some(listen.span)
 }
 
+/// A network, or one address.
+struct Network(IpNet);
+
+impl FromStr for Network {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse::<IpAddr>() {
+            Ok(address) if address.is_unspecified() => {
+                Err(format!("no client has the address {text}; all addresses are `{text}/0`"))
+            }
+            Ok(address) => Ok(Self(address.into())),
+            Err(_) => text.parse().map(Self).map_err(|_| format!("`{text}` is no network and no IP address")),
+        }
+    }
+}
+
 /// Reads a list of networks, and warns if it lets in everybody or nobody.
 pub fn networks(table: &mut Reader<'_, '_>, key: &'static str) -> Option<Located<Vec<IpNet>>> {
-    let networks = table.parsed_list::<IpNet>(key, NETWORKS)?;
-    for network in networks.value.iter().filter(|network| network.value.prefix_len() == 0) {
+    let errors = table.errors();
+    let networks = table.parsed_list::<Network>(key, NETWORKS)?;
+    for network in networks.value.iter().filter(|network| network.value.0.prefix_len() == 0) {
         table.warn(
             &network.span,
             format!("`{key}` is open to all addresses"),
             "name the networks that may connect",
         );
     }
-    if networks.value.is_empty() {
+    if networks.value.is_empty() && table.errors() == errors {
         table.warn(
             &networks.span,
             format!("`{key} = []` lets nobody connect"),
             "name the networks that may connect, such as \"10.0.0.0/24\"",
         );
     }
-    let value = networks.value.into_iter().map(|network| network.value).collect();
+    let value = networks.value.into_iter().map(|network| network.value.0).collect();
     Some(Located { value, span: networks.span })
 }
 
@@ -125,6 +144,9 @@ pub fn absolute(table: &mut Reader<'_, '_>, key: &'static str) -> Option<PathBuf
 /// Reads `disk` and `capacity`: a folder, and the space that may be used there. `None` without them.
 pub fn disk(table: &mut Reader<'_, '_>, least: u64, example: &str) -> Option<(PathBuf, ByteSize)> {
     let disk = absolute(table, "disk");
+    if let Some(folder) = disk.clone() {
+        table.probe("disk", move || machine::writable(&folder));
+    }
     let capacity = size(table, "capacity", least..=u64::MAX);
     match (disk, capacity) {
         (Some(path), Some(capacity)) => return Some((path, capacity.value)),
@@ -162,10 +184,20 @@ pub fn rate(table: &mut Reader<'_, '_>, key: &'static str, burst_key: &'static s
 /// Reads `[owner.tls]`: TLS to clients. `owner` ends with a dot.
 pub fn tls(table: &mut Reader<'_, '_>, owner: &str) -> Option<Tls> {
     let mut table = table.table_in(owner, "tls")?;
+    let client_ca = table.file("client_ca").map(|path| path.value);
+    identity(table, owner, client_ca)
+}
+
+/// Reads `certificate` and `key` of `[owner.tls]`, which has no further keys.
+pub fn identity(mut table: Reader<'_, '_>, owner: &str, client_ca: Option<PathBuf>) -> Option<Tls> {
     let certificate = file(&mut table, "certificate", "\"/etc/smartswitch/tls.crt\"");
     let key = file(&mut table, "key", "\"/etc/smartswitch/tls.key\"");
-    let client_ca = table.file("client_ca").map(|path| path.value);
-    table.finish_with(|_| Some(Tls { certificate: certificate?, key: key?, client_ca }))
+    table.finish_with(|table| {
+        let tls = Tls { certificate: certificate?, key: key?, client_ca };
+        let (files, section) = (tls.clone(), format!("[{owner}tls]"));
+        table.probe("certificate", move || Acceptor::open(&files, &section));
+        Some(tls)
+    })
 }
 
 /// Reads `[owner.server_tls]`: TLS to servers. `owner` ends with a dot.
@@ -187,5 +219,10 @@ pub fn server_tls(table: &mut Reader<'_, '_>, owner: &str) -> Option<ServerTls> 
         }
         parsed
     });
-    table.finish_with(|_| Some(ServerTls { ca: ca?, identity, server_name }))
+    table.finish_with(|table| {
+        let tls = ServerTls { ca: ca?, identity, server_name };
+        let (files, section) = (tls.clone(), format!("[{owner}server_tls]"));
+        table.probe("ca", move || Connector::open(&files, &section));
+        Some(tls)
+    })
 }

@@ -1,9 +1,11 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
+use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::routing::get;
 use futures_util::stream;
+use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, watch};
@@ -51,7 +53,9 @@ fn start(limits: Limits) -> Running {
     let (drain, draining) = watch::channel(false);
     let serving = {
         let server = Arc::clone(&server);
-        tokio::spawn(async move { server.serve(listener, router, draining).await })
+        tokio::spawn(async move {
+            server.serve_with(listener, || None, |_| TowerToHyperService::new(router), draining).await
+        })
     };
     Running { server, address, drain, serving, asked, go_on }
 }

@@ -59,6 +59,7 @@ impl Admission {
         let count = |counter: &AtomicU64| _ = counter.fetch_add(1, Ordering::Relaxed);
         if !is_allowed(&self.allow, client) {
             count(&self.refused_clients);
+            super::log_refused(tcp, client);
             return None;
         }
         // Without a limit of requests, the time makes no difference.

@@ -7,6 +7,7 @@
 
 mod admission;
 mod rate;
+mod refusals;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -16,6 +17,7 @@ use ipnet::IpNet;
 
 pub use admission::{Admission, Connections, Place};
 pub use rate::{MAX_PER_SECOND, Rate, TokenBucket};
+pub use refusals::log_refused;
 
 /// Clients without a connection that are remembered at most. Beyond that half of them are forgotten; they find a full bucket when
 /// they come back.

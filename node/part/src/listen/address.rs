@@ -45,6 +45,16 @@ pub fn unix_path(text: &str) -> Result<Option<&Path>, AddressError> {
 }
 
 impl Address {
+    /// Returns whether listeners at both addresses would be in each other's way. `[::]` takes the addresses of IPv4, too.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let (Some(one), Some(other)) = (self.tcp(), other.tcp()) else { return self == other };
+        let covers =
+            |all: SocketAddr, one: SocketAddr| all.ip().is_unspecified() && (all.is_ipv6() || one.is_ipv4());
+        one.port() == other.port()
+            && one.port() != 0
+            && (one == other || covers(one, other) || covers(other, one))
+    }
+
     /// Returns the IP address and port. `None` for a Unix socket.
     pub fn tcp(&self) -> Option<SocketAddr> {
         match self {

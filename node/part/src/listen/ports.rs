@@ -1,6 +1,7 @@
 //! The processes that have a port of this machine, as `/proc` shows them.
 
 use std::fs;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 /// The process that listens at `port`, such as `memcached (process 812)`. `None` if it is another user's: only root sees the
@@ -22,6 +23,38 @@ pub fn is_own_port(port: u16) -> bool {
     !sockets.is_empty() && sockets.iter().all(|socket| own.contains(socket))
 }
 
+/// Returns the user whose TCP connection goes from `client` to `server`. `None` if the client is not on this machine, or has closed.
+pub fn local_user(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    let (client, server) = (spellings(client), spellings(server));
+    let user = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        // State 01 is "established". The kernel shows closed sockets as those of root, and without an inode.
+        let [_, from, to, "01", _, _, _, user, _, inode, ..] = fields[..] else { return None };
+        let is_it =
+            inode != "0" && client.iter().any(|end| end == from) && server.iter().any(|end| end == to);
+        user.parse().ok().filter(|_| is_it)
+    };
+    // A table that changes while it is read may skip a line.
+    (0..3).find_map(|_| tables("tcp").iter().flat_map(|table| table.lines()).find_map(user))
+}
+
+/// The ways in which the tables write an address. A socket for IPv6 may have an IPv4 address.
+fn spellings(address: SocketAddr) -> Vec<String> {
+    let spell = |octets: &[u8]| {
+        let words = octets.as_chunks().0.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word)));
+        format!("{}:{:04X}", words.collect::<String>(), address.port())
+    };
+    match address.ip().to_canonical() {
+        IpAddr::V4(ip) => vec![spell(&ip.octets()), spell(&ip.to_ipv6_mapped().octets())],
+        IpAddr::V6(ip) => vec![spell(&ip.octets())],
+    }
+}
+
+/// The kernel's tables of sockets, for IPv4 and IPv6.
+fn tables(protocol: &str) -> [String; 2] {
+    ["", "6"].map(|version| fs::read_to_string(format!("/proc/net/{protocol}{version}")).unwrap_or_default())
+}
+
 /// The sockets that listen at `port`, as links to them are called.
 fn sockets(protocol: &str, port: u16) -> Vec<PathBuf> {
     let port = format!(":{port:04X}");
@@ -31,9 +64,7 @@ fn sockets(protocol: &str, port: u16) -> Vec<PathBuf> {
         let listens = fields.get(1)?.ends_with(&port) && fields.get(2)?.ends_with(":0000");
         listens.then(|| PathBuf::from(format!("socket:[{}]", fields.get(9).unwrap_or(&""))))
     };
-    let tables = ["", "6"].map(|version| format!("/proc/net/{protocol}{version}"));
-    let tables = tables.map(|table| fs::read_to_string(table).unwrap_or_default());
-    tables.iter().flat_map(|table| table.lines().filter_map(listening)).collect()
+    tables(protocol).iter().flat_map(|table| table.lines().filter_map(listening)).collect()
 }
 
 /// What a process has open.
@@ -47,6 +78,18 @@ mod tests {
     use std::net::{TcpListener, UdpSocket};
 
     use super::*;
+
+    #[test]
+    fn a_connection_has_a_user_until_its_client_closes() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let stream = std::net::TcpStream::connect(server).unwrap();
+        let client = stream.local_addr().unwrap();
+        assert_eq!(local_user(client, server), Some(nix::unistd::geteuid().as_raw()));
+        assert_eq!(local_user(SocketAddr::from(([127, 0, 0, 2], client.port())), server), None);
+        drop(stream);
+        assert_eq!(local_user(client, server), None);
+    }
 
     #[test]
     fn the_owner_of_a_port_is_found() {

@@ -11,17 +11,17 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum TlsError {
     #[error("cannot read {}, the `{key}` in {section}: {source}; check the path and who may read it", path.display())]
-    Unreadable { section: &'static str, key: &'static str, path: PathBuf, source: std::io::Error },
+    Unreadable { section: String, key: &'static str, path: PathBuf, source: std::io::Error },
     #[error("{}, the `{key}` in {section}, holds no {wanted}; give a PEM file with one, `-----BEGIN ...-----` and on", path.display())]
-    Empty { section: &'static str, key: &'static str, path: PathBuf, wanted: &'static str },
+    Empty { section: String, key: &'static str, path: PathBuf, wanted: &'static str },
     #[error("cannot use {}, the `{key}` in {section}: {reason}; `openssl x509 -in FILE -text` shows a certificate, and `openssl pkey -in FILE -pubout` whose key it is", path.display())]
-    Unfit { section: &'static str, key: &'static str, path: PathBuf, reason: String },
+    Unfit { section: String, key: &'static str, path: PathBuf, reason: String },
 }
 
 /// A file, and the key of the configuration that names it.
 #[derive(Clone, Copy)]
 pub(super) struct File<'a> {
-    pub(super) section: &'static str,
+    pub(super) section: &'a str,
     pub(super) key: &'static str,
     pub(super) path: &'a Path,
 }
@@ -48,7 +48,7 @@ impl File<'_> {
     fn read(self) -> Result<Vec<u8>, TlsError> {
         let File { section, key, path } = self;
         std::fs::read(path).map_err(|source| TlsError::Unreadable {
-            section,
+            section: section.to_owned(),
             key,
             path: path.to_owned(),
             source,
@@ -56,12 +56,22 @@ impl File<'_> {
     }
 
     fn empty(self, wanted: &'static str) -> TlsError {
-        TlsError::Empty { section: self.section, key: self.key, path: self.path.to_owned(), wanted }
+        TlsError::Empty {
+            section: self.section.to_owned(),
+            key: self.key,
+            path: self.path.to_owned(),
+            wanted,
+        }
     }
 
     /// What is in it cannot be used.
     pub(super) fn unfit(self, reason: impl Display) -> TlsError {
         let File { section, key, path } = self;
-        TlsError::Unfit { section, key, path: path.to_owned(), reason: reason.to_string() }
+        TlsError::Unfit {
+            section: section.to_owned(),
+            key,
+            path: path.to_owned(),
+            reason: reason.to_string(),
+        }
     }
 }

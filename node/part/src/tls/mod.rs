@@ -6,9 +6,11 @@
 //! | module | what it is |
 //! |---|---|
 //! | `files` | certificates and keys in PEM files |
+//! | `renewal` | reads the files again |
 //! | `stream` | one connection, plain or not |
 
 mod files;
+mod renewal;
 mod stream;
 
 use std::io;
@@ -26,6 +28,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use files::File;
 pub use files::TlsError;
+use renewal::Renewable;
+pub use renewal::renew_all;
 pub use stream::Stream;
 
 /// Has all libraries of the program use `ring` for TLS, unless another library was chosen before.
@@ -62,7 +66,7 @@ const KEPT_SESSIONS: usize = 4096;
 
 /// The listening side.
 pub struct Acceptor {
-    tls: TlsAcceptor,
+    tls: Arc<Renewable<ServerConfig>>,
     /// Whether clients need certificates.
     pub(crate) checks_clients: bool,
 }
@@ -72,7 +76,15 @@ impl Acceptor {
     ///
     /// # Errors
     /// [`TlsError`] names the file and what to do.
-    pub fn open(tls: &Tls, section: &'static str) -> Result<Self, TlsError> {
+    pub fn open(tls: &Tls, section: &str) -> Result<Self, TlsError> {
+        let (files, section) = (tls.clone(), section.to_owned());
+        Ok(Self {
+            tls: Renewable::open(move || Self::read(&files, &section))?,
+            checks_clients: tls.client_ca.is_some(),
+        })
+    }
+
+    fn read(tls: &Tls, section: &str) -> Result<ServerConfig, TlsError> {
         let certificate = File { section, key: "certificate", path: &tls.certificate };
         let key = File { section, key: "key", path: &tls.key };
         let builder = ServerConfig::builder_with_provider(provider());
@@ -90,7 +102,7 @@ impl Acceptor {
             .map_err(|error| certificate.unfit(error))?;
         config.session_storage = ServerSessionMemoryCache::new(KEPT_SESSIONS);
         config.ticketer = ring::Ticketer::new().map_err(|error| certificate.unfit(error))?;
-        Ok(Self { tls: TlsAcceptor::from(Arc::new(config)), checks_clients: tls.client_ca.is_some() })
+        Ok(config)
     }
 
     /// Does the handshake on a connection that was accepted.
@@ -98,7 +110,7 @@ impl Acceptor {
     /// # Errors
     /// If the client does not go through with it, or not in time.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
-        match tokio::time::timeout(HANDSHAKE, self.tls.accept(tcp)).await {
+        match tokio::time::timeout(HANDSHAKE, TlsAcceptor::from(self.tls.current()).accept(tcp)).await {
             Ok(stream) => Ok(Stream::Tls(Box::new(stream?.into()))),
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
@@ -107,7 +119,7 @@ impl Acceptor {
 
 /// The connecting side.
 pub struct Connector {
-    tls: TlsConnector,
+    tls: Arc<Renewable<ClientConfig>>,
     /// The name that the servers' certificates must be for; without one the host of each server's address.
     name: Option<ServerName<'static>>,
 }
@@ -117,7 +129,15 @@ impl Connector {
     ///
     /// # Errors
     /// [`TlsError`] names the file and what to do.
-    pub fn open(tls: &ServerTls, section: &'static str) -> Result<Self, TlsError> {
+    pub fn open(tls: &ServerTls, section: &str) -> Result<Self, TlsError> {
+        let (files, section) = (tls.clone(), section.to_owned());
+        Ok(Self {
+            tls: Renewable::open(move || Self::read(&files, &section))?,
+            name: tls.server_name.clone(),
+        })
+    }
+
+    fn read(tls: &ServerTls, section: &str) -> Result<ClientConfig, TlsError> {
         let ca = File { section, key: "ca", path: &tls.ca };
         let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().map_err(|error| ca.unfit(error))?;
@@ -136,7 +156,7 @@ impl Connector {
                 config
             }
         };
-        Ok(Self { tls: TlsConnector::from(Arc::new(config)), name: tls.server_name.clone() })
+        Ok(config)
     }
 
     /// Does the handshake on a connection to the server at `address`, which is `HOST:PORT`.
@@ -148,7 +168,7 @@ impl Connector {
             Some(name) => name.clone(),
             None => host(address)?,
         };
-        Ok(Stream::Tls(Box::new(self.tls.connect(name, tcp).await?.into())))
+        Ok(Stream::Tls(Box::new(TlsConnector::from(self.tls.current()).connect(name, tcp).await?.into())))
     }
 }
 

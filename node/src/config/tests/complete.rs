@@ -1,6 +1,6 @@
 //! Reading finds all problems of a file in one go, and no others.
 
-use super::{File, ROUTED, problems};
+use super::{File, ROUTED, check, check_text, problems};
 
 const NO_ROUTED_POOL: &str = "there is no pool `usres`\n  remedy: did you mean `users`?";
 
@@ -83,13 +83,9 @@ ca = "/nonexistent/fabric-ca"
 certificate = "/dev/null"
 key = "/dev/null"
 "#;
-    let file = File { name: "f".to_owned(), text: text.to_owned() };
-    let read = |check: bool| {
-        let (_, problems) = file.read(|document| {
-            if check {
-                document.check_files()
-            }
-        });
+    let file = File::new("f", text);
+    let read = |on_machine: bool| {
+        let problems = if on_machine { check(&file) } else { check_text(&file) };
         problems.iter().map(|problem| format!("{}: {}", problem.line, problem.message)).collect::<Vec<_>>()
     };
     let without = read(false);

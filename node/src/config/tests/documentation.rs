@@ -43,7 +43,9 @@ fn key(line: &str) -> Option<&str> {
 
 /// The configuration that `text` describes, with its defaults.
 fn config(text: &str) -> String {
-    format!("{:#?}", Config::read(&Document::parse("configuration.md", text)))
+    let document = Document::parse("configuration.md", text);
+    let parts: Vec<_> = crate::parts::all().iter().map(|kind| kind.read(&document)).collect();
+    format!("{:#?}", (Config::read(&document), parts))
 }
 
 #[test]

@@ -44,8 +44,13 @@ pub(super) struct Folder {
 }
 
 impl Folder {
+    /// The folder need not be there yet.
+    pub(super) fn new(path: &Path) -> Self {
+        Self { path: path.into(), reading: Arc::default() }
+    }
+
     pub(super) fn open(path: &Path) -> Result<Self, String> {
-        let folder = Self { path: path.into(), reading: Arc::default() };
+        let folder = Self::new(path);
         let failed = |error: Errno| {
             format!(
                 "cannot serve the folder {}: {}; check `path` in [[origin]]",
@@ -53,7 +58,7 @@ impl Folder {
                 error.desc()
             )
         };
-        folder.root().map_err(failed)?;
+        folder.root().and_then(|root| fstatat(root, ".", AtFlags::empty())).map_err(failed)?;
         Ok(folder)
     }
 

@@ -123,7 +123,8 @@ impl Web {
             return None;
         }
         let target = Target { site, front: header.front, path: header.path, query: header.query };
-        let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted };
+        let peer =
+            Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
         let request = Request { role, ..Request::new(target, fields::decode(header.fields)?, peer)? };
         self.records.expect(&request.url, header.expected.try_into().ok().map(Sha256));
         let context = trace::answer(request.url.as_name(), &header.trace);

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use naming_directory_server::backup::{self, BackupError};
 use node_part::admin::{Admin, say};
-use node_part::config::Document;
 use node_part::node::Node;
 use serde_json::json;
 
@@ -92,12 +91,11 @@ fn name(part: &Path, path: &Path) -> Result<(), String> {
 pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dyn Error>> {
     let mut node = match &options.config {
         Some(path) => {
-            let file = path.display().to_string();
-            let text = fs::read_to_string(path).map_err(|error| format!("cannot read {file}: {error}"))?;
-            let document = Document::parse(&file, &text);
+            let file = node_part::config::File::open(path)?;
+            let document = file.document();
             let node = Node::read(&document);
             if document.errors() > 0 {
-                return Err(format!("{file} has errors; `smartswitch check` shows them").into());
+                return Err(format!("{} has errors; `smartswitch check` shows them", path.display()).into());
             }
             node
         }

@@ -211,5 +211,5 @@ fn answers_of_nobody_who_was_asked_count_for_nothing_and_the_asked_are_bounded()
 #[test]
 fn a_refusal_says_what_to_do() {
     let text = Refused::Voter { node: node(1), by: node(2), shard: ShardId(1) }.to_string();
-    assert!(text.contains("add-node NEW --replace 0000000000000001"), "{text}");
+    assert!(text.contains("another machine has the same id") && text.contains("--replace OLD"), "{text}");
 }

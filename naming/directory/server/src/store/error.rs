@@ -32,7 +32,7 @@ pub enum StoreError {
     Identity { path: PathBuf },
     #[error("{path} is in use by another process: stop that one first", path = path.display())]
     InUse { path: PathBuf },
-    #[error("cannot open {path}: {problem}; if it is damaged, {REPLACE}", path = path.display())]
+    #[error("cannot open {path}: {problem}; check that the disk works and is not full; only if the store is damaged, {REPLACE}", path = path.display())]
     Open { path: PathBuf, problem: rocksdb::Error },
     #[error("the log or state of shard {shard} is damaged: {problem}; {REPLACE}")]
     Damaged { shard: ShardId, problem: String },

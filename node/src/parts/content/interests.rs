@@ -17,13 +17,13 @@ impl Functions for OnPath {
     }
 }
 
-/// Prepares the workers of a switch. `None` if the node has no content, or serves it to no other host, or has no address at which clients
+/// Prepares the workers of a switch. `None` if the node serves content to no other host, or has no address at which clients
 /// reach its kernel, which tells them the MAC address.
 pub(crate) fn open(
-    content: Option<&content_part::Config>,
+    content: &content_part::Config,
     switch: &fabric_switch::Config,
 ) -> std::io::Result<Option<Arc<Interests>>> {
-    let (Some(content), Some(address), Some(_)) = (content, switch.address, &switch.host_interface) else {
+    let (Some(address), Some(_)) = (switch.address, &switch.host_interface) else {
         return Ok(None);
     };
     // A packet from the network with a loopback address is forged.

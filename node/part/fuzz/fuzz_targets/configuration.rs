@@ -1,0 +1,13 @@
+//! Files of a configuration, parted by form feeds: no panic, and each problem has a line of its file.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use node_part::config::Document;
+use node_part::node::Node;
+
+fuzz_target!(|text: &str| {
+    // Each file has its text as its name.
+    let document = Document::parse_all(text.split('\x0c').map(|text| (text, text)));
+    Node::read(&document);
+    assert!(document.finish().iter().all(|problem| problem.line <= problem.file.split('\n').count()));
+});

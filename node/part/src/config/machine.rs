@@ -1,0 +1,86 @@
+//! What a configuration needs of the machine: files, folders and addresses.
+//!
+//! A part notes a *probe* while it reads its section: the function that its start calls to open the same thing. So `check` and a reload
+//! find what a start would, with the line of the key. Probes change nothing.
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, eaccess};
+
+use super::Span;
+use super::problem::Problems;
+
+/// A file, and the key that names it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NamedFile {
+    /// The file.
+    pub path: PathBuf,
+    /// The key, such as `certificate`.
+    pub key: &'static str,
+    /// The key's section, such as `[pool.tls]`.
+    pub section: String,
+    /// The place of the value.
+    pub span: Span,
+    /// The place of the section.
+    pub(super) table: Span,
+}
+
+pub(super) struct Probe {
+    pub(super) span: Span,
+    /// The place of the section. The probe is left out if one of the section's files cannot be read.
+    pub(super) table: Span,
+    /// Its error has the form `problem; remedy`.
+    pub(super) run: Box<dyn FnOnce() -> Result<(), String>>,
+}
+
+/// Reports the files that cannot be read, and the probes that fail.
+pub(super) fn check(problems: &mut Problems<'_>) {
+    let mut probes = std::mem::take(&mut problems.probes);
+    for NamedFile { path, key, section, span, table } in problems.files.clone() {
+        let error = match std::fs::File::open(&path).and_then(|file| file.metadata()) {
+            Ok(found) if found.is_dir() => io::ErrorKind::IsADirectory.into(),
+            Ok(_) => continue,
+            Err(error) => error,
+        };
+        let message = format!("cannot read {}, the `{key}` in {section}: {error}", path.display());
+        problems.error(&span, message, "check the path and who may read it");
+        probes.retain(|probe| probe.table != table);
+    }
+    for Probe { span, run, .. } in probes {
+        if let Err(error) = run() {
+            let (message, remedy) =
+                error.rsplit_once("; ").unwrap_or((&error, "mend the file, or name another one"));
+            problems.error(&span, message, remedy);
+        }
+    }
+}
+
+/// Tries whether this process could write to `folder`, after making it if need be.
+pub(crate) fn writable(folder: &Path) -> Result<(), String> {
+    let existing = folder.ancestors().find(|path| path.exists()).unwrap_or(folder);
+    // The dot makes it fail for a file.
+    eaccess(&existing.join("."), AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| {
+        format!(
+            "cannot write to {}: {}; make the folder, and give it to the node's user",
+            folder.display(),
+            error.desc()
+        )
+    })
+}
+
+/// Tries whether this machine has an address. The port is not tried: the running node may have it.
+///
+/// # Errors
+/// If no interface has the address.
+pub fn own_address(mut address: SocketAddr) -> Result<(), String> {
+    address.set_port(0);
+    match UdpSocket::bind(address) {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Err(format!(
+            "no interface of this machine has the address {}; choose one that `ip addr` lists",
+            address.ip()
+        )),
+        _ => Ok(()),
+    }
+}

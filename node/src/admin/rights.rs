@@ -1,0 +1,70 @@
+//! Who may change the node: root and the node's own user on this machine, and whoever has the token.
+
+use std::path::Path;
+use std::sync::{PoisonError, RwLock};
+
+use axum::http::{HeaderMap, header};
+use node_part::http::Peer;
+use node_part::listen::local_user;
+use subtle::ConstantTimeEq as _;
+
+/// The least length of a token. Nothing limits how often a client guesses.
+const MIN_TOKEN_BYTES: usize = 16;
+/// Headers by which a proxy tells that it asks for somebody else. The proxy's user says nothing about that client.
+const FORWARDED: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+
+/// The secret in `token_file`.
+pub(crate) struct Token(String);
+
+impl Token {
+    pub(crate) fn read(path: &Path) -> Result<Self, String> {
+        let unfit = |why: String| {
+            format!(
+                "{}, the `token_file` in [admin], {why}; `openssl rand -hex 32` makes a token",
+                path.display()
+            )
+        };
+        let text =
+            std::fs::read_to_string(path).map_err(|error| unfit(format!("cannot be read: {error}")))?;
+        let token = text.trim();
+        if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(unfit(format!("must hold one word of at least {MIN_TOKEN_BYTES} ASCII characters")));
+        }
+        Ok(Self(token.to_owned()))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Rights {
+    token: RwLock<Option<Token>>,
+}
+
+impl Rights {
+    /// Takes on the token in a file. Without a usable file no token is accepted.
+    pub(crate) fn read_token(&self, path: Option<&Path>) {
+        let read =
+            |path| Token::read(path).inspect_err(|error| tracing::warn!(error, "no token is accepted")).ok();
+        let token = path.and_then(read);
+        *self.token.write().unwrap_or_else(PoisonError::into_inner) = token;
+    }
+
+    pub(super) async fn may_change(&self, peer: Peer, headers: &HeaderMap) -> bool {
+        self.has_token(headers)
+            || !FORWARDED.iter().any(|name| headers.contains_key(*name)) && is_owner(peer).await
+    }
+
+    fn has_token(&self, headers: &HeaderMap) -> bool {
+        let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+        let token = self.token.read().unwrap_or_else(PoisonError::into_inner);
+        shown.zip(token.as_ref()).is_some_and(|((scheme, shown), Token(token))| {
+            scheme.eq_ignore_ascii_case("bearer") && bool::from(shown.as_bytes().ct_eq(token.as_bytes()))
+        })
+    }
+}
+
+/// Returns whether the client is a process of root or of the node's user.
+async fn is_owner(peer: Peer) -> bool {
+    let Some((client, server)) = peer.ends else { return false };
+    let user = tokio::task::spawn_blocking(move || local_user(client, server)).await;
+    matches!(user, Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw())
+}

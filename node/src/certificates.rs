@@ -1,0 +1,82 @@
+//! The ends of all certificates that a configuration names, for `check`, the log and the metrics.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fabric_quic::pki::{date, facts};
+use node_part::config::Document;
+use node_part::config::machine::NamedFile;
+use node_part::metrics::Metrics;
+
+/// The warning begins this long before the end, but only in the last quarter of a certificate's life. Tools renew earlier than that.
+const NOTICE: Duration = Duration::from_secs(30 * 86_400);
+const REMEDY: &str = "renew it, and run `smartswitch reload`";
+
+/// A file with certificates, as it was when it was read.
+pub(crate) struct Certificate {
+    file: NamedFile,
+    ends: SystemTime,
+    life: Duration,
+}
+
+/// Reads the certificates of the sections that were read. Leaves out files that cannot be used: their probes report them.
+pub(crate) fn read(document: &Document<'_>) -> Vec<Certificate> {
+    let place = |certificate: &Certificate| (certificate.file.path.clone(), certificate.file.section.clone());
+    let mut certificates: Vec<_> = document.files().into_iter().filter_map(Certificate::read).collect();
+    certificates.sort_by_key(place);
+    certificates.dedup_by_key(|certificate| place(certificate));
+    certificates
+}
+
+/// Warns of certificates that end soon.
+pub(crate) fn check(document: &Document<'_>) {
+    for certificate in read(document) {
+        if let Some(warning) = certificate.warning(SystemTime::now()) {
+            document.warn(&certificate.file.span, warning, REMEDY);
+        }
+    }
+}
+
+impl Certificate {
+    fn read(file: NamedFile) -> Option<Self> {
+        let all = || facts(&file.path).into_iter().flatten();
+        // A chain ends with its first link. A list of authorities may have old ones beside their successors.
+        let decisive = match file.key {
+            "certificate" => all().min_by_key(|facts| facts.not_after)?,
+            "ca" | "client_ca" => all().max_by_key(|facts| facts.not_after)?,
+            _ => return None,
+        };
+        let life = decisive.not_after.duration_since(decisive.not_before).unwrap_or_default();
+        Some(Self { file, ends: decisive.not_after, life })
+    }
+
+    fn warning(&self, now: SystemTime) -> Option<String> {
+        let verb = match self.ends.duration_since(now) {
+            Ok(left) if left > NOTICE.min(self.life / 4) => return None,
+            Ok(_) => "expires",
+            Err(_) => "expired",
+        };
+        let NamedFile { path, key, section, .. } = &self.file;
+        Some(format!("{}, the `{key}` in {section}, {verb} at {}", path.display(), date(self.ends)))
+    }
+
+    /// Logs a warning if the certificate ends soon.
+    pub(crate) fn log(&self) {
+        if let Some(warning) = self.warning(SystemTime::now()) {
+            tracing::warn!("{warning}; {REMEDY}");
+        }
+    }
+
+    pub(crate) fn collect(&self, metrics: &mut Metrics) {
+        let labels = [
+            ("section", self.file.section.trim_matches(['[', ']'])),
+            ("file", &self.file.path.to_string_lossy()),
+        ];
+        let ends = self.ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        metrics.gauge(
+            "smartswitch_certificate_expires_seconds",
+            "Unix time at which a certificate expires.",
+            &labels,
+            ends,
+        );
+    }
+}

@@ -1,0 +1,94 @@
+//! `smartswitch check`: the problems that a start or a reload would have with a configuration.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, ValueHint};
+use node_part::admin::say;
+use node_part::config::{File, Severity};
+
+use crate::{config, service};
+
+const EXAMPLES: &str = "\
+A configuration that serves memcached over kernel sockets:
+
+  [embedded]
+  listen = \"0.0.0.0:11211\"
+  memory = \"1GiB\"
+  clients = [\"10.0.0.0/8\"]
+
+One that switches packets between memcached servers and their clients:
+
+  [node]
+  address = \"10.0.0.254/24\"
+
+  [dataplane]
+  cores = [1]
+
+  [[dataplane.port]]
+  name = \"clients\"
+  device = \"net_af_xdp0,iface=eth1\"
+
+  [[dataplane.port]]
+  name = \"servers\"
+  device = \"net_af_xdp1,iface=eth2\"
+
+  [[pool]]
+  name = \"web\"
+  vip = \"10.0.0.100\"
+  clients = [\"10.0.0.0/24\"]
+
+  [[pool.server]]
+  name = \"mc1\"
+  mac = \"02:00:00:00:01:01\"
+  port = \"servers\"
+
+`smartswitch help config` lists every key. Ends with 1 if there are errors, with 0 if there are
+warnings at most.";
+
+/// Options of `check`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct CheckOptions {
+    /// The configuration.
+    #[arg(value_name = "FILE", value_hint = ValueHint::FilePath, required_unless_present = "config")]
+    file: Option<PathBuf>,
+    /// The configuration, as `run` takes it.
+    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "file")]
+    config: Option<PathBuf>,
+    /// Try files and folders as this user, which needs root. Default for root: `smartswitch` if the configuration is in /etc/smartswitch.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}]}.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Checks a configuration and prints what is wrong with it.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
+    // clap requires one of them.
+    let path = options.file.as_deref().or(options.config.as_deref()).unwrap_or(Path::new(""));
+    let user = options.user.clone().or_else(|| Some(service::user_of(path)?.name));
+    user.as_deref().map(service::become_user).transpose()?;
+    let as_user = user.map(|user| format!(" (as the user {user})")).unwrap_or_default();
+    let problems = config::check(&File::open(path).map_err(|error| format!("{error}{as_user}"))?);
+    let ok = !config::has_errors(&problems);
+    if options.json {
+        say(format_args!("{}", serde_json::json!({ "ok": ok, "problems": problems })));
+    } else {
+        problems.iter().for_each(|problem| say(format_args!("{problem}")));
+        let count = |severity| problems.iter().filter(|problem| problem.severity == severity).count();
+        let file = path.display();
+        match (count(Severity::Error), count(Severity::Warning)) {
+            (0, 0) => say(format_args!("{file}: no problems")),
+            (errors, warnings) => {
+                say(format_args!("{file}: errors: {errors}, warnings: {warnings}{as_user}"))
+            }
+        }
+    }
+    Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

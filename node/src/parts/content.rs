@@ -1,0 +1,110 @@
+//! Files over HTTP, and Interests for them on the packet path.
+
+mod interests;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use content_part::interests::Interests;
+use content_part::{Channels, Config, ContentPart, Opened, cli};
+use node_part::BoxError;
+use node_part::config::Document;
+use tokio::runtime::Handle;
+
+use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+
+#[derive(Default)]
+pub(super) struct Content {
+    channels: Option<Channels>,
+    interests: Option<Arc<Interests>>,
+    /// The error of the attempt that has used up the channels.
+    failure: String,
+}
+
+impl Kind for Content {
+    fn name(&self) -> &'static str {
+        "content"
+    }
+
+    fn sections(&self) -> &'static [&'static str] {
+        &["content", "origin"]
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(Config::read(document))
+    }
+
+    fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        let Some(config) = Config::read(document) else { return Ok(()) };
+        self.channels = wiring.shared.declare(Channels::new());
+        if let Some(switch) = fabric_switch::Config::read(document) {
+            self.interests = interests::open(&config, &switch)?;
+        }
+        if let Some(interests) = self.interests.clone() {
+            wiring.shared.functions.push(Arc::new(interests::OnPath(interests)));
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
+        let Some(config) = Config::read(document) else { return Ok(None) };
+        let Some(channels) = self.channels.take() else {
+            return Err(format!("{}; then restart the node", self.failure).into());
+        };
+        let opened = match Handle::current().block_on(Opened::open(config)) {
+            Ok(opened) => opened,
+            Err(error) => {
+                self.channels = Some(channels);
+                return Err(error);
+            }
+        };
+        let (directory, sampling) = (wiring.shared.directory(), wiring.telemetry.sampling());
+        let part =
+            ContentPart::new(opened, &wiring.node, directory, channels, self.interests.take(), sampling);
+        let part = Arc::new(part.inspect_err(|error| self.failure = error.to_string())?);
+        wiring.shared.content = Some(Arc::clone(&part));
+        Ok(Some(part))
+    }
+
+    fn reading_routes(&self) -> &'static [&'static str] {
+        &["/api/content/get"]
+    }
+
+    fn commands(&self) -> Option<Commands> {
+        Some(Commands::of::<Command>())
+    }
+
+    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
+        &[
+            ("from memory", Unit::Traffic, "/memory_bytes"),
+            ("from disk", Unit::Traffic, "/disk_bytes"),
+            ("from other nodes", Unit::Traffic, "/nodes_bytes"),
+            ("from origins", Unit::Traffic, "/origin_bytes"),
+            ("in memory", Unit::Bytes, "/store/memory/bytes"),
+            ("on disk", Unit::Bytes, "/store/disk/bytes"),
+        ]
+    }
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Get a file from the nearest copy.
+    Get(cli::GetOptions),
+    /// Remove the copies of a file from the nodes.
+    Forget(cli::ForgetOptions),
+    /// List the files of an origin.
+    Ls(cli::PathOptions),
+    /// Show which nodes have copies of a file, or which memcached server has a key: /mc/POOL/KEY.
+    Where(cli::PathOptions),
+}
+
+impl Execute for Command {
+    fn execute(self) -> Outcome {
+        match self {
+            Self::Get(options) => cli::get(&options),
+            Self::Forget(options) => cli::forget(&options),
+            Self::Ls(options) => cli::list(&options),
+            Self::Where(options) => cli::whereabouts(&options),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! HDFS.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use hdfs_part::{Config, HdfsPart, Opened, cli};
+use node_part::config::Document;
+
+use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+
+pub(super) struct Hdfs;
+
+impl Kind for Hdfs {
+    fn name(&self) -> &'static str {
+        "hdfs"
+    }
+
+    fn sections(&self) -> &'static [&'static str] {
+        &["hdfs"]
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(Config::read(document))
+    }
+
+    fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
+        let Some(config) = Config::read(document) else { return Ok(None) };
+        let content = wiring
+            .shared
+            .content
+            .as_ref()
+            .ok_or("it waits for the part `content`, which keeps its blocks")?;
+        Ok(Some(Arc::new(HdfsPart::new(Opened::open(config)?, content.content()))))
+    }
+
+    fn reading_routes(&self) -> &'static [&'static str] {
+        &["/api/hdfs/prefetch"]
+    }
+
+    fn commands(&self) -> Option<Commands> {
+        Some(Commands::of::<Command>())
+    }
+
+    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
+        &[
+            ("connections", Unit::Count, "/connections"),
+            ("to clients", Unit::Traffic, "/served_bytes"),
+            ("from DataNodes", Unit::Traffic, "/origin_bytes"),
+        ]
+    }
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Ask the bridge for HDFS.
+    Hdfs(cli::HdfsOptions),
+}
+
+impl Execute for Command {
+    fn execute(self) -> Outcome {
+        match self {
+            Self::Hdfs(options) => cli::hdfs(&options),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Kafka.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use node_part::BoxError;
+use node_part::config::Document;
+use stream_part::{Channels, Config, KafkaPart, Opened, cli};
+
+use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+
+#[derive(Default)]
+pub(super) struct Kafka {
+    channels: Option<Channels>,
+}
+
+impl Kind for Kafka {
+    fn name(&self) -> &'static str {
+        "kafka"
+    }
+
+    fn sections(&self) -> &'static [&'static str] {
+        &["kafka"]
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(Config::read(document))
+    }
+
+    fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        self.channels = wiring.shared.declare(Channels::new());
+        Ok(())
+    }
+
+    fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
+        let opened = Config::read(document).map(Opened::open).transpose()?;
+        let Some((opened, channels)) = opened.zip(self.channels.take()) else { return Ok(None) };
+        let topics = wiring.shared.filters.as_ref().map_or_else(Vec::new, |filters| filters.topics());
+        Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, wiring.shared.directory(), channels, topics))))
+    }
+
+    fn commands(&self) -> Option<Commands> {
+        Some(Commands::of::<Command>())
+    }
+
+    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
+        &[
+            ("connections", Unit::Count, "/connections"),
+            ("brokers", Unit::Count, "/brokers"),
+            ("from brokers", Unit::Traffic, "/broker_bytes"),
+            ("from other nodes", Unit::Traffic, "/node_bytes"),
+            ("in memory", Unit::Bytes, "/memory_bytes"),
+        ]
+    }
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Ask about Kafka: what is read, and what a view would show.
+    Stream(cli::StreamOptions),
+}
+
+impl Execute for Command {
+    fn execute(self) -> Outcome {
+        match self {
+            Self::Stream(options) => cli::stream(&options),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! memcached: pools, routes and the built-in server. Every node has this part, because other nodes ask it about their pools.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use fabric_switch::Clock;
+use memcached_part::Channels;
+use memcached_part::config::{Config, default_threads};
+use memcached_part::embedded::{self, Backing};
+use memcached_part::path::PathPools;
+use memcached_part::proxy::Spans;
+use node_part::BoxError;
+use node_part::config::Document;
+use tokio::runtime::Handle;
+
+use super::{Kind, Opening, Wiring};
+
+#[derive(Default)]
+pub(super) struct Memcached {
+    /// The configuration, the store and the pools of the packet path.
+    on_path: Option<(Config, Option<Backing>, Arc<PathPools>)>,
+    channels: Option<Channels>,
+}
+
+impl Kind for Memcached {
+    fn name(&self) -> &'static str {
+        "memcached"
+    }
+
+    fn sections(&self) -> &'static [&'static str] {
+        &["embedded", "pool", "route", "proxy"]
+    }
+
+    fn main_sections(&self) -> &'static [&'static str] {
+        &["embedded", "pool"]
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(config(document))
+    }
+
+    fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        self.channels = wiring.shared.declare(Channels::new());
+        let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
+        let config = config(document);
+        let store = store(&config)?;
+        let pools = Arc::new(PathPools::new(&config, &switch, store.as_ref().map(|store| &store.server))?);
+        wiring.shared.functions.push(Arc::clone(&pools) as _);
+        self.on_path = Some((config, store, pools));
+        Ok(())
+    }
+
+    fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
+        let (config, store, pools) = match self.on_path.clone() {
+            Some((config, store, pools)) => (config, store, Some(pools)),
+            None => {
+                let config = config(document);
+                let store = store(&config)?;
+                (config, store, None)
+            }
+        };
+        let (clock, sampling) =
+            (wiring.shared.clock.unwrap_or_else(Clock::kernel), wiring.telemetry.sampling());
+        let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.telemetry.keys));
+        let opening = memcached_part::Memcached::open(
+            config,
+            store,
+            pools,
+            clock,
+            spans.as_ref(),
+            sampling,
+            &wiring.draining,
+        );
+        let part = Arc::new(Handle::current().block_on(opening)?);
+
+        let (joining, channels, mut directory) =
+            (Arc::clone(&part), self.channels.take(), wiring.shared.directory.subscribe());
+        tokio::spawn(async move {
+            let directory =
+                directory.wait_for(Option::is_some).await.ok().and_then(|directory| directory.clone());
+            if let Some((directory, channels)) = directory.zip(channels) {
+                joining.join(directory, channels).await;
+            }
+        });
+        Ok(Some(part))
+    }
+
+    /// Workers of the packet path must not serve pools while nobody keeps them coherent with other nodes.
+    fn is_strict(&self) -> bool {
+        self.on_path.is_some()
+    }
+}
+
+fn config(document: &Document<'_>) -> Config {
+    Config::read(document, fabric_switch::Config::read(document).as_ref())
+}
+
+fn store(config: &Config) -> Result<Option<Backing>, BoxError> {
+    Ok(config.embedded.as_ref().map(|config| embedded::server(config, default_threads())).transpose()?)
+}

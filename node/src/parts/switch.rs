@@ -1,0 +1,40 @@
+//! The packet path. It is the last in the list, because it runs the functions of all others.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use fabric_switch::Config;
+use node_part::BoxError;
+use node_part::config::Document;
+
+use super::{Kind, Opening, Wiring};
+
+#[derive(Default)]
+pub(super) struct Switch(Option<Arc<fabric_switch::Switch>>);
+
+impl Kind for Switch {
+    fn name(&self) -> &'static str {
+        "dataplane"
+    }
+
+    fn sections(&self) -> &'static [&'static str] {
+        &["dataplane"]
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(Config::read(document))
+    }
+
+    /// DPDK starts only once in a process, and before the runtime, whose threads must not inherit the cores of the workers.
+    fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        let Some(config) = Config::read(document) else { return Ok(()) };
+        let switch = fabric_switch::Switch::start(config, std::mem::take(&mut wiring.shared.functions))?;
+        wiring.shared.clock = Some(switch.clock());
+        self.0 = Some(Arc::new(switch));
+        Ok(())
+    }
+
+    fn open(&mut self, _: &Document<'_>, _: &mut Wiring) -> Opening {
+        Ok(self.0.take().map(|switch| switch as _))
+    }
+}

@@ -1,0 +1,50 @@
+//! The lines about the parts: their troubles, and the figures that each kind names.
+
+use std::collections::BTreeMap;
+
+use super::Status;
+use crate::parts::{self, Unit};
+
+const MIB: f64 = (1 << 20) as f64;
+
+/// Returns the bytes per second of all parts, by their place in the status, such as `hdfs/served_bytes`.
+pub(super) fn traffic(before: &Status, after: &Status, seconds: f64) -> BTreeMap<String, f64> {
+    let mut rates = BTreeMap::new();
+    for kind in parts::all() {
+        for (_, unit, pointer) in kind.figures() {
+            if let (Unit::Traffic, [Some(before), Some(after)]) =
+                (unit, [before, after].map(|status| number(status, kind.name(), pointer)))
+            {
+                rates.insert(format!("{}{pointer}", kind.name()), (after - before).max(0.0) / seconds);
+            }
+        }
+    }
+    rates
+}
+
+/// Returns the lines of the parts that have troubles or figures.
+pub(super) fn lines(status: &Status, traffic: &BTreeMap<String, f64>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for kind in parts::all() {
+        let Some(part) = status.parts.iter().find(|part| part.name == kind.name()) else { continue };
+        let show = |(label, unit, pointer): &(&str, Unit, &str)| {
+            let value = number(status, &part.name, pointer)?;
+            let rate = traffic.get(&format!("{}{pointer}", part.name)).unwrap_or(&0.0);
+            Some(match unit {
+                Unit::Count => format!("  {label:<20} {value:>9}"),
+                Unit::Bytes => format!("  {label:<20} {:>9.1} MiB", value / MIB),
+                Unit::Traffic => format!("  {label:<20} {:>9.1} MiB/s", rate / MIB),
+            })
+        };
+        if !part.troubles.is_empty() || !kind.figures().is_empty() {
+            lines.extend(part.lines());
+            lines.extend(kind.figures().iter().filter_map(show));
+        }
+    }
+    lines
+}
+
+fn number(status: &Status, part: &str, pointer: &str) -> Option<f64> {
+    let value = status.others.get(part)?.pointer(pointer)?;
+    value.as_f64().or_else(|| Some(value.as_array()?.len() as f64))
+}

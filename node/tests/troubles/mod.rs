@@ -1,0 +1,109 @@
+//! Parts with trouble: `check` finds it, the node shows it, other parts serve, and it ends without a restart.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use cluster_tests::loopback::free_address;
+use fabric_quic::pki::{Authority, Validity};
+use naming::NodeId;
+use serde_json::Value;
+
+use crate::support::{Node, SMARTSWITCH, fresh_directory, said, wait};
+
+const MEMCACHED: &str = "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
+const DAY: Duration = Duration::from_secs(86_400);
+
+fn assert_has(text: &str, pieces: &[&str]) {
+    pieces.iter().for_each(|piece| assert!(text.contains(piece), "no `{piece}` in: {text}"));
+}
+
+#[test]
+fn pools_serve_without_the_certificate_of_the_fabric_and_the_folder_of_an_origin() {
+    let (place, now, server) = (fresh_directory(), SystemTime::now(), Node::start());
+    let until = |until| Validity { from: now - 300 * DAY, until };
+    let authority = Authority::create(&place, "test", until(now + 300 * DAY)).unwrap();
+    let fabric_quic::Files { ca, certificate, key } =
+        authority.issue(NodeId::FIRST, &[], until(now - DAY)).unwrap();
+    let (file, folder, server) = (place.join("node.toml"), place.join("models"), server.memcached);
+    let text = format!(
+        "{MEMCACHED}[directory]\n[fabric]\nlisten = \"127.0.0.1:0\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
+         [content]\nlisten = \"127.0.0.1:0\"\n[[origin]]\nname = \"models\"\npath = {folder:?}\n\
+         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{server}\" }}]\n"
+    );
+    fs::write(&file, text).unwrap();
+    let check = |code| said(Command::new(SMARTSWITCH).arg("check").arg(&file), code);
+    let causes = ["--renew", "cannot serve the folder"];
+    assert_has(&check(1), &causes);
+
+    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    assert_eq!(node.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
+    node.wait_metric("smartswitch_part_troubles", 2.0);
+    for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 1)] {
+        assert_has(&said(&mut node.command(command), code), &causes);
+    }
+    assert_eq!(
+        ["", "/memcached", "/content"].map(|part| node.http(&format!("/healthz{part}")).0),
+        [200, 200, 503]
+    );
+
+    fs::create_dir(folder).unwrap();
+    authority.renew(NodeId::FIRST, &[], until(now + DAY)).unwrap();
+    wait("the end of the troubles", || (node.metric("smartswitch_part_troubles") == 0.0).then_some(()));
+    assert_has(&said(&mut node.command("status"), 0), &["directory: directory 127.0.0.1:"]);
+    assert_has(&check(0), &["the `certificate` in [fabric], expires at"]);
+}
+
+#[test]
+fn a_part_starts_once_its_port_is_free_or_it_gets_another() {
+    let taken = [(); 2].map(|()| TcpListener::bind(free_address().unwrap()).unwrap());
+    let [content, hdfs] = [0, 1].map(|index| taken[index].local_addr().unwrap());
+    let (file, namenode) = (fresh_directory().join("node.toml"), free_address().unwrap());
+    let text = format!(
+        "{MEMCACHED}[content]\nlisten = \"{content}\"\n\
+         [hdfs]\ncluster = \"c\"\nnamenodes = [\"{namenode}\"]\nlisten = \"127.0.0.1:0\"\ndata = \"{hdfs}\"\n"
+    );
+    fs::write(&file, &text).unwrap();
+    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    assert_eq!(node.ask("get a\r\n"), "END\r\n");
+    assert_has(
+        &said(&mut node.command("status"), 1),
+        &["cannot listen on", "parts that wait: content, hdfs"],
+    );
+    assert_eq!(node.http("/api/content/where?name=/a").0, 503);
+
+    fs::write(&file, text.replace(&content.to_string(), "127.0.0.1:0")).unwrap();
+    assert_has(&said(&mut node.command("reload"), 0), &["changes that took effect: 1\n"]);
+    assert_has(&said(&mut node.command("reload --dry-run"), 0), &["nothing has changed"]);
+    assert_eq!(node.metric("smartswitch_part_runs"), 2.0);
+
+    drop(taken);
+    wait("HDFS", || node.http("/healthz/hdfs").1.contains("no NameNode answers").then_some(()));
+    TcpStream::connect(hdfs).unwrap();
+}
+
+#[test]
+fn the_log_names_refused_clients_in_json_from_the_reload_that_sets_its_level() {
+    let place = fresh_directory();
+    let (file, level, log) = (place.join("node.toml"), place.join("conf.d/log.toml"), place.join("log"));
+    fs::write(&file, format!("{MEMCACHED}clients = [\"10.0.0.5\"]\n")).unwrap();
+    fs::create_dir(place.join("conf.d")).unwrap();
+    fs::write(&level, "telemetry.log = \"error\"").unwrap();
+    let options = ["--config", file.to_str().unwrap(), "--log-format", "json"];
+    let node = Node::start_logging(&options, fs::File::create(&log).unwrap().into());
+    said(&mut node.command("reload"), 0);
+    fs::write(&level, "telemetry.log = \"warn\"").unwrap();
+    said(&mut node.command("reload"), 0);
+    let _client = node.connect();
+    let line = wait("a line", || fs::read_to_string(&log).ok().filter(|text| text.ends_with('\n')));
+    let line: Value = serde_json::from_str(&line).unwrap();
+    assert_eq!(
+        [&line["level"], &line["client"], &line["listener"]],
+        ["WARN", "127.0.0.1", &node.memcached.to_string()]
+    );
+    assert_has(
+        &said(node.command("status").env("SMARTSWITCH_LOG", "verbose"), 2),
+        &["`verbose` is no log level"],
+    );
+}
