@@ -1,6 +1,7 @@
 //! The command line: what it says, and how it ends.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod released;
 mod support;
 
 use std::process::{Command, Output, Stdio};
