@@ -3,6 +3,7 @@
 
 mod lab;
 mod load;
+mod package;
 mod prometheus;
 mod switch;
 
@@ -68,7 +69,7 @@ fn long_racks_are_deployed_upgraded_and_repaired() {
     a_broken_configuration_reaches_nobody(&lab);
     assert_eq!(lab.processes(1..=3), processes);
     a_broken_package_stops_at_the_first_node(&lab);
-    the_package_alone_gives_a_working_node(&lab, 4);
+    package::gives_a_working_node(&lab, 4);
     a_new_rack_and_new_certificates(&mut lab);
     assert_eq!(lab.processes(2..=3), processes[1..], "none of this restarts the other nodes");
     let gap = switch::measure_restart(&lab, 4);
@@ -125,13 +126,6 @@ fn a_broken_package_stops_at_the_first_node(lab: &Lab) {
     let message = lab.play("site.yml", &["-e", &package]).unwrap_err();
     assert!(message.contains("Unable to restart service smartswitch"), "{message}");
     assert!(admin(1).get("/healthz").is_err());
-}
-
-fn the_package_alone_gives_a_working_node(lab: &Lab, host: usize) {
-    lab.copy("smartswitch.deb", host);
-    lab.on(host, "apt-get install -qq /tmp/smartswitch.deb");
-    let commands = r"printf 'set a 0 0 1\r\n1\r\nquit\r\n' | nc 127.0.0.1 11211";
-    assert_eq!(lab.on(host, commands), "STORED\r\n");
 }
 
 fn a_new_rack_and_new_certificates(lab: &mut Lab) {

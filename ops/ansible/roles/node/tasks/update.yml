@@ -29,5 +29,15 @@
       ansible.builtin.systemd:
         name: smartswitch
         state: restarted
+- name: Wait until all parts of the node have started
+  ansible.builtin.command: smartswitch status --json
+  register: node_parts
+  # A part that runs and misses its servers, such as Kafka's, stops no update. The first release lacks the command, and ends with 2.
+  until: node_parts.rc == 2 or node_parts.stdout | length > 0 and (node_parts.stdout | from_json).parts | rejectattr('runs') | list | length == 0
+  failed_when: node_parts.rc != 2 and node_parts.stdout | length == 0
+  retries: 10
+  delay: 1
+  changed_when: false
+  check_mode: false
 - name: Wait until the node has its part in the directory
   ansible.builtin.include_tasks: gate.yml

@@ -1,0 +1,21 @@
+# A node without the packet path. From the root of the repository:
+#   docker build -f ops/container/Dockerfile -t smartswitch .
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN ops/setup run
+RUN ROCKSDB_LIB_DIR="$(ops/rocksdb)" ROCKSDB_STATIC=1 cargo install --locked --no-default-features --path node --root /usr/local \
+ && strip /usr/local/bin/smartswitch
+
+FROM debian:bookworm-slim
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
+RUN useradd --uid 9311 --user-group --no-create-home smartswitch && install -d -o smartswitch -g smartswitch /var/lib/smartswitch
+COPY --from=build /usr/local/bin/smartswitch /usr/local/bin/
+COPY ops/container/node.toml /etc/smartswitch/
+USER 9311
+ENV STATE_DIRECTORY=/var/lib/smartswitch
+VOLUME /var/lib/smartswitch
+EXPOSE 11211 9311
+HEALTHCHECK CMD ["smartswitch", "top", "--once", "--interval", "0.05"]
+ENTRYPOINT ["smartswitch"]
+CMD ["run", "--config", "/etc/smartswitch/node.toml"]
