@@ -234,14 +234,19 @@ impl Fleet {
 
     /// Starts a node, on the data it has, and waits until it is ready: it may wait for others then.
     pub fn start(&mut self, node: u64) {
-        let mut process = self.spawn(node);
+        self.start_program(node, &smartswitch_binary().unwrap());
+    }
+
+    /// The same with another program, such as that of an earlier release.
+    pub fn start_program(&mut self, node: u64, program: &Path) {
+        let mut process = self.spawn(node, program);
         process.wait_line("ready:", PATIENCE).unwrap();
         self.nodes.insert(node, process);
     }
 
     /// Starts a node that has to end by itself, with an error; what it says.
     pub fn start_refused(&mut self, node: u64) -> String {
-        let mut process = self.spawn(node);
+        let mut process = self.spawn(node, &smartswitch_binary().unwrap());
         let status = process.wait_end(PATIENCE).unwrap();
         assert_eq!(status.code(), Some(1), "{}", process.log_tail());
         process.log_tail()
@@ -252,12 +257,12 @@ impl Fleet {
         self.nodes[&node].output()
     }
 
-    fn spawn(&self, node: u64) -> Process {
+    fn spawn(&self, node: u64, program: &Path) -> Process {
         let mut command = match &self.racks {
             Some(racks) => racks.rack(node).command("setpriv").unwrap(),
             None => Command::new(find_program("setpriv").unwrap()),
         };
-        command.args(["--pdeathsig", "KILL", "--"]).arg(smartswitch_binary().unwrap());
+        command.args(["--pdeathsig", "KILL", "--"]).arg(program);
         command.args(["run", "--config"]).arg(self.configuration(node));
         Process::start(&format!("node-{node}"), &self.directory, &mut command).unwrap()
     }

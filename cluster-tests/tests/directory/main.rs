@@ -66,9 +66,16 @@ fn members_are_killed_and_restarted() {
     fleet.agree();
 }
 
+/// With the program of an earlier release in `SMARTSWITCH_OLD_BIN`, this is a rolling upgrade.
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    let mut fleet = Fleet::found("directory-rolling", &[1, 2, 3]);
+    let mut fleet = Fleet::prepare("directory-rolling", &[1, 2, 3]);
+    for member in [1, 2, 3] {
+        match std::env::var_os("SMARTSWITCH_OLD_BIN") {
+            Some(old) => fleet.start_program(member, old.as_ref()),
+            None => fleet.start(member),
+        }
+    }
     let load = Load::start(&fleet, 2);
     load.goes_on("three members");
     for member in [1, 2, 3] {
@@ -77,6 +84,10 @@ fn a_rolling_restart_fails_no_request() {
         fleet.start(member);
         fleet.catch_up();
     }
+    let newest = f64::from(naming_directory::catalog::VERSION);
+    fleet.wait("the newest version", |fleet| {
+        (fleet.metric(1, "smartswitch_directory_version") == newest).then_some(())
+    });
     let failed = load.check();
     assert_eq!(failed, [""; 0], "leaders hand over before they go");
     fleet.agree();

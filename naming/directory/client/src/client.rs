@@ -134,6 +134,16 @@ impl Client {
         Ok(())
     }
 
+    /// Enables the commands of a version in a shard. Replicas that do not know the version stop.
+    ///
+    /// # Errors
+    /// If the shard does not answer.
+    pub async fn raise_version(&self, shard: ShardId, version: u32) -> Result<(), Error> {
+        self.execute(Target::Shard(shard), Action::RaiseVersion(proto::RaiseVersion { version }))
+            .await
+            .map(drop)
+    }
+
     /// Executes a command exactly once.
     pub(crate) async fn execute(&self, target: Target<'_>, action: Action) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.0.settings.timeout;

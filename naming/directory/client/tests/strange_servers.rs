@@ -149,7 +149,7 @@ fn body() -> impl Strategy<Value = Body> {
     });
     let shards = || prop::collection::vec(shard(), 0..3);
     let description = (shards(), shards(), any::<bool>()).prop_map(|(shards, elsewhere, accepts)| {
-        Body::Description(wire::Description { shards, elsewhere, accepts, beginning: None })
+        Body::Description(wire::Description { shards, elsewhere, accepts, ..Default::default() })
     });
     let failure = (0..9, number())
         .prop_map(|(kind, leader)| Body::Failure(wire::Failure { kind, text: "no".to_owned(), leader }));

@@ -68,7 +68,8 @@ pub(super) async fn known(directory: &Directory) {
     _ = directory.waiting.subscribe().wait_for(known).await;
 }
 
-async fn ask(client: &Client, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
+/// Returns the descriptions of those nodes that answer.
+pub(super) async fn ask(client: &Client, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
     let mut asked = JoinSet::new();
     for node in nodes {
         let client = client.clone();

@@ -12,6 +12,7 @@
 //! | [`members`] | adding and removing members |
 //! | [`split`] | splitting a shard by hand |
 //! | `balance` | moving replicas and leaders to where they should be |
+//! | `upgrade` | raising the version of shards after an upgrade |
 //! | [`view`] | how the directory looks from here, for people and scripts |
 //! | `config`, `shards` | `[fabric]` and `[directory]` |
 //! | `status` | status and metrics |
@@ -30,6 +31,7 @@ mod nodes;
 mod shards;
 pub mod split;
 mod status;
+mod upgrade;
 pub mod view;
 
 use std::collections::BTreeSet;
@@ -227,6 +229,7 @@ impl Directory {
         tasks.spawn(nodes::watch(Arc::clone(&self)));
         tasks.spawn(nodes::keep_addresses(Arc::clone(&self)));
         tasks.spawn(status::publish(Arc::clone(&self)));
+        tasks.spawn(upgrade::keep(Arc::clone(&self)));
         if self.shards.rebalance {
             tasks.spawn(balance::keep(Arc::clone(&self), self.shards));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use naming_directory::catalog::VERSION;
 use naming_directory_client::ShardId;
 use naming_directory_transport::wire;
 use node_part::metrics::Metrics;
@@ -63,7 +64,7 @@ impl Published {
         self.read().into_iter().find(|shard| shard.shard == id.0)
     }
 
-    fn read(&self) -> Vec<wire::Shard> {
+    pub(super) fn read(&self) -> Vec<wire::Shard> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -105,6 +106,8 @@ impl Directory {
         }
         let (waits, help) = (self.waits().is_some(), "1 while the node has no part in a directory yet.");
         metrics.gauge("smartswitch_directory_waits", help, &[], f64::from(u8::from(waits)));
+        let help = "The newest version of the directory's commands that this node knows.";
+        metrics.gauge("smartswitch_directory_known_version", help, &[], VERSION.into());
         self.published.read().iter().for_each(|shard| collect(shard, metrics));
     }
 
@@ -140,6 +143,7 @@ fn collect(shard: &wire::Shard, metrics: &mut Metrics) {
         "1 if the shard has a leader, as far as this node knows.",
         (shard.leader != 0).into(),
     );
+    gauge("version", "The version of the commands that the shard accepts.", shard.version.into());
     gauge("term", "The term of the shard's leader.", shard.term);
     gauge("committed_entry", "The last entry of the shard's log that is committed.", shard.committed);
     gauge("applied_entry", "The last entry of the shard's log that this replica executed.", shard.applied);

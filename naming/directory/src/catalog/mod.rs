@@ -74,7 +74,8 @@ use nodes::Nodes;
 use sessions::Sessions;
 use table::Table;
 
-/// The newest version of the state machine that this release knows.
+/// The newest version of the state machine that this release knows. A release that adds an action or a field counts it up, and
+/// refuses the addition while the state has a lower version. Leaders raise their shards once all nodes know it.
 pub const VERSION: u32 = 1;
 
 /// The state of a shard. Clones share the large parts. A [`snapshot`] is written from a clone.

@@ -56,5 +56,6 @@ fn describe(shard: ShardId, replica: &Replica) -> wire::Shard {
         leads: status.role == Role::Leader,
         failure: String::new(),
         names: state.names() as u64,
+        version: state.version(),
     }
 }

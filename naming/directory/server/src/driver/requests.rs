@@ -53,7 +53,8 @@ impl Driver {
                 let elsewhere = self.shared.hints.get().map(|hints| hints(&asked)).unwrap_or_default();
                 let accepts = self.shared.settings.accepts;
                 let (shards, beginning) = (self.describe(), Some(self.describe_beginning()));
-                let description = wire::Description { shards, elsewhere, accepts, beginning };
+                let known_version = naming_directory::catalog::VERSION;
+                let description = wire::Description { shards, elsewhere, accepts, beginning, known_version };
                 self.shared.respond(from, id, response::Body::Description(description));
             }
             Some(request::Body::Unwatch(unwatch)) => self.watches.end(from, unwatch.watch),
