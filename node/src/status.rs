@@ -48,7 +48,7 @@ impl PartStatus {
     pub fn lines(&self) -> Vec<String> {
         let state = if self.runs { self.serves.join(", ") } else { "not started".to_owned() };
         let troubles = self.troubles.iter().map(|trouble| format!("  WAITS: {trouble}"));
-        std::iter::once(format!("{}: {state}", self.name)).chain(troubles).collect()
+        std::iter::once(format!("{:<10} {state}", self.name)).chain(troubles).collect()
     }
 }
 

@@ -327,3 +327,18 @@ fn an_address_that_a_pool_leaves_is_closed_and_may_be_taken_again() {
     // While the node still listens at a part of it.
     move_to("0.0.0.0");
 }
+
+#[test]
+fn the_built_in_server_takes_on_changed_passwords() {
+    let file = write_config("reloaded-users", "alice:old\n");
+    let node = Node::start_configured("reload-passwords", "", &format!("password_file = {file:?}"));
+    let logs_in = |password: &str| {
+        ask(&mut node.connect(), &format!("set a 0 0 9\r\nalice {password}\r\n")) == "STORED\r\n"
+    };
+    std::fs::write(&file, "no colon\n").unwrap();
+    assert!(support::said(&mut node.command("reload --dry-run"), 1).contains("write `user:password`"));
+    std::fs::write(&file, "alice:new\n").unwrap();
+    assert_eq!(["old", "new"].map(logs_in), [true, false]);
+    support::said(&mut node.command("reload"), 0);
+    assert_eq!(["old", "new"].map(logs_in), [false, true]);
+}

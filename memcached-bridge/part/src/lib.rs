@@ -180,8 +180,11 @@ impl Part for Memcached {
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
-        let Some(proxies) = &self.proxies else { return Ok(()) };
         let new = Config::read(new, fabric_switch::Config::read(new).as_ref());
+        if let Some((embedded, new)) = self.embedded.as_ref().zip(new.embedded.as_ref()) {
+            embedded.reload(new)?;
+        }
+        let Some(proxies) = &self.proxies else { return Ok(()) };
         let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let merged = config.reloaded(new);
         proxies.reload(&merged)?;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use subtle::{Choice, ConstantTimeEq};
 
@@ -12,7 +13,7 @@ pub const MAX_USERS: usize = 1024;
 
 /// Users and their passwords. Every comparison takes the same time, whoever asks and whatever is wrong.
 pub struct Credentials {
-    users: Vec<User>,
+    users: RwLock<Vec<User>>,
     /// Attempts to authenticate.
     pub auth_cmds: AtomicU64,
     /// Those that failed.
@@ -79,13 +80,23 @@ impl Credentials {
         if users.is_empty() {
             return Err(BadCredentials::Empty);
         }
-        Ok(Self { users, auth_cmds: AtomicU64::new(0), auth_errors: AtomicU64::new(0) })
+        Ok(Self { users: RwLock::new(users), auth_cmds: AtomicU64::new(0), auth_errors: AtomicU64::new(0) })
+    }
+
+    /// Takes on the users of `new`. The counters go on, and clients that have logged in stay.
+    pub fn replace(&self, new: Self) {
+        let users = new.users.into_inner().unwrap_or_else(PoisonError::into_inner);
+        *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
+    }
+
+    fn users(&self) -> RwLockReadGuard<'_, Vec<User>> {
+        self.users.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether `password` is that of `name`. Looks at every user in any case.
     pub(crate) fn accept(&self, name: &[u8], password: &[u8]) -> bool {
         let (Some(name), Some(password)) = (Field::new(name), Field::new(password)) else { return false };
-        let accepted = self.users.iter().fold(Choice::from(0), |accepted, user| {
+        let accepted = self.users().iter().fold(Choice::from(0), |accepted, user| {
             accepted | user.name.0.ct_eq(&name.0) & user.password.0.ct_eq(&password.0)
         });
         accepted.into()
@@ -103,7 +114,7 @@ impl Field {
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("users", &self.users.len()).finish_non_exhaustive()
+        f.debug_struct("Credentials").field("users", &self.users().len()).finish_non_exhaustive()
     }
 }
 

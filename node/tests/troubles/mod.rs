@@ -51,7 +51,7 @@ fn pools_serve_without_the_certificate_of_the_fabric_and_the_folder_of_an_origin
     fs::create_dir(folder).unwrap();
     authority.renew(NodeId::FIRST, &[], until(now + DAY)).unwrap();
     wait("the end of the troubles", || (node.metric("smartswitch_part_troubles") == 0.0).then_some(()));
-    assert_has(&said(&mut node.command("status"), 0), &["directory: directory 127.0.0.1:"]);
+    assert_has(&said(&mut node.command("status"), 0), &["directory 127.0.0.1:"]);
     assert_has(&check(0), &["the `certificate` in [fabric], expires at"]);
 }
 

@@ -114,6 +114,16 @@ impl Shared {
         self.disk.iter().try_for_each(|disk| disk.begin(&self.server, self.clock))
     }
 
+    /// Reads the password file again, unless `new` names another one: that waits for a restart.
+    pub(crate) fn reload(&self, new: &Embedded) -> Result<(), PasswordError> {
+        if let (Some(credentials), Some(path)) = (&self.server.credentials, &new.password_file)
+            && new.password_file == self.config.password_file
+        {
+            credentials.replace(passwords::read(path, "[embedded]")?);
+        }
+        Ok(())
+    }
+
     /// Returns how long the server may take to stop.
     pub(crate) fn grace(&self) -> Duration {
         if self.disk.is_some() { GRACE + WRITE_OUT + SYNC } else { GRACE }

@@ -59,7 +59,17 @@ pub(super) fn check(problems: &mut Problems<'_>) {
 
 /// Tries whether this process could write to `folder`, after making it if need be.
 pub(crate) fn writable(folder: &Path) -> Result<(), String> {
-    let existing = folder.ancestors().find(|path| path.exists()).unwrap_or(folder);
+    may_write(folder.ancestors().find(|path| path.exists()).unwrap_or(folder), folder)
+}
+
+/// Tries whether this process could make a Unix socket at `path`.
+pub(super) fn socket_folder(path: &Path) -> Result<(), String> {
+    // systemd makes this folder when it starts the service.
+    let folder = path.parent().filter(|folder| *folder != Path::new("/run/smartswitch") || folder.exists());
+    folder.map_or(Ok(()), |folder| may_write(folder, folder))
+}
+
+fn may_write(existing: &Path, folder: &Path) -> Result<(), String> {
     // The dot makes it fail for a file.
     eaccess(&existing.join("."), AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| {
         format!(

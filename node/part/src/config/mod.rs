@@ -116,8 +116,12 @@ impl<'t> Document<'t> {
             return;
         }
         // The packet path brings addresses of its own.
-        if let Some(address) = address.tcp().filter(|_| !self.has("dataplane")) {
-            let run = Box::new(move || machine::own_address(address));
+        if address.tcp().is_none() || !self.has("dataplane") {
+            let probed = address.clone();
+            let run = Box::new(move || match probed {
+                Address::Tcp(address) => machine::own_address(address),
+                Address::Unix(path) => machine::socket_folder(&path),
+            });
             self.problems.borrow_mut().probes.push(Probe { span: span.clone(), table: 0..0, run });
         }
         if let Some(other) = listeners.iter().find(|other| other.address.overlaps(&address)) {

@@ -119,3 +119,14 @@ fn an_empty_list_of_clients_is_warned_about() {
         ]
     );
 }
+
+#[test]
+fn folders_are_tried() {
+    let text = r#"node.data = "/dev/null/data"
+directory = {}
+content = { disk = "/dev/null/chunks", capacity = "1G" }
+pool = [{ name = "web", listen = "unix:/nonexistent/web.sock", server = [{ name = "10.0.0.1:1" }] }]"#;
+    let found = check(&File::new("f", text));
+    assert!(found.iter().all(|problem| problem.message.starts_with("cannot write to")), "{found:#?}");
+    assert_eq!(found.iter().map(|problem| problem.line).collect::<Vec<_>>(), [1, 3, 4]);
+}
