@@ -333,7 +333,7 @@ fn the_built_in_server_takes_on_changed_passwords() {
     let file = write_config("reloaded-users", "alice:old\n");
     let node = Node::start_configured("reload-passwords", "", &format!("password_file = {file:?}"));
     let logs_in = |password: &str| {
-        ask(&mut node.connect(), &format!("set a 0 0 9\r\nalice {password}\r\n")) == "STORED\r\n"
+        ask(&mut connect(node.memcached), &format!("set a 0 0 9\r\nalice {password}\r\n")) == "STORED\r\n"
     };
     std::fs::write(&file, "no colon\n").unwrap();
     assert!(support::said(&mut node.command("reload --dry-run"), 1).contains("write `user:password`"));

@@ -134,6 +134,7 @@ fn a_full_disk_stops_one_member_and_no_other() {
     load.goes_on("without the member whose disk is full");
     // The node also starts with a full disk, for the sake of its other parts.
     fleet.kill(3);
+    fleet.fill_disk(3);
     fleet.start(3);
     fleet.wait("its trouble", |fleet| (fleet.metric(3, "smartswitch_part_troubles") > 0.0).then_some(()));
     fleet.clear_disk(3);

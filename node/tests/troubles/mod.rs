@@ -20,17 +20,16 @@ fn assert_has(text: &str, pieces: &[&str]) {
 }
 
 #[test]
-fn pools_serve_without_the_certificate_of_the_fabric_and_the_folder_of_an_origin() {
-    let (place, now, server) = (fresh_directory(), SystemTime::now(), Node::start());
+fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_origin() {
+    let (place, now) = (fresh_directory(), SystemTime::now());
     let until = |until| Validity { from: now - 300 * DAY, until };
     let authority = Authority::create(&place, "test", until(now + 300 * DAY)).unwrap();
     let fabric_quic::Files { ca, certificate, key } =
         authority.issue(NodeId::FIRST, &[], until(now - DAY)).unwrap();
-    let (file, folder, server) = (place.join("node.toml"), place.join("models"), server.memcached);
+    let (file, folder) = (place.join("node.toml"), place.join("models"));
     let text = format!(
         "{MEMCACHED}[directory]\n[fabric]\nlisten = \"127.0.0.1:0\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
-         [content]\nlisten = \"127.0.0.1:0\"\n[[origin]]\nname = \"models\"\npath = {folder:?}\n\
-         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{server}\" }}]\n"
+         [content]\nlisten = \"127.0.0.1:0\"\n[[origin]]\nname = \"models\"\npath = {folder:?}\n"
     );
     fs::write(&file, text).unwrap();
     let check = |code| said(Command::new(SMARTSWITCH).arg("check").arg(&file), code);
