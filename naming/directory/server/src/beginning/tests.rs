@@ -69,6 +69,7 @@ fn founders_write_down_their_stores_and_then_found() {
     assert_eq!(one.round(&[new(2), says(3, false, &all(&[1, 2, 3]), &[])]), Step::Wait);
     let text = one.waiting().text;
     assert!(text.contains("have not agreed: 0000000000000002;"), "{text}");
+    assert!(!text.contains("empty"), "a healthy start needs no operator: {text}");
     assert!(!one.waiting().joins && !one.accepts_from(node(2)), "it takes part in nothing meanwhile");
     assert_eq!(one.round(&[says(2, false, &all(&[1, 2, 3]), &[])]), Step::Found(all(&[1, 2, 3])));
 }
