@@ -8,7 +8,8 @@ use std::str::FromStr;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
-use memcached_bridge::store::MIN_MEMORY_BYTES;
+
+use memcached_server::store::MIN_MEMORY_BYTES;
 use node_part::admin::say;
 use node_part::config::ByteSize;
 use node_part::config::size::NotASize;

@@ -1,0 +1,477 @@
+//! memcached's address for a fleet: clients' TCP connections on one side, pools of memcached servers on the other.
+//!
+//! A [`Proxy`] is all of it for one thread; threads share nothing but [`SharedPool`]. It has no sockets and no clock: the
+//! shell hands it bytes, events and the time, and carries out its [`Action`]s.
+//!
+//! Four types own its state. Routes call the other three, and caches call the servers. Nothing calls back.
+//!
+//! | type | owns |
+//! |---|---|
+//! | `route::Routes` | routes, and requests that may be asked of another pool |
+//! | `cache::Caches` | the values of hot keys |
+//! | `servers::Servers` | connections to servers, their health, and writes in flight |
+//! | `clients::Clients` | clients, and their replies in order |
+//!
+//! The proxy carries values between them: `request` toward servers, and `reply` back. This is the way of a get that misses the cache:
+//!
+//! ```text
+//!  Proxy::client_received          lib.rs
+//!    read_request, ask_one         request/mod.rs      several keys, large values and whole pools branch off here
+//!      Caches::look                cache.rs
+//!      Servers::lane_of, send      servers/mod.rs      the ring names a server
+//!        Asked::push               asked.rs
+//!  Proxy::backend_received         reply/mod.rs        the oldest request of the connection owns the reply
+//!    Clients::pass_piece           clients/mod.rs
+//!      Client::deliver             clients/client.rs   in the order of the client's requests
+//! ```
+//!
+//! # Calls and actions
+//!
+//! | the shell | calls |
+//! |---|---|
+//! | accepted a client | [`client_opened`](Proxy::client_opened) |
+//! | may read from a client | [`client_wants`](Proxy::client_wants) bytes at most, then [`client_received`](Proxy::client_received); at the end of the stream [`client_ended`](Proxy::client_ended) |
+//! | lost a client | [`client_closed`](Proxy::client_closed) |
+//! | connected to a server, or did not | [`backend_connected`](Proxy::backend_connected), [`backend_closed`](Proxy::backend_closed) |
+//! | may read from a server | if [`backend_wants`](Proxy::backend_wants): [`backend_received`](Proxy::backend_received), [`backend_closed`](Proxy::backend_closed) |
+//! | has handled all that was ready | [`next_action`](Proxy::next_action) until there is none |
+//! | some times in a lease and a deadline | [`tick`](Proxy::tick) |
+//! | heard that other nodes have given keys up | [`leases_returned`](Proxy::leases_returned) |
+//! | wants to know what became of a sample of requests | [`trace`](Proxy::trace) before, [`next_trace`](Proxy::next_trace) when it has no more actions |
+//!
+//! Requests of all clients that were ready together thus leave for a server in one write.
+//!
+//! # Order
+//!
+//! A client's replies leave in the order of its requests. Each request has a place in the client's queue; bytes of the
+//! foremost reply go out as they come, those of others are held. A client keeps to one connection of each server, so
+//! that its requests are also carried out in their order. Every request to a server has exactly one reply: quiet forms
+//! are sent as their loud ones, and the node keeps from the client what it did not ask for. So the node also learns when
+//! each write is done.
+//!
+//! # Bounds
+//!
+//! | what | bound | beyond it |
+//! |---|---|---|
+//! | requests of a client without a reply | [`MAX_PIPELINE`] | its next ones are not read |
+//! | keys whose values a client waits for | [`FIRST_KEYS`] to [`MAX_KEYS`], or those of one request | its next requests are not read |
+//! | bytes that wait for a client | [`MAX_UNSENT`] | its next requests are not read, and the server's connection is set apart (`apart`) |
+//! | bytes that wait for all clients of a thread | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
+//! | connections that are set apart, by server | 128 | the client that has stood still for longest is closed, after a second: `cut_slow` |
+//! | bytes on their way to a server on a connection | [`MAX_ON_THE_WAY`] | clients that want it are not read |
+//! | a value that is held until it has arrived | [`MAX_HELD_VALUE`] | a larger one is streamed over a connection of its own |
+//! | a line of gets that is held until it has arrived | [`MAX_HELD_LINE`] | the keys of a longer one are asked for part by part |
+//! | connections with a value under way, by server | [`MAX_UPLOADS`] | clients with one more are not read |
+//! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | others are missed |
+//! | bytes on their way to a server of a shadow | 256 KiB | not sent: `shadow_dropped` |
+//!
+//! What operators limit besides, pool by pool, is in [`limits`].
+//!
+//! No client waits for another one that reads or sends slowly. A client that does not take its replies gets a server's
+//! connection to itself: see `apart`. So does a client that sends a large value: see `upload`.
+//!
+//! # Failures
+//!
+//! A server that does not answer in time, closes a connection with requests on it, sends what cannot be the reply to a request or
+//! cannot be reached has failed.
+//! Its requests get `SERVER_ERROR` (binary: status 0x86), but for those that had not been sent and reads that had no part
+//! of their reply: these are asked once more on a new connection. So a connection that the server closed while nobody used it fails
+//! no request. One thread probes each server, with a jittered pause, over a connection of its own. A server that takes no
+//! connection is down at once, any other after so many failures in a row; after so many it is also ejected, if it may be. An
+//! answered probe brings it back, or the flush after it if the pool has `flush_on_return`. While a server takes connections but answers no
+//! probe, requests for it fail at once. In a reply to several keys the values that could be had come first, and `SERVER_ERROR` in place of
+//! `END`: a key that could not be asked for is not reported as missing.
+//!
+//! Requests of a [`route`] whose key several pools may have are asked of the next one before their client is told.
+//!
+//! A connection that was given up with writes on it stays open, unused, until they are answered or the server
+//! closes it: as long as one of them may still be carried out its key is not cached.
+
+mod asked;
+mod binary;
+mod buffer;
+mod cache;
+mod clients;
+mod counters;
+mod failure;
+mod frontend;
+pub mod handover;
+mod in_flight;
+mod latency;
+pub mod limits;
+pub mod pool;
+mod quiet;
+mod reply;
+mod request;
+pub mod route;
+mod servers;
+mod token;
+pub mod trace;
+
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::members::Change;
+use memcached_bridge::protocol::Protocol;
+use node_part::limits::TokenBucket;
+
+use cache::Caches;
+use clients::client::{Client, Reading, Wait};
+use clients::{Clients, Cut, Departed};
+use request::announced::Announced;
+use request::retrieval::Lines;
+use route::{RoutePart, Router, Routes};
+use servers::Servers;
+use servers::backend::Phase;
+use servers::server::PoolPart;
+
+pub use clients::client::{ClientId, MAX_PARTS, Transmit};
+pub use counters::{Outcome, ProxyCounters, RequestCounts};
+pub use frontend::FrontendId;
+pub use latency::{Latencies, Latency};
+pub use pool::{Pool, SharedPool, ThreadView};
+pub use route::SharedRoute;
+pub use servers::backend::{BackendId, ServerId};
+pub use servers::ending::LoginRefusal;
+pub use servers::health::Health;
+
+/// Requests of a client that may wait for their replies.
+pub const MAX_PIPELINE: usize = 1024;
+/// Keys whose values a client may wait for. With more its next requests are not read.
+pub const MAX_KEYS: u32 = 64;
+/// The same for a client that has just come or does not take its replies. One more is allowed with each reply.
+pub const FIRST_KEYS: u32 = 8;
+/// Bytes that may wait for a client to take them. Fewer in tests, so that the simulation gets there.
+pub const MAX_UNSENT: usize = if cfg!(test) { 64 << 10 } else { 1 << 20 };
+/// Bytes that may be on their way to a server on one connection, those it has not answered included.
+pub const MAX_ON_THE_WAY: usize = 4 << 20;
+/// Bytes of a value, its line end included, that are held until all of it has come.
+pub const MAX_HELD_VALUE: usize = 64 << 10;
+/// Bytes of a line with keys that are held until all of it has come.
+pub const MAX_HELD_LINE: usize = 64 << 10;
+/// Requests on their way to a server over connections of their own.
+pub const MAX_UPLOADS: usize = 16;
+/// Bytes that are held for all clients of a thread.
+pub const MAX_HELD_REPLIES: usize = if cfg!(test) { 32 << 20 } else { 256 << 20 };
+/// How long a client may leave its replies, or a request that it has begun to send, where they are, unless told.
+pub const MAX_STALL: Duration = Duration::from_secs(60);
+/// Connections of a thread to a server of a pool, at most.
+pub const MAX_LANES: u8 = 64;
+/// Bytes that are read from a client at a time.
+const READ_BYTES: usize = 16 << 10;
+/// The same while a large value comes.
+const READ_VALUE_BYTES: usize = 128 << 10;
+
+/// What the shell has to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Send [`client_output`](Proxy::client_output) and report it to [`client_sent`](Proxy::client_sent). What does not go at once
+    /// is to be sent when it does.
+    SendToClient(ClientId),
+    /// The same to a server: [`backend_output`](Proxy::backend_output), [`backend_sent`](Proxy::backend_sent).
+    SendToBackend(BackendId),
+    /// Read from the client again, which had to wait.
+    ReadClient(ClientId),
+    /// Read from the server again, which had to wait.
+    ReadBackend(BackendId),
+    /// Close the client's connection; the proxy has forgotten it.
+    CloseClient(ClientId),
+    /// This proxy has [retired](Proxy::retire), and nothing of the client's is under way: [`hand_over`](Proxy::hand_over).
+    HandOver(ClientId),
+    /// Close the connection to a server, or stop trying; the proxy has forgotten it.
+    CloseBackend(BackendId),
+    /// Connect to a server.
+    Connect(BackendId, ServerId),
+    /// A server is down, and why, or up again (`None`). One thread says so for all. For the log.
+    Health(ServerId, Option<Arc<str>>),
+    /// A server was ejected, or has its keys again, in all threads. For the log.
+    Changed {
+        /// The pool's index.
+        pool: u16,
+        /// What happened.
+        change: Change,
+    },
+}
+
+/// One thread's proxy for some pools.
+#[derive(Debug)]
+pub struct Proxy {
+    clients: Clients,
+    servers: Servers,
+    caches: Caches,
+    routes: Routes,
+    /// Whether other nodes serve one of the pools, too.
+    shares_pools: bool,
+    /// Announced writes of the request that is being read.
+    announced_writes: Vec<Announced>,
+    /// The request that is being read, if it is for several keys.
+    lines: Lines,
+}
+
+impl Proxy {
+    /// The proxy of thread `thread` of those that `pools` were made for. `seed` keys its jitter and the ids of its writes: no
+    /// two proxies of a pool may have the same.
+    ///
+    /// # Panics
+    /// If a pool was made for fewer threads.
+    pub fn new(pools: Vec<Arc<SharedPool>>, thread: u16, seed: u64) -> Self {
+        let servers = Servers::new(pools, thread, seed);
+        Self {
+            clients: Clients::new(servers.pools.iter().map(|pool| Arc::clone(&pool.view.requests)).collect()),
+            caches: Caches::new(&servers.pools),
+            routes: Routes::default(),
+            shares_pools: servers.pools.iter().any(PoolPart::is_shared),
+            announced_writes: Vec::new(),
+            lines: Lines::default(),
+            servers,
+        }
+    }
+
+    /// A client has connected at `frontend`: a pool's index, or a route.
+    pub fn client_opened(&mut self, frontend: impl Into<FrontendId>, now: Nanos) -> ClientId {
+        self.set_time(now);
+        let (pool, route, frontend) = match frontend.into() {
+            FrontendId::Pool(pool) => (pool, None, self.servers.pools[usize::from(pool)].shared.frontend()),
+            FrontendId::Route(route) => {
+                let shared = &self.routes.table[usize::from(route)].shared;
+                (shared.default_pool(), Some(route), shared.frontend())
+            }
+        };
+        let frontend = Arc::clone(frontend);
+        let part = &mut self.servers.pools[usize::from(pool)];
+        part.counters.clients_opened += 1;
+        // A route's other pools may have more connections, or fewer.
+        let lanes = if route.is_some() { MAX_LANES } else { part.shared.pool().lanes };
+        let lane = (part.clients % u32::from(lanes)) as u8;
+        part.clients = part.clients.wrapping_add(1);
+        self.clients.table.insert(Client::new(pool, route, frontend, lane, now))
+    }
+
+    /// How many bytes to read from the client at most; 0 if none before [`Action::ReadClient`].
+    pub fn client_wants(&self, id: ClientId) -> usize {
+        match self.clients.get(id) {
+            Some(client) if client.wait != Wait::No || client.ending => 0,
+            Some(client) if self.clients.leaves_requests(client.reading) => 0,
+            Some(client) => match client.reading {
+                Reading::Requests if client.awaited == 0 => READ_BYTES,
+                _ => READ_VALUE_BYTES,
+            },
+            None => 0,
+        }
+    }
+
+    /// `bytes` came from the client.
+    pub fn client_received(&mut self, id: ClientId, bytes: &[u8], now: Nanos, sink: &mut dyn Transmit) {
+        self.set_time(now);
+        let Some(client) = self.clients.get_mut(id) else { return };
+        client.received(bytes.len(), now);
+        let part = &mut self.servers.pools[usize::from(client.pool)];
+        part.counters.bytes_from_clients += bytes.len() as u64;
+        match client.route {
+            None => part.adopt_ring(),
+            Some(route) => self.routes.table[usize::from(route)].adopt_rings(&mut self.servers.pools),
+        }
+        if client.input.is_empty() {
+            let done = self.read_requests(id, bytes, sink);
+            self.clients.keep_input(id, &bytes[done..]);
+        } else {
+            client.input.extend_from_slice(bytes);
+            self.read_kept(id, sink);
+        }
+        if self.clients.commons.retired {
+            self.clients.commons.finished.push(id);
+        }
+        self.settle(sink);
+    }
+
+    /// The client will send nothing more. What it asked for is answered, then its connection is closed.
+    pub fn client_ended(&mut self, id: ClientId, now: Nanos) {
+        self.set_time(now);
+        match self.clients.get(id).map(|client| client.reading) {
+            // What it was sending has no end.
+            Some(Reading::Value { .. }) => self.clients.cut(id, None),
+            _ => self.clients.end(id),
+        }
+        self.clients.close_finished();
+        self.count_departed();
+    }
+
+    /// The client's connection is gone.
+    pub fn client_closed(&mut self, id: ClientId, now: Nanos) {
+        self.set_time(now);
+        self.clients.remove(id, None);
+        self.count_departed();
+    }
+
+    /// What is to be sent to the client.
+    pub fn client_output(&self, id: ClientId) -> &[u8] {
+        self.clients.get(id).map_or(&[], Client::unsent)
+    }
+
+    /// The first `len` bytes of it were sent.
+    pub fn client_sent(&mut self, id: ClientId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
+        self.set_time(now);
+        let Some(client) = self.clients.table.get_mut(id) else { return };
+        client.sent(id, len, now, &mut self.clients.commons);
+        self.settle(sink);
+    }
+
+    /// What is to be sent to the server.
+    pub fn backend_output(&self, id: BackendId) -> &[u8] {
+        match self.servers.backends.get(id) {
+            Some(backend) if !matches!(backend.phase, Phase::Connecting(_)) => backend.outgoing.unsent(),
+            _ => &[],
+        }
+    }
+
+    /// The first `len` bytes of it were sent.
+    pub fn backend_sent(&mut self, id: BackendId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
+        self.set_time(now);
+        self.servers.sent(id, len);
+        self.settle(sink);
+    }
+
+    /// What is to be done next.
+    pub fn next_action(&mut self) -> Option<Action> {
+        self.servers.next_action().or_else(|| self.clients.next_action())
+    }
+
+    /// No more clients will come: those that are idle are closed, others when what they have begun is done.
+    pub fn drain(&mut self, now: Nanos) {
+        self.set_time(now);
+        self.clients.commons.draining = true;
+        self.clients.close_idle();
+        self.count_departed();
+    }
+
+    /// Requests that servers have not answered yet.
+    pub fn in_flight(&self) -> usize {
+        self.servers.in_flight
+    }
+
+    /// Clients that are connected.
+    pub fn clients(&self) -> usize {
+        self.clients.table.len()
+    }
+
+    /// Does what is due at `now`: deadlines, probes, ejections, the hot keys' window; publishes the counters.
+    pub fn tick(&mut self, now: Nanos, sink: &mut dyn Transmit) {
+        self.set_time(now);
+        debug_assert_eq!(
+            self.servers.in_flight,
+            self.servers.backends.values().map(|to| to.in_flight.len()).sum::<usize>()
+        );
+        self.check_backends(sink);
+        self.clients.cut_stalled();
+        if self.clients.commons.draining {
+            self.clients.close_idle();
+        }
+        self.count_departed();
+        self.clients.try_announced();
+        for pool in 0..self.servers.pools.len() {
+            if !self.clients.commons.retired {
+                self.servers.watch(pool);
+            }
+            let part = &mut self.servers.pools[pool];
+            part.adopt_ring();
+            self.caches.tick(pool, part, now);
+            part.view.counters.publish(&part.counters);
+        }
+        self.routes.settle_doubts(&mut self.servers);
+        self.routes.table.iter().for_each(RoutePart::publish);
+        self.settle(sink);
+    }
+
+    /// Lets everything go on that was held up and need not be any longer.
+    fn settle(&mut self, sink: &mut dyn Transmit) {
+        self.clients.limit_held();
+        loop {
+            self.count_departed();
+            if let Some(id) = self.servers.woken.pop_front() {
+                self.clients.wake(id, Wait::Room);
+            } else if let Some(id) = self.clients.commons.released.pop() {
+                self.go_on_reading(id, sink);
+            } else if let Some(id) = self.clients.commons.resumable.pop_front() {
+                self.resume_client(id, sink);
+            } else {
+                break;
+            }
+        }
+        if !self.clients.commons.tracer.is_idle() {
+            self.clients.commons.tracer.settle(self.servers.now);
+        }
+        self.clients.close_finished();
+        self.count_departed();
+    }
+
+    /// The connection is made.
+    pub fn backend_connected(&mut self, id: BackendId, now: Nanos) {
+        self.set_time(now);
+        self.servers.connected(id);
+    }
+
+    /// The shell has closed all connections to servers, and will not use this proxy any more.
+    pub fn forget_servers(&mut self) {
+        // Other proxies wait for connections that may still have requests.
+        self.servers.backends.clear();
+        self.servers.in_flight = 0;
+    }
+
+    /// The protocol of a connection that is being made. `None` if the proxy has given it up.
+    pub fn backend_protocol(&self, id: BackendId) -> Option<Protocol> {
+        self.servers.backends.get(id).map(|backend| backend.protocol)
+    }
+
+    /// Serves `routes`, too, which lead to its pools.
+    ///
+    /// # Panics
+    /// If a route leads to a pool that is not there, or was made for fewer threads.
+    #[must_use]
+    pub fn with_routes(mut self, routes: Vec<Arc<SharedRoute>>) -> Self {
+        let pools = self.servers.pools.len();
+        let leads_nowhere =
+            |route: &Arc<SharedRoute>| route.all().iter().any(|pool| usize::from(*pool) >= pools);
+        assert!(!routes.iter().any(leads_nowhere), "a route leads to a pool that is not there");
+        let part = |shared| RoutePart::new(shared, self.servers.thread, &self.servers.pools);
+        self.routes.table = routes.into_iter().map(part).collect();
+        self
+    }
+
+    /// Has `bucket`, which other connections of the same client may share, limit the client's requests; none does without.
+    pub fn limit_client(&mut self, id: ClientId, bucket: Option<Arc<TokenBucket>>) {
+        if let Some(client) = self.clients.get_mut(id) {
+            client.bucket = bucket;
+        }
+    }
+
+    /// Counts the clients that are gone, and closes the connections of their unfinished values.
+    #[inline]
+    fn count_departed(&mut self) {
+        while let Some(Departed { pool, cut, uploads }) = self.clients.departed.pop() {
+            let counters = &mut self.servers.pools[usize::from(pool)].counters;
+            counters.clients_closed += 1;
+            match cut {
+                Some(Cut::Slow) => counters.cut_slow += 1,
+                Some(Cut::Stalled) => counters.cut_stalled += 1,
+                Some(Cut::HalfReply) => counters.cut_half_reply += 1,
+                None => {}
+            }
+            uploads.into_iter().for_each(|backend| self.servers.abandon(backend));
+        }
+    }
+
+    fn set_time(&mut self, now: Nanos) {
+        (self.servers.now, self.clients.now) = (now, now);
+    }
+
+    fn router<'a>(&'a mut self, sink: &'a mut dyn Transmit) -> Router<'a> {
+        let Self { routes, servers, clients, caches, .. } = self;
+        Router { routes, servers, clients, caches, sink }
+    }
+}

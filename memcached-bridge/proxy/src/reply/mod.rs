@@ -1,0 +1,295 @@
+//! Replies of servers, on to whom they are for.
+
+pub(crate) mod apart;
+mod lost;
+
+use memcached_bridge::protocol::Protocol;
+use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
+use memcached_bridge::protocol::delimit::{Garbled, Kind, Piece, Shape, is_asked_for};
+
+use crate::clients::client::{ClientId, Flow, Transmit};
+use crate::counters::Outcome;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner, Place, renamed};
+use crate::quiet::Quiet;
+use crate::route::Arrived;
+use crate::servers::backend::{Backend, BackendId};
+use crate::{Action, Proxy};
+
+/// What memcached says to a connection beyond its limit, whatever it asks, before it closes it.
+const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
+
+impl Proxy {
+    /// Whether to read from the server now; if not, not before [`Action::ReadBackend`].
+    pub fn backend_wants(&self, id: BackendId) -> bool {
+        self.servers.backends.get(id).is_some_and(|backend| backend.paused_for.is_none())
+    }
+
+    /// `bytes` came from the server.
+    pub fn backend_received(
+        &mut self,
+        id: BackendId,
+        bytes: &[u8],
+        now: fabric_dataplane::time::Nanos,
+        sink: &mut dyn Transmit,
+    ) {
+        self.set_time(now);
+        self.routes.heed_flushes(&self.servers);
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        backend.progress = now;
+        let pool = usize::from(backend.server.pool);
+        self.servers.pools[pool].counters.bytes_from_servers += bytes.len() as u64;
+        self.read_replies(id, bytes, sink);
+        self.settle(sink);
+    }
+
+    /// Reads from a connection again that was paused.
+    pub(crate) fn go_on_reading(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        if backend.paused_for.take().is_none() {
+            return;
+        }
+        backend.progress = self.servers.now;
+        self.close_if_unused(id);
+        self.read_replies(id, &[], sink);
+        if self.backend_wants(id) {
+            self.clients.commons.actions.push_back(Action::ReadBackend(id));
+        }
+    }
+
+    /// Reads what was kept of the connection's input, and `bytes` behind it.
+    fn read_replies(&mut self, id: BackendId, bytes: &[u8], sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        let mut at = 0;
+        if !backend.input.is_empty() {
+            let protocol = backend.protocol;
+            let mut kept = std::mem::take(&mut backend.input);
+            loop {
+                let done = self.read_pieces(id, &kept, sink);
+                kept.drain(..done);
+                if kept.is_empty() || at == bytes.len() || !self.backend_wants(id) {
+                    break;
+                }
+                // What is kept is the beginning of a line or a header: its end is all that is missing.
+                let rest = &bytes[at..];
+                let missing = match protocol {
+                    Protocol::Text => rest.iter().position(|&byte| byte == b'\n').map(|end| end + 1),
+                    Protocol::Binary => HEADER_LEN.checked_sub(kept.len()),
+                };
+                let missing = missing.unwrap_or(rest.len()).clamp(1, rest.len());
+                kept.extend_from_slice(&rest[..missing]);
+                at += missing;
+            }
+            let Some(backend) = self.servers.backends.get_mut(id) else { return };
+            backend.input = kept;
+            if !backend.input.is_empty() {
+                backend.input.extend_from_slice(&bytes[at..]);
+                return;
+            }
+        }
+        at += self.read_pieces(id, &bytes[at..], sink);
+        if let Some(backend) = self.servers.backends.get_mut(id) {
+            backend.input.extend_from_slice(&bytes[at..]);
+        }
+    }
+
+    /// Reads pieces of replies from the front of `input`. Returns how many of its bytes are done with.
+    fn read_pieces(&mut self, id: BackendId, input: &[u8], sink: &mut dyn Transmit) -> usize {
+        let mut at = 0;
+        loop {
+            let rest = &input[at..];
+            let Some(backend) = self.servers.backends.get_mut(id) else { return input.len() };
+            if rest.is_empty() || backend.paused_for.is_some() {
+                return at;
+            }
+            let Some(front) = backend.in_flight.front().copied() else {
+                self.garbled(id, sink);
+                return input.len();
+            };
+            match backend.delimiter.next(front.shape, front.verb, rest) {
+                Ok(Some(_)) if !front.begun && !answers(backend, &front, rest) => {
+                    self.garbled(id, sink);
+                    return input.len();
+                }
+                Ok(Some(piece)) => {
+                    let piece = with_end(piece, &front, rest);
+                    backend.reply_len += piece.len;
+                    self.arrived(id, front, &piece, &rest[..piece.len], sink);
+                    if leaves_value(&front, &piece, rest) {
+                        self.give_up_stream(id, sink);
+                        return input.len();
+                    }
+                    at += piece.len;
+                }
+                Ok(None) => return at,
+                Err(Garbled) => {
+                    self.garbled(id, sink);
+                    return input.len();
+                }
+            }
+        }
+    }
+
+    /// Closes a connection whose next replies may answer what was no request. Reads on it are asked again.
+    fn give_up_stream(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        if !backend.in_flight.is_empty() || backend.uploader.is_some() {
+            self.lose(id, Failure::Closed, sink);
+        } else {
+            self.servers.abandon(id);
+        }
+    }
+
+    fn garbled(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        if let Some(backend) = self.servers.backends.get(id) {
+            self.servers.pools[usize::from(backend.server.pool)].counters.replies_garbled += 1;
+        }
+        self.lose(id, Failure::Garbled, sink);
+    }
+
+    /// A piece of the reply to the foremost request of a connection.
+    fn arrived(
+        &mut self,
+        id: BackendId,
+        front: InFlight,
+        piece: &Piece,
+        bytes: &[u8],
+        sink: &mut dyn Transmit,
+    ) {
+        let mut front = front;
+        let begins = !front.begun;
+        if begins && bytes == TOO_MANY_CONNECTIONS {
+            return self.lose(id, Failure::Unreachable, sink);
+        }
+        if begins {
+            self.reply_begins(id, &mut front, piece, bytes);
+        }
+        if piece.last {
+            self.trace_reply_end(id, &front);
+            self.servers.reply_ends(id, &front);
+        }
+        if let Owner::Attempt(attempt) = front.owner {
+            match self.routes.attempt_arrived(&mut self.servers, attempt, &front, begins, piece, bytes) {
+                Arrived::Passes(owner) => front.owner = owner,
+                Arrived::Kept if piece.last => return self.router(sink).attempt_goes_on(attempt),
+                Arrived::Kept => return,
+            }
+        }
+        let mut bytes = bytes;
+        if begins && let Some((header, rest)) = renamed(&front, bytes) {
+            let head = Piece { len: header.len(), last: piece.last && rest.is_empty(), ..*piece };
+            self.pass_on(id, &front, &head, &header, sink);
+            bytes = rest;
+            if rest.is_empty() {
+                return;
+            }
+        }
+        let flow = self.pass_on(id, &front, piece, bytes, sink);
+        self.heed(id, &front, piece.len, flow);
+    }
+
+    /// The first piece: the server has carried the request out.
+    fn reply_begins(&mut self, id: BackendId, front: &mut InFlight, piece: &Piece, bytes: &[u8]) {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        front.begun = true;
+        front.hidden = front.quiet != Quiet::No && front.quiet.hides(bytes);
+        let (begun, hidden) = (front.begun, front.hidden);
+        if let Some(entry) = backend.in_flight.front_mut() {
+            (entry.begun, entry.hidden) = (begun, hidden);
+        }
+        let (server, pool) = (backend.server, usize::from(backend.server.pool));
+        if let Some(writes) = front.writes {
+            self.servers.end_writes(pool, writes);
+        }
+        if matches!(front.owner, Owner::Client { .. } | Owner::Part(_) | Owner::Attempt(_)) {
+            let outcome = outcome(front, piece, bytes);
+            self.servers.pools[pool].view.requests.count(front.verb, outcome);
+            self.trace_reply(server, front, outcome);
+        }
+    }
+
+    fn pass_on(
+        &mut self,
+        id: BackendId,
+        front: &InFlight,
+        piece: &Piece,
+        bytes: &[u8],
+        sink: &mut dyn Transmit,
+    ) -> Flow {
+        match front.owner {
+            Owner::Fill => self.caches.fill_arrived(&mut self.servers, id, piece, bytes),
+            Owner::Probe => self.servers.probe_answered(id, front, bytes),
+            _ => return self.clients.pass_piece(front, piece, bytes, sink),
+        }
+        Flow::Go
+    }
+
+    /// The client that a reply is for, and the reply's place in its queue.
+    pub(crate) fn asker(&self, owner: Owner) -> Option<(ClientId, Place)> {
+        match owner {
+            Owner::Client { client, place } => Some((client, place)),
+            Owner::Part(part) => {
+                self.clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place))
+            }
+            Owner::Attempt(attempt) => self.asker(self.routes.attempt_owner(attempt)?),
+            Owner::Fill | Owner::Probe | Owner::Nobody => None,
+        }
+    }
+}
+
+/// A whole reply to a get of one server is one piece.
+#[inline]
+fn with_end(piece: Piece, front: &InFlight, input: &[u8]) -> Piece {
+    const END: &[u8] = b"END\r\n";
+    let whole_item = piece.kind == Kind::Item && front.shape == Shape::Items && !piece.within_item;
+    let to_client = matches!(front.owner, Owner::Client { .. });
+    if whole_item && to_client && input[piece.len..].starts_with(END) {
+        return Piece { len: piece.len + END.len(), last: true, ..piece };
+    }
+    piece
+}
+
+/// Whether a reply that begins so names what the foremost request of a connection asked for: a key, or an opaque. Not the opcode, for
+/// copies of a key get another one.
+#[inline]
+fn answers(backend: &Backend, front: &InFlight, reply: &[u8]) -> bool {
+    match front.tag {
+        Some(tag) => Header::parse(reply).is_some_and(|header| header.opaque == tag.opaque),
+        None if front.shape != Shape::Items => true,
+        None => {
+            let request = backend.outgoing.range(0, front.end);
+            request.is_none_or(|request| is_asked_for(front.verb, request, reply))
+        }
+    }
+}
+
+/// Whether the server may take the request's value for commands, since it has refused the line before it. memcached does so with
+/// commands that its version does not have.
+fn leaves_value(front: &InFlight, piece: &Piece, reply: &[u8]) -> bool {
+    const REFUSALS: [&[u8]; 2] = [b"ERROR", b"CLIENT_ERROR bad command line format"];
+    piece.kind == Kind::Status
+        && front.tag.is_none()
+        && front.verb.stores()
+        && REFUSALS.iter().any(|refusal| reply.starts_with(refusal))
+}
+
+/// What a reply that begins so says.
+fn outcome(front: &InFlight, piece: &Piece, bytes: &[u8]) -> Outcome {
+    if front.tag.is_some() {
+        let status = Header::parse(bytes).map_or(u16::MAX, |header| header.status);
+        return match status {
+            0 => Outcome::Done,
+            1 | 2 | 5 => Outcome::Unmet,
+            3 | 4 | 6 | 0x20 | 0x21 | 0x81 => Outcome::ClientError,
+            _ => Outcome::ServerError,
+        };
+    }
+    match bytes {
+        _ if piece.kind == Kind::Item && front.shape != Shape::Text => Outcome::Done,
+        _ if piece.kind == Kind::End && front.shape == Shape::Items => Outcome::Unmet,
+        [b'E', b'N' | b'X', ..] | [b'N', ..] => Outcome::Unmet,
+        [b'E', ..] | [b'C', ..] => Outcome::ClientError,
+        [b'S', b'E', ..] => Outcome::ServerError,
+        _ => Outcome::Done,
+    }
+}

@@ -1,0 +1,331 @@
+//! `get`, `gets`, `gat`, `gats`: what the node has, and one line to each server for the rest.
+
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Class, Key, Keys, MAX_LINE_LEN, Protocol, Request, Verb, render};
+
+use crate::asked::{Asked, Taken};
+use crate::cache::{Form, Items, Lookup};
+use crate::clients::client::{ClientId, Transmit};
+use crate::clients::gather::{GatherId, KEPT, Merge, Ordered, PartId};
+use crate::counters::Outcome;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner, Place, Writes};
+use crate::route::{AttemptId, Lead};
+use crate::servers::Home;
+use crate::servers::backend::BackendId;
+use crate::{MAX_UNSENT, Proxy};
+
+/// The lines of a request, one for each server. Kept from request to request for its memory.
+#[derive(Debug, Default)]
+pub(crate) struct Lines {
+    lines: Vec<Line>,
+    /// Keys of several pools, and their parts of the reply: each is asked for by itself.
+    attempts: Vec<(AttemptId, u16)>,
+    /// Parts of the reply so far.
+    parts: u16,
+    /// Where all keys are, unless a route says it.
+    home: Option<Home>,
+    /// Between the numbers of the first writes of two lines; 0 if nothing is written.
+    stride: u64,
+    failure: Option<Failure>,
+    /// Values that are passed on before any server is asked.
+    hits: Items,
+    /// Which part of the reply has each key, from the first one on that a server is asked for.
+    ordered: Ordered,
+}
+
+/// The line of one server.
+#[derive(Debug)]
+struct Line {
+    pool: u16,
+    server: u16,
+    backend: BackendId,
+    part: u16,
+    keys: u32,
+    /// Bytes so far.
+    len: usize,
+    /// Where it ends in the stream to the server, once it does.
+    end: Option<u64>,
+    /// Some of its keys may be asked for elsewhere.
+    splits: bool,
+}
+
+impl Proxy {
+    pub(super) fn retrieve_many(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        let request = &asked.request;
+        let client = &mut self.clients[asked.client];
+        let place = client.ask();
+        let (route, pool) = (client.route, usize::from(client.pool));
+        let home = Home { pool: client.pool, lane: client.lane };
+        let mut to = std::mem::take(&mut self.lines);
+        to.home = route.is_none().then_some(home);
+        // Each line's writes are numbered in a row.
+        let numbered =
+            request.class() == Class::Write && (route.is_some() || self.servers.pools[pool].cache.is_some());
+        to.stride = if numbered { request.keys().count() as u64 } else { 0 };
+        let (mut keys, mut asked_for) = (request.keys(), Keys::None);
+        loop {
+            let rest = keys;
+            let Some(key) = keys.next() else { break };
+            let was_empty = to.ordered.is_empty();
+            self.retrieve_key(&asked, place, &key, &mut to, sink);
+            if was_empty && !to.ordered.is_empty() {
+                asked_for = rest;
+            }
+        }
+        for line in &mut to.lines {
+            self.servers.pools[usize::from(line.pool)].servers[usize::from(line.server)].part = None;
+            self.end_line(line);
+        }
+        let is_answered = to.lines.is_empty() && to.attempts.is_empty() && to.failure.is_none();
+        let end = is_answered.then(|| self.clients[asked.client].end_of_items(b"END\r\n"[..].into()));
+        self.pass_items(asked.client, place, &mut to.hits, end.as_deref(), sink);
+        if !is_answered {
+            self.post_lines(&asked, place, asked_for, &mut to, sink);
+        }
+        self.servers.writes += to.stride * to.lines.len() as u64;
+        self.caches.fill_wanted(&mut self.servers);
+        to.lines.clear();
+        to.attempts.clear();
+        _ = to.ordered.clear().count();
+        self.lines = Lines { failure: None, parts: 0, ..to };
+        Taken::Yes
+    }
+
+    /// Answers for one key, or adds it to what servers are asked for.
+    fn retrieve_key(
+        &mut self,
+        asked: &Asked<'_>,
+        place: Place,
+        key: &Key<'_>,
+        to: &mut Lines,
+        sink: &mut dyn Transmit,
+    ) {
+        let request = &asked.request;
+        let writes = request.class() == Class::Write;
+        let lead = to
+            .home
+            .map_or_else(|| self.routes.lead_of(&self.servers, &self.clients[asked.client], key), Lead::One);
+        let (home, several) = match lead {
+            Lead::One(home) => (home, None),
+            Lead::Several(id) => {
+                (self.routes.home_up(&self.servers, &self.clients[asked.client], id, key), Some(id))
+            }
+        };
+        if let Some(destination) = several {
+            self.router(sink).shadow_key(asked, destination, key);
+        }
+        let part = &self.servers.pools[home.index()];
+        let hash = part.cache.is_some().then(|| part.shared.hash(key));
+        if let Some(hash) = hash.filter(|_| !writes) {
+            if self.retrieve_hit(asked, place, Lookup { home, verb: request.verb, key, hash }, to, sink) {
+                return;
+            }
+            self.caches.observe(home, key, hash);
+        }
+        if let Some(destination) =
+            several.filter(|id| writes || !self.routes.destination(*id).reads_in_lines())
+        {
+            to.attempts.push((self.router(sink).attempt_key(asked, destination, key), to.parts));
+            to.ordered.order.push(to.parts);
+            to.parts += 1;
+            return;
+        }
+        let line = self.line_for(home, key, request, to).and_then(|line| {
+            let Some(hash) = hash.filter(|_| writes) else { return Ok(line) };
+            let number = self.servers.writes + line as u64 * to.stride + u64::from(to.lines[line].keys);
+            self.servers.begin_numbered_write(home.index(), number, hash).map(|()| line)
+        });
+        match line {
+            Ok(line) => {
+                let line = &mut to.lines[line];
+                line.keys += 1;
+                line.splits |= several.is_some();
+                line.len += 1 + key.len();
+                to.ordered.order.push(line.part);
+                if let Some(backend) = self.servers.backends.get_mut(line.backend) {
+                    let out = backend.outgoing.tail();
+                    out.push(b' ');
+                    out.extend_from_slice(key);
+                }
+            }
+            Err(failure) => {
+                to.failure = Some(failure);
+                // Nobody answers for it.
+                to.ordered.order.push(KEPT);
+            }
+        }
+    }
+
+    /// Answers for one key from the cache. Behind a key that a server is asked for, its value is kept until its turn; if much is kept
+    /// already, it comes from its server, too.
+    fn retrieve_hit(
+        &mut self,
+        asked: &Asked<'_>,
+        place: Place,
+        lookup: Lookup<'_>,
+        to: &mut Lines,
+        sink: &mut dyn Transmit,
+    ) -> bool {
+        let (id, cas) = (asked.client, asked.request.with_cas());
+        // A client with too much to take waits for servers, which wait for it in turn.
+        if self.clients[id].is_full() || to.ordered.kept() >= MAX_UNSENT {
+            return false;
+        }
+        if cas || !to.ordered.is_empty() {
+            let Some(item) = self.caches.value(&mut self.servers, lookup, Form::Item { cas }) else {
+                return false;
+            };
+            self.clients.commons.tracer.hits(id, place, 1);
+            match to.ordered.is_empty() {
+                true => _ = self.clients.deliver(id, place, &[item], false, sink),
+                false => to.ordered.keep(item),
+            }
+            return true;
+        }
+        if to.hits.are_of_another(lookup.home) {
+            self.pass_items(id, place, &mut to.hits, None, sink);
+        }
+        let is_hit = self.caches.note_hit(&mut self.servers, lookup, &mut to.hits);
+        if to.hits.is_full() {
+            self.pass_items(id, place, &mut to.hits, None, sink);
+        }
+        is_hit
+    }
+
+    /// The line of the server of `key`, begun if it is not there.
+    fn line_for(
+        &mut self,
+        home: Home,
+        key: &[u8],
+        request: &Request<'_>,
+        to: &mut Lines,
+    ) -> Result<usize, Failure> {
+        let pool = home.index();
+        let server = self.servers.pools[pool].ring.locate(key);
+        let touches = matches!(request.verb, Verb::Gat | Verb::Gats);
+        let (backend, part) = match self.servers.pools[pool].servers[usize::from(server.0)].part {
+            Some(index) => {
+                let line = &mut to.lines[usize::from(index)];
+                // memcached takes long lines of `get` and `gets` alone.
+                if !touches || line.len + key.len() < MAX_LINE_LEN - 1 {
+                    return Ok(usize::from(index));
+                }
+                self.end_line(line);
+                (line.backend, line.part)
+            }
+            None => {
+                let backend = self.servers.lane(home, server, Protocol::Text)?;
+                to.parts += 1;
+                (backend, to.parts - 1)
+            }
+        };
+        self.servers.pools[pool].servers[usize::from(server.0)].part = Some(to.lines.len() as u16);
+        let mut len = 0;
+        if let Some(backend) = self.servers.backends.get_mut(backend) {
+            let out = backend.outgoing.tail();
+            let start = out.len();
+            out.extend_from_slice(request.verb.name().as_bytes());
+            if touches {
+                render::signed(out, request.exptime);
+            }
+            len = out.len() - start;
+        }
+        let server = server.0;
+        to.lines.push(Line {
+            pool: home.pool,
+            server,
+            backend,
+            part,
+            keys: 0,
+            len,
+            end: None,
+            splits: false,
+        });
+        Ok(to.lines.len() - 1)
+    }
+
+    fn end_line(&mut self, line: &mut Line) {
+        if let Some(backend) = self.servers.backends.get_mut(line.backend).filter(|_| line.end.is_none()) {
+            backend.outgoing.tail().extend_from_slice(b"\r\n");
+            line.end = Some(backend.outgoing.end());
+        }
+    }
+
+    /// A reply of several parts, for the keys from the first one on that a server is asked for.
+    fn begin_ordered(&mut self, client: ClientId, place: Place, keys: Keys<'_>, to: &mut Lines) -> GatherId {
+        let mut ordered = std::mem::replace(&mut to.ordered, self.clients.gathers.ordered());
+        ordered.order.set_keys(keys);
+        let parts = to.lines.iter().map(|line| line.part).chain(to.attempts.iter().map(|(_, part)| *part));
+        let mut count = parts.map(|part| ordered.expect(part)).count();
+        if count == 0 {
+            // One that fails.
+            ordered.expect(0);
+            count = 1;
+        }
+        self.clients.table[client].owe(ordered.kept(), &mut self.clients.commons);
+        self.clients.gathers.begin(client, place, Merge::Items(ordered), count, to.failure.map(Failure::line))
+    }
+
+    /// Files what servers are asked for. `keys` are those from the first one on that a server is asked for.
+    fn post_lines(
+        &mut self,
+        asked: &Asked<'_>,
+        place: Place,
+        keys: Keys<'_>,
+        to: &mut Lines,
+        sink: &mut dyn Transmit,
+    ) {
+        let count = to.lines.iter().map(|line| line.keys).sum::<u32>() + to.attempts.len() as u32;
+        self.clients[asked.client].fetches(count);
+        let is_one = to.lines.len() == 1 && to.attempts.is_empty() && to.failure.is_none();
+        let is_alone = is_one && to.ordered.kept() == 0 && self.clients[asked.client].long_get.is_none();
+        let gather = (!is_alone).then(|| self.begin_ordered(asked.client, place, keys, to));
+        let owner = |part| match gather {
+            None => Owner::Client { client: asked.client, place },
+            Some(gather) => Owner::Part(PartId { gather, part }),
+        };
+        for (index, line) in to.lines.iter().enumerate() {
+            let mut in_flight =
+                InFlight::new(owner(line.part), asked.request.verb, Shape::Items, self.servers.now);
+            (in_flight.splits, in_flight.keys) = (line.splits, line.keys);
+            in_flight.repeatable = to.stride == 0 && asked.request.class() == Class::Read;
+            if to.stride > 0 && self.servers.pools[usize::from(line.pool)].cache.is_some() {
+                let first = self.servers.writes + index as u64 * to.stride;
+                in_flight.writes = Some(Writes { first, count: line.keys, hash: None });
+            }
+            self.servers.post(line.backend, in_flight);
+            let entry = self.servers.backends.get_mut(line.backend).and_then(|to| to.in_flight.back_mut());
+            if let (Some(entry), Some(end)) = (entry, line.end) {
+                entry.end = end;
+            }
+            self.set_apart_if_long(line.backend, line.keys);
+        }
+        for (attempt, part) in &to.attempts {
+            self.router(sink).begin_attempt(*attempt, owner(*part));
+        }
+        if let Some(failure) = to.failure {
+            self.clients.count_failed(asked, place, Outcome::Unavailable);
+            if to.lines.is_empty() && to.attempts.is_empty() {
+                let like = InFlight::new(owner(0), asked.request.verb, Shape::Items, self.servers.now);
+                self.clients.tell_failure(&like, failure, sink);
+            }
+        }
+    }
+
+    /// Passes the values in `items` on to the client, as parts of the reply at `place`, and the reply's `end` if that is all.
+    fn pass_items(
+        &mut self,
+        id: ClientId,
+        place: Place,
+        items: &mut Items,
+        end: Option<&[u8]>,
+        sink: &mut dyn Transmit,
+    ) {
+        let mut parts = self.caches.values(items);
+        self.clients.commons.tracer.hits(id, place, parts.len());
+        parts.extend(end);
+        self.clients.deliver(id, place, &parts, end.is_some(), sink);
+        *items = Items::default();
+    }
+}
