@@ -226,8 +226,13 @@ fn view(mut table: Reader<'_, '_>) -> Option<Located<ViewConfig>> {
             None
         }
     };
-    table.finish_with(|_| {
-        Some(Located { value: ViewConfig { topic: name?, source: source?, shows: shows? }, span })
+    table.finish_with(|table| {
+        let value = ViewConfig { topic: name?, source: source?, shows: shows? };
+        if table.has("wasm") {
+            let probed = value.clone();
+            table.probe("wasm", move || probed.open());
+        }
+        Some(Located { value, span })
     })
 }
 

@@ -290,6 +290,11 @@ impl Part for KafkaPart {
         self.collect(metrics);
     }
 
+    fn troubles(&self) -> Vec<String> {
+        let away = node_part::listen::none_accepts(self.config.brokers.iter().map(String::as_str));
+        Vec::from_iter(away.map(|why| format!("no broker answers: {why}; check `brokers` in [kafka]")))
+    }
+
     fn routes(self: Arc<Self>) -> Router {
         status::router(self)
     }
