@@ -11,7 +11,7 @@ JSON ?=
 NAMES ?=
 
 # `make run` serves over kernel sockets, which needs no DPDK.
-RUN := cargo run --profile fast -p node --no-default-features --
+RUN := cargo run --profile fast -p smartswitch --no-default-features --
 # Lints and tests share a profile and a choice of features, so that each dependency is built once.
 TESTS := --cargo-profile fast --workspace
 WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot_/)
@@ -21,7 +21,7 @@ LINTS := --profile fast --workspace --features cluster-tests/bench
 CORES := naming naming-directory fabric-dataplane fabric-interests hdfs-bridge test-kit
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
-PROGRAMS = cargo build --release -p node -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
+PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
 .PHONY: help env run top install package quick test-without-root test test-all check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hdfs bench-stream fuzz
 
@@ -35,11 +35,11 @@ top: setup-run ## Show live rates of the node on this machine.
 	$(RUN) top
 
 install: setup-build ## Build the program for production and install it to PREFIX (/usr/local).
-	cargo build --release -p node
+	cargo build --release -p smartswitch
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(CARGO_TARGET_DIR)/release/smartswitch
 
 package: setup-build ## Build smartswitch.deb for Debian 12: the program as a service.
-	cargo build --release -p node
+	cargo build --release -p smartswitch
 	ops/package/build $(RELEASE)/smartswitch smartswitch.deb
 
 quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
@@ -77,7 +77,7 @@ rack: setup-test ## Build one rack in network namespaces that a person can play 
 	$(RELEASE)/rack
 
 lab: setup-lab ## Deploy three racks with Ansible, to Debian hosts on this machine that a person can play with. Needs root.
-	cargo build --profile fast -p node --no-default-features
+	cargo build --profile fast -p smartswitch --no-default-features
 	ops/lab/hosts 3 ops/lab/play $(CARGO_TARGET_DIR)/fast/smartswitch
 
 fabric: setup-test ## Build three racks that share their files, with slow links between them, to play with. Needs root.

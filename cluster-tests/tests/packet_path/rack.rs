@@ -231,7 +231,7 @@ fn nothing_is_left_behind() {
 fn a_missing_switch_says_how_to_build_it() {
     // Not through SMARTSWITCH_BIN: the environment belongs to all tests of the process.
     let error = cluster_tests::RackError::NoSwitch { path: "/nowhere/smartswitch".into() };
-    assert!(error.to_string().contains("cargo build -p node --profile fast"));
+    assert!(error.to_string().contains("cargo build -p smartswitch --profile fast"));
     let error = cluster_tests::rack::find_program("no-such-program").unwrap_err();
     assert!(error.to_string().contains("`no-such-program` is missing"));
 }
