@@ -36,7 +36,12 @@ pub(super) async fn keep(directory: Arc<Directory>) {
     let mut said = None;
     loop {
         let Some(waiting) = directory.waiting.borrow().clone() else { break };
-        if said.as_ref() != Some(&waiting.text) {
+        // A single founder would take its peers for silent, and found a second directory.
+        if !waiting.ask.is_empty() && directory.unconnected().is_some() {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        if !waiting.text.is_empty() && said.as_ref() != Some(&waiting.text) {
             tracing::warn!("the node has no part in the directory yet: {}", waiting.text);
             said = Some(waiting.text);
         }
@@ -63,7 +68,8 @@ pub(super) async fn known(directory: &Directory) {
     _ = directory.waiting.subscribe().wait_for(known).await;
 }
 
-async fn ask(client: &Client, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
+/// Returns the descriptions of those nodes that answer.
+pub(super) async fn ask(client: &Client, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
     let mut asked = JoinSet::new();
     for node in nodes {
         let client = client.clone();

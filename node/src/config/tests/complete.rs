@@ -1,6 +1,6 @@
 //! Reading finds all problems of a file in one go, and no others.
 
-use super::{File, ROUTED, problems};
+use super::{File, ROUTED, check, check_text, problems};
 
 const NO_ROUTED_POOL: &str = "there is no pool `usres`\n  remedy: did you mean `users`?";
 
@@ -83,13 +83,9 @@ ca = "/nonexistent/fabric-ca"
 certificate = "/dev/null"
 key = "/dev/null"
 "#;
-    let file = File { name: "f".to_owned(), text: text.to_owned() };
-    let read = |check: bool| {
-        let (_, problems) = file.read(|document| {
-            if check {
-                document.check_files()
-            }
-        });
+    let file = File::new("f", text);
+    let read = |on_machine: bool| {
+        let problems = if on_machine { check(&file) } else { check_text(&file) };
         problems.iter().map(|problem| format!("{}: {}", problem.line, problem.message)).collect::<Vec<_>>()
     };
     let without = read(false);
@@ -122,4 +118,15 @@ fn an_empty_list_of_clients_is_warned_about() {
             "node.toml:2:11: warning: `clients = []` lets nobody connect\n  remedy: name the networks that may connect, such as \"10.0.0.0/24\""
         ]
     );
+}
+
+#[test]
+fn folders_are_tried() {
+    let text = r#"node.data = "/dev/null/data"
+directory = {}
+content = { disk = "/dev/null/chunks", capacity = "1G" }
+pool = [{ name = "web", listen = "unix:/nonexistent/web.sock", server = [{ name = "10.0.0.1:1" }] }]"#;
+    let found = check(&File::new("f", text));
+    assert!(found.iter().all(|problem| problem.message.starts_with("cannot write to")), "{found:#?}");
+    assert_eq!(found.iter().map(|problem| problem.line).collect::<Vec<_>>(), [1, 3, 4]);
 }

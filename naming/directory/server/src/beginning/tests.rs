@@ -69,6 +69,7 @@ fn founders_write_down_their_stores_and_then_found() {
     assert_eq!(one.round(&[new(2), says(3, false, &all(&[1, 2, 3]), &[])]), Step::Wait);
     let text = one.waiting().text;
     assert!(text.contains("have not agreed: 0000000000000002;"), "{text}");
+    assert!(!text.contains("empty"), "a healthy start needs no operator: {text}");
     assert!(!one.waiting().joins && !one.accepts_from(node(2)), "it takes part in nothing meanwhile");
     assert_eq!(one.round(&[says(2, false, &all(&[1, 2, 3]), &[])]), Step::Found(all(&[1, 2, 3])));
 }
@@ -211,5 +212,5 @@ fn answers_of_nobody_who_was_asked_count_for_nothing_and_the_asked_are_bounded()
 #[test]
 fn a_refusal_says_what_to_do() {
     let text = Refused::Voter { node: node(1), by: node(2), shard: ShardId(1) }.to_string();
-    assert!(text.contains("add-node NEW --replace 0000000000000001"), "{text}");
+    assert!(text.contains("another machine has the same id") && text.contains("--replace OLD"), "{text}");
 }
