@@ -323,9 +323,9 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         ),
         (
             "[\"10.0.0.0/24\"]",
-            "[\"10.0.0.7\"]",
-            "node.toml:22:12: error: `clients` in [[pool]]: invalid IP address syntax\n  \
-             remedy: give networks such as \"10.0.0.0/24\", or \"10.0.0.1/32\" for one address",
+            "[\"10.0.7\"]",
+            "node.toml:22:12: error: `clients` in [[pool]]: `10.0.7` is no network and no IP address\n  \
+             remedy: give networks such as \"10.0.0.0/24\", or addresses such as \"10.0.0.1\"",
         ),
         (
             "address = \"10.0.0.254/24\"",
