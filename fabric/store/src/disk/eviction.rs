@@ -47,13 +47,7 @@ fn choose(disk: &Disk, rotation: &mut Rotation, history: &History) -> io::Result
 
 fn contents(disk: &Disk, sequence: u64) -> io::Result<Vec<Content>> {
     let _operation = disk.health.start("reading the index", disk.tuning.write_limit);
-    let mut chunks = Vec::new();
-    disk.index.contents((sequence, 0), |content| {
-        let is_inside = content.region.sequence == sequence;
-        chunks.extend(is_inside.then_some(content));
-        is_inside
-    })?;
-    Ok(chunks)
+    disk.index.region(sequence)
 }
 
 /// Describes chunks for the policy. A small chunk takes a greater part of its region's index than of the region.

@@ -260,6 +260,11 @@ impl Index {
         Ok(())
     }
 
+    /// Returns the content of one region. Does not pass the deleted rows of the regions behind it.
+    pub(super) fn region(&self, sequence: u64) -> io::Result<Vec<Content>> {
+        contents(&*self.db()?, sequence, 0, sequence).collect()
+    }
+
     /// Writes a row that means nothing.
     pub(super) fn probe(&self, number: u64) -> io::Result<()> {
         self.db()?.put(PROBE, number.to_be_bytes()).map_err(io::Error::other)?;
