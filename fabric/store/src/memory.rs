@@ -33,9 +33,11 @@ impl Memory {
         shard.get(&key).filter(|(found, _)| found.as_name() == name).map(|(_, chunk)| chunk.clone())
     }
 
-    /// Notes a read, unless that would have to wait. A hot chunk is read again.
+    /// Notes a read, unless another thread holds the ranking. The next read of a hot chunk makes up for that.
     pub(crate) fn touch(&self, key: Key, used: Use) {
-        if let Ok(mut ranking) = self.ranking.try_lock() {
+        if used.is_repeated
+            && let Ok(mut ranking) = self.ranking.try_lock()
+        {
             ranking.read(key, used);
         }
     }

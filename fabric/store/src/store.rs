@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::disk::{Change, Device, Disk, Running, Tuning, Why};
 use crate::late::Late;
 use crate::memory::Memory;
-use crate::policy::{History, Key, PASSING_PERCENT};
+use crate::policy::{History, Key, PASSING_PERCENT, Use};
 use crate::status::Counting;
 use crate::{
     Chunk, DiskStatus, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Settings, Status, Stored, Tier,
@@ -100,7 +100,7 @@ impl Store {
     pub fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {
         let key = Key::of(name);
         let chunk = self.peek(key, name)?;
-        self.0.memory.touch(key, self.0.history.read(key, Tier::Memory));
+        self.0.memory.touch(key, self.0.note_read(key, Tier::Memory));
         self.0.counting.memory_hits.add(1);
         Some(chunk)
     }
@@ -126,14 +126,14 @@ impl Store {
         }
         let removals = self.0.removals.load(Ordering::SeqCst);
         let found = self.read(name).await;
-        let Inner { memory, history, counting, .. } = &*self.0;
+        let Inner { memory, counting, .. } = &*self.0;
         let Some(chunk) = found else {
             counting.misses.add(1);
             return None;
         };
         counting.disk_hits.add(1);
         let key = Key::of(name);
-        memory.put(key, name.to_name(), chunk.clone(), history.read(key, Tier::Disk));
+        memory.put(key, name.to_name(), chunk.clone(), self.0.note_read(key, Tier::Disk));
         if self.0.removals.load(Ordering::SeqCst) != removals {
             // It may have been this chunk.
             memory.remove(key);
@@ -155,9 +155,13 @@ impl Store {
         self.look_up(name).await == Some(false)
     }
 
-    /// Whether the store certainly has a chunk. Does not read it, and counts as no hit and no use.
+    /// Whether the store certainly has a chunk. Does not read it. Counts as no hit, and as a use only during a prefetch.
     pub async fn has(&self, name: NameRef<'_>) -> bool {
-        self.look_up(name).await == Some(true)
+        let (key, has) = (Key::of(name), self.look_up(name).await == Some(true));
+        if has && let Some(used) = self.0.note_prefetch(key) {
+            self.0.memory.touch(key, used);
+        }
+        has
     }
 
     async fn look_up(&self, name: NameRef<'_>) -> Option<bool> {
@@ -184,10 +188,8 @@ impl Store {
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         let fits = chunk.bytes.len() <= MAX_CHUNK;
         let key = Key::of(name.as_name());
-        if Arc::strong_count(&self.0.prefetches) > 1 {
-            self.0.history.forget(key);
-        }
-        self.0.memory.put(key, name.clone(), chunk.clone(), self.0.history.put(key));
+        let used = self.0.note_prefetch(key).unwrap_or_else(|| self.0.history.put(key));
+        self.0.memory.put(key, name.clone(), chunk.clone(), used);
         if keep == Keep::Disk && !self.0.write(&name, chunk) {
             if fits {
                 self.0.late.add(name);
@@ -196,8 +198,8 @@ impl Store {
         }
     }
 
-    /// Takes all chunks for new ones until the result is dropped. A file that was evicted and is prefetched again would otherwise look
-    /// like a part of a loop, and leave early.
+    /// Makes each chunk hot that is put or found, until the result is dropped. A large prefetched file would otherwise look like a scan,
+    /// and evict its own beginning.
     pub fn prefetching(&self) -> Prefetching {
         Prefetching { _count: Arc::clone(&self.0.prefetches) }
     }
@@ -329,6 +331,15 @@ impl Store {
 }
 
 impl Inner {
+    /// Makes a chunk hot in the history. `None` if no prefetch is under way.
+    fn note_prefetch(&self, key: Key) -> Option<Use> {
+        (Arc::strong_count(&self.prefetches) > 1).then(|| self.history.prefetch(key))
+    }
+
+    fn note_read(&self, key: Key, tier: Tier) -> Use {
+        self.note_prefetch(key).unwrap_or_else(|| self.history.read(key, tier))
+    }
+
     /// Lets the disk write a chunk. Returns `false` if it cannot do so now.
     fn write(&self, name: &Name, chunk: Chunk) -> bool {
         let Some(Running { disk, .. }) = &self.disk else { return true };

@@ -556,13 +556,37 @@ async fn a_loop_over_more_than_fits_has_hits_in_its_second_run() {
 }
 
 #[tokio::test]
-async fn prefetched_chunks_stay_although_they_were_evicted_before() {
-    let store = Store::open(Settings { memory: 23 << 20, disk: None }).await.unwrap();
-    read_through(&store, 0..50).await;
-    assert_eq!(store.status().counters.memory_hits, 50);
-    let _prefetching = store.prefetching();
-    assert_eq!([read_through(&store, 0..20).await, read_through(&store, 0..20).await], [0, 20]);
-    assert_eq!(store.status().counters.memory_hits, 90, "`has` is no hit");
+async fn a_prefetched_file_stays_in_a_hot_store() {
+    let folder = TempDir::new().unwrap();
+    for store in both_tiers(&folder).await {
+        // The file was here before, and has given way to another one.
+        read_through(&store, 0..16).await;
+        for _ in 0..8 {
+            read_through(&store, 100..120).await;
+        }
+        let prefetching = store.prefetching();
+        read_through(&store, 0..16).await;
+        drop(prefetching);
+        assert_eq!(read_through(&store, 0..16).await, 16, "{:?}", store.status());
+    }
+}
+
+#[tokio::test]
+async fn small_hot_chunks_outlive_a_scan_although_the_history_forgets_them() {
+    let store = Store::open(Settings { memory: 8 << 20, disk: None }).await.unwrap();
+    let small = Chunk::of(vec![0; 100]);
+    store.put(name(0), small.clone(), Keep::Memory);
+    for number in 1..=45_000 {
+        store.put(name(number), small.clone(), Keep::Memory);
+        if number % 15_000 == 0 {
+            assert!(
+                store.has(name(0).as_name()).await && store.in_memory(name(0).as_name()).is_some(),
+                "after {number}"
+            );
+        }
+    }
+    assert_eq!(store.status().counters.memory_hits, 3, "`has` is no hit");
+    assert_eq!(get(&store, 1).await, None);
 }
 
 #[tokio::test]

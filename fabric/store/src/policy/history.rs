@@ -39,6 +39,8 @@ pub(crate) struct Use {
     pub(super) now: Tick,
     /// The use before. `None` if none is remembered, or if this one only continues it.
     pub(super) previous: Option<Tick>,
+    /// Whether a stored chunk is used again. The table may have forgotten the use before, if chunks are small and many.
+    pub(crate) is_repeated: bool,
 }
 
 /// The uses of one chunk.
@@ -70,7 +72,7 @@ impl Record {
 
     fn begin_use(&mut self, now: Tick) -> Use {
         let previous = std::mem::replace(&mut self.last, now);
-        Use { now, previous: (previous > 0).then_some(previous) }
+        Use { now, previous: (previous > 0).then_some(previous), is_repeated: false }
     }
 }
 
@@ -106,11 +108,19 @@ impl History {
                 record.last = now;
             }
             if now - record.last < BURST {
-                return Use { now, previous: None };
+                return Use { now, previous: None, is_repeated: false };
             }
             record.absence = 0;
             record.credits = MAX_CREDITS.min(record.credits + 1);
-            record.begin_use(now)
+            Use { is_repeated: true, ..record.begin_use(now) }
+        })
+    }
+
+    /// Notes that a chunk is prefetched. It is as hot as a chunk can be.
+    pub(crate) fn prefetch(&self, key: Key) -> Use {
+        self.tick(key, |record, now| {
+            *record = Record { last: now, tag: record.tag, credits: MAX_CREDITS, ..Record::default() };
+            Use { now, previous: Some(now), is_repeated: true }
         })
     }
 

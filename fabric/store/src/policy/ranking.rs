@@ -61,7 +61,7 @@ impl Ranking {
 
     /// Notes a read. A repeated use makes the chunk hot.
     pub(crate) fn read(&mut self, key: Key, used: Use) {
-        if used.previous.is_some()
+        if used.is_repeated
             && let Some(entry) = self.take(key)
         {
             self.insert(key, Entry { class: Class::Hot, used: used.now, ..entry });

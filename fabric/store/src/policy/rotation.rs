@@ -1,7 +1,8 @@
 //! The order in which regions leave the disk.
 //!
 //! Regions take turns, the oldest first. A region that is mostly hot is spared and goes to the end of the line, which costs no write.
-//! The hot chunks of other regions are copied. A region of passing chunks leaves out of turn.
+//! If too many are spared, the least recently used of them leaves. The hot chunks of other regions are copied.
+//! A region of passing chunks leaves out of turn.
 
 use std::collections::{HashMap, HashSet};
 
@@ -24,11 +25,18 @@ pub(crate) struct Item {
     pub(crate) bytes: u64,
 }
 
+/// A region that has skipped its turn.
+struct Spared {
+    /// The region behind which it stands in line.
+    behind: Sequence,
+    /// The median last use of its chunks, when they were last looked at.
+    used: Tick,
+}
+
 pub(crate) struct Rotation {
     /// The length of a region in bytes.
     region: u64,
-    /// For each spared region, the region behind which it stands in line.
-    spared: HashMap<Sequence, Sequence>,
+    spared: HashMap<Sequence, Spared>,
     /// The newest region that was searched for passing chunks.
     judged: Sequence,
     /// Counts comparisons, so that each is with another region.
@@ -52,7 +60,9 @@ impl Rotation {
         // The newest regions wait for their readers.
         let older = &full[..full.len().saturating_sub(share(PASSING_PERCENT).max(1))];
         let mut line = older.to_vec();
-        line.sort_by_cached_key(|region| self.spared.get(region).map_or((*region, 0), |turn| (*turn, 1)));
+        line.sort_by_cached_key(|region| {
+            self.spared.get(region).map_or((*region, 0), |spared| (spared.behind, 1))
+        });
         let (Some(&first), Some(&newest)) = (line.first(), full.last()) else {
             return Ok(full.first().copied());
         };
@@ -62,13 +72,37 @@ impl Rotation {
         for region in line.into_iter().take(MAX_SPARED) {
             self.spared.remove(&region);
             let (hot, is_hot) = self.hot(items(region)?, history);
-            if !is_hot || self.spared.len() >= share(HOT_PERCENT) {
+            if !is_hot {
                 return Ok(Some(region));
             }
+            let used = median(&hot, history, |record| record.last);
             hot.iter().for_each(|item| history.charge(item.key));
-            self.spared.insert(region, newest);
+            self.spared.insert(region, Spared { behind: newest, used });
+            if self.spared.len() > share(HOT_PERCENT) {
+                break;
+            }
         }
-        Ok(Some(first))
+        self.least_recently_used(history, items)
+    }
+
+    /// Returns the spared region that was used least recently.
+    fn least_recently_used<E>(
+        &mut self,
+        history: &History,
+        items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
+    ) -> Result<Option<Sequence>, E> {
+        let mut spared: Vec<_> = self.spared.iter_mut().collect();
+        spared.sort_unstable_by_key(|(region, spared)| (spared.used, **region));
+        let mut oldest = None;
+        for (&region, spared) in spared.into_iter().take(MAX_SPARED) {
+            // A new look finds only later uses, so the remaining regions cannot be older.
+            if oldest.is_some_and(|(used, _)| used <= spared.used) {
+                break;
+            }
+            spared.used = median(&items(region)?, history, |record| record.last);
+            oldest = oldest.into_iter().chain([(spared.used, region)]).min();
+        }
+        Ok(oldest.map(|(_, region)| region))
     }
 
     /// Returns the chunks of a leaving region that are to be copied. A mostly hot region has none: it leaves because too much is hot.
@@ -92,12 +126,7 @@ impl Rotation {
         history: &History,
         items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
     ) -> Result<Option<Sequence>, E> {
-        let median = |region, tick: fn(Record) -> Tick| {
-            let mut ticks: Vec<_> =
-                items(region)?.iter().map(|item| tick(history.record(item.key))).collect();
-            ticks.sort_unstable();
-            Ok(ticks.get(ticks.len() / 2).copied().unwrap_or_default())
-        };
+        let median = |region, tick: fn(Record) -> Tick| Ok(median(&items(region)?, history, tick));
         let judged = older.partition_point(|region| *region <= self.judged);
         for &region in &older[judged.max(older.len().saturating_sub(MAX_JUDGED))..] {
             self.judged = region;
@@ -110,4 +139,11 @@ impl Rotation {
         }
         Ok(None)
     }
+}
+
+/// Returns the median of a tick in the records of some chunks.
+fn median(items: &[Item], history: &History, tick: fn(Record) -> Tick) -> Tick {
+    let mut ticks: Vec<_> = items.iter().map(|item| tick(history.record(item.key))).collect();
+    ticks.sort_unstable();
+    ticks.get(ticks.len() / 2).copied().unwrap_or_default()
 }

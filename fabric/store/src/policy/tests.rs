@@ -33,13 +33,18 @@ fn memory() -> Cache {
 }
 
 fn disk() -> Cache {
+    disk_with(HashSet::new())
+}
+
+fn disk_with(prefetched: HashSet<Key>) -> Cache {
     let (history, mut rotation) = (History::new(CAPACITY as u64 * CHUNK), Rotation::new(REGION as u64));
     let (mut regions, mut open, mut stored) = (BTreeMap::new(), Vec::new(), HashSet::new());
     let mut sequences = 1..;
     Box::new(move |key| {
         let is_hit = !stored.insert(key);
         if !is_hit {
-            history.put(key);
+            let note = if prefetched.contains(&key) { History::prefetch } else { History::put };
+            note(&history, key);
             open.push(Item { key, bytes: 1 });
         }
         history.read(key, Tier::Disk);
@@ -115,9 +120,13 @@ fn passes(file: usize, chunks: usize, times: usize) -> Vec<usize> {
     (0..chunks * times).map(|at| (file << 20) + at % chunks).collect()
 }
 
+fn key(chunk: usize) -> Key {
+    Key(Rng::with_seed(chunk as u64).u64(..))
+}
+
 /// Returns the hits among the `measured` requests in percent.
 fn hit_ratio(mut cache: Cache, before: &[usize], measured: &[usize]) -> usize {
-    let hits = before.iter().chain(measured).map(|chunk| cache(Key(Rng::with_seed(*chunk as u64).u64(..))));
+    let hits = before.iter().chain(measured).map(|chunk| cache(key(*chunk)));
     let hits: Vec<bool> = hits.collect();
     100 * hits[before.len()..].iter().filter(|is_hit| **is_hit).count() / measured.len()
 }
@@ -148,12 +157,22 @@ fn the_readme_has_the_hit_ratios() {
 }
 
 #[test]
+fn a_prefetched_file_may_take_most_of_a_hot_disk() {
+    for (hot, scan) in [(950, 0), (600, 500), (300, 1000)] {
+        let file = passes(3, 900, 1);
+        let before = [passes(1, hot, 5), passes(2, scan, 1), file.clone()].concat();
+        let disk = disk_with(file.iter().copied().map(key).collect());
+        assert_eq!(hit_ratio(disk, &before, &file), 100, "{hot} hot chunks");
+    }
+}
+
+#[test]
 fn a_chunk_that_is_read_late_and_in_pieces_is_used_once() {
     let (history, key) = (History::new(0), Key(u64::MAX));
     let others = || (0..100).for_each(|other| _ = history.put(Key(other)));
     history.put(key);
     others();
-    assert!((0..16).all(|_| history.read(key, Tier::Memory).previous.is_none()));
+    assert!((0..16).all(|_| !history.read(key, Tier::Memory).is_repeated));
     others();
-    assert!(history.read(key, Tier::Memory).previous.is_some());
+    assert!(history.read(key, Tier::Memory).is_repeated);
 }
