@@ -12,8 +12,16 @@ const SHARE: usize = 4;
 /// Chunks whose demand is remembered.
 const MAX_CHUNKS: usize = 100_000;
 
-/// Bytes that small reads asked for, by the id of the block and the index of the chunk.
-pub(crate) struct Demand(Cache<(u64, u64), usize>);
+/// The demand for chunks, by the id of the block and the index of the chunk.
+pub(crate) struct Demand(Cache<(u64, u64), State>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Small reads have asked for so many bytes.
+    Asked(usize),
+    /// The chunk was fetched. If it is evicted, its demand begins anew.
+    Met,
+}
 
 impl Default for Demand {
     fn default() -> Self {
@@ -24,12 +32,18 @@ impl Default for Demand {
 impl Demand {
     /// Counts a read in a missing chunk of `len` bytes. Returns whether the whole chunk is wanted now.
     pub(crate) fn add(&self, block: u64, piece: &Piece, len: usize) -> bool {
-        let (asked, enough) = (|chunk| self.0.get(&(block, chunk)).unwrap_or(0), len / SHARE);
-        // A reader that comes from a wanted chunk probably reads in order.
-        let goes_on = piece.range.start == 0 && piece.chunk > 0 && asked(piece.chunk - 1) >= enough;
+        let state = |chunk| self.0.get(&(block, chunk));
+        let asked = if let Some(State::Asked(bytes)) = state(piece.chunk) { bytes } else { 0 };
         // Two reads at once may count as one. The chunk then comes a read later.
-        let sum = if goes_on { enough } else { asked(piece.chunk) + piece.range.len().max(REQUEST) };
-        self.0.insert((block, piece.chunk), sum);
-        sum >= enough
+        let asked = asked + piece.range.len().max(REQUEST);
+        self.0.insert((block, piece.chunk), State::Asked(asked));
+        // A reader that comes from a wanted chunk probably reads in order.
+        let goes_on = piece.range.start == 0 && piece.chunk > 0 && state(piece.chunk - 1) == Some(State::Met);
+        goes_on || asked >= len / SHARE
+    }
+
+    /// Notes that a wanted chunk is fetched.
+    pub(crate) fn meet(&self, block: u64, chunk: u64) {
+        self.0.insert((block, chunk), State::Met);
     }
 }

@@ -111,9 +111,15 @@ impl Reading {
     /// Counts a small read. Returns whether each of its chunks is here, or is worth fetching now.
     async fn wants_chunks(&self, range: Range<u64>) -> Result<bool, OriginError> {
         let (block, mut wants_all) = (self.origin.known.served().block.id, true);
+        let mut missing = Vec::new();
         for piece in self.object.pieces(range) {
-            wants_all &= self.part.store.has(self.name(piece.chunk)?.as_name()).await
-                || self.part.demand.add(block, &piece, self.object.chunk_len(piece.chunk));
+            if !self.part.store.has(self.name(piece.chunk)?.as_name()).await {
+                wants_all &= self.part.demand.add(block, &piece, self.object.chunk_len(piece.chunk));
+                missing.push(piece.chunk);
+            }
+        }
+        if wants_all {
+            missing.into_iter().for_each(|chunk| self.part.demand.meet(block, chunk));
         }
         Ok(wants_all)
     }

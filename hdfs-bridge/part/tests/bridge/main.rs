@@ -62,6 +62,7 @@ impl Directory for Alone {
 struct Bridge {
     cluster: Arc<Cluster>,
     part: Arc<HdfsPart>,
+    store: Store,
     calls: SocketAddr,
     data: SocketAddr,
     /// The node drains once this is true.
@@ -94,13 +95,13 @@ impl Bridge {
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
         let content =
             Content::new(Arc::new(store.clone()), Arc::new(Alone), Arc::new(Alone), Box::new(Nearest));
-        let part = Arc::new(HdfsPart::new(Opened::open(config).unwrap(), content, store));
+        let part = Arc::new(HdfsPart::new(Opened::open(config).unwrap(), content, store.clone()));
         let (drain, draining) = watch::channel(false);
         tokio::spawn(Arc::clone(&part).run(draining));
         let status = status(&part);
         let address = |value: &serde_json::Value| value.as_str().unwrap().parse().unwrap();
         let (calls, data) = (address(&status["listen"][0]), address(&status["data"]));
-        Self { cluster, part, calls, data, drain }
+        Self { cluster, part, store, calls, data, drain }
     }
 
     /// Starts a bridge, and asks it for the locations of the file.
@@ -152,6 +153,9 @@ async fn small_ranges_are_read_alone_until_their_chunk_is_in_demand() {
         expected += fetched;
         assert_eq!(status(&bridge.part)["origin_bytes"], expected, "at {start}");
     }
+    assert_eq!(bridge.store.remove_below(NameRef::default()).await, Some(2));
+    bridge.read(0..1024).await.unwrap();
+    assert_eq!(status(&bridge.part)["origin_bytes"], expected + 1024, "an evicted chunk needs new demand");
 }
 
 #[tokio::test]
