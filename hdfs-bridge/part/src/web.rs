@@ -85,13 +85,7 @@ async fn answer(State((proxy, client)): State<(Arc<Proxy>, IpAddr)>, request: Pa
 /// Returns the reply to a request that must not go on.
 fn refusal(request: &Parts) -> Option<Response> {
     let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
-    let climbs = path
-        .to_ascii_lowercase()
-        .replace("%2e", ".")
-        .replace("%2f", "/")
-        .split(['/', ';'])
-        .any(|name| name == "..");
-    let (status, reason) = if !path.starts_with(PREFIX) || climbs {
+    let (status, reason) = if !is_webhdfs(path) {
         (StatusCode::NOT_FOUND, "this address serves only /webhdfs/v1")
     } else if request.headers.get_all(header::VIA).iter().any(|via| via == VIA) {
         (StatusCode::LOOP_DETECTED, "`web_namenodes` leads to a node, not to a NameNode")
@@ -102,6 +96,14 @@ fn refusal(request: &Parts) -> Option<Response> {
         return None;
     };
     Some(exception(status, reason))
+}
+
+/// Whether a path is below [`PREFIX`], however a server decodes it. Some read `%u002e` as a dot.
+fn is_webhdfs(path: &str) -> bool {
+    let Some(file) = path.strip_prefix(PREFIX) else { return false };
+    let file = file.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
+    let climbs = file.contains("%u") || file.split(['/', ';']).any(|name| name == "..");
+    (file.is_empty() || file.starts_with('/')) && !climbs
 }
 
 impl Proxy {
@@ -179,4 +181,25 @@ fn exception(status: StatusCode, message: &str) -> Response {
     let error =
         json!({ "exception": "IOException", "javaClassName": "java.io.IOException", "message": message });
     (status, Json(json!({ "RemoteException": error }))).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_for_webhdfs_without_data_go_on() {
+        for (target, expected) in [
+            ("/webhdfs/v1?op=GETHOMEDIRECTORY", None),
+            ("/webhdfs/v1/a..b/50%25up?op=OPEN", None),
+            ("/webhdfs/v1/a?op=CREATE&data=true", Some(400)),
+            ("/jmx", Some(404)),
+            ("/webhdfs/v1/%2E./..;a/jmx", Some(404)),
+            ("/webhdfs/v1/%u002e%u002e/%u002e%u002e/jmx", Some(404)),
+            ("/webhdfs/v1a", Some(404)),
+        ] {
+            let (request, ()) = Request::get(target).body(()).unwrap().into_parts();
+            assert_eq!(refusal(&request).map(|reply| reply.status().as_u16()), expected, "{target}");
+        }
+    }
 }
