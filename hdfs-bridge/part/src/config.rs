@@ -79,7 +79,9 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
     let clients = networks(&mut table, "clients").map_or_else(loopback, |clients| clients.value);
     let read_ahead = size(&mut table, "read_ahead", 0..=u64::MAX).map_or(64 << 20, |bytes| bytes.value.0);
     let paths = Paths::read(&mut table);
-    let as_observer = table.boolean("as_observer").is_none_or(|flag| flag.value);
+    // A third NameNode may be a real observer. Its readers must not be drawn to the active one.
+    let has_few = namenodes.as_ref().is_some_and(|namenodes| namenodes.len() <= 2);
+    let as_observer = table.boolean("as_observer").map_or(has_few, |flag| flag.value);
     table.finish();
     if let Some(web) = &web {
         document.listens("[hdfs] for WebHDFS", web.value, &web.span);
@@ -171,6 +173,18 @@ mod tests {
             listen.collect::<Vec<_>>(),
             [("nn1:8020".to_owned(), 8020), ("nn2:9000".to_owned(), 8021)]
         );
+    }
+
+    #[test]
+    fn the_node_is_no_observer_by_default_where_real_ones_may_be() {
+        for (keys, expected) in [
+            ("namenodes = ['a:1', 'b:1']", true),
+            ("namenodes = ['a:1', 'b:1', 'c:1']", false),
+            ("namenodes = ['a:1', 'b:1', 'c:1']\nas_observer = true", true),
+        ] {
+            let (config, _) = read(&format!("[content]\n[hdfs]\ncluster = 'c'\n{keys}"));
+            assert_eq!(config.unwrap().as_observer, expected, "{keys}");
+        }
     }
 
     #[test]
