@@ -230,7 +230,7 @@ fn view(mut table: Reader<'_, '_>) -> Option<Located<ViewConfig>> {
                 match error {
                     // A wrong call stops only its own view.
                     NoPredicate::Call(_) => {
-                        table.warn(&text.span, message, "mend the call: consumers of the view get no records")
+                        table.probe("where", move || Err::<(), _>(format!("{message}; mend the call")))
                     }
                     _ => table.error(&text.span, message, "give an expression such as 'value.status >= 500'"),
                 }
@@ -303,8 +303,11 @@ mod tests {
                 "6: `where` is no predicate: `status` is not known; there are `value`, `key`, `headers`, `timestamp`, `partition` and `offset`"
             ]
         );
-        let misspelled = problems(&(head.to_owned() + &view("a", "b", "key.startWith(value)")));
-        assert_eq!(misspelled, ["6: `where` is no predicate: there is no function `startWith`"]);
+        let misspelled = head.to_owned() + &view("a", "b", "key.startWith(value)");
+        let document = Document::parse("node.toml", &misspelled);
+        Config::read(&document);
+        document.check_machine();
+        assert_eq!(document.finish()[0].message, "`where` is no predicate: there is no function `startWith`");
         let tls = "[kafka.server_tls]\nca = \"/ca\"\ncertificate = \"/c\"\nkey = \"/k\"\n";
         let certificate =
             "1: brokers would take all clients for the node, by the `certificate` in [kafka.server_tls]";

@@ -270,8 +270,12 @@ impl Part for KafkaPart {
     }
 
     fn troubles(&self) -> Vec<String> {
-        let away = node_part::listen::none_accepts(self.config.brokers.iter().map(String::as_str));
-        Vec::from_iter(away.map(|why| format!("no broker answers: {why}; check `brokers` in [kafka]")))
+        let health = lock(&self.relay.cluster.health);
+        // Clients can work while any broker answers.
+        let away: Option<Vec<_>> =
+            health.iter().map(|(broker, why)| Some(format!("{broker}: {}", why.as_ref()?))).collect();
+        let first = away.and_then(|away| away.into_iter().next());
+        Vec::from_iter(first.map(|why| format!("no broker answers: {why}; check `brokers` in [kafka]")))
     }
 
     fn routes(self: Arc<Self>) -> Router {
