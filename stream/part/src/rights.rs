@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kafka_protocol::messages::DescribeAclsRequest;
+use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use stream::hosts::HostRules;
 
 use crate::cluster::{Cluster, lock};
@@ -14,7 +14,7 @@ const DESCRIBE_ACLS: i16 = 2;
 /// Numbers of Kafka in a filter of rules.
 const ANY: i8 = 1;
 const TOPIC: i8 = 2;
-pub(crate) const HIDDEN: &str = "the node may not see Kafka's access rules, so it cannot apply those for hosts; allow its user `Describe` on the cluster";
+pub(crate) const HIDDEN: &str = "the brokers do not tell their access rules, so the node cannot apply those for hosts; it needs `Describe` on the cluster, and an authorizer that lists rules";
 
 /// The last rules that a broker has told.
 #[derive(Default)]
@@ -50,13 +50,17 @@ impl Rules {
             .with_host_filter(None)
             .with_operation(ANY)
             .with_permission_type(ANY);
-        let answer = cluster.ask_any(DESCRIBE_ACLS, &request, Duration::ZERO).await?;
+        self.learn(cluster.ask_any(DESCRIBE_ACLS, &request, Duration::ZERO).await?)
+    }
+
+    fn learn(&self, answer: DescribeAclsResponse) -> Result<(), BoxError> {
         let mut known = lock(&self.0);
         match answer.error_code {
             0 | codes::SECURITY_DISABLED => {
                 *known = Known { rules: Some(Arc::new(HostRules::new(answer.resources))), are_hidden: false };
             }
-            codes::CLUSTER_REFUSED => {
+            // An authorizer that keeps its rules elsewhere, such as Apache Ranger's, throws an exception that has no code.
+            codes::CLUSTER_REFUSED | codes::UNKNOWN => {
                 known.rules.get_or_insert_default();
                 if !std::mem::replace(&mut known.are_hidden, true) {
                     tracing::warn!("{HIDDEN}");
@@ -65,5 +69,25 @@ impl Rules {
             error => codes::check(error)?,
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_are_served_if_the_authorizer_lists_no_rules() {
+        const TIMED_OUT: i16 = 7;
+        for (code, is_served) in [(codes::CLUSTER_REFUSED, true), (codes::UNKNOWN, true), (TIMED_OUT, false)]
+        {
+            let rules = Rules::default();
+            let learned = rules.learn(DescribeAclsResponse::default().with_error_code(code));
+            assert_eq!(
+                [learned.is_ok(), rules.current().is_ok(), rules.are_hidden()],
+                [is_served; 3],
+                "{code}"
+            );
+        }
     }
 }
