@@ -142,6 +142,14 @@ mod tests {
     }
 
     #[test]
+    fn a_time_beyond_the_range_of_cel_does_not_match() {
+        let predicate = Predicate::compile("timestamp + duration('1h') > timestamp").unwrap();
+        let keeps = |timestamp| predicate.matcher().keeps(Record { timestamp, ..Record::default() });
+        let last_of_chrono = chrono::DateTime::<chrono::Utc>::MAX_UTC.timestamp_millis();
+        assert_eq!([0, last_of_chrono, i64::MAX].map(keeps), [true, false, false]);
+    }
+
+    #[test]
     fn simple_comparisons_agree_with_the_interpreter() {
         let values = ["4", "5", "6", "5.0", "null", r#""a""#, r#""b""#, r#""bc""#, r#"4, "a": 6"#];
         for (operator, count) in [("==", 3), ("!=", 9), ("<", 2), ("<=", 5), (">", 3), (">=", 6)] {

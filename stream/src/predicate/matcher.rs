@@ -13,6 +13,9 @@ use super::{Predicate, simple};
 use crate::batch::{Filter, Record};
 use crate::schema::{self, Schemas};
 
+/// The end of CEL's timestamps, in milliseconds since 1970. The crate `cel` can panic when it adds to a later one.
+const YEAR_10000: i64 = 253_402_300_800_000;
+
 /// Evaluates a predicate for many records.
 pub struct Matcher<'p> {
     predicate: &'p Predicate,
@@ -119,7 +122,7 @@ impl<'p> Matcher<'p> {
                 record.each_header().map(header).collect::<HashMap<_, _>>().into()
             }
             Variable::Timestamp => DateTime::from_timestamp_millis(record.timestamp)
-                .filter(|_| record.timestamp >= 0)
+                .filter(|_| (0..YEAR_10000).contains(&record.timestamp))
                 .map_or(Value::Null, |time| Value::Timestamp(time.fixed_offset())),
             Variable::Partition => Value::Int(self.partition.into()),
             Variable::Offset => Value::Int(record.offset),
