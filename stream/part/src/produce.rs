@@ -134,11 +134,15 @@ impl<R: AsyncBufRead + Unpin, W: AsyncWrite + Unpin> Passing<'_, R, W> {
         pass(self.from, self.to, len).await
     }
 
+    /// Passes a number of up to 31 bits. Brokers would read a higher one as another number, and find topics that the node has not seen.
     async fn varint(&mut self) -> io::Result<usize> {
         let mut value = 0;
         for shift in (0..35).step_by(7) {
             let [byte] = self.bytes().await?;
             value |= usize::from(byte & 0x7f) << shift;
+            if value > i32::MAX as usize {
+                break;
+            }
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
@@ -272,6 +276,17 @@ mod tests {
                 .map(|topic| (topic.name.to_string(), topic.partition_responses[0].error_code));
             let expected = [("clicks", 3), ("clicks.errors", INVALID_TOPIC), ("other", 3)];
             assert!(errors.eq(expected.map(|(name, error)| (name.to_owned(), error))));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_count_that_brokers_read_in_another_way_ends_the_request() {
+        // Brokers find no tagged field behind these counts, so they could find topics in the bytes that follow.
+        for highest in [0x08, 0x10] {
+            let message = [b"\0\0\x80\x80\x80\x80", &[highest][..], b"\0\x06unseen"].concat();
+            let mut to = Vec::new();
+            assert!(produce(&mut &message[..], &mut to, message.len(), FLEXIBLE, |_| None).await.is_err());
+            assert_eq!(to, message[..7]);
         }
     }
 
