@@ -33,6 +33,8 @@ const ATTRIBUTES: usize = 21;
 const CODEC: i16 = 0x07;
 const APPEND_TIME: i16 = 0x08;
 const CONTROL: i16 = 0x20;
+/// Bytes of filtered batches after which no further batch is begun. A megabyte of compressed batches can hold gigabytes.
+const MAX_FILTERED: usize = 16 << 20;
 
 /// A whole batch.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +64,8 @@ pub struct Filtered {
     pub kept: usize,
     /// Batches that were left out because they are damaged, or have a codec that is unknown here.
     pub unreadable: usize,
+    /// Bytes of the source that were filtered. Its last batches are left for another call if the result grows too long.
+    pub consumed: usize,
 }
 
 /// Returns the whole batches in `data`. Brokers may cut off the last one, which is left out.
@@ -127,10 +131,14 @@ type Chosen = Option<(usize, Vec<u8>)>;
 
 /// Returns the batches in `data` with only the records that `choose` returns.
 fn rebuild<E>(data: &[u8], mut choose: impl FnMut(Batch<'_>) -> Result<Chosen, E>) -> Result<Filtered, E> {
-    let (mut out, mut kept, mut unreadable) = (BytesMut::new(), 0, 0);
+    let (mut out, mut kept, mut unreadable, mut consumed) = (BytesMut::new(), 0, 0, 0);
     // Place of the last batch in `out` and its first offset, if it is empty.
     let mut gap = None;
     for batch in batches(data) {
+        if out.len() >= MAX_FILTERED {
+            break;
+        }
+        consumed += batch.byte_len();
         if batch.is_control() {
             out.extend_from_slice(batch.0);
             gap = None;
@@ -156,7 +164,7 @@ fn rebuild<E>(data: &[u8], mut choose: impl FnMut(Batch<'_>) -> Result<Chosen, E
         batch.write_gap(first, &mut out);
         gap = Some((place, first));
     }
-    Ok(Filtered { batches: out.freeze(), kept, unreadable })
+    Ok(Filtered { batches: out.freeze(), kept, unreadable, consumed })
 }
 
 /// Returns an empty batch that tells a client to go on at the offset `next`.

@@ -29,6 +29,10 @@ pub(super) fn upgrade(message: Batch<'_>) -> Option<BytesMut> {
         (0, LZ4) => early_lz4(outer.value?)?,
         (_, codec) => decompress(codec, outer.value?)?,
     };
+    // The offsets are counted back from the last message, so none may be missing.
+    if batches(&inner).map(Batch::byte_len).sum::<usize>() != inner.len() {
+        return None;
+    }
     let mut records = batches(&inner).map(|inner| Some(read(inner)?.1)).collect::<Option<Vec<_>>>()?;
     // Inner offsets are relative in format 1. In format 0 the difference is 0.
     let shift = outer.offset.checked_sub(records.last()?.offset)?;

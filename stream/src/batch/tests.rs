@@ -148,6 +148,23 @@ fn messages_of_older_formats_are_found_and_filtered() {
 }
 
 #[test]
+fn a_message_that_is_cut_off_inside_gives_no_record_a_wrong_offset() {
+    let inner = [message(1, 0, 0, b"a"), message(1, 0, 1, b"b")].concat();
+    let compressed = snap::raw::Encoder::new().compress_vec(&inner[..inner.len() - 1]).unwrap();
+    let filtered = filter(&message(1, 2, 11, &compressed), &|_: Record<'_>| true);
+    assert_eq!((filtered.kept, filtered.unreadable), (0, 1));
+}
+
+#[test]
+fn filtering_ends_when_the_result_is_long() {
+    let data = [0, 1, 2].map(|offset| batch(offset, &["a"]));
+    let grow =
+        |_: &[Record<'_>]| Ok::<_, Infallible>(vec![Change { index: 0, value: Some(vec![0; 9 << 20]) }]);
+    let Ok(filtered) = transform(&data.concat(), grow);
+    assert_eq!((filtered.kept, filtered.consumed), (2, data[..2].concat().len()));
+}
+
+#[test]
 fn lz4_of_format_0_is_read_despite_its_checksum() {
     let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
     std::io::Write::write_all(&mut encoder, &message(0, 0, 5, b"a")).unwrap();

@@ -72,6 +72,7 @@ impl Fetches {
             sleep(PATIENCE).await;
             return Err(codes::UNKNOWN);
         };
+        let chunk = chunk.up_to(filtered.consumed as u64);
         if filtered.unreadable > 0 {
             self.counts.unreadable_batches.add(filtered.unreadable as u64);
             tracing::error!(
