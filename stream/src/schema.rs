@@ -57,7 +57,7 @@ impl Schema {
         format.map(Self).map_err(NoSchema)
     }
 
-    /// Decodes the bytes behind the id. `None` if they do not fit the schema.
+    /// Decodes the bytes behind the id. `None` if they do not fit the schema, or would become a huge value.
     pub(crate) fn decode(&self, data: &[u8]) -> Option<Value> {
         match &self.0 {
             Format::Json => fields::read(data),
@@ -129,6 +129,27 @@ mod tests {
         assert_eq!(outcome(Some(&SCHEMAS), 1).2, "a value does not fit its schema, 1");
         assert_eq!(outcome(Some(&SCHEMAS), 4).2, "the registry has no schema 4");
         assert_eq!(outcome(Some(&SCHEMAS), 5).1, [5]);
+    }
+
+    #[test]
+    fn few_bytes_of_protobuf_do_not_become_a_huge_value() {
+        let fields: String = (2..=1000).map(|number| format!("int32 f{number} = {number};")).collect();
+        let text = format!(r#"syntax = "proto3"; message A {{ repeated A items = 1; {fields} }}"#);
+        let schema = Schema::compile("PROTOBUF", &text, &[]).unwrap();
+        let is_read = |items| schema.decode(&[vec![0], b"\x0a\0".repeat(items)].concat()).is_some();
+        assert_eq!([10, 1100].map(is_read), [true, false]);
+    }
+
+    #[test]
+    fn protobuf_imports_the_types_of_connect_without_references() {
+        let text = r#"syntax = "proto3"; import "confluent/meta.proto"; import "confluent/type/decimal.proto";
+            import "google/type/date.proto"; import "google/type/timeofday.proto";
+            message Row {
+              google.type.Date born = 1; google.type.TimeOfDay wakes = 2;
+              confluent.type.Decimal pay = 3 [(confluent.field_meta) = { params: [{ key: "scale", value: "2" }] }];
+            }"#;
+        let schemas = [(1, Some(Arc::new(Schema::compile("PROTOBUF", text, &[]).unwrap())))].into();
+        assert!(outcome("value.born.month == 5", Some(&schemas), 1, b"\0\x0a\x02\x10\x05").0);
     }
 
     proptest! {

@@ -14,6 +14,8 @@ use crate::batch::varint;
 const MAX_DEPTH: usize = 128;
 /// Parts of a value for each of its bytes, at most. A null takes no bytes, so five bytes could be an array of a billion.
 const PARTS_PER_BYTE: usize = 64;
+/// A long value has a lower limit: this many parts, and four for each byte.
+const SPARE_PARTS: usize = 1 << 20;
 
 /// Reads values of one schema.
 pub(super) struct Reader {
@@ -59,8 +61,8 @@ impl Reader {
     }
 
     pub(super) fn decode(&self, data: &[u8]) -> Option<Value> {
-        let mut input =
-            Input { rest: data, parts_left: (data.len() + 1) * PARTS_PER_BYTE, named: &self.named };
+        let parts_left = ((data.len() + 1) * PARTS_PER_BYTE).min(SPARE_PARTS + 4 * data.len());
+        let mut input = Input { rest: data, parts_left, named: &self.named };
         input.value(&self.root, MAX_DEPTH).filter(|_| input.rest.is_empty())
     }
 }
@@ -133,6 +135,21 @@ fn scale(schema: &Json) -> Option<i32> {
     (schema["logicalType"] == "decimal").then(|| schema["scale"].as_u64().unwrap_or(0).try_into().ok())?
 }
 
+/// Converts a decimal, whose digits are one number in two's complement with the highest byte first. Up to 38 digits are rounded as a
+/// literal is, so that `value.price == 19.99` holds.
+fn decimal(digits: &[u8], scale: i32) -> Option<f64> {
+    let (high, low) = digits.split_first()?;
+    let high = high.cast_signed();
+    let exact =
+        low.iter().try_fold(i128::from(high), |sum, byte| Some(sum.checked_mul(256)? + i128::from(*byte)));
+    match exact {
+        Some(exact) => format!("{exact}e-{scale}").parse().ok(),
+        None => Some(
+            low.iter().fold(f64::from(high), |sum, byte| sum * 256.0 + f64::from(*byte)) / 10_f64.powi(scale),
+        ),
+    }
+}
+
 /// The rest of a value.
 struct Input<'a> {
     rest: &'a [u8],
@@ -152,14 +169,7 @@ impl<'a> Input<'a> {
             Type::Double => Value::Float(self.rest.try_get_f64_le().ok()?),
             Type::String => self.text()?.into(),
             Type::Bytes { size, scale: None } => self.bytes(*size)?.to_vec().into(),
-            Type::Bytes { size, scale: Some(scale) } => {
-                // The digits are one number in two's complement, with the highest byte first.
-                let (high, low) = self.bytes(*size)?.split_first()?;
-                let digits = low
-                    .iter()
-                    .fold(f64::from(high.cast_signed()), |sum, byte| sum * 256.0 + f64::from(*byte));
-                Value::Float(digits / 10_f64.powi(*scale))
-            }
+            Type::Bytes { size, scale: Some(scale) } => Value::Float(decimal(self.bytes(*size)?, *scale)?),
             Type::Enum(symbols) => Value::String(Arc::clone(symbols.get(self.unsigned()?)?)),
             Type::Array(item) => self.blocks(|input| input.value(item, depth))?.into(),
             Type::Map(item) => {
@@ -241,6 +251,23 @@ mod tests {
             decode(r#"{"type": "map", "values": ["null", "string"]}"#, b"\x02\x02\x61\x02\x02\x62\x00"),
             Some(Value::from(HashMap::from([("a", "b")])))
         );
+    }
+
+    #[test]
+    fn a_decimal_equals_the_literal_with_its_digits() {
+        let schema = r#"{"type": "fixed", "name": "D", "size": 16, "logicalType": "decimal", "scale": 18}"#;
+        for cents in (-99_999_999..99_999_999).step_by(999_983) {
+            let digits = i128::from(cents) * 10_i128.pow(16);
+            assert_eq!(decode(schema, &digits.to_be_bytes()), Some(Value::from(f64::from(cents) / 100.0)));
+        }
+    }
+
+    #[test]
+    fn a_long_value_has_few_parts_for_each_byte() {
+        // Two million nulls in one array, and 32,768 arrays of one null.
+        let data = [&b"\x02\x80\x80\x80\x02\0"[..], &b"\x02\x02\0".repeat(1 << 15), b"\0"].concat();
+        let schema = r#"{"type": "array", "items": {"type": "array", "items": "null"}}"#;
+        assert_eq!([&data[..], &data[6..]].map(|data| decode(schema, data).is_some()), [false, true]);
     }
 
     #[test]

@@ -16,17 +16,48 @@ use crate::predicate::fields::unsigned;
 
 /// The name under which the schema itself is compiled.
 const MAIN: &str = "(schema)";
+/// Fields that a value may have besides one for each of its bytes. An empty message takes two bytes, and has all defaults.
+const MAX_DEFAULTS: usize = 1 << 20;
+/// The files that the schemas of Kafka Connect import. A registry has them built in, so no reference names them.
+const BUILT_IN: [(&str, &str); 4] = [
+    (
+        "confluent/meta.proto",
+        r#"package confluent; import "google/protobuf/descriptor.proto";
+           message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; }
+           extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
+           extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }
+           extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
+           extend google.protobuf.FileOptions { Meta file_meta = 1088; }
+           extend google.protobuf.MessageOptions { Meta message_meta = 1088; }"#,
+    ),
+    (
+        "confluent/type/decimal.proto",
+        "package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
+    ),
+    (
+        "google/type/date.proto",
+        "package google.type; message Date { int32 year = 1; int32 month = 2; int32 day = 3; }",
+    ),
+    (
+        "google/type/timeofday.proto",
+        "package google.type;
+         message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }",
+    ),
+];
 
 /// Reads the messages of one file.
 pub(super) struct Reader(FileDescriptor);
 
-/// The files that a schema can import: its references and Google's well-known types. None is read from disk.
+/// The files that a schema can import: its references, [`BUILT_IN`], and Google's well-known types. None is read from disk.
 struct Files(Vec<Reference>);
 
 impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        match self.0.iter().find(|file| file.name == name) {
-            Some(file) => File::from_source(name, &file.text),
+        if let Some(file) = self.0.iter().find(|file| file.name == name) {
+            return File::from_source(name, &file.text);
+        }
+        match BUILT_IN.iter().find(|(known, _)| *known == name) {
+            Some((_, text)) => File::from_source(name, &format!(r#"syntax = "proto3"; {text}"#)),
             None => GoogleFileResolver::new().open_file(name),
         }
     }
@@ -42,7 +73,8 @@ impl Reader {
 
     pub(super) fn decode(&self, mut data: &[u8]) -> Option<Value> {
         let descriptor = self.message_type(&mut data)?;
-        Some(message(&DynamicMessage::decode(descriptor, data).ok()?))
+        let decoded = DynamicMessage::decode(descriptor, data).ok()?;
+        (count_fields(&decoded) <= MAX_DEFAULTS + data.len()).then(|| message(&decoded))
     }
 
     /// Reads the list of indexes in front of a message. `[1, 0]` is the first message inside the second one of the file, and an empty
@@ -58,6 +90,17 @@ impl Reader {
         }
         Some(found)
     }
+}
+
+/// Counts the fields of a message and of all messages in it, also those that are not set.
+fn count_fields(message: &DynamicMessage) -> usize {
+    let inner = |field: &Field| field.as_message().map_or(0, count_fields);
+    let nested = message.fields().map(|(_, field)| match field {
+        Field::List(items) => items.iter().map(inner).sum(),
+        Field::Map(entries) => entries.values().map(inner).sum(),
+        other => inner(other),
+    });
+    message.descriptor().fields().len() + nested.sum::<usize>()
 }
 
 /// Converts a message. A field that is not set has its default, unless Protobuf can tell that it is missing.
