@@ -71,15 +71,22 @@ pub(crate) fn consumers_wait_for_a_registry_that_is_away() {
     let fetch = || Wire::to(NODE).fetch(&read_at("avro.many", &[0]).with_max_wait_ms(60_000)).remove(0);
     assert_eq!(fetch().error_code, -1);
     assert!(smartswitch(&["stream", "status"]).contains("cannot load schema 7"));
-    // This registry answers once.
+    // This registry is a replica that learns of the schema late. It answers twice.
     let listener = TcpListener::bind(REGISTRY).unwrap();
+    let schema = json!({"type": "record", "name": "Order", "fields": [{"name": "count", "type": "int"}]});
+    let answers =
+        [("404 Not Found", json!({"error_code": 40403})), ("200 OK", json!({"schema": schema.to_string()}))];
     let registry = std::thread::spawn(move || {
-        let (mut client, _) = listener.accept().unwrap();
-        let head: Vec<_> =
-            BufReader::new(&client).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-        let schema = json!({"type": "record", "name": "Order", "fields": [{"name": "count", "type": "int"}]});
-        write!(client, "HTTP/1.0 200 OK\r\n\r\n{}", json!({"schema": schema.to_string()})).unwrap();
-        head
+        answers.map(|(status, body)| {
+            let (mut client, _) = listener.accept().unwrap();
+            let head: String = BufReader::new(&client)
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            write!(client, "HTTP/1.0 {status}\r\n\r\n{body}").unwrap();
+            head
+        })
     });
     assert_eq!(offsets(&fetch()), [1]);
     assert!(registry.join().unwrap()[0].starts_with("GET /schemas/ids/7"));

@@ -7,12 +7,15 @@ use std::time::Duration;
 use reqwest::{Client, Url};
 use serde::Deserialize;
 use stream::schema::{Reference, Schema, Schemas};
+use tokio::time::sleep;
 
 use crate::BoxError;
 use crate::cluster::lock;
 
 /// How long the registry may take for an answer.
 const ANSWER: Duration = Duration::from_secs(10);
+/// How long a replica of the registry may take to learn of a new schema.
+const REPLICATION: Duration = Duration::from_secs(1);
 /// Bytes of an answer, and schemas that one schema refers to, at most.
 const MAX_ANSWER: usize = 8 << 20;
 const MAX_REFERENCES: usize = 256;
@@ -60,16 +63,27 @@ impl Registry {
         Arc::clone(&lock(&self.schemas))
     }
 
-    /// Loads the schemas that are not loaded yet, and returns all.
+    /// Loads the schemas that are not loaded yet, and returns all. Asks twice for an unknown id, because views leave out its records.
     pub(crate) async fn load(&self, ids: BTreeSet<u32>) -> Result<Arc<Schemas>, BoxError> {
+        let schemas = self.try_load(&ids, false).await?;
+        if ids.iter().all(|id| schemas.contains_key(id)) {
+            return Ok(schemas);
+        }
+        sleep(REPLICATION).await;
+        self.try_load(&ids, true).await
+    }
+
+    async fn try_load(&self, ids: &BTreeSet<u32>, is_last_try: bool) -> Result<Arc<Schemas>, BoxError> {
         let _loading = self.loading.lock().await;
-        for id in ids {
+        for &id in ids {
             if !self.schemas().contains_key(&id) {
                 let schema = self
                     .schema(id)
                     .await
                     .map_err(|error| format!("cannot load schema {id} from `schema_registry`: {error}"))?;
-                Arc::make_mut(&mut lock(&self.schemas)).insert(id, schema.map(Arc::new));
+                if schema.is_some() || is_last_try {
+                    Arc::make_mut(&mut lock(&self.schemas)).insert(id, schema.map(Arc::new));
+                }
             }
         }
         Ok(self.schemas())
