@@ -95,6 +95,17 @@ impl Channels {
         let serve = move |builder: &mut fabric_quic::Builder| _ = sender.send(builder.messages(&LEASES));
         (Self(receiver), Box::new(serve))
     }
+
+    /// Waits until the endpoint listens, and returns its inbox. Each attempt to listen declares an inbox, and only the last one lives.
+    async fn inbox(&mut self, directory: &Directory) -> Option<MessageInbox> {
+        let mut last = None;
+        loop {
+            tokio::select! {
+                Some(inbox) = self.0.recv() => last = Some(inbox),
+                () = directory.connected() => return std::iter::from_fn(|| self.0.try_recv().ok()).last().or(last),
+            }
+        }
+    }
 }
 
 /// This node's part in the agreements about its pools.
@@ -143,7 +154,7 @@ impl Neighbours {
 
     /// Talks with the other nodes of `directory`, for as long as the node runs.
     pub(crate) async fn keep(self: Arc<Self>, directory: Arc<Directory>, mut channels: Channels) {
-        let Some(mut inbox) = channels.0.recv().await else { return };
+        let Some(mut inbox) = channels.inbox(&directory).await else { return };
         let (mut nodes, mut epoch) = (directory.nodes(), directory.epoch());
         let (mut ticks, mut greets) = (tokio::time::interval(TICK), true);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

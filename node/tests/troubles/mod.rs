@@ -1,7 +1,7 @@
 //! Parts with trouble: `check` finds it, the node shows it, other parts serve, and it ends without a restart.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ use fabric_quic::pki::{Authority, Validity};
 use naming::NodeId;
 use serde_json::Value;
 
-use crate::support::{Node, SMARTSWITCH, fresh_directory, said, wait};
+use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, wait};
 
 const MEMCACHED: &str = "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
 const DAY: Duration = Duration::from_secs(86_400);
@@ -105,4 +105,29 @@ fn the_log_names_refused_clients_in_json_from_the_reload_that_sets_its_level() {
         &said(node.command("status").env("SMARTSWITCH_LOG", "verbose"), 2),
         &["`verbose` is no log level"],
     );
+}
+
+#[test]
+fn a_pool_is_cached_once_the_fabric_has_its_port() {
+    let (place, now) = (fresh_directory(), SystemTime::now());
+    let valid = |days| Validity { from: now - DAY, until: now + DAY * days };
+    let authority = Authority::create(&place, "test", valid(2)).unwrap();
+    let fabric_quic::Files { ca, certificate, key } = authority.issue(NodeId::FIRST, &[], valid(1)).unwrap();
+    let (server, address) = (Node::start_configured("late-fabric-server", "", ""), free_address().unwrap());
+    let taken = UdpSocket::bind(address).unwrap();
+    let text = format!(
+        "[directory]\n[fabric]\nlisten = \"{address}\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
+         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{}\" }}]\n",
+        server.memcached
+    );
+    let node = Node::start_beside("late-fabric", "", &text);
+    server.ask("set a 0 0 1\r\n1\r\n");
+    let hits = || {
+        (0..20).for_each(|_| assert_has(&node.ask(&"get a\r\n".repeat(50)), &["VALUE"]));
+        node.metric("smartswitch_proxy_hits_total")
+    };
+    node.wait_metric("smartswitch_directory_leads", 1.0);
+    assert_eq!(hits(), 0.0, "other nodes could not recall the key");
+    drop(taken);
+    cluster_tests::wait::until("a hit", DEADLINE, || (hits() > 0.0).then_some(())).unwrap();
 }

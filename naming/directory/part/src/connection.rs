@@ -12,6 +12,12 @@ const PAUSE: Duration = Duration::from_secs(2);
 pub(super) type Unconnected = Option<(Fabric, String)>;
 
 impl Directory {
+    /// Waits until the node has an [endpoint](Self::endpoint).
+    pub async fn connected(&self) {
+        // The sender lives as long as the directory.
+        _ = self.fabric.subscribe().wait_for(Option::is_some).await;
+    }
+
     /// Takes on a `[fabric]` where there was none, new peers, and the certificate that is in its files now. An error changes nothing.
     pub(super) fn connect(&self, fabric: &Fabric) -> Result<(), OpenError> {
         let mut unconnected = self.unconnected();

@@ -50,7 +50,7 @@ pub enum LinkError {
     Full(#[from] BookFull),
 }
 
-/// Declares the channels that another part of the node serves on the same endpoint.
+/// Declares the channels that another part of the node serves on the same endpoint. Called for each attempt to listen.
 pub type Serve = Box<dyn Fn(&mut Builder) + Send + Sync>;
 
 /// The connection of a node to all other nodes.
