@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use node_part::config::difference::{self, Change, TakesEffect, first_key};
-use node_part::config::{Document, File, Problem, Unreadable};
+use node_part::config::{Document, File, Problem, Severity, Unreadable};
 use node_part::{BoxError, tls};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -53,7 +53,7 @@ pub enum ReloadError {
     NoFile,
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
-    #[error("{0}")]
+    #[error("{0}; other parts may have taken on their changes, so reload again once this is mended")]
     Part(BoxError),
     #[error("the reload ended in a panic")]
     Panicked,
@@ -69,6 +69,8 @@ pub(crate) struct Reloader {
     path: Option<PathBuf>,
     /// The configuration that the node was started with.
     started: File,
+    /// The problems that the start has found.
+    first_problems: Vec<Problem>,
     /// Locked during a reload and while a part opens, so that no part misses a change.
     current: Mutex<Current>,
 }
@@ -83,6 +85,7 @@ impl Reloader {
     pub(crate) fn new(
         path: Option<PathBuf>,
         file: File,
+        first_problems: Vec<Problem>,
         starter: Starter,
         registry: Registry,
         log: Log,
@@ -95,6 +98,7 @@ impl Reloader {
             log,
             path,
             started: file,
+            first_problems,
             current,
         }
     }
@@ -142,7 +146,7 @@ impl Reloader {
         let mut current = self.current();
         let mut file = File::open(self.path.as_ref().ok_or(ReloadError::NoFile)?)?;
         file.options.clone_from(&self.started.options);
-        let problems = config::check(&file);
+        let problems = self.check(&file);
         if config::has_errors(&problems) {
             return Ok(Report { applied: false, changes: Vec::new(), problems });
         }
@@ -165,6 +169,21 @@ impl Reloader {
             tracing::info!(changes = changes.len(), "the configuration is reloaded");
         }
         Ok(Report { applied: !dry_run, changes, problems })
+    }
+
+    /// Returns the problems of a file. An error that a part already waits with is only a warning: it must not hold up other changes.
+    fn check(&self, file: &File) -> Vec<Problem> {
+        let troubles: Vec<String> =
+            self.registry.describe().into_iter().flat_map(|part| part.troubles).collect();
+        let mut problems = config::check(file);
+        for problem in &mut problems {
+            // A part may name a problem of the start in other words than the check does.
+            let is_old = self.first_problems.iter().any(|first| first.message == problem.message);
+            if troubles.iter().any(|trouble| is_old || trouble.contains(&problem.message)) {
+                problem.severity = Severity::Warning;
+            }
+        }
+        problems
     }
 
     fn changes(&self, Current { file, starter }: &Current, new: &Document<'_>) -> Vec<Change> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use memcached_part::config::default_threads;
-use node_part::config::File;
+use node_part::config::{File, Problem};
 use node_part::{BoxError, GRACE, Part, listen, systemd, tls};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -31,7 +31,7 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
     systemd::inherit();
     listen::raise_open_files();
     tls::install_provider();
-    let file = configure(options)?;
+    let (file, problems) = configure(options)?;
     let config = Config::read(&file.document());
     let tracer = telemetry.configure(&config.telemetry, &config.node.name)?;
 
@@ -46,7 +46,8 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
         shared: Shared::default(),
     };
     let starter = Starter::prepare(&file, wiring, sender)?;
-    let reloader = Arc::new(Reloader::new(options.config.clone(), file, starter, registry, telemetry.log()));
+    let reloader =
+        Arc::new(Reloader::new(options.config.clone(), file, problems, starter, registry, telemetry.log()));
 
     let runtime = Builder::new_multi_thread().worker_threads(default_threads()).enable_all().build()?;
     let served = runtime.block_on(serve(&reloader, config.admin, running, opened));
@@ -56,7 +57,7 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
 
 /// Reads the configuration, with the options of the command line in place of its keys. Only mistakes in its text are errors here. A part
 /// waits for what it misses on the machine.
-fn configure(options: &RunOptions) -> Result<File, BoxError> {
+fn configure(options: &RunOptions) -> Result<(File, Vec<Problem>), BoxError> {
     let mut file = match &options.config {
         Some(path) => File::open(path)?,
         None => config::default_file(options.serve.as_deref())?,
@@ -70,12 +71,13 @@ fn configure(options: &RunOptions) -> Result<File, BoxError> {
     ] {
         file.options.extend(value.map(|value| (section, key, value)));
     }
-    let problems: Vec<String> = config::check(&file).iter().map(ToString::to_string).collect();
+    let problems = config::check(&file);
     if config::has_errors(&config::check_text(&file)) {
+        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
         return Err(format!("the configuration has errors\n{}", problems.join("\n")).into());
     }
     problems.iter().for_each(|problem| tracing::warn!("{problem}"));
-    Ok(file)
+    Ok((file, problems))
 }
 
 /// Runs the parts and the admin server until a signal comes or a part ends.

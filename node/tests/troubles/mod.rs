@@ -31,7 +31,7 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
         "{MEMCACHED}[directory]\n[fabric]\nlisten = \"127.0.0.1:0\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
          [content]\nlisten = \"127.0.0.1:0\"\n[[origin]]\nname = \"models\"\npath = {folder:?}\n"
     );
-    fs::write(&file, text).unwrap();
+    fs::write(&file, &text).unwrap();
     let check = |code| said(Command::new(SMARTSWITCH).arg("check").arg(&file), code);
     let causes = ["--renew", "cannot serve the folder"];
     assert_has(&check(1), &causes);
@@ -39,13 +39,20 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
     let node = Node::start_with(&["--config", file.to_str().unwrap()]);
     assert_eq!(node.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
     node.wait_metric("smartswitch_part_troubles", 2.0);
-    for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 1)] {
+    for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 0)] {
         assert_has(&said(&mut node.command(command), code), &causes);
     }
     assert_eq!(
         ["", "/memcached", "/content"].map(|part| node.http(&format!("/healthz{part}")).0),
         [200, 200, 503]
     );
+
+    // A reload refuses new trouble only.
+    for (path, code) in [(&place.join("missing"), 1), (&place, 0)] {
+        fs::write(&file, format!("{text}[[origin]]\nname = \"more\"\npath = {path:?}\n")).unwrap();
+        let report = said(&mut node.command("reload"), code);
+        assert_eq!(report.contains("+ origin.more.path"), code == 0, "{report}");
+    }
 
     fs::create_dir(folder).unwrap();
     authority.renew(NodeId::FIRST, &[], until(now + DAY)).unwrap();

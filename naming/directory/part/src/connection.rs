@@ -19,10 +19,14 @@ impl Directory {
     }
 
     /// Takes on a `[fabric]` where there was none, new peers, and the certificate that is in its files now. An error changes nothing.
+    /// A node that already waits for its `[fabric]` gets no error, and waits for the new one.
     pub(super) fn connect(&self, fabric: &Fabric) -> Result<(), OpenError> {
         let mut unconnected = self.unconnected();
-        self.link_up(fabric)?;
-        *unconnected = None;
+        *unconnected = match self.link_up(fabric) {
+            Ok(()) => None,
+            Err(error) if unconnected.is_some() => Some((fabric.clone(), error.to_string())),
+            Err(error) => return Err(error),
+        };
         Ok(())
     }
 
