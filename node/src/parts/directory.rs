@@ -28,7 +28,8 @@ impl Kind for Directory {
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document, wiring.node.id) else { return Ok(None) };
         let channels = std::mem::take(&mut wiring.shared.channels);
-        let opening = naming_directory_part::Directory::open(config, &wiring.node, channels);
+        let opening =
+            naming_directory_part::Directory::open(config, &wiring.node, channels, !wiring.is_default);
         let part = match Handle::current().block_on(opening) {
             Err(error) if wiring.is_default => {
                 tracing::warn!(%error, "the node goes on without a directory");

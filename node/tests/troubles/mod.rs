@@ -138,3 +138,23 @@ fn a_pool_is_cached_once_the_fabric_has_its_port() {
     drop(taken);
     cluster_tests::wait::until("a hit", DEADLINE, || (hits() > 0.0).then_some(())).unwrap();
 }
+
+#[test]
+fn a_node_without_a_file_goes_on_without_a_place_for_its_directory() {
+    let node =
+        Node::start_with(&["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", "/dev/null/data"]);
+    assert!(!node.ready.contains("directory"), "{}", node.ready);
+}
+
+#[test]
+fn a_damaged_store_of_the_directory_ends_the_node() {
+    let place = fresh_directory();
+    let file = place.join("node.toml");
+    fs::write(&file, format!("{MEMCACHED}[directory]\n[node]\ndata = {place:?}\n")).unwrap();
+    let options = ["--config", file.to_str().unwrap()];
+    drop(Node::start_with(&options));
+    // RocksDB's file with the name of its manifest.
+    let current = said(Command::new("find").arg(&place).args(["-name", "CURRENT"]), 0);
+    fs::write(current.trim(), "damaged").unwrap();
+    assert_has(&said(Command::new("timeout").args(["20", SMARTSWITCH]).args(options), 1), &["Corruption"]);
+}

@@ -131,8 +131,14 @@ impl Directory {
     /// called on a tokio runtime.
     ///
     /// # Errors
-    /// If the data is damaged or another node's. A disk, a certificate or an address that fails is tried again while the part runs.
-    pub async fn open(config: Config, identity: &Node, others: Vec<Serve>) -> Result<Self, OpenError> {
+    /// If the data is damaged or another node's. A certificate or an address that fails is tried again while the part runs,
+    /// and so is the disk if `waits_for_disk`.
+    pub async fn open(
+        config: Config,
+        identity: &Node,
+        others: Vec<Serve>,
+        waits_for_disk: bool,
+    ) -> Result<Self, OpenError> {
         let node = identity.id;
         let path = store(identity.data().ok_or(OpenError::NoPlace)?);
         let begin = beginning::begin(node, &config);
@@ -146,8 +152,7 @@ impl Directory {
             Some((fabric, error.to_string()))
         });
         let (split_names, accepts) = (shards.split_names, shards.accept);
-        let settings =
-            Settings { split_names, accepts, waits_for_disk: true, ..Settings::new(node, path, begin) };
+        let settings = Settings { split_names, accepts, waits_for_disk, ..Settings::new(node, path, begin) };
         let (server, waiting) = start(thread.runtime().clone(), settings, link.transport()).await?;
         let (server, waiting) = (Arc::new(server), watch::Sender::new(waiting));
         let client = Client::new(node, link.transport(), client_settings(node, fabric.as_ref()));

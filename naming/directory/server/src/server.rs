@@ -64,9 +64,7 @@ impl Server {
             disk_failure: Default::default(),
         });
         let driver = match Driver::open(&shared, 0) {
-            Err(error @ (StoreError::Io { .. } | StoreError::Open { .. } | StoreError::Write(_)))
-                if shared.settings.waits_for_disk =>
-            {
+            Err(error) if shared.settings.waits_for_disk && error.is_of_disk() => {
                 shared.disk_failure.send_replace(Some(error.to_string()));
                 None
             }

@@ -42,6 +42,17 @@ pub enum StoreError {
     Write(rocksdb::Error),
 }
 
+impl StoreError {
+    /// Returns whether the disk has failed, which may pass. Damaged or foreign data stays as it is.
+    pub(crate) fn is_of_disk(&self) -> bool {
+        match self {
+            Self::Io { .. } | Self::Write(_) => true,
+            Self::Open { problem, .. } => problem.kind() == rocksdb::ErrorKind::IOError,
+            _ => false,
+        }
+    }
+}
+
 /// The remedy for damage. A member without its promises must not vote under the same id.
 const REPLACE: &str =
     "remove this node from its groups, empty the directory, and add the node again under another id";
