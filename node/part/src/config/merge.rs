@@ -44,20 +44,16 @@ impl<'t> Parsed<'_, 't> {
             DeValue::Table(table) => DeValue::Table(self.table(table)),
             DeValue::Array(items) => DeValue::Array(items.into_iter().map(|item| self.value(item)).collect()),
             DeValue::String(text) if has_double_quotes => {
-                match variables::expand(&text, variables::of_process) {
-                    Ok(expanded) => DeValue::String(expanded.into()),
-                    Err(name) => {
-                        let remedy = format!(
-                            "set it, give a default as in `${{{name}:-value}}`, or use 'single quotes' to keep the text as it is"
-                        );
-                        self.problems.error(
-                            &span,
-                            format!("the environment variable `{name}` is not set"),
-                            remedy,
-                        );
-                        DeValue::String(text)
-                    }
+                let (expanded, unset) = variables::expand(&text, variables::of_process);
+                for name in unset {
+                    let message =
+                        format!("the environment variable `{name}` is not set, so `${{{name}}}` stays");
+                    let remedy = format!(
+                        "set it, give a default as in `${{{name}:-value}}`, or use 'single quotes' if the text is meant"
+                    );
+                    self.problems.warn(&span, message, remedy);
                 }
+                DeValue::String(expanded.into())
             }
             value => value,
         };

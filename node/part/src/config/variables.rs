@@ -7,22 +7,32 @@ pub(super) fn of_process(name: &str) -> Option<String> {
 }
 
 /// Replaces the variables in `text`. As in a shell, the default also stands for an empty value, and values are not searched again.
-/// Fails with the name of a variable that has neither a value nor a default.
-pub(super) fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
-    let (mut expanded, mut rest) = (String::new(), text);
+/// A variable with neither a value nor a default stays as it is written, because a predicate or a prefix may mean that text. Also
+/// returns the names of these variables.
+pub(super) fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> (String, Vec<&str>) {
+    let (mut expanded, mut unset, mut rest) = (String::new(), Vec::new(), text);
     while let Some((before, behind)) = rest.split_once("${")
         && let Some((variable, behind)) = behind.split_once('}')
     {
-        expanded += before;
-        expanded += &match variable.split_once(":-") {
-            Some((name, default)) => {
-                value_of(name).filter(|value| !value.is_empty()).unwrap_or_else(|| default.to_owned())
+        let value = match variable.split_once(":-") {
+            Some((name, default)) if is_name(name) => {
+                value_of(name).filter(|value| !value.is_empty()).or_else(|| Some(default.to_owned()))
             }
-            None => value_of(variable).ok_or(variable)?,
+            None if is_name(variable) => value_of(variable),
+            _ => None,
         };
+        if value.is_none() && is_name(variable) {
+            unset.push(variable);
+        }
+        expanded += before;
+        expanded += &value.unwrap_or_else(|| format!("${{{variable}}}"));
         rest = behind;
     }
-    Ok(expanded + rest)
+    (expanded + rest, unset)
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
 #[cfg(test)]
@@ -52,9 +62,9 @@ mod tests {
         for row in 0..pieces.len().pow(4) {
             let (text, expanded): (String, String) =
                 (0..4).map(|place| pieces[row / pieces.len().pow(place) % pieces.len()]).unzip();
-            assert_eq!(expand(&text, value_of), Ok(expanded), "{text}");
+            assert_eq!(expand(&text, value_of), (expanded, vec![]), "{text}");
         }
-        assert_eq!(expand("${A}${B}", value_of), Err("B"));
-        assert_eq!(expand("${", value_of).as_deref(), Ok("${"));
+        assert_eq!(expand("${A}${B}", value_of), ("${B}${B}".to_owned(), vec!["B"]));
+        assert_eq!(expand("${", value_of).0, "${");
     }
 }

@@ -18,6 +18,16 @@ fn short_spellings_mean_the_same() {
 }
 
 #[test]
+fn a_text_that_only_looks_like_a_variable_stays() {
+    let text = "[embedded]\npassword_file = \"/${no_such_name}/${a.b:-c}\"\n";
+    let embedded = parse("f", text).config.unwrap().memcached.embedded.unwrap();
+    assert_eq!(embedded.password_file.unwrap().to_str(), Some("/${no_such_name}/${a.b:-c}"));
+    assert!(
+        matches!(&problems(text)[..], [only] if only.contains("warning: the environment variable `no_such_name`"))
+    );
+}
+
+#[test]
 fn the_cause_of_a_mistake_is_named() {
     for (line, cause) in [
         ("memory =\u{a0}\"1GiB\"", "2:9: error: here is a no-break space (U+00A0)"),
