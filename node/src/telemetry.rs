@@ -51,9 +51,8 @@ impl FromStr for Filter {
     fn from_str(text: &str) -> Result<Self, String> {
         // `EnvFilter` takes a misspelled level for the name of a module, and then logs nothing.
         let is_module = |word: &str| word == env!("CARGO_CRATE_NAME") || word.contains(['=', '_', ':', '[']);
-        if let Some(word) =
-            text.split(',').find(|word| !is_module(word) && word.parse::<LevelFilter>().is_err())
-        {
+        let has_level = text.split(',').any(|word| word.parse::<LevelFilter>().is_ok());
+        if !has_level && let Some(word) = text.split(',').find(|word| !is_module(word)) {
             return Err(format!("`{word}` is no log level: there are error, warn, info, debug and trace"));
         }
         EnvFilter::try_new(text).map_err(|error| format!("`{text}` is no log filter: {error}"))?;

@@ -158,3 +158,10 @@ fn a_damaged_store_of_the_directory_ends_the_node() {
     fs::write(current.trim(), "damaged").unwrap();
     assert_has(&said(Command::new("timeout").args(["20", SMARTSWITCH]).args(options), 1), &["Corruption"]);
 }
+
+#[test]
+fn a_module_beside_a_log_level_and_a_file_called_conf_d_are_no_trouble() {
+    let place = fresh_directory();
+    ["node.toml", "conf.d"].iter().for_each(|name| fs::write(place.join(name), MEMCACHED).unwrap());
+    said(Command::new(SMARTSWITCH).args(["--log", "info,quinn", "check"]).arg(place.join("node.toml")), 0);
+}
