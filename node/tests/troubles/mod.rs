@@ -1,7 +1,7 @@
 //! Parts with trouble: `check` finds it, the node shows it, other parts serve, and it ends without a restart.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ use fabric_quic::pki::{Authority, Validity};
 use naming::NodeId;
 use serde_json::Value;
 
-use crate::support::{Node, SMARTSWITCH, fresh_directory, said, wait};
+use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, wait};
 
 const MEMCACHED: &str = "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
 const DAY: Duration = Duration::from_secs(86_400);
@@ -31,7 +31,7 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
         "{MEMCACHED}[directory]\n[fabric]\nlisten = \"127.0.0.1:0\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
          [content]\nlisten = \"127.0.0.1:0\"\n[[origin]]\nname = \"models\"\npath = {folder:?}\n"
     );
-    fs::write(&file, text).unwrap();
+    fs::write(&file, &text).unwrap();
     let check = |code| said(Command::new(SMARTSWITCH).arg("check").arg(&file), code);
     let causes = ["--renew", "cannot serve the folder"];
     assert_has(&check(1), &causes);
@@ -39,13 +39,20 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
     let node = Node::start_with(&["--config", file.to_str().unwrap()]);
     assert_eq!(node.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
     node.wait_metric("smartswitch_part_troubles", 2.0);
-    for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 1)] {
+    for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 0)] {
         assert_has(&said(&mut node.command(command), code), &causes);
     }
     assert_eq!(
         ["", "/memcached", "/content"].map(|part| node.http(&format!("/healthz{part}")).0),
         [200, 200, 503]
     );
+
+    // A reload refuses new trouble only.
+    for (path, code) in [(&place.join("missing"), 1), (&place, 0)] {
+        fs::write(&file, format!("{text}[[origin]]\nname = \"more\"\npath = {path:?}\n")).unwrap();
+        let report = said(&mut node.command("reload"), code);
+        assert_eq!(report.contains("+ origin.more.path"), code == 0, "{report}");
+    }
 
     fs::create_dir(folder).unwrap();
     authority.renew(NodeId::FIRST, &[], until(now + DAY)).unwrap();
@@ -105,4 +112,56 @@ fn the_log_names_refused_clients_in_json_from_the_reload_that_sets_its_level() {
         &said(node.command("status").env("SMARTSWITCH_LOG", "verbose"), 2),
         &["`verbose` is no log level"],
     );
+}
+
+#[test]
+fn a_pool_is_cached_once_the_fabric_has_its_port() {
+    let (place, now) = (fresh_directory(), SystemTime::now());
+    let valid = |days| Validity { from: now - DAY, until: now + DAY * days };
+    let authority = Authority::create(&place, "test", valid(2)).unwrap();
+    let fabric_quic::Files { ca, certificate, key } = authority.issue(NodeId::FIRST, &[], valid(1)).unwrap();
+    let (server, address) = (Node::start_configured("late-fabric-server", "", ""), free_address().unwrap());
+    let taken = UdpSocket::bind(address).unwrap();
+    let text = format!(
+        "[directory]\n[fabric]\nlisten = \"{address}\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
+         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{}\" }}]\n",
+        server.memcached
+    );
+    let node = Node::start_beside("late-fabric", "", &text);
+    server.ask("set a 0 0 1\r\n1\r\n");
+    let hits = || {
+        (0..20).for_each(|_| assert_has(&node.ask(&"get a\r\n".repeat(50)), &["VALUE"]));
+        node.metric("smartswitch_proxy_hits_total")
+    };
+    node.wait_metric("smartswitch_directory_leads", 1.0);
+    assert_eq!(hits(), 0.0, "other nodes could not recall the key");
+    drop(taken);
+    cluster_tests::wait::until("a hit", DEADLINE, || (hits() > 0.0).then_some(())).unwrap();
+}
+
+#[test]
+fn a_node_without_a_file_goes_on_without_a_place_for_its_directory() {
+    let node =
+        Node::start_with(&["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data", "/dev/null/data"]);
+    assert!(!node.ready.contains("directory"), "{}", node.ready);
+}
+
+#[test]
+fn a_damaged_store_of_the_directory_ends_the_node() {
+    let place = fresh_directory();
+    let file = place.join("node.toml");
+    fs::write(&file, format!("{MEMCACHED}[directory]\n[node]\ndata = {place:?}\n")).unwrap();
+    let options = ["--config", file.to_str().unwrap()];
+    drop(Node::start_with(&options));
+    // RocksDB's file with the name of its manifest.
+    let current = said(Command::new("find").arg(&place).args(["-name", "CURRENT"]), 0);
+    fs::write(current.trim(), "damaged").unwrap();
+    assert_has(&said(Command::new("timeout").args(["20", SMARTSWITCH]).args(options), 1), &["Corruption"]);
+}
+
+#[test]
+fn a_module_beside_a_log_level_and_a_file_called_conf_d_are_no_trouble() {
+    let place = fresh_directory();
+    ["node.toml", "conf.d"].iter().for_each(|name| fs::write(place.join(name), MEMCACHED).unwrap());
+    said(Command::new(SMARTSWITCH).args(["--log", "info,quinn", "check"]).arg(place.join("node.toml")), 0);
 }
