@@ -139,6 +139,8 @@ fn a_new_rack_and_new_certificates(lab: &mut Lab) {
     for bridge in ["10.77.0.4:8020", "10.77.0.4:9092"] {
         TcpStream::connect(bridge).unwrap();
     }
+    let has_metric = || admin(4).get("/metrics").is_ok_and(|text| text.contains(prometheus::KAFKA_METRIC));
+    wait::until_true("the metric of brokers", DEADLINE, has_metric).unwrap();
 }
 
 fn a_host_reboots(lab: &Lab, host: usize) {

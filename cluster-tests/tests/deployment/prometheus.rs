@@ -9,7 +9,10 @@ use serde_json::Value;
 use crate::DEADLINE;
 use crate::lab::ops;
 
-/// Checks that each query of the dashboard finds data, and each metric that an alert names.
+/// The metric of the alert for brokers.
+pub(crate) const KAFKA_METRIC: &str = "smartswitch_kafka_broker_alive";
+
+/// Checks that each query of the dashboard finds data, and each metric that an alert names. The first racks have no Kafka.
 pub(crate) fn check_queries() {
     let read = |file| std::fs::read_to_string(ops().join("monitoring").join(file)).unwrap();
     let dashboard: Value = serde_json::from_str(&read("dashboard.json")).unwrap();
@@ -19,7 +22,8 @@ pub(crate) fn check_queries() {
 
     let rules = read("rules.yml");
     let words = rules.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-    let metrics: BTreeSet<&str> = words.filter(|word| word.starts_with("smartswitch_")).collect();
+    let metrics: BTreeSet<&str> =
+        words.filter(|word| word.starts_with("smartswitch_") && *word != KAFKA_METRIC).collect();
 
     for query in queries.chain(metrics.into_iter().map(str::to_owned)) {
         wait::until_true(format!("data for {query}"), DEADLINE, || finds(&query) == Some(true)).unwrap();
