@@ -27,6 +27,10 @@ const ACTIVE: u32 = 1;
 const OBSERVER: u32 = 3;
 /// The error with which a NameNode without a standby refuses to tell its state.
 const NO_HA: &str = "HA for namenode is not enabled";
+/// The status of a reply that ends the connection, and fails all its open calls.
+const FATAL: u32 = 2;
+/// The error code `FATAL_UNKNOWN`. Clients warn of an error without a code.
+const FATAL_UNKNOWN: u64 = 10;
 
 /// A method whose frames are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,6 +134,20 @@ pub fn as_observer(mut frame: &[u8]) -> Option<Vec<u8>> {
         put_delimited(&StateReply { state: OBSERVER }.encode_to_vec(), &mut changed);
         changed
     })
+}
+
+/// Returns the last frame of a connection, with its length. It has the client repeat its calls at the same address.
+///
+/// Hadoop's `FailoverOnNetworkExceptionRetry` goes on to the next address if a connection just ends, but not after this error.
+pub fn reconnect() -> Vec<u8> {
+    let error = Some("org.apache.hadoop.ipc.RetriableException".to_owned());
+    let message = Some("the SmartSwitch node stops or restarts".to_owned());
+    // The id -1 belongs to no call.
+    let mut header = ReplyHeader { call_id: u32::MAX, status: FATAL, error, message }.encode_to_vec();
+    put_number(6, FATAL_UNKNOWN, &mut header);
+    let mut frame = Vec::new();
+    put_delimited(&header, &mut frame);
+    [&(frame.len() as u32).to_be_bytes()[..], &frame].concat()
 }
 
 /// Returns a well-formed message without some of its fields.

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::Signal;
 
 use super::{
     DATANODE, Hadoop, NAMENODE, PATIENCE, Shell, client_settings, returning_settings, server_settings,
@@ -111,6 +112,13 @@ impl Site {
     /// Returns the process id of the node.
     pub fn node_id(&self) -> u32 {
         self.node.as_ref().unwrap().id()
+    }
+
+    /// Stops the node as a service manager does.
+    pub fn stop_node(&mut self) {
+        let mut node = self.node.take().unwrap();
+        node.signal(Signal::SIGTERM);
+        assert!(node.wait_end(PATIENCE).unwrap().success());
     }
 
     pub fn kill_node(&mut self) {

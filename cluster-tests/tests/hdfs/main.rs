@@ -91,6 +91,13 @@ fn clients_get_the_same_bytes_from_the_bridge() {
     assert_eq!(client.run("hosts /new/b.uncached"), format!("{SERVERS}\n"));
     check_web(&site);
 
+    // A client that would never come back stays during a restart, although its connection ends.
+    client.run("-ls /");
+    site.stop_node();
+    site.start_node(&[(SERVERS, 8020).into()]);
+    assert!(client.read("/file") == first);
+    assert!(site.count("served_bytes") > 0);
+
     // Clients go on with the NameNode and the DataNode themselves.
     older.run("hold /file");
     site.kill_node();

@@ -34,10 +34,7 @@ pub(crate) async fn accept(
             Some(_) = connections.join_next() => continue,
             _ = draining.wait_for(|draining| *draining) => break,
         };
-        let Some(place) = part.admission.admit(&stream, client.ip()) else {
-            part.note_refusal(client.ip());
-            continue;
-        };
+        let Some(place) = part.admission.admit(&stream, client.ip()) else { continue };
         // Replies are small and awaited. Without this they are only slower.
         _ = stream.set_nodelay(true);
         let served = serve(Arc::clone(&part), stream, client, draining.clone());

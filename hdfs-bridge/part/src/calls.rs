@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use hdfs_bridge::message::Malformed;
 use hdfs_bridge::placement::{self, Placement};
 use hdfs_bridge::rpc::{self, Call, Method};
 use node_part::Draining;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::HdfsPart;
 use crate::blocks::Located;
@@ -30,16 +30,13 @@ const PREAMBLE: Duration = Duration::from_secs(10);
 const HEAD: usize = 4 << 10;
 /// The longest reply that is changed. Longer ones pass as they are. The locations of 10,000 blocks take some 5 MB.
 const MAX_REPLY: usize = 32 << 20;
-/// Replies above this size need a part of [`MAX_LARGE`]. Opening a file asks for ten blocks, which take some 10 KB.
-const LARGE: usize = 64 << 10;
-/// KiB for large replies that are changed at a time. Without room, replies pass as they are, and the clients read from DataNodes.
-pub(crate) const MAX_LARGE: usize = 256 << 10;
 /// The longest request whose arguments are changed.
 const MAX_REQUEST: usize = 64 << 10;
 /// Calls of a connection whose replies are read. Clients have a few at a time.
 const MAX_CALLS: usize = 1024;
-/// Pause between two looks at the open calls of a node that drains.
-const PAUSE: Duration = Duration::from_millis(20);
+/// How long a client may go on sending after its connection has ended. Later bytes reset the connection, and a client that then sends
+/// once more fails over without reading why the connection ended.
+const LINGER: Duration = Duration::from_millis(250);
 
 /// A client's connection.
 struct Connection {
@@ -50,6 +47,8 @@ struct Connection {
     calls: Mutex<HashMap<u32, Call>>,
     /// Calls without a reply so far.
     open: AtomicI64,
+    /// Whether frames are known to be plain. Not during a login, nor after a login that protects them.
+    is_plain: AtomicBool,
 }
 
 /// Serves a connection for the NameNode with this index, until one side ends it or the node drains.
@@ -73,36 +72,45 @@ pub(crate) async fn proxy(
     }
     let host = address.ip().to_canonical();
     let host = if host.is_loopback() { server.local_addr()?.ip() } else { host };
-    let connection = Connection { part, client: host, calls: Mutex::default(), open: AtomicI64::new(0) };
-    let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+    let is_plain = AtomicBool::new(preamble == *rpc::PREAMBLE);
+    let connection =
+        Connection { part, client: host, calls: Mutex::default(), open: AtomicI64::new(0), is_plain };
+    let ((from_client, mut to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+    let mut from_client = BufReader::new(from_client);
     tokio::select! {
-        ended = connection.requests(BufReader::new(from_client), to_server) => ended,
-        ended = connection.replies(BufReader::new(from_server), to_client) => ended,
-        () = connection.drained(draining) => Ok(()),
+        ended = connection.requests(&mut from_client, to_server, &draining) => return ended,
+        ended = connection.replies(BufReader::new(from_server), &mut to_client, draining.clone()) => ended?,
     }
+    if *draining.borrow() && connection.is_plain.load(Ordering::Relaxed) {
+        to_client.write_all(&rpc::reconnect()).await?;
+        to_client.shutdown().await?;
+        _ = timeout(LINGER, tokio::io::copy(&mut from_client, &mut tokio::io::sink())).await;
+    }
+    Ok(())
 }
 
 impl Connection {
-    /// Waits until the node drains and no call is open.
-    async fn drained(&self, mut draining: Draining) {
-        // The sender lives as long as the node.
-        _ = draining.wait_for(|draining| *draining).await;
-        while self.open.load(Ordering::Relaxed) > 0 {
-            sleep(PAUSE).await;
-        }
-    }
-
-    async fn requests(&self, mut from: BufReader<OwnedReadHalf>, mut to: OwnedWriteHalf) -> io::Result<()> {
-        while let Some(mut frame) = Frame::begin(&mut from).await? {
+    /// Passes requests on until the client ends the connection. A node that drains holds new calls back: the client repeats them.
+    async fn requests(
+        &self,
+        from: &mut BufReader<OwnedReadHalf>,
+        mut to: OwnedWriteHalf,
+        draining: &Draining,
+    ) -> io::Result<()> {
+        while let Some(mut frame) = Frame::begin(from).await? {
+            if *draining.borrow() {
+                return std::future::pending().await;
+            }
             if let Some(call) = rpc::call(frame.content()) {
+                self.is_plain.store(true, Ordering::Relaxed);
                 self.open.fetch_add(1, Ordering::Relaxed);
                 match call.method {
                     Some(Method::ReportBadBlocks) if frame.len <= MAX_REQUEST => {
-                        frame.finish(&mut from).await?;
+                        frame.finish(from).await?;
                         frame.change(rpc::with_body(frame.content(), 2, without_bridge));
                     }
                     Some(Method::AddBlock) if frame.len <= MAX_REQUEST => {
-                        frame.finish(&mut from).await?;
+                        frame.finish(from).await?;
                         frame.change(self.favor_writer(frame.content()));
                     }
                     Some(Method::Locate(_) | Method::EncryptionKey | Method::Write(_)) => self.remember(call),
@@ -111,13 +119,19 @@ impl Connection {
                 }
                 frame.replace(rpc::with_client(frame.content(), self.client));
             }
-            frame.pass(&mut from, &mut to).await?;
+            frame.pass(from, &mut to).await?;
         }
         Ok(())
     }
 
-    async fn replies(&self, mut from: BufReader<OwnedReadHalf>, mut to: OwnedWriteHalf) -> io::Result<()> {
-        while let Some(mut frame) = Frame::begin(&mut from).await? {
+    /// Passes whole replies on until the NameNode ends the connection, or the node drains and no call is open.
+    async fn replies(
+        &self,
+        mut from: BufReader<OwnedReadHalf>,
+        to: &mut OwnedWriteHalf,
+        mut draining: Draining,
+    ) -> io::Result<()> {
+        while let Some(mut frame) = self.next_reply(&mut from, &mut draining).await? {
             let reply = rpc::reply(frame.content());
             // Replies to a login have ids beyond those of calls.
             if reply.is_some_and(|(id, _)| i32::try_from(id).is_ok()) {
@@ -126,10 +140,11 @@ impl Connection {
             let call = reply.and_then(|(id, succeeded)| {
                 self.calls().remove(&id).filter(|call| succeeded || call.method == Some(Method::State))
             });
-            let kib = if frame.len > LARGE { (frame.len >> 10) as u32 } else { 0 };
-            // Held until the client has the reply, so that clients that take nothing cannot fill the memory.
-            let room = self.part.large.try_acquire_many(kib);
-            if let Some(call) = call.filter(|_| frame.len <= MAX_REPLY && room.is_ok()) {
+            // The room is held until the client has the reply, so that clients that take nothing cannot fill the memory. Without room, the
+            // reply passes as it is, and the client reads from DataNodes.
+            let room =
+                call.as_ref().filter(|_| frame.len <= MAX_REPLY).and_then(|_| self.part.room.take(frame.len));
+            if let Some(call) = call.filter(|_| room.is_some()) {
                 frame.finish(&mut from).await?;
                 match call.method {
                     Some(Method::Locate(path)) => {
@@ -141,9 +156,25 @@ impl Connection {
                     _ => {}
                 }
             }
-            frame.pass(&mut from, &mut to).await?;
+            frame.pass(&mut from, to).await?;
         }
         Ok(())
+    }
+
+    /// Reads the beginning of the next reply. `None`: no more will come.
+    async fn next_reply(
+        &self,
+        from: &mut BufReader<OwnedReadHalf>,
+        draining: &mut Draining,
+    ) -> io::Result<Option<Frame>> {
+        tokio::select! {
+            biased;
+            filled = from.fill_buf() => { filled?; }
+            _ = draining.wait_for(|draining| *draining) => if self.open.load(Ordering::Relaxed) <= 0 {
+                return Ok(None);
+            },
+        }
+        Frame::begin(from).await
     }
 
     /// Returns a reply with the bridge among the locations, and notes which blocks the client may read here.

@@ -1,14 +1,13 @@
-//! NameNodes that do not answer, and clients that are refused: for the status and the log.
+//! NameNodes that do not answer: for the status and the log.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use node_part::limits::is_allowed;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::HdfsPart;
 
@@ -16,31 +15,17 @@ use crate::HdfsPart;
 pub(crate) const CONNECT: Duration = Duration::from_secs(5);
 /// The pause between two probes of a NameNode.
 const PROBE: Duration = Duration::from_secs(10);
-/// The least time between two lines in the log about refused clients.
-const QUIET: Duration = Duration::from_secs(60);
 
+/// The errors of NameNodes that do not answer, by their index.
 #[derive(Default)]
-pub(crate) struct Faults(Mutex<State>);
-
-#[derive(Default)]
-struct State {
-    /// The errors of NameNodes that do not answer, by their index.
-    namenodes: HashMap<usize, String>,
-    last_refused: Option<IpAddr>,
-    refusal_logged: Option<Instant>,
-}
+pub(crate) struct Faults(Mutex<HashMap<usize, String>>);
 
 impl Faults {
     pub(crate) fn of_namenode(&self, index: usize) -> Option<String> {
-        self.state().namenodes.get(&index).cloned()
+        self.errors().get(&index).cloned()
     }
 
-    /// Returns the last address that was not in `clients`.
-    pub(crate) fn last_refused(&self) -> Option<IpAddr> {
-        self.state().last_refused
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn errors(&self) -> MutexGuard<'_, HashMap<usize, String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -50,7 +35,7 @@ impl HdfsPart {
     pub(crate) async fn connect(&self, index: usize) -> io::Result<TcpStream> {
         let namenode = &self.config.namenodes[index].address;
         let connected = self.connect_to(namenode).await;
-        let errors = &mut self.faults.state().namenodes;
+        let mut errors = self.faults.errors();
         if let Err(error) = &connected {
             if errors.insert(index, error.to_string()).is_none() {
                 tracing::warn!(%namenode, %error, "a NameNode does not answer; clients try the next one");
@@ -80,21 +65,6 @@ impl HdfsPart {
         loop {
             _ = self.connect(index).await;
             sleep(PROBE).await;
-        }
-    }
-
-    /// Notes a connection that was not admitted.
-    pub(crate) fn note_refusal(&self, client: IpAddr) {
-        let (mut state, client) = (self.faults.state(), client.to_canonical());
-        let reason = if is_allowed(&self.config.clients, client) {
-            "there are too many connections"
-        } else {
-            state.last_refused = Some(client);
-            "it is not in `clients` of [hdfs]"
-        };
-        if state.refusal_logged.is_none_or(|logged| logged.elapsed() >= QUIET) {
-            state.refusal_logged = Some(Instant::now());
-            tracing::warn!(%client, "a client of HDFS is refused: {reason}");
         }
     }
 }

@@ -17,7 +17,7 @@
 //! | `ahead` | fetches the next block of a file that is read in order |
 //! | `blocks` | blocks that clients may read here, as the NameNode told them |
 //! | `calls` | the proxy for NameNodes |
-//! | `faults` | NameNodes that do not answer, and clients that are refused |
+//! | `faults` | NameNodes that do not answer |
 //! | `web` | WebHDFS |
 //! | `demand` | when small reads are worth a whole chunk |
 //! | `reads` | serves blocks like a DataNode |
@@ -26,6 +26,7 @@
 //! | `login` | logins of clients, and at DataNodes |
 //! | `prefetch` | fetches whole files that nobody has read yet |
 //! | `namenode` | the node's own calls to NameNodes |
+//! | `room` | the limit for large replies of NameNodes in memory |
 //! | `wire` | connections, and messages on them |
 //! | `status` | status and metrics |
 //! | [`cli`] | `smartswitch hdfs` |
@@ -44,6 +45,7 @@ mod origin;
 mod prefetch;
 mod reading;
 mod reads;
+mod room;
 mod status;
 mod web;
 mod wire;
@@ -65,7 +67,6 @@ use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
 use quick_cache::sync::Cache;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 pub use config::Config;
@@ -73,10 +74,10 @@ pub use config::Config;
 use admission::{CONNECTIONS, accept};
 use ahead::ReadAhead;
 use blocks::Blocks;
-use calls::MAX_LARGE;
 use demand::Demand;
 use faults::Faults;
 use origin::DataNodes;
+use room::Room;
 use status::Counts;
 
 /// Files with an unusual placement that are remembered while they are written.
@@ -131,8 +132,7 @@ pub struct HdfsPart {
     demand: Demand,
     /// Files whose new blocks are not placed as usual, by their id.
     placements: Cache<u64, Placement>,
-    /// KiB for large replies of NameNodes that are changed.
-    large: Semaphore,
+    room: Room,
     counts: Counts,
     /// Taken when the part begins to serve.
     begins: Mutex<Option<Listeners>>,
@@ -149,7 +149,7 @@ impl HdfsPart {
             ahead: ReadAhead::new(config.read_ahead, store.room_ahead()),
             demand: Demand::default(),
             placements: Cache::new(MAX_PLACEMENTS),
-            large: Semaphore::new(MAX_LARGE),
+            room: Room::default(),
             config,
             content,
             store,

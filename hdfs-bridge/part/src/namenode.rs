@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hdfs_bridge::login::{Account, Encryption, Protection};
 use hdfs_bridge::message::split_delimited;
 use hdfs_bridge::proto::{
@@ -15,10 +16,12 @@ use hdfs_bridge::rpc::{CLIENT_PROTOCOL, PREAMBLE};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use crate::ahead::Reader;
 use crate::login::Credentials;
+use crate::room::Room;
 use crate::wire::{decode, invalid};
 
 /// How long a NameNode may take for a call.
@@ -33,15 +36,29 @@ pub(crate) struct NameNodeClient {
     stream: BufReader<TcpStream>,
     client: [u8; 16],
     calls: i32,
+    room: Room,
+}
+
+/// The reply to a call.
+pub(crate) struct Reply {
+    /// The encoded result.
+    pub(crate) result: Bytes,
+    /// The reply's room. It also stands for the values that are decoded from the result.
+    pub(crate) room: OwnedSemaphorePermit,
 }
 
 impl NameNodeClient {
     /// Connects to the NameNode that answers calls for `path`, as `user`.
-    pub(crate) async fn connect(namenodes: &[String], user: &str, path: &str) -> io::Result<Self> {
+    pub(crate) async fn connect(
+        namenodes: &[String],
+        user: &str,
+        path: &str,
+        room: &Room,
+    ) -> io::Result<Self> {
         let mut failure = None;
         for address in namenodes {
             let connected = async {
-                let mut client = Self::open(address, user).await?;
+                let mut client = Self::open(address, user, room).await?;
                 // A standby refuses calls.
                 client.list(path, &[]).await.map(|_| client)
             };
@@ -60,11 +77,11 @@ impl NameNodeClient {
     }
 
     /// Connects to one NameNode, as `user`.
-    pub(crate) async fn open(address: &str, user: &str) -> io::Result<Self> {
+    pub(crate) async fn open(address: &str, user: &str, room: &Room) -> io::Result<Self> {
         let socket = timeout(PATIENCE, TcpStream::connect(address)).await??;
         socket.set_nodelay(true)?;
         let client = u128::from(fastrand::u64(..)).to_be_bytes();
-        let mut client = Self { stream: BufReader::new(socket), client, calls: 0 };
+        let mut client = Self { stream: BufReader::new(socket), client, calls: 0, room: room.clone() };
         client.stream.write_all(PREAMBLE).await?;
         let user = Some(UserInformation { name: Some(user.to_owned()) });
         let context = ConnectionContext { user, protocol: Some(CLIENT_PROTOCOL.to_owned()) };
@@ -76,14 +93,14 @@ impl NameNodeClient {
     pub(crate) async fn list(&mut self, path: &str, after: &[u8]) -> io::Result<(Vec<FileStatus>, u32)> {
         let after = after.to_vec().into();
         let request = GetListingRequest { path: path.to_owned(), after, needs_locations: false };
-        let reply: GetListingReply = decode(&self.call("getListing", &request).await?)?;
+        let reply: GetListingReply = decode(&self.call("getListing", &request).await?.result)?;
         let missing = || io::Error::new(ErrorKind::NotFound, format!("{path} does not exist in HDFS"));
         let listing = reply.listing.ok_or_else(missing)?;
         Ok((listing.files, listing.remaining))
     }
 
     /// Returns the encoded locations of the blocks in a range of a file.
-    pub(crate) async fn locate(&mut self, file: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+    pub(crate) async fn locate(&mut self, file: &str, range: Range<u64>) -> io::Result<Reply> {
         let (offset, length) = (range.start, range.end - range.start);
         let request = GetBlockLocationsRequest { file: file.to_owned(), offset, length };
         self.call("getBlockLocations", &request).await
@@ -91,7 +108,7 @@ impl NameNodeClient {
 
     /// Returns a reader with this name. It has a key if the cluster encrypts transfers.
     pub(crate) async fn reader(&mut self, name: &str) -> io::Result<Reader> {
-        let reply: EncryptionKeyReply = decode(&self.call("getDataEncryptionKey", &()).await?)?;
+        let reply: EncryptionKeyReply = decode(&self.call("getDataEncryptionKey", &()).await?.result)?;
         let credentials = reply.key.map(|key| {
             let encryption = if key.algorithm() == "rc4" { Encryption::Rc4 } else { Encryption::TripleDes };
             Arc::new(Credentials {
@@ -102,7 +119,7 @@ impl NameNodeClient {
         Ok(Reader { name: name.to_owned(), credentials })
     }
 
-    async fn call(&mut self, method: &str, arguments: &impl Message) -> io::Result<Vec<u8>> {
+    async fn call(&mut self, method: &str, arguments: &impl Message) -> io::Result<Reply> {
         self.calls += 1;
         let protocol = CLIENT_PROTOCOL.to_owned();
         let header = MethodHeader { method: method.to_owned(), protocol, version: Some(1) };
@@ -120,13 +137,18 @@ impl NameNodeClient {
         self.stream.write_all(&[&header, message].concat()).await
     }
 
-    async fn reply(&mut self) -> io::Result<Vec<u8>> {
+    async fn reply(&mut self) -> io::Result<Reply> {
         let len = self.stream.read_u32().await? as usize;
         if len > MAX_REPLY {
             return Err(invalid(format!("a reply of {len} bytes is too long: at most {MAX_REPLY} are read")));
         }
+        let full = || {
+            io::Error::other(format!("other replies leave no memory for one of {len} bytes: try again later"))
+        };
+        let room = self.room.take(len).ok_or_else(full)?;
         let mut frame = vec![0; len];
         self.stream.read_exact(&mut frame).await?;
+        let frame = Bytes::from(frame);
         let mut rest = &frame[..];
         let malformed = |error| invalid(format!("its reply cannot be read: {error}"));
         let header: ReplyHeader = decode(split_delimited(&mut rest).map_err(malformed)?)?;
@@ -135,6 +157,28 @@ impl NameNodeClient {
             let message = header.message().lines().next().unwrap_or_default();
             return Err(io::Error::other(format!("{message} ({})", header.error())));
         }
-        Ok(split_delimited(&mut rest).map_err(malformed)?.to_vec())
+        Ok(Reply { result: frame.slice_ref(split_delimited(&mut rest).map_err(malformed)?), room })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_reply_is_refused_while_others_fill_the_room() {
+        let (namenode, room) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Room::default());
+        let address = namenode.local_addr().unwrap().to_string();
+        let mut client = NameNodeClient::open(&address, "alice", &room).await.unwrap();
+        let (mut server, _) = namenode.accept().await.unwrap();
+        server.write_u32(1 << 20).await.unwrap();
+        let others: Vec<_> = std::iter::from_fn(|| room.take(1 << 20)).collect();
+        let error = client.locate("/file", 0..1).await.err().unwrap();
+        assert!(error.to_string().contains("no memory"), "{error}");
+        assert!(room.take(10_000).is_some(), "files are still opened");
+        drop(others);
+        assert!(room.take(MAX_REPLY).is_some());
     }
 }

@@ -14,6 +14,7 @@ use fabric_content::OriginError;
 use futures_util::{TryStreamExt as _, stream};
 use hdfs_bridge::locations::served;
 use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::HdfsPart;
 use crate::ahead::Reader;
@@ -65,6 +66,8 @@ struct Prefetch {
     files: VecDeque<(String, u64)>,
     /// Blocks of the file that is being fetched.
     blocks: VecDeque<Known>,
+    /// The room of the reply with these blocks.
+    room: Option<OwnedSemaphorePermit>,
     progress: Progress,
 }
 
@@ -97,11 +100,11 @@ fn addresses(part: &HdfsPart) -> Vec<String> {
 
 impl Prefetch {
     async fn begin(part: Arc<HdfsPart>, path: &str, user: &str) -> io::Result<Self> {
-        let mut namenode = NameNodeClient::connect(&addresses(&part), user, path).await?;
+        let mut namenode = NameNodeClient::connect(&addresses(&part), user, path, &part.room).await?;
         let reader = namenode.reader("smartswitch-prefetch").await?;
         let (folders, files, blocks) = ([path.to_owned()].into(), VecDeque::new(), VecDeque::new());
         let (user, progress) = (user.to_owned(), Progress::default());
-        Ok(Self { part, namenode, user, reader, folders, files, blocks, progress })
+        Ok(Self { part, namenode, user, reader, folders, files, blocks, room: None, progress })
     }
 
     /// Goes on behind a file or a folder that cannot be read. It may have been deleted meanwhile.
@@ -110,7 +113,7 @@ impl Prefetch {
         self.progress.error.get_or_insert_with(|| error.to_string());
         self.blocks.clear();
         // The NameNode may have closed the connection during a long file, or another one is active now.
-        match NameNodeClient::connect(&addresses(&self.part), &self.user, "/").await {
+        match NameNodeClient::connect(&addresses(&self.part), &self.user, "/", &self.part.room).await {
             Ok(namenode) => self.namenode = namenode,
             Err(_) => self.progress.is_done = true,
         }
@@ -162,10 +165,12 @@ impl Prefetch {
 
     /// Finds the blocks of a file that the bridge serves.
     async fn locate(&mut self, file: &str, length: u64) -> io::Result<()> {
+        self.room = None;
         let reply = self.namenode.locate(file, 0..length).await?;
-        let blocks = served(&reply)
+        let blocks = served(&reply.result)
             .map_err(|error| invalid(format!("the locations of {file} cannot be read: {error}")))?;
         self.blocks = Located { file: Some(file.into()), blocks }.known().collect();
+        self.room = Some(reply.room);
         Ok(())
     }
 

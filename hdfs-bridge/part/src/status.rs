@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use node_part::limits::Admission;
 use node_part::metrics::Metrics;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
@@ -138,17 +139,20 @@ impl HdfsPart {
             address: node.address.clone(),
             error: self.faults.of_namenode(index),
         });
+        let ports = [&self.admission, self.web.admission()].into_iter();
         HdfsStatus {
             cluster: self.config.cluster.clone(),
             listen: self.listen(),
             data: self.config.data.to_string(),
             web: self.config.web,
             namenodes: namenodes.collect(),
-            refused_clients: read(&self.admission.refused_clients),
-            last_refused: self.faults.last_refused(),
-            excess_connections: read(&self.admission.crowded_clients)
-                + read(&self.admission.rejected_connections),
-            connections: self.admission.open(),
+            refused_clients: ports.clone().map(|port| read(&port.refused_clients)).sum(),
+            last_refused: ports.clone().filter_map(Admission::last_refused).max().map(|(_, client)| client),
+            excess_connections: ports
+                .clone()
+                .map(|port| read(&port.crowded_clients) + read(&port.rejected_connections))
+                .sum(),
+            connections: ports.map(Admission::open).sum(),
             located: read(&counts.located),
             lost_namenodes: read(&counts.lost_namenodes),
             served_bytes: read(&counts.served_bytes),

@@ -112,6 +112,11 @@ impl Server {
         connections.shutdown().await;
     }
 
+    /// Returns the admission, which counts open and refused connections.
+    pub fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
     /// Adds the server's counters and gauges, with its name as the label `server`.
     pub fn metrics(&self, metrics: &mut Metrics) {
         self.admission.metrics(metrics, "smartswitch_http", &[("server", self.name)]);

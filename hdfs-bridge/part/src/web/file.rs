@@ -14,7 +14,7 @@ use node_part::BoxError;
 
 use crate::HdfsPart;
 use crate::blocks::Located;
-use crate::namenode::NameNodeClient;
+use crate::namenode::{NameNodeClient, Reply};
 use crate::reading::Reading;
 
 /// Returns the reply with the bytes of a file. `None` if they are to come from a DataNode.
@@ -28,19 +28,22 @@ pub(super) async fn read(
     if !part.config.paths.has(Some(&open.file)) {
         return Ok(None);
     }
-    let mut namenode = NameNodeClient::open(&part.config.namenodes[namenode].address, &open.user).await?;
-    let reply = namenode.locate(&open.file, open.range.clone()).await?;
-    let Some(pieces) = pieces(&reply, open.range.clone()) else { return Ok(None) };
+    let mut namenode =
+        NameNodeClient::open(&part.config.namenodes[namenode].address, &open.user, &part.room).await?;
+    let Reply { result, room } = namenode.locate(&open.file, open.range.clone()).await?;
+    let Some(pieces) = pieces(&result, open.range.clone()) else { return Ok(None) };
     let reader = namenode.reader("smartswitch-webhdfs").await?;
     let (blocks, ranges): (Vec<_>, Vec<_>) = pieces.into_iter().unzip();
     let length: u64 = ranges.iter().map(|range| range.end - range.start).sum();
     let (part, file) = (Arc::clone(part), Some(Arc::from(&*open.file)));
-    let mut streams = Vec::new();
-    for (known, range) in (Located { file: file.clone(), blocks }).known().zip(ranges) {
-        streams.push(data(Reading::on_behalf(&part, known, &reader, range.clone())?, range));
-    }
-    let count = move |data: &Bytes| part.counts.served(data.len() as u64, file.as_ref());
-    let mut rest = stream::iter(streams).flatten().inspect_ok(count).boxed();
+    let (blocks, counted) = (Located { file: file.clone(), blocks }.known(), Arc::clone(&part));
+    let streams = blocks.zip(ranges).map(move |(known, range)| {
+        // The locations stay in memory until the client has the last block.
+        let _held = &room;
+        Reading::on_behalf(&part, known, &reader, range.clone()).map(|reading| data(reading, range))
+    });
+    let count = move |data: &Bytes| counted.counts.served(data.len() as u64, file.as_ref());
+    let mut rest = stream::iter(streams).try_flatten().inspect_ok(count).boxed();
     // An error before the first byte still leaves the way to a DataNode. A later one ends the connection.
     let first = rest.try_next().await?;
     let reply = Response::builder()

@@ -58,9 +58,11 @@ impl Calls {
         result
     }
 
-    /// Waits until the NameNode or the bridge sends something, and returns whether it is the end.
-    pub(crate) async fn is_closed(&mut self) -> bool {
-        self.0.read(&mut [0]).await.unwrap() == 0
+    /// Returns the bytes up to the end of the connection.
+    pub(crate) async fn rest(&mut self) -> Vec<u8> {
+        let mut rest = Vec::new();
+        self.0.read_to_end(&mut rest).await.unwrap();
+        rest
     }
 
     /// Returns the addresses of the file's block.

@@ -166,10 +166,15 @@ async fn the_status_names_a_dead_namenode_and_a_refused_client() {
     let bridge = Bridge::start_with(|config| {
         config.namenodes[0].address = dead.local_addr().unwrap().to_string();
         config.clients.clear();
+        config.web = Some(config.data);
     })
     .await;
-    assert_eq!(Reads::connect(bridge.data).await.0.read(&mut [0]).await.unwrap(), 0);
-    assert_eq!(status(&bridge.part)["last_refused"], "127.0.0.1");
+    let web = status(&bridge.part)["web"].as_str().unwrap().parse().unwrap();
+    for (port, refused) in [(web, 1), (bridge.data, 2)] {
+        assert_eq!(Reads::connect(port).await.0.read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(status(&bridge.part)["last_refused"], "127.0.0.1");
+        assert_eq!(status(&bridge.part)["refused_clients"], refused);
+    }
     let probed = async {
         while status(&bridge.part)["namenodes"][0]["error"].is_null() {
             sleep(Duration::from_millis(1)).await;
@@ -259,7 +264,7 @@ async fn a_node_that_drains_ends_idle_connections() {
     calls.locate().await;
     bridge.drain.send_replace(true);
     assert_eq!(reads.0.read(&mut [0]).await.unwrap(), 0);
-    assert!(calls.is_closed().await);
+    assert_eq!(calls.rest().await, hdfs_bridge::rpc::reconnect());
 }
 
 /// Readers that take the first bytes of a block and then nothing, as a job does that computes.

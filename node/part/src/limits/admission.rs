@@ -1,16 +1,16 @@
 //! Which connections a server accepts.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{Clients, PerClient, Share, is_allowed};
+use super::{Clients, PerClient, Share, is_allowed, refusals};
 use crate::metrics::Metrics;
 
 /// Limits for the connections of a server.
@@ -30,6 +30,7 @@ pub struct Admission {
     limits: Connections,
     free: Arc<Semaphore>,
     clients: Arc<Clients>,
+    last_refused: Mutex<Option<(Instant, IpAddr)>>,
     /// Connections from addresses off the allowlist.
     pub refused_clients: AtomicU64,
     /// Connections beyond what one client may have.
@@ -48,9 +49,18 @@ impl Admission {
     /// Admits clients in the networks `allow`.
     pub fn new(allow: Vec<IpNet>, limits: Connections) -> Self {
         let per_client = PerClient { connections: Some(limits.per_client), rate: None };
-        let (refused_clients, crowded_clients, rejected_connections) = Default::default();
+        let (last_refused, refused_clients, crowded_clients, rejected_connections) = Default::default();
         let (free, clients) = (Arc::new(Semaphore::new(limits.all)), Clients::new(per_client));
-        Self { allow, limits, free, clients, refused_clients, crowded_clients, rejected_connections }
+        Self {
+            allow,
+            limits,
+            free,
+            clients,
+            last_refused,
+            refused_clients,
+            crowded_clients,
+            rejected_connections,
+        }
     }
 
     /// Returns a place for a new connection, and has the kernel end the connection if it stalls. `None` if the connection must be
@@ -59,16 +69,20 @@ impl Admission {
         let count = |counter: &AtomicU64| _ = counter.fetch_add(1, Ordering::Relaxed);
         if !is_allowed(&self.allow, client) {
             count(&self.refused_clients);
+            *self.last_refused.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((Instant::now(), client.to_canonical()));
             super::log_refused(tcp, client);
             return None;
         }
         // Without a limit of requests, the time makes no difference.
         let Some(share) = self.clients.admit(client, 0) else {
             count(&self.crowded_clients);
+            refusals::log(tcp, client, "it has too many connections");
             return None;
         };
         let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() else {
             count(&self.rejected_connections);
+            refusals::log(tcp, client, "the listener has too many connections");
             return None;
         };
         self.limit_stall(tcp);
@@ -85,6 +99,11 @@ impl Admission {
         if let Err(error) = limited {
             tracing::debug!(%error, "a connection has no limit for stalls");
         }
+    }
+
+    /// Returns the time and the address of the last connection from off the allowlist.
+    pub fn last_refused(&self) -> Option<(Instant, IpAddr)> {
+        *self.last_refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the number of open connections.

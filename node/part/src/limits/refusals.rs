@@ -15,11 +15,15 @@ static NAMED: Mutex<Named> = Mutex::new(Named(Vec::new()));
 
 /// Logs that a connection is closed, because its client is not in the list of networks.
 pub fn log_refused(tcp: &TcpStream, client: IpAddr) {
+    log(tcp, client, "its address is not in the listener's `clients` or `allow`");
+}
+
+pub(super) fn log(tcp: &TcpStream, client: IpAddr, reason: &str) {
     let client = client.to_canonical();
     let is_new = NAMED.lock().unwrap_or_else(PoisonError::into_inner).add(client, Instant::now());
     if is_new {
         let listener = tcp.local_addr().ok().map(tracing::field::display);
-        tracing::warn!(%client, listener, "a client is refused: its address is not in the listener's `clients` or `allow`");
+        tracing::warn!(%client, listener, "a client is refused: {reason}");
     }
 }
 
