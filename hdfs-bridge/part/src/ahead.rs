@@ -13,7 +13,7 @@ use fabric_content::{Object, OriginError};
 use futures_util::TryStreamExt as _;
 use naming::{Digest, Name};
 use quick_cache::sync::Cache;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::HdfsPart;
@@ -50,7 +50,7 @@ pub(crate) struct ReadAhead {
     free: Mutex<Instant>,
     running: Semaphore,
     /// KiB for blocks that wait for their readers. More would be evicted before they are read, and fetched twice.
-    room: Semaphore,
+    room: Arc<Semaphore>,
     /// Readers and blocks that they read to the end.
     finished: Cache<Digest, ()>,
     /// Blocks that were fetched ahead, and not read since.
@@ -69,12 +69,17 @@ impl ReadAhead {
             free: Mutex::new(Instant::now()),
             running: Semaphore::new(MAX_BLOCKS),
             // The other half is for the blocks that are read meanwhile.
-            room: Semaphore::new((room / 2 / 1024) as usize),
+            room: Arc::new(Semaphore::new((room / 2 / 1024) as usize)),
             finished: Cache::new(MAX_REMEMBERED),
             waiting: Cache::new(MAX_REMEMBERED),
             fetched: AtomicU64::new(0),
             used: AtomicU64::new(0),
         }
+    }
+
+    /// Takes room for bytes that will wait for their reader. `None` if too little is left.
+    pub(crate) fn take_room(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.room).try_acquire_many_owned(bytes.div_ceil(1024).try_into().ok()?).ok()
     }
 
     /// Counts that a block is read, if it was fetched ahead.
@@ -120,8 +125,9 @@ pub(crate) fn follow(part: &Arc<HdfsPart>, known: &Known, reader: &Reader, read:
 
 async fn fetch_ahead(part: &Arc<HdfsPart>, known: Known, reader: &Reader) -> Result<(), OriginError> {
     let (ahead, length) = (&part.ahead, known.served().block.length());
-    let room = ahead.room.try_acquire_many(length.div_ceil(1024).try_into().unwrap_or(u32::MAX));
-    let (Ok(_room), Ok(running)) = (room, ahead.running.try_acquire()) else { return Ok(()) };
+    let (Some(_room), Ok(running)) = (ahead.take_room(length), ahead.running.try_acquire()) else {
+        return Ok(());
+    };
     let reading = Reading::on_behalf(part, known, reader, 0..length)?;
     let (block, waiting) = (&reading.object.name, Arc::<Waiting>::default());
     // Other readers may have asked for it already.

@@ -22,6 +22,7 @@
 //! | `demand` | when small reads are worth a whole chunk |
 //! | `reads` | serves blocks like a DataNode |
 //! | `reading` | loads a range of a block, chunk by chunk |
+//! | `window` | how many chunks are fetched ahead of a reader |
 //! | `origin` | reads blocks from the real DataNodes |
 //! | `login` | logins of clients, and at DataNodes |
 //! | `prefetch` | fetches whole files that nobody has read yet |
@@ -48,6 +49,7 @@ mod reads;
 mod room;
 mod status;
 mod web;
+mod window;
 mod wire;
 
 use std::net::SocketAddr;

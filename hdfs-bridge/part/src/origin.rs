@@ -1,26 +1,30 @@
 //! Reads blocks from the real DataNodes.
 
+mod runs;
+mod transfer;
+
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
-use fabric_content::chunk::{self, CHUNK_LEN, MAX_APPENDIX};
-use fabric_content::{OriginError, OriginObject};
-use fabric_store::Keep;
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
-use hdfs_bridge::checksums::{Checksums, Format};
+use bytes::Bytes;
+use fabric_content::OriginError;
+use fabric_content::chunk::{CHUNK_LEN, MAX_APPENDIX};
+use hdfs_bridge::checksums::Format;
 use hdfs_bridge::login::{ANY_PROTECTION, Protection, offered};
-use hdfs_bridge::proto::{ClientHeader, PacketHeader, ReadBlock, ReadStatus, Status, TransferReply};
-use hdfs_bridge::transfer::{MAX_REQUEST, Operation, PACKET_PREFIX, PacketLengths, request};
+use hdfs_bridge::proto::{ClientHeader, ReadBlock, Status, TransferReply};
+use hdfs_bridge::transfer::{MAX_REQUEST, Operation, request};
 use prost::Message as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+
+pub(crate) use runs::Runs;
+use transfer::Transfer;
 
 use crate::blocks::Known;
 use crate::login::{Credentials, ask, log_in};
@@ -68,38 +72,11 @@ pub(crate) struct BlockOrigin {
 }
 
 /// A range of a block that begins and ends where a checksum does.
-pub(crate) struct Range {
-    /// Offset in the block.
-    pub(crate) start: u64,
+pub(crate) struct Checked {
+    /// The place in the block.
+    pub(crate) range: Range<u64>,
     /// Data and checksums, in the form of a chunk.
     pub(crate) chunk: Bytes,
-}
-
-impl OriginObject for BlockOrigin {
-    /// Each reader has a token of its own.
-    fn is_shared(&self) -> bool {
-        false
-    }
-
-    fn read(&self, index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        let offset = index * CHUNK_LEN;
-        let len = chunk::len_of(self.length(), index) as u64;
-        let chunk = async move {
-            let range = self.read_range(offset, len).await?;
-            let is_whole = chunk::data(&range.chunk).is_some_and(|data| data.len() as u64 == len);
-            let odd = "checksums that do not begin where chunks do cannot be kept".to_owned();
-            if range.start == offset && is_whole {
-                Ok(range.chunk)
-            } else {
-                Err(OriginError::Unavailable(odd))
-            }
-        };
-        chunk.boxed()
-    }
-
-    fn keep(&self) -> Keep {
-        Keep::Disk
-    }
 }
 
 impl BlockOrigin {
@@ -109,14 +86,49 @@ impl BlockOrigin {
     }
 
     /// Reads a range from the first replica that gives it. The result may begin earlier and end later.
-    pub(crate) async fn read_range(&self, offset: u64, length: u64) -> Result<Range, OriginError> {
-        let read = ReadBlock { header: self.header.clone(), offset, length, send_checksums: Some(true) };
-        let mut failure = OriginError::Gone;
+    pub(crate) async fn read_range(&self, range: Range<u64>) -> Result<Checked, OriginError> {
+        self.read(&range, range.end, &mut None).await
+    }
+
+    /// Reads the chunk with exactly this range, as [`Self::read`] does.
+    async fn read_chunk(
+        &self,
+        range: Range<u64>,
+        end: u64,
+        open: &mut Option<Transfer>,
+    ) -> Result<Bytes, OriginError> {
+        let checked = self.read(&range, end, open).await?;
+        if checked.range != range {
+            let text = "checksums that do not begin where chunks do cannot be kept";
+            return Err(OriginError::Unavailable(text.to_owned()));
+        }
+        Ok(checked.chunk)
+    }
+
+    /// Reads a range from the `open` transfer, or else from the first replica that gives it. A new transfer goes up to the offset
+    /// `end`, and stays in `open` for the next range.
+    async fn read(
+        &self,
+        range: &Range<u64>,
+        end: u64,
+        open: &mut Option<Transfer>,
+    ) -> Result<Checked, OriginError> {
+        let (mut failure, sender) = (OriginError::Gone, open.as_ref().map(|transfer| transfer.node));
         let mut replicas = self.known.served().replicas.clone();
-        replicas.sort_by_key(|replica| self.data_nodes.is_silent(*replica));
+        replicas
+            .sort_by_cached_key(|replica| (Some(*replica) != sender, self.data_nodes.is_silent(*replica)));
         for replica in replicas {
-            match self.data_nodes.read(replica, &read, self).await {
-                Ok(range) => return Ok(range),
+            let read = async {
+                let mut transfer = match open.take() {
+                    Some(transfer) => transfer,
+                    None => self.request(replica, range.start..end).await?,
+                };
+                let checked = self.receive(&mut transfer, range).await?;
+                *open = self.release(transfer).await;
+                Ok(checked)
+            };
+            match read.await {
+                Ok(checked) => return Ok(checked),
                 Err(error) => {
                     tracing::debug!(%replica, %error, "a DataNode does not give a block; trying the next replica");
                     failure = error;
@@ -124,6 +136,64 @@ impl BlockOrigin {
             }
         }
         Err(failure)
+    }
+
+    /// Asks a DataNode for a range, and reads its reply up to the first packet.
+    async fn request(&self, node: SocketAddr, range: Range<u64>) -> Result<Transfer, OriginError> {
+        let lost = |error| self.data_nodes.note_failure(node, &error);
+        let (offset, length) = (range.start, range.end - range.start);
+        let read = ReadBlock { header: self.header.clone(), offset, length, send_checksums: Some(true) };
+        let request = request(Operation::Read, &read.encode_to_vec());
+        let asked = timeout(SILENCE, self.data_nodes.ask(node, self.credentials.as_deref(), &request));
+        let (stream, reply) = asked.await.map_err(io::Error::from).flatten().map_err(lost)?;
+        let reply: TransferReply = decode(&reply).map_err(lost)?;
+        if reply.status() != Status::Success {
+            let text = format!("DataNode {node}: {}", reply.message.as_deref().unwrap_or("no reason given"));
+            return Err(match reply.status() {
+                Status::ErrorAccessToken => OriginError::Refused(text),
+                _ => OriginError::Unavailable(text),
+            });
+        }
+        let unknown = || lost(invalid("it has checksums of an unknown kind"));
+        let checksums = reply.checksums.ok_or_else(unknown)?;
+        let format = Format::new(checksums.format).ok_or_else(unknown)?;
+        let (start, end) = format.align(offset, length, self.length());
+        if checksums.offset != start {
+            return Err(lost(invalid("it begins at another offset than it was asked for")));
+        }
+        Ok(Transfer::new(node, stream, format, start..end))
+    }
+
+    /// Reads the range that a transfer brings next.
+    async fn receive(&self, transfer: &mut Transfer, range: &Range<u64>) -> Result<Checked, OriginError> {
+        let (node, format, data_nodes) = (transfer.node, transfer.format, &self.data_nodes);
+        let (start, end) = format.align(range.start, range.end - range.start, self.length());
+        let len = (end - start) as usize;
+        if len as u64 > CHUNK_LEN || format.appendix_len(len) > MAX_APPENDIX {
+            let text = "its checksums are for too many or too few bytes: `dfs.bytes-per-checksum` is from 64 to 1 MiB";
+            return Err(OriginError::Unavailable(text.to_owned()));
+        }
+        let chunk = transfer.chunk(len).await.map_err(|error| data_nodes.note_failure(node, &error))?;
+        let Some(chunk) = chunk else {
+            data_nodes.corrupt.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(%node, block = self.header.block.block.id, "a replica has wrong checksums");
+            return Err(OriginError::Unavailable(format!("the replica on {node} is corrupt")));
+        };
+        data_nodes.bytes.fetch_add(len as u64, Ordering::Relaxed);
+        Ok(Checked { range: start..end, chunk })
+    }
+
+    /// Frees the connection of a transfer that has brought all its data. Returns any other transfer.
+    async fn release(&self, transfer: Transfer) -> Option<Transfer> {
+        if !transfer.left.is_empty() {
+            return Some(transfer);
+        }
+        let (node, protection) = (transfer.node, self.credentials.as_ref().map(|login| login.protection));
+        match transfer.finish().await {
+            Ok(stream) => self.data_nodes.keep((node, protection), stream),
+            Err(error) => _ = self.data_nodes.note_failure(node, &error),
+        }
+        None
     }
 }
 
@@ -159,24 +229,15 @@ impl DataNodes {
         self.offered_before().is_some()
     }
 
-    async fn read(
-        &self,
-        node: SocketAddr,
-        read: &ReadBlock,
-        origin: &BlockOrigin,
-    ) -> Result<Range, OriginError> {
-        let range = self.try_read(node, read, origin).await.unwrap_or_else(|error| {
-            let text = format!("DataNode {node}: {error}");
-            if error.kind() == ErrorKind::PermissionDenied {
-                return Err(OriginError::Refused(text));
-            }
-            self.failed.fetch_add(1, Ordering::Relaxed);
-            self.silent().insert(node, Instant::now());
-            Err(OriginError::Unavailable(text))
-        })?;
-        let len = chunk::data(&range.chunk).map_or(0, |data| data.len());
-        self.bytes.fetch_add(len as u64, Ordering::Relaxed);
-        Ok(range)
+    /// Notes that the connection to a DataNode has failed, and returns the error for the reader.
+    fn note_failure(&self, node: SocketAddr, error: &io::Error) -> OriginError {
+        let text = format!("DataNode {node}: {error}");
+        if error.kind() == ErrorKind::PermissionDenied {
+            return OriginError::Refused(text);
+        }
+        self.failed.fetch_add(1, Ordering::Relaxed);
+        self.silent().insert(node, Instant::now());
+        OriginError::Unavailable(text)
     }
 
     /// Asks the replicas for the checksum of a whole block, until one answers. Returns its encoded reply.
@@ -195,57 +256,6 @@ impl DataNodes {
             }
         }
         None
-    }
-
-    /// Fails if the connection does. Then its reply is lost.
-    async fn try_read(
-        &self,
-        node: SocketAddr,
-        read: &ReadBlock,
-        origin: &BlockOrigin,
-    ) -> io::Result<Result<Range, OriginError>> {
-        let request = request(Operation::Read, &read.encode_to_vec());
-        let credentials = origin.credentials.as_deref();
-        let (mut stream, reply) = timeout(SILENCE, self.ask(node, credentials, &request)).await??;
-        let reply: TransferReply = decode(&reply)?;
-        if reply.status() != Status::Success {
-            let text = format!("DataNode {node}: {}", reply.message.as_deref().unwrap_or("no reason given"));
-            return Ok(Err(match reply.status() {
-                Status::ErrorAccessToken => OriginError::Refused(text),
-                _ => OriginError::Unavailable(text),
-            }));
-        }
-        let unknown = || invalid("it has checksums of an unknown kind");
-        let checksums = reply.checksums.ok_or_else(unknown)?;
-        let format = Format::new(checksums.format).ok_or_else(unknown)?;
-        let (start, end) = format.align(read.offset, read.length, origin.length());
-        if checksums.offset != start {
-            return Err(invalid("it begins at another offset than it was asked for"));
-        }
-        let len = (end - start) as usize;
-        let appendix = format.appendix_len(len);
-        if len as u64 > CHUNK_LEN || appendix > MAX_APPENDIX {
-            let text = "its checksums are for too many or too few bytes: `dfs.bytes-per-checksum` is from 64 to 1 MiB";
-            return Ok(Err(OriginError::Unavailable(text.to_owned())));
-        }
-        let (chunk, sums) = (chunk::empty_with_appendix(len, appendix), Vec::with_capacity(appendix));
-        let mut packets = Read { chunk, sums, offset: start, left: len, is_intact: true };
-        while timeout(SILENCE, packets.next(&mut stream, format)).await?? {}
-        let Read { mut chunk, sums, left, is_intact, .. } = packets;
-        if left > 0 {
-            return Err(invalid("it ended the block early"));
-        }
-        let checksums = Checksums { format, values: sums.into() };
-        if !is_intact {
-            self.corrupt.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(%node, block = read.header.block.block.id, "a replica has wrong checksums");
-            return Ok(Err(OriginError::Unavailable(format!("the replica on {node} is corrupt"))));
-        }
-        let status = ReadStatus { status: Status::ChecksumOk.into() };
-        stream.write_all(&status.encode_length_delimited_to_vec()).await?;
-        self.keep((node, credentials.map(|credentials| credentials.protection)), stream);
-        checksums.append_to(&mut chunk);
-        Ok(Ok(Range { start, chunk: chunk.freeze() }))
     }
 
     /// Sends a request, over an idle connection if there is one.
@@ -302,54 +312,5 @@ impl DataNodes {
 
     fn idle(&self) -> MutexGuard<'_, HashMap<Place, Vec<(Instant, Stream)>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A chunk that is being read.
-struct Read {
-    chunk: BytesMut,
-    sums: Vec<u8>,
-    /// Offset in the block of the next packet.
-    offset: u64,
-    /// Bytes of data that are still to come.
-    left: usize,
-    /// Whether all checksums so far are right.
-    is_intact: bool,
-}
-
-impl Read {
-    /// Reads a packet. Returns whether more follow.
-    async fn next(&mut self, from: &mut Stream, format: Format) -> io::Result<bool> {
-        let mut prefix = [0; PACKET_PREFIX];
-        from.read_exact(&mut prefix).await?;
-        let lengths =
-            PacketLengths::read(prefix).ok_or_else(|| invalid("it sent a packet that is too long"))?;
-        let mut header = vec![0; lengths.header];
-        from.read_exact(&mut header).await?;
-        let header = PacketHeader::decode(&header[..])?;
-        let len =
-            usize::try_from(header.length).map_err(|_| invalid("it sent a packet of negative length"))?;
-        if header.offset as u64 != self.offset || lengths.body != len + format.len_for(len) {
-            return Err(invalid("it sent packets out of order"));
-        }
-        // A block that was appended to has more data at its old end.
-        self.left = self
-            .left
-            .checked_sub(len)
-            .ok_or_else(|| invalid("its replica is longer than the NameNode said"))?;
-        if self.left > 0 && !len.is_multiple_of(format.unit()) {
-            return Err(invalid("it sent a packet that ends inside the range of a checksum"));
-        }
-        let (sums, data) = (self.sums.len(), self.chunk.len());
-        let mut room = (&mut self.sums).limit(format.len_for(len)).chain_mut((&mut self.chunk).limit(len));
-        while room.has_remaining_mut() {
-            if from.read_buf(&mut room).await? == 0 {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-        }
-        // The packet is still in the processor's cache. Without this check, a damaged replica would be kept and shared.
-        self.is_intact &= format.matches(&self.chunk[data..], &self.sums[sums..]);
-        self.offset += len as u64;
-        Ok(!header.is_last)
     }
 }

@@ -14,15 +14,16 @@ use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::{BlockHeader, ClientHeader};
 use naming::Name;
 use naming::space::{Version, hdfs_chunk};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 use crate::HdfsPart;
 use crate::ahead::Reader;
 use crate::blocks::Known;
 use crate::login::Credentials;
-use crate::origin::BlockOrigin;
+use crate::origin::{BlockOrigin, Runs};
+use crate::window::{AHEAD, Window};
 
-/// Chunks of a read that are fetched at a time.
-const AHEAD: usize = 4;
 /// The longest range that is read alone if it is not cached. Databases read such ranges, and wait for each.
 const SMALL: u64 = 256 << 10;
 
@@ -37,8 +38,11 @@ pub(crate) struct Reading {
     ahead: VecDeque<(u64, Ahead)>,
     /// Chunks that are still to be fetched.
     chunks: Range<u64>,
-    /// Chunks that may be on their way now. Grows up to [`AHEAD`].
-    window: usize,
+    window: Window,
+    /// Room in the store for the extra chunks of a batch.
+    room: Option<OwnedSemaphorePermit>,
+    /// The time at which the last chunk was loaded.
+    loaded_at: Instant,
     /// A small range that was read alone. It is in no store.
     alone: Option<Loaded>,
 }
@@ -76,12 +80,22 @@ impl Reading {
         let object = Object { name, length: block.length() };
         let data_nodes = Arc::clone(&part.data_nodes);
         let origin = Arc::new(BlockOrigin { data_nodes, known, header, credentials });
-        let shared = Arc::clone(&origin) as _;
+        let shared = Arc::new(Runs::new(Arc::clone(&origin)));
         let chunks = range.start / CHUNK_LEN..range.end.div_ceil(CHUNK_LEN);
-        // A client that seeks asks for the whole rest of the block, and may want only a few bytes of it.
-        let window = if range.start > 0 && range.end == object.length { 1 } else { AHEAD };
+        let window = Window::new(range.start > 0 && range.end == object.length);
         let (part, ahead) = (Arc::clone(part), VecDeque::new());
-        Some(Self { part, object, origin, shared, ahead, chunks, window, alone: None })
+        Some(Self {
+            part,
+            object,
+            origin,
+            shared,
+            ahead,
+            chunks,
+            window,
+            room: None,
+            loaded_at: Instant::now(),
+            alone: None,
+        })
     }
 
     /// Prepares to read a range with the token that the NameNode gave out, for a reader that sent no request of its own.
@@ -103,8 +117,8 @@ impl Reading {
         if length > SMALL || self.wants_chunks(range.clone()).await? {
             return self.next().await;
         }
-        let alone = self.origin.read_range(range.start, length).await?;
-        self.alone = Loaded::new(alone.start, &alone.chunk);
+        let alone = self.origin.read_range(range).await?;
+        self.alone = Loaded::new(alone.range.start, &alone.chunk);
         self.alone.clone().ok_or_else(damaged)
     }
 
@@ -126,15 +140,27 @@ impl Reading {
 
     /// Loads the next chunk, and begins to fetch those behind it.
     pub(crate) async fn next(&mut self) -> Result<Loaded, OriginError> {
-        while self.ahead.len() < self.window
-            && let Some(index) = self.chunks.next()
-        {
+        for _ in 0..self.batch() {
+            let Some(index) = self.chunks.next() else { break };
             let ahead = self.part.content.fetch_ahead(self.name(index)?, index, &self.shared);
             self.ahead.push_back((index, ahead));
         }
-        self.window = AHEAD.min(self.window + 1);
         let (index, next) = self.ahead.pop_front().ok_or_else(damaged)?;
-        self.loaded(index, &next.get().await?.chunk.bytes)
+        let fetched = next.get().await?;
+        self.window.advance(fetched.from == FetchedFrom::Origin, self.loaded_at.elapsed());
+        self.loaded_at = Instant::now();
+        self.loaded(index, &fetched.chunk.bytes)
+    }
+
+    /// Returns how many fetches begin now, and takes room for the extra ones.
+    fn batch(&mut self) -> usize {
+        let (missing, extra) = (self.window.missing(self.ahead.len()), self.window.extra());
+        if missing == 0 {
+            return 0;
+        }
+        drop(self.room.take());
+        self.room = self.part.ahead.take_room(extra as u64 * CHUNK_LEN);
+        if self.room.is_some() { missing + extra } else { missing }
     }
 
     /// Brings the chunks into the store, and yields the bytes that were fetched for each. Reads none of them: the store would take the

@@ -25,8 +25,8 @@ const SERVERS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Serves,
-    /// A byte of its replica is wrong.
-    IsCorrupt,
+    /// The byte at this offset of its replica is wrong.
+    IsCorrupt(usize),
     /// Closes connections.
     IsGone,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
     pub(crate) token: Mutex<Token>,
     /// The NameNode refuses calls while this is 1, as a standby does.
     pub(crate) is_standby: AtomicU8,
-    modes: [AtomicU8; 2],
+    modes: Mutex<[Mode; 2]>,
     /// Reads that the DataNodes answered.
     pub(crate) reads: AtomicU64,
 }
@@ -60,7 +60,7 @@ impl Cluster {
         let data_nodes = [listener().await, listener().await];
         let data: Vec<u8> = (0..len).map(|at| ((at * 31) >> 3) as u8).collect();
         let block = Block { pool: "BP-1".to_owned(), id: 7, generation: 1001, length: Some(len as u64) };
-        let modes = [Mode::Serves; 2].map(|mode| AtomicU8::new(mode as u8));
+        let modes = Mutex::new([Mode::Serves; 2]);
         let (token, reads) = (Mutex::new(token(b"right")), AtomicU64::new(0));
         let cluster = Arc::new(Self {
             namenode,
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     pub(crate) fn set_modes(&self, modes: [Mode; 2]) {
-        self.modes.iter().zip(modes).for_each(|(old, new)| old.store(new as u8, Ordering::Relaxed));
+        *self.modes.lock().unwrap() = modes;
     }
 
     /// Answers each call with the locations of the block. The client ends the connection.
@@ -144,8 +144,8 @@ impl Cluster {
             stream.read_exact(&mut head).await.ok()?;
             assert_eq!(head, [0, 28, 81]);
             let request = ReadBlock::decode(&delimited(&mut stream).await.ok()?[..]).unwrap();
-            let mode = self.modes[index].load(Ordering::Relaxed);
-            if mode == Mode::IsGone as u8 {
+            let mode = self.modes.lock().unwrap()[index];
+            if mode == Mode::IsGone {
                 return None;
             }
             if request.header.block.token != Some(self.token.lock().unwrap().clone()) {
@@ -153,28 +153,35 @@ impl Cluster {
                 continue;
             }
             self.reads.fetch_add(1, Ordering::Relaxed);
-            let mut out = self.reply(&request, mode == Mode::IsCorrupt as u8);
+            let mut out = self.reply(&request, mode);
             stream.write_all_buf(&mut out).await.ok()?;
             let status = ReadStatus::decode(&delimited(&mut stream).await.ok()?[..]).unwrap();
             assert_eq!(status.status(), Status::ChecksumOk);
         }
     }
 
-    fn reply(&self, request: &ReadBlock, is_corrupt: bool) -> Pieces {
+    fn reply(&self, request: &ReadBlock, mode: Mode) -> Pieces {
         let format = ChecksumFormat { kind: ChecksumKind::Crc32c.into(), bytes_per_checksum: 512 };
         let checksums = Format::new(format).unwrap();
         let (start, end) = checksums.align(request.offset, request.length, self.data.len() as u64);
         let data = self.data.slice(start as usize..end as usize);
         let sums: Vec<u8> = data.chunks(512).flat_map(|part| crc32c::crc32c(part).to_be_bytes()).collect();
         let mut data = data.to_vec();
-        data[0] ^= u8::from(is_corrupt);
+        if let Mode::IsCorrupt(at) = mode
+            && (start..end).contains(&(at as u64))
+        {
+            data[at - start as usize] ^= 1;
+        }
         let checksums_reply = Some(ReadChecksums { format, offset: start });
         let reply =
             TransferReply { status: Status::Success.into(), checksums: checksums_reply, message: None };
         let mut out = Pieces::default();
         out.push(reply.encode_length_delimited_to_vec().into());
         let mut packets = Packets::new(start);
-        packets.data(&data.into(), &sums.into(), checksums, &mut out);
+        // Packets of this size do not end where chunks do.
+        for (data, sums) in data.chunks(100 * 512).zip(sums.chunks(100 * 4)) {
+            packets.data(&data.to_vec().into(), &sums.to_vec().into(), checksums, &mut out);
+        }
         out.push(packets.end());
         out
     }

@@ -136,7 +136,7 @@ async fn any_range_is_read_over_one_connection() {
             assert!(read == bridge.cluster.data[start..end], "{start} to {end}");
         }
     }
-    assert_eq!(bridge.cluster.reads.load(Ordering::Relaxed), 3, "each chunk is read once");
+    assert_eq!(bridge.cluster.reads.load(Ordering::Relaxed), 1, "one request brings all chunks");
     assert_eq!(status(&bridge.part)["files"][0]["path"], "/file");
 }
 
@@ -185,17 +185,33 @@ async fn the_status_names_a_dead_namenode_and_a_refused_client() {
 
 #[tokio::test]
 async fn all_replicas_are_tried() {
-    for broken in [Mode::IsCorrupt, Mode::IsGone] {
+    for broken in [Mode::IsCorrupt(0), Mode::IsGone] {
         let bridge = Bridge::located().await;
         bridge.cluster.set_modes([broken, Mode::Serves]);
         assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data, "{broken:?}");
-        let counter = if broken == Mode::IsCorrupt { "corrupt_replicas" } else { "failed_reads" };
+        let counter = if broken == Mode::IsGone { "failed_reads" } else { "corrupt_replicas" };
         assert!(status(&bridge.part)[counter].as_u64() >= Some(1), "{}", status(&bridge.part));
 
         let bridge = Bridge::located().await;
         bridge.cluster.set_modes([broken; 2]);
         assert_eq!(bridge.read(0..LEN).await, Err(Status::Error), "{broken:?}");
     }
+}
+
+#[tokio::test]
+async fn replicas_that_are_damaged_in_different_chunks_give_the_whole_block() {
+    let bridge = Bridge::located().await;
+    bridge.cluster.set_modes([Mode::IsCorrupt(1 << 20), Mode::IsCorrupt(LEN - 1)]);
+    assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
+    assert_eq!(status(&bridge.part)["corrupt_replicas"], 2);
+}
+
+#[tokio::test]
+async fn a_request_leaves_out_a_cached_chunk() {
+    let bridge = Bridge::located().await;
+    bridge.read(1 << 20..2 << 20).await.unwrap();
+    assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
+    assert_eq!(status(&bridge.part)["origin_bytes"], LEN);
 }
 
 #[tokio::test]
