@@ -9,7 +9,7 @@ use bytes::Bytes;
 use fabric_store::{Chunk, Keep, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use naming::{Digest, Name, NameRef, NodeId};
+use naming::{Name, NameRef, NodeId};
 use opentelemetry::trace::FutureExt as _;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -220,7 +220,7 @@ impl Content {
             _ => (&counts.origin, &counts.differing),
         };
         add(fetched, chunk.bytes.len());
-        if self.0.directory.copies(name.as_name()).is_some_and(|copies| copies.digest != chunk.digest) {
+        if self.0.directory.copies(name.as_name()).is_some_and(|copies| copies.digest != chunk.digest()) {
             add(wrong, 1);
             tracing::warn!(%name, ?from, "a chunk differs from its other copies; it is not kept");
             return false;
@@ -342,10 +342,10 @@ impl Inner {
         let (bytes, from) = asked.await.map_err(|_| late())??;
         let chunk = match (copies, from) {
             // Its digest was compared.
-            (Some(copies), Asked::Node(_)) => Chunk { bytes, digest: copies.digest },
+            (Some(copies), Asked::Node(_)) => Chunk::checked(bytes, copies.digest),
             (copies, _) => {
-                let chunk = Chunk { digest: Digest::of(&bytes), bytes };
-                if copies.is_some_and(|copies| copies.digest != chunk.digest) {
+                let chunk = Chunk::of(bytes);
+                if copies.is_some_and(|copies| copies.digest != chunk.digest()) {
                     return self.differing(name, index, origin, chunk).await;
                 }
                 chunk
@@ -475,10 +475,10 @@ impl Inner {
         first: Chunk,
     ) -> Result<Fetched, OriginError> {
         let bytes = timeout(DEADLINE, origin.read(index)).await.map_err(|_| late())??;
-        let chunk = Chunk { digest: Digest::of(&bytes), bytes };
+        let chunk = Chunk::of(bytes);
         let known = self.directory.copies(name.as_name()).map(|copies| copies.digest);
         let from = self.count(Asked::Origin, first.bytes.len() + chunk.bytes.len());
-        if known.is_none_or(|known| known == chunk.digest) {
+        if known.is_none_or(|known| known == chunk.digest()) {
             self.store.put(name.clone(), chunk.clone(), origin.keep());
         } else {
             add(&self.counts.differing, 1);

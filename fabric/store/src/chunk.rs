@@ -1,5 +1,7 @@
 //! Chunks, and what the store says about them.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use naming::{Digest, Name};
 
@@ -7,19 +9,33 @@ use naming::{Digest, Name};
 pub const MAX_CHUNK: usize = 4 + (1 << 20) + (64 << 10);
 
 /// A piece of immutable content.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct Chunk {
     /// The content.
     pub bytes: Bytes,
-    /// The digest of the content.
-    pub digest: Digest,
+    digest: OnceLock<Digest>,
 }
 
 impl Chunk {
-    /// Makes a chunk and computes its digest.
+    /// Makes a chunk whose digest is not known yet.
     pub fn of(bytes: impl Into<Bytes>) -> Self {
-        let bytes = bytes.into();
-        Self { digest: Digest::of(&bytes), bytes }
+        Self { bytes: bytes.into(), digest: OnceLock::new() }
+    }
+
+    /// Makes a chunk of bytes that were compared with `digest`.
+    pub fn checked(bytes: Bytes, digest: Digest) -> Self {
+        Self { bytes, digest: digest.into() }
+    }
+
+    /// Returns the digest of the content, and computes it the first time. Only the disk and comparisons with other copies need it.
+    pub fn digest(&self) -> Digest {
+        *self.digest.get_or_init(|| Digest::of(&self.bytes))
+    }
+}
+
+impl PartialEq for Chunk {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
     }
 }
 

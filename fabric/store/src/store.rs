@@ -186,6 +186,10 @@ impl Store {
     /// Keeps a chunk. Never waits. If the disk is behind or bypassed, the chunk is counted, and in memory only until the disk has
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
+        if keep == Keep::Disk && self.0.disk.is_some() {
+            // The digest is computed here, because the disk has only one writer.
+            chunk.digest();
+        }
         let fits = chunk.bytes.len() <= MAX_CHUNK;
         let key = Key::of(name.as_name());
         let used = self.0.note_prefetch(key).unwrap_or_else(|| self.0.history.put(key));

@@ -170,7 +170,7 @@ impl Directory for Place {
         let others = (0..NODES).filter(|other| *other != self.node);
         let have = others.filter(|other| self.world.kept(*other).used.contains_key(name.as_bytes()));
         let holder = |other| Holder { node: id(other), near: rack(other) == rack(self.node) };
-        Some(Copies { digest: chunk(name).digest, holders: have.map(holder).collect() })
+        Some(Copies { digest: chunk(name).digest(), holders: have.map(holder).collect() })
     }
 
     fn publish<'a>(&'a self, _: &'a [Stored]) -> Later<'a, Result<Vec<Name>, DirectoryError>> {

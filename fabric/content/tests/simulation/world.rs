@@ -357,7 +357,7 @@ impl Store for Disk {
                     let new = state.chunks.iter().filter(|(_, (_, is_published))| !is_published);
                     let stored = new.map(|(name, (chunk, _))| Stored {
                         name: name.clone(),
-                        digest: chunk.digest,
+                        digest: chunk.digest(),
                         length: chunk.bytes.len() as u32,
                     });
                     stored.take(limit).collect()

@@ -34,7 +34,7 @@ impl Disk {
             let result = self.device.read_at(&mut buffer.as_mut_slice()[..read], from);
             let range = skipped..skipped + length;
             if result.is_ok() && row.digest.matches(&buffer.as_ref()[range.clone()]) {
-                return Ok(Some(Chunk { bytes: buffer.into_chunk(range), digest: row.digest }));
+                return Ok(Some(Chunk::checked(buffer.into_chunk(range), row.digest)));
             }
             if let Err(problem) = result {
                 self.remove_damaged(name, row)?;

@@ -76,7 +76,7 @@ impl Writer<'_> {
         let operation = self.disk.health.start("reading the index", self.disk.tuning.write_limit);
         let row = index.get(name.as_name())?;
         drop(operation);
-        let is_there = row.is_some_and(|row| row.digest == chunk.digest && regions.stays(row.region));
+        let is_there = row.is_some_and(|row| row.digest == chunk.digest() && regions.stays(row.region));
         match why {
             Why::New if is_there => counting.equal.add(1),
             Why::Hot if is_there => counting.rescued.add(1),
@@ -106,7 +106,7 @@ impl Writer<'_> {
         self.buffer.as_mut_slice()[self.filled..][..length].copy_from_slice(&chunk.bytes);
         self.filled += length;
         self.index += index;
-        self.rows.push((name.clone(), Row { region, offset, length: length as u32, digest: chunk.digest }));
+        self.rows.push((name.clone(), Row { region, offset, length: length as u32, digest: chunk.digest() }));
         Ok(())
     }
 
