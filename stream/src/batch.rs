@@ -359,7 +359,7 @@ struct Plain {
 }
 
 impl Plain {
-    /// A header for one offset, without an epoch and timestamps.
+    /// The header of a batch that covers only the offset `first`. It has no leader epoch and no timestamps.
     fn at(first: i64) -> Self {
         Self { first, last_delta: 0, epoch: -1, attributes: 0, timestamps: [-1; 2] }
     }

@@ -37,7 +37,7 @@ impl Kept {
         inode(self.descriptor) == Some(self.inode)
     }
 
-    /// Gives systemd a copy. Returns whether it was sent.
+    /// Sends the descriptor to systemd, which keeps the socket open over a restart. Returns whether it was sent.
     fn store(&self) -> bool {
         send(&format!("FDSTORE=1\nFDNAME={}", self.inode), &[self.descriptor])
             .inspect_err(|error| tracing::warn!(%error, "clients will be refused while the node restarts"))
@@ -84,7 +84,7 @@ pub(crate) fn take(address: SocketAddr) -> Option<Socket> {
     Some(inherited.swap_remove(place).into())
 }
 
-/// Gives systemd a copy of a listener.
+/// Asks systemd to keep `listener` open while the node restarts.
 pub(crate) fn keep(listener: &Socket) {
     let descriptor = listener.as_raw_fd();
     let Some(inode) = inode(descriptor) else { return };

@@ -46,7 +46,7 @@ pub(crate) struct Clients {
 pub(crate) struct Departed {
     pub(crate) pool: u16,
     pub(crate) cut: Option<Cut>,
-    /// Connections with a value that will never be whole.
+    /// Connections to servers that got only a part of a value before its client left.
     pub(crate) uploads: Vec<BackendId>,
 }
 

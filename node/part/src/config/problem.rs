@@ -92,7 +92,7 @@ impl<'a> Problems<'a> {
         self.add(Severity::Error, span, format!("not TOML: {message}"), remedy.to_owned());
     }
 
-    /// Reports the first character in `span` that only looks right. Ends at a comment, or with the line.
+    /// Reports the first look-alike in `span`, such as a curly quote or a no-break space. The search ends at a comment, or with the line.
     fn name_pasted(&mut self, span: &Range<usize>) {
         let characters = self.split(span.start).2.char_indices();
         let mut characters =
