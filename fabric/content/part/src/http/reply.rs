@@ -82,7 +82,9 @@ pub(super) async fn reply(
 
 /// Returns the part of a file that a request asks for.
 fn wanted(headers: &HeaderMap, length: u64, tag: &ETag, modified: Option<&LastModified>) -> Wanted {
-    let is_other = |known: IfRange| known.is_modified(Some(tag), modified);
+    // The date has to be equal (RFC 9110, section 13.1.5), because an older file may have replaced the client's version.
+    let date = modified.map(|&modified| IfRange::date(modified.into()));
+    let is_other = |known: IfRange| known.is_modified(Some(tag), None) && Some(known) != date;
     // A value that cannot be read is another version, too.
     if headers.contains_key(header::IF_RANGE) && headers.typed_get::<IfRange>().is_none_or(is_other) {
         return Wanted::All;
@@ -151,6 +153,7 @@ mod tests {
         assert_eq!(wanted(&[range, ("if-range", "\"old\"")]), Some(0..1000));
         assert_eq!(wanted(&[range, ("if-range", "00000000000000ab")]), Some(0..1000));
         assert_eq!(wanted(&[range, ("if-range", "Tue, 14 Nov 2023 22:13:19 GMT")]), Some(0..1000));
+        assert_eq!(wanted(&[range, ("if-range", "Tue, 14 Nov 2023 22:13:21 GMT")]), Some(0..1000));
     }
 
     #[test]
