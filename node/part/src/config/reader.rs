@@ -222,6 +222,20 @@ impl<'a, 't> Reader<'a, 't> {
         self.list(key, expected, parse)
     }
 
+    /// Reads a list like [`parsed_list`](Self::parsed_list), or a single text as a list of one.
+    pub(super) fn one_or_more<T: FromStr<Err: Display>>(
+        &mut self,
+        key: &'static str,
+        expected: &str,
+    ) -> Option<Located<Vec<Located<T>>>> {
+        if self.entries.iter().any(|(name, value)| name.get_ref() == key && value.get_ref().is_str()) {
+            return self
+                .parsed(key, expected)
+                .map(|one| Located { span: one.span.clone(), value: vec![one] });
+        }
+        self.parsed_list(key, expected)
+    }
+
     /// Reads a list of whole numbers in `range`.
     pub fn integer_list(
         &mut self,

@@ -93,7 +93,7 @@ impl FromStr for Network {
 /// Reads a list of networks, and warns if it lets in everybody or nobody.
 pub fn networks(table: &mut Reader<'_, '_>, key: &'static str) -> Option<Located<Vec<IpNet>>> {
     let errors = table.errors();
-    let networks = table.parsed_list::<Network>(key, NETWORKS)?;
+    let networks = table.one_or_more::<Network>(key, NETWORKS)?;
     for network in networks.value.iter().filter(|network| network.value.0.prefix_len() == 0) {
         table.warn(
             &network.span,

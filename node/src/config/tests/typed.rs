@@ -18,6 +18,13 @@ fn short_spellings_mean_the_same() {
 }
 
 #[test]
+fn one_network_needs_no_list() {
+    let embedded = parse("f", "[embedded]\nclients = \"10.0.0.5\"\n").config.unwrap().memcached.embedded;
+    assert_eq!(format!("{:?}", embedded.unwrap().clients), "[10.0.0.5/32]");
+    assert_eq!(problems("[embedded]\nclients = \"10.0.0.5, 10.0.0.6\"\n").len(), 1);
+}
+
+#[test]
 fn a_text_that_only_looks_like_a_variable_stays() {
     let text = "[embedded]\npassword_file = \"/${no_such_name}/${a.b:-c}\"\n";
     let embedded = parse("f", text).config.unwrap().memcached.embedded.unwrap();
