@@ -151,7 +151,7 @@ pub fn open_shared(address: SocketAddr, shares: bool) -> io::Result<std::net::Tc
 /// Returns the listener at `address` that a restart left, or a new one.
 fn bind(address: SocketAddr, shares: bool) -> io::Result<Socket> {
     let socket = match systemd::take(address) {
-        Some(socket) => socket,
+        Some(socket) => socket.set_nonblocking(true).map(|()| socket)?,
         None => match listen(address, shares) {
             // This node may have listened at that port before a restart or a reload.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && systemd::make_room(address.port()) => {
