@@ -119,7 +119,7 @@ impl Builder {
         let server = transport::server(&identity, &transport, config.max_handshakes);
         let runtime = Arc::new(quinn::TokioRuntime);
         let endpoint = transport::endpoint(&identity, &config);
-        let socket = Arc::new(Socket::new(socket).map_err(failed)?);
+        let socket = Socket::new(socket).map_err(failed)?;
         let quinn = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(server), socket, runtime)
             .map_err(failed)?;
         let local = quinn.local_addr().map_err(failed)?;
@@ -261,6 +261,12 @@ impl Endpoint {
         within: Duration,
     ) -> Result<Bytes, CallError> {
         ask::call(self.shared(), node, channel, request, within).await
+    }
+
+    /// The runtime of the endpoint. A task there reads a long reply without a switch of threads for each few datagrams. It
+    /// must never block.
+    pub fn runtime(&self) -> &tokio::runtime::Handle {
+        &self.shared().runtime
     }
 
     /// Opens a stream with a first chunk. Both ends send and receive; who is slow slows the other down.

@@ -31,11 +31,12 @@
 //! | `ask`, `serve`, `incoming`, `chunks` | calls and streams, of this node and of peers |
 //! | `thread` | [`Thread`]: a runtime for endpoints |
 //! | `housekeeping` | closes connections that are unused or whose certificates have ended |
-//! | `transport`, `socket` | QUIC's settings, and the UDP socket |
+//! | `transport`, `socket`, `burst` | QUIC's settings, the UDP socket, and its joined sends |
 //! | [`counters`], [`status`], [`error`] | what can be observed, and what can go wrong |
 
 mod accept;
 mod ask;
+mod burst;
 pub mod channel;
 mod chunks;
 pub mod config;

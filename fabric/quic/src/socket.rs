@@ -1,6 +1,8 @@
 //! The socket under the endpoint.
 //!
-//! It differs from quinn's own in one thing. Where messages are short, most looks at the socket find one datagram, and
+//! It differs from quinn's own in two things. It sends in [bursts](crate::burst).
+//!
+//! Where messages are short, most looks at the socket find one datagram, and
 //! quinn's looks again each time, only to hear that there is nothing: a system call for each datagram, with an array of
 //! headers to fill. A receive that leaves room in its array has emptied the socket; this one takes that for an answer.
 
@@ -9,26 +11,48 @@ use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
+use tokio::runtime::Handle;
+
+use crate::burst::Burst;
+use crate::shared::guard;
 
 /// A UDP socket of a tokio runtime.
 #[derive(Debug)]
 pub(crate) struct Socket {
     io: UdpSocket,
     state: UdpSocketState,
+    burst: Mutex<Burst>,
+    runtime: Handle,
+    this: Weak<Self>,
 }
 
 impl Socket {
     /// Has to be called on the runtime.
-    pub(crate) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
+    pub(crate) fn new(socket: std::net::UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { io: UdpSocket::from_std(socket)?, state })
+        let (io, runtime) = (UdpSocket::from_std(socket)?, Handle::current());
+        Ok(Arc::new_cyclic(|this| Self {
+            io,
+            state,
+            burst: Mutex::default(),
+            runtime,
+            this: Weak::clone(this),
+        }))
+    }
+
+    /// Sends a burst that has not become full, after the connections have had their turns.
+    async fn finish_burst(self: Arc<Self>) {
+        tokio::task::yield_now().await;
+        let flush = || guard(&self.burst).flush(|burst| self.state.send((&self.io).into(), burst));
+        // This fails only if the runtime ends: quinn takes errors of the network for lost datagrams.
+        let _ = self.io.async_io(Interest::WRITABLE, flush).await;
     }
 }
 
@@ -38,7 +62,12 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.io.try_io(Interest::WRITABLE, || self.state.send((&self.io).into(), transmit))
+        let push = || guard(&self.burst).push(transmit, |burst| self.state.send((&self.io).into(), burst));
+        let begins_burst = self.io.try_io(Interest::WRITABLE, push)?;
+        if begins_burst && let Some(this) = self.this.upgrade() {
+            self.runtime.spawn(this.finish_burst());
+        }
+        Ok(())
     }
 
     fn poll_recv(
