@@ -66,11 +66,10 @@ impl HostRules {
 }
 
 impl Client {
+    /// Returns whether a rule may name this client. As in Kafka's authorizer, one for another type of principal, such as `Group:`, does not.
     fn may_be(&self, rule: &AclDescription) -> bool {
-        match (&self.user, rule.principal.strip_prefix("User:")) {
-            (Some(user), Some(named)) => [user.as_str(), ANY].contains(&named),
-            _ => true,
-        }
+        let Some(named) = rule.principal.strip_prefix("User:") else { return false };
+        named == ANY || self.user.as_ref().is_none_or(|user| user == named)
     }
 
     fn is_at(&self, rule: &AclDescription) -> bool {
@@ -131,6 +130,18 @@ mod tests {
         let node = (ALLOW, "User:ann", "10.0.0.254");
         assert_eq!(refused("pay", &[node, (ALLOW, "User:bob", ANY)]), [true, false, true]);
         assert_eq!(refused("pay", &[node, (ALLOW, "User:ann", "10.0.0.5")]), [false; 3]);
+    }
+
+    #[test]
+    fn rules_for_other_types_of_principals_name_no_user() {
+        assert_eq!(
+            refused("pay", &[(DENY, "Group:ann", "10.0.0.5"), (ALLOW, "Group:*", "10.0.0.6")]),
+            [false; 3]
+        );
+        assert_eq!(
+            refused("pay", &[(ALLOW, ANY_USER, "10.0.0.254"), (ALLOW, "Group:staff", ANY)]),
+            [true; 3]
+        );
     }
 
     proptest! {
