@@ -152,6 +152,21 @@ mod tests {
         assert!(outcome("value.born.month == 5", Some(&schemas), 1, b"\0\x0a\x02\x10\x05").0);
     }
 
+    #[test]
+    fn protobuf_imports_all_common_types_of_google() {
+        let names = "calendar_period color date datetime dayofweek decimal expr fraction interval latlng localized_text money month
+                     phone_number postal_address quaternion timeofday";
+        let imports: String =
+            names.split_whitespace().map(|name| format!("import 'google/type/{name}.proto';")).collect();
+        let text = format!(
+            "syntax = 'proto3'; {imports} import 'confluent/types/decimal.proto'; import 'confluent/type/variant.proto';
+             message Sale {{ google.type.Money price = 1; google.type.Month month = 2; confluent.type.Decimal tax = 3; }}"
+        );
+        let schemas = [(1, Some(Arc::new(Schema::compile("PROTOBUF", &text, &[]).unwrap())))].into();
+        let text = "value.price.units == 9 && value.month == 'MAY'";
+        assert!(outcome(text, Some(&schemas), 1, b"\0\x0a\x02\x10\x09\x10\x05").0);
+    }
+
     proptest! {
         #[test]
         fn any_bytes_are_decoded_without_a_panic(data in prop::collection::vec(prop_oneof![0..5_u8, any::<u8>()], 0..24)) {

@@ -1,4 +1,4 @@
-//! Values of any bytes: the quick check of a predicate drops no record that matches, and conditions on datagrams never panic.
+//! Values of any bytes: the quick check of a predicate drops no record that matches, and schemas and conditions on datagrams never panic.
 #![no_main]
 
 use std::sync::{Arc, LazyLock};
@@ -33,6 +33,9 @@ fuzz_target!(|data: &[u8]| {
             let matcher = predicate.matcher().with_schemas(schemas);
             assert_eq!(matcher.keeps(record), matcher.evaluate(record) == Ok(true), "{text}");
         }
+    }
+    if let Ok(text) = std::str::from_utf8(data) {
+        drop(["AVRO", "PROTOBUF"].map(|kind| Schema::compile(kind, text, &[])));
     }
     let conditions =
         [Condition::text("a", "x"), Condition::number("a", 0.0..=5.0), Condition::Bytes(3, b"ab".to_vec())];

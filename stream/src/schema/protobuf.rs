@@ -1,5 +1,7 @@
 //! Protobuf as values of CEL. A message is a map by the names of its fields, and an enum is its name.
 
+mod built_in;
+
 use std::collections::HashMap;
 
 use cel::Value;
@@ -18,37 +20,11 @@ use crate::predicate::fields::unsigned;
 const MAIN: &str = "(schema)";
 /// Fields that a value may have besides one for each of its bytes. An empty message takes two bytes, and has all defaults.
 const MAX_DEFAULTS: usize = 1 << 20;
-/// The files that the schemas of Kafka Connect import. A registry has them built in, so no reference names them.
-const BUILT_IN: [(&str, &str); 4] = [
-    (
-        "confluent/meta.proto",
-        r#"package confluent; import "google/protobuf/descriptor.proto";
-           message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; }
-           extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
-           extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }
-           extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
-           extend google.protobuf.FileOptions { Meta file_meta = 1088; }
-           extend google.protobuf.MessageOptions { Meta message_meta = 1088; }"#,
-    ),
-    (
-        "confluent/type/decimal.proto",
-        "package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
-    ),
-    (
-        "google/type/date.proto",
-        "package google.type; message Date { int32 year = 1; int32 month = 2; int32 day = 3; }",
-    ),
-    (
-        "google/type/timeofday.proto",
-        "package google.type;
-         message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }",
-    ),
-];
 
 /// Reads the messages of one file.
 pub(super) struct Reader(FileDescriptor);
 
-/// The files that a schema can import: its references, [`BUILT_IN`], and Google's well-known types. None is read from disk.
+/// The files that a schema can import: its references, those in [`built_in`], and Google's well-known types. None is read from disk.
 struct Files(Vec<Reference>);
 
 impl FileResolver for Files {
@@ -56,8 +32,8 @@ impl FileResolver for Files {
         if let Some(file) = self.0.iter().find(|file| file.name == name) {
             return File::from_source(name, &file.text);
         }
-        match BUILT_IN.iter().find(|(known, _)| *known == name) {
-            Some((_, text)) => File::from_source(name, &format!(r#"syntax = "proto3"; {text}"#)),
+        match built_in::source(name) {
+            Some(text) => File::from_source(name, &text),
             None => GoogleFileResolver::new().open_file(name),
         }
     }
