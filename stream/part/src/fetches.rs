@@ -9,6 +9,7 @@
 //! A read belongs to no consumer. What it returns stays in memory for others.
 
 mod brokers;
+mod ends;
 mod expiry;
 mod filtering;
 
@@ -31,6 +32,7 @@ use stream::tails::Tails;
 use tokio::sync::{Semaphore, oneshot};
 
 use self::brokers::{Advice, Role, Source};
+pub(crate) use self::ends::Ends;
 use crate::cluster::{Cluster, lock, topic_name};
 use crate::codes::{NOT_LEADER, OUT_OF_RANGE, TOPIC_REFUSED, UNKNOWN};
 use crate::counts::Counts;
@@ -69,15 +71,6 @@ struct Ledger {
     running: HashMap<(Log, i64), Fetch>,
     /// The answer to the consumer may have left before its read failed. The next answer waits for a new try.
     failed: HashSet<(Log, i64)>,
-}
-
-/// Where a partition begins and ends.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ends {
-    pub(crate) log_start: i64,
-    pub(crate) last_stable: i64,
-    pub(crate) high_watermark: i64,
-    told: Instant,
 }
 
 /// Who is asked for records.
@@ -209,7 +202,7 @@ impl Fetches {
         lock(&self.tails).skip(log, offset)
     }
 
-    /// Returns where a partition begins and ends, as the last answer said.
+    /// Returns where a partition begins and ends, as far as answers have told.
     pub(crate) fn ends(&self, log: &Log) -> Option<Ends> {
         lock(&self.ends).get(&(log.topic, log.partition)).copied()
     }
@@ -328,15 +321,8 @@ impl Fetches {
     /// Keeps the records of a partition, which came with others: `total` bytes in all.
     fn keep(&self, wanted: &Wanted, data: PartitionData, amount: Option<Amount>, total: usize) -> Chunk {
         let Wanted { log, offset, .. } = wanted;
-        let ends = Ends {
-            log_start: data.log_start_offset,
-            last_stable: data.last_stable_offset,
-            high_watermark: data.high_watermark,
-            told: Instant::now(),
-        };
-        // Another node may not know them yet.
-        if ends.high_watermark >= 0 {
-            lock(&self.ends).insert((log.topic, log.partition), ends);
+        if let Some(ends) = Ends::of(&data, log.epoch) {
+            lock(&self.ends).entry((log.topic, log.partition)).or_insert(ends).advance(ends);
         }
         let records = data.records.unwrap_or_default();
         let (mut len, mut count, mut next) = (0, 0, *offset);
