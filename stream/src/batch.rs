@@ -109,7 +109,7 @@ pub struct Change {
 }
 
 /// Returns the batches in `data` with only the records that `filter` keeps. Marks of transactions stay.
-pub fn filter(data: &[u8], filter: &impl Filter) -> Filtered {
+pub fn filter(data: &Bytes, filter: &impl Filter) -> Filtered {
     let Ok(filtered) = rebuild(data, |batch| Ok::<_, Infallible>(batch.matching(filter)));
     filtered
 }
@@ -120,38 +120,54 @@ pub fn filter(data: &[u8], filter: &impl Filter) -> Filtered {
 /// # Errors
 /// Those of the operator.
 pub fn transform<E>(
-    data: &[u8],
+    data: &Bytes,
     mut operator: impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
 ) -> Result<Filtered, E> {
     rebuild(data, |batch| batch.changed(&mut operator))
 }
 
-/// Records as they are in a batch, and their number. `None` if the batch cannot be read.
-type Chosen = Option<(usize, Vec<u8>)>;
+/// The records of a batch that stay.
+enum Chosen {
+    /// The batch stays as it is.
+    All,
+    /// A number of records, and their bytes as they are in a batch.
+    Records(usize, Vec<u8>),
+}
 
-/// Returns the batches in `data` with only the records that `choose` returns.
-fn rebuild<E>(data: &[u8], mut choose: impl FnMut(Batch<'_>) -> Result<Chosen, E>) -> Result<Filtered, E> {
+/// Returns the batches in `data` with only the records that `choose` returns; it returns `None` for a batch that cannot be read. If no
+/// batch changes, the result shares the memory of `data`.
+fn rebuild<E>(
+    data: &Bytes,
+    mut choose: impl FnMut(Batch<'_>) -> Result<Option<Chosen>, E>,
+) -> Result<Filtered, E> {
     let (mut out, mut kept, mut unreadable, mut consumed) = (BytesMut::new(), 0, 0, 0);
     // Place of the last batch in `out` and its first offset, if it is empty.
     let mut gap = None;
+    // Place in `data` of the unchanged batches that are not in `out` yet.
+    let mut unchanged = 0;
     for batch in batches(data) {
         if out.len() >= MAX_FILTERED {
             break;
         }
+        let start = consumed;
         consumed += batch.byte_len();
-        if batch.is_control() {
-            out.extend_from_slice(batch.0);
-            gap = None;
-            continue;
-        }
         let upgraded = batch.upgraded();
         let batch = upgraded.as_deref().map_or(batch, Batch);
-        let (count, records) = choose(batch)?.unwrap_or_else(|| {
-            unreadable += 1;
-            (0, Vec::new())
-        });
+        let chosen = if batch.is_control() { Some(Chosen::All) } else { choose(batch)? };
+        unreadable += usize::from(chosen.is_none());
+        let (count, records) = match &chosen {
+            Some(Chosen::All) if upgraded.is_none() => {
+                (kept, gap) = (kept + batch.records(), None);
+                continue;
+            }
+            Some(Chosen::All) => (batch.records(), &batch.0[HEADER..]),
+            Some(Chosen::Records(count, records)) => (*count, &records[..]),
+            None => (0, &[][..]),
+        };
+        out.extend_from_slice(&data[unchanged..start]);
+        unchanged = consumed;
         if count > 0 {
-            batch.write(count, &records, &mut out);
+            batch.write(count, records, &mut out);
             (kept, gap) = (kept + count, None);
             continue;
         }
@@ -164,6 +180,10 @@ fn rebuild<E>(data: &[u8], mut choose: impl FnMut(Batch<'_>) -> Result<Chosen, E
         batch.write_gap(first, &mut out);
         gap = Some((place, first));
     }
+    if out.is_empty() {
+        return Ok(Filtered { batches: data.slice(..consumed), kept, unreadable, consumed });
+    }
+    out.extend_from_slice(&data[unchanged..consumed]);
     Ok(Filtered { batches: out.freeze(), kept, unreadable, consumed })
 }
 
@@ -192,7 +212,8 @@ pub fn join(parts: &[Bytes]) -> Bytes {
 pub(crate) fn last_offset(data: &[u8]) -> Option<i64> {
     let batch = batches(data).filter(|batch| batch.records() > 0).last()?;
     let last = || Record::read(places(batch.0.get(HEADER..)?).map_while(|place| place).last()?.1, batch);
-    Some(last().map_or(batch.next_offset().saturating_sub(1), |record| record.offset))
+    let has_holes = batch.next_offset().abs_diff(batch.base_offset()) > batch.records() as u64;
+    Some(has_holes.then(last).flatten().map_or(batch.next_offset().saturating_sub(1), |record| record.offset))
 }
 
 /// Calls `visit` for each record that can be read.
@@ -269,24 +290,33 @@ impl<'a> Batch<'a> {
         [27, 35].map(|at| i64::from_be_bytes(self.field(at)))
     }
 
-    fn matching(self, filter: &impl Filter) -> Chosen {
+    fn matching(self, filter: &impl Filter) -> Option<Chosen> {
         let all = self.content()?;
         let mut may_stay = filter.candidates(&all);
-        let (mut count, mut kept) = (0, Vec::new());
+        // Matches in a row are copied together, when the next row begins.
+        let (mut count, mut kept, mut row) = (0, Vec::new(), 0..0);
         for place in places(&all) {
             let (range, record) = place?;
             if may_stay(range.clone()) && filter.keeps(Record::read(record, self)?) {
                 count += 1;
-                kept.extend_from_slice(&all[range]);
+                if row.end < range.start {
+                    kept.extend_from_slice(&all[row.clone()]);
+                    row.start = range.start;
+                }
+                row.end = range.end;
             }
         }
-        Some((count, kept))
+        if count > 0 && count == self.records() && row.len() == all.len() && self.attributes() & CODEC == 0 {
+            return Some(Chosen::All);
+        }
+        kept.extend_from_slice(&all[row]);
+        Some(Chosen::Records(count, kept))
     }
 
     fn changed<E>(
         self,
         operator: &mut impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
-    ) -> Result<Chosen, E> {
+    ) -> Result<Option<Chosen>, E> {
         let Some(all) = self.content() else { return Ok(None) };
         let read = |place: Option<(Range<usize>, _)>| {
             let (range, record) = place?;
@@ -302,7 +332,7 @@ impl<'a> Batch<'a> {
                 Some(value) => _ = with_value(record, value, &mut kept),
             }
         }
-        Ok(Some((changes.len(), kept)))
+        Ok(Some(Chosen::Records(changes.len(), kept)))
     }
 
     /// Returns the records without compression. `None` if they are damaged, or have a codec that is unknown here.

@@ -7,7 +7,7 @@ use stream::batch::{batches, filter};
 
 fuzz_target!(|data: &[u8]| {
     let end = |data: &[u8]| batches(data).last().map(|batch| batch.next_offset());
-    let filtered = filter(data, &|_: Record<'_>| true);
+    let filtered = filter(&data.to_vec().into(), &|_: Record<'_>| true);
     assert_eq!(filtered.consumed > 0, end(data).is_some());
     assert_eq!(end(&data[..filtered.consumed]), end(&filtered.batches));
 });

@@ -12,6 +12,7 @@ use kafka_protocol::protocol::{Decodable as _, Encodable as _};
 use naming::{NodeId, Rack};
 use naming_directory_part::{Directory, Serve};
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use stream::ranges::{Amount, Log};
 use stream::request::is_whole;
 use tokio::sync::mpsc;
@@ -92,18 +93,18 @@ impl Channels {
                 tokio::spawn(async move {
                     let answer = find(&reads, call.request().clone()).await.unwrap_or_else(|error| {
                         tracing::debug!(%error, "another node gets no records");
-                        Answer::default()
+                        Bytes::new()
                     });
                     // The other node may have gone.
-                    _ = call.reply(answer.encode_to_vec().into());
+                    _ = call.reply(answer);
                 });
             }
         }
     }
 }
 
-/// Finds records for another node.
-async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Answer, BoxError> {
+/// Finds records for another node. Returns an encoded [`Answer`].
+async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
     let mut question = Question::decode(question)?;
     if question.cluster != reads.fetches.cluster.id() {
         return Err("it has another Kafka cluster".into());
@@ -114,11 +115,16 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Answer, BoxError> {
     let request = FetchRequest::decode(&mut question.fetch, VERSION)?;
     let predicate = question.predicate.trim_start_matches(reads.fetches.neighbours.dialect);
     let (answer, amounts) = reads.find(request, predicate).await?;
-    let mut fetch = BytesMut::with_capacity(answer.compute_size(VERSION)?);
-    answer.encode(&mut fetch, VERSION)?;
-    reads.fetches.counts.given_bytes.add(fetch.len() as u64);
+    let len = answer.compute_size(VERSION)?;
+    reads.fetches.counts.given_bytes.add(len as u64);
     let amounts = amounts.into_iter().map(|Amount { records, bytes }| LookedAt { records, bytes });
-    Ok(Answer { fetch: fetch.freeze(), amounts: amounts.collect() })
+    // The field `fetch` is encoded in place, which saves a copy of the records.
+    let mut encoded = Answer { fetch: Bytes::new(), amounts: amounts.collect() }.encode_to_vec();
+    encode_key(1, WireType::LengthDelimited, &mut encoded);
+    encode_varint(len as u64, &mut encoded);
+    encoded.reserve_exact(len);
+    answer.encode(&mut encoded, VERSION)?;
+    Ok(encoded.into())
 }
 
 /// A node without a directory is alone.
@@ -179,7 +185,7 @@ impl Neighbours {
         let endpoint = self
             .directory
             .as_ref()
-            .and_then(|directory| directory.endpoint())
+            .and_then(|directory| directory.endpoint().cloned())
             .ok_or("there is no [fabric]")?;
         let mut fetch = BytesMut::new();
         request.encode(&mut fetch, VERSION)?;
@@ -189,7 +195,10 @@ impl Neighbours {
             predicate: format!("{dialect}{}", view.text),
             fetch: fetch.freeze(),
         };
-        let answer = endpoint.call(node, &VIEWS, question.encode_to_vec().into(), PATIENCE + ANSWER).await?;
+        let (runtime, question) = (endpoint.runtime().clone(), question.encode_to_vec().into());
+        let answer = runtime
+            .spawn(async move { endpoint.call(node, &VIEWS, question, PATIENCE + ANSWER).await })
+            .await??;
         if answer.is_empty() {
             return Err("it does not have this Kafka cluster, or cannot apply the rule of this view".into());
         }

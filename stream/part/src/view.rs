@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use stream::Predicate;
 use stream::batch::{Filtered, filter, transform};
 use stream::predicate::{NoPredicate, Notes};
@@ -57,7 +58,7 @@ impl Rule {
     /// If the module fails, or the rule is broken.
     pub(crate) fn apply(
         &self,
-        data: &[u8],
+        data: &Bytes,
         partition: i32,
         schemas: Option<&Schemas>,
     ) -> Result<(Filtered, Notes), BoxError> {

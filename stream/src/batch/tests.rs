@@ -60,7 +60,7 @@ fn values(mut data: Bytes) -> Vec<(i64, String)> {
 fn matching_records_keep_their_offsets() {
     let data = [batch(10, &["a", "b", "ab"]), batch(13, &["c"])].concat();
     let seen = RefCell::new(Vec::new());
-    let filtered = filter(&data, &|record: Record<'_>| {
+    let filtered = filter(&Bytes::copy_from_slice(&data), &|record: Record<'_>| {
         seen.borrow_mut().push(record.offset);
         record.value.is_some_and(|value| value.contains(&b'b'))
     });
@@ -73,17 +73,24 @@ fn matching_records_keep_their_offsets() {
 fn batches_without_a_match_become_one() {
     let data =
         [batch(0, &["a"]), batch(1, &["a", "a"]), mark(3), batch(4, &["a"]), batch(5, &["b"])].concat();
-    let filtered = filter(&data, &|record: Record<'_>| record.value == Some(b"b"));
+    let filtered = filter(&Bytes::copy_from_slice(&data), &|record: Record<'_>| record.value == Some(b"b"));
     let ranges =
         batches(&filtered.batches).map(|batch| (batch.base_offset(), batch.next_offset(), batch.records()));
     assert_eq!(ranges.collect::<Vec<_>>(), [(0, 3, 0), (3, 4, 0), (4, 5, 0), (5, 6, 1)]);
 }
 
 #[test]
+fn batches_that_match_as_a_whole_are_not_copied() {
+    let data = Bytes::from([batch(0, &["a", "b"]), mark(2), batch(3, &["c"])].concat());
+    let filtered = filter(&data, &|_: Record<'_>| true);
+    assert_eq!((filtered.kept, filtered.batches.as_ptr_range()), (3, data.as_ptr_range()));
+}
+
+#[test]
 fn an_operator_changes_values() {
     let long = "long ".repeat(100);
     let data = [batch(10, &["a", "b", "c"]), batch(13, &["d"])].concat();
-    let transformed = transform(&data, |records| {
+    let transformed = transform(&Bytes::copy_from_slice(&data), |records| {
         let changes =
             [(1, None), (2, Some(long.clone().into_bytes()))].map(|(index, value)| Change { index, value });
         Ok::<_, ()>(changes.into_iter().filter(|change| change.index < records.len()).collect())
@@ -91,14 +98,17 @@ fn an_operator_changes_values() {
     let transformed = transformed.unwrap();
     assert_eq!((transformed.kept, batches(&transformed.batches).last().unwrap().next_offset()), (2, 14));
     assert_eq!(values(transformed.batches), [(11, "b".to_owned()), (12, long.clone())]);
-    assert_eq!(transform(&data, |_| Err::<Vec<Change>, _>("broken")).unwrap_err(), "broken");
+    assert_eq!(
+        transform(&Bytes::copy_from_slice(&data), |_| Err::<Vec<Change>, _>("broken")).unwrap_err(),
+        "broken"
+    );
 }
 
 #[test]
 fn a_damaged_batch_shows_nothing() {
     let mut data = [batch(0, &["a"]), batch(1, &["a"])].concat();
     *data.last_mut().unwrap() ^= 1;
-    let filtered = filter(&data, &|_: Record<'_>| true);
+    let filtered = filter(&Bytes::copy_from_slice(&data), &|_: Record<'_>| true);
     assert_eq!((filtered.kept, filtered.unreadable), (1, 1));
     assert_eq!(batches(&filtered.batches).last().unwrap().next_offset(), 2);
 }
@@ -142,7 +152,8 @@ fn messages_of_older_formats_are_found_and_filtered() {
             [message(format, 0, 10, b"b"), message(format, 2, 13, &compressed), batch(14, &["b"]).into()]
                 .concat();
         assert_eq!(batches(&data).map(Batch::next_offset).collect::<Vec<_>>(), [11, 14, 15]);
-        let filtered = filter(&data, &|record: Record<'_>| record.value == Some(b"b"));
+        let filtered =
+            filter(&Bytes::copy_from_slice(&data), &|record: Record<'_>| record.value == Some(b"b"));
         assert_eq!(values(filtered.batches), [10, 11, 14].map(|offset| (offset, "b".to_owned())));
     }
 }
@@ -151,7 +162,7 @@ fn messages_of_older_formats_are_found_and_filtered() {
 fn a_message_that_is_cut_off_inside_gives_no_record_a_wrong_offset() {
     let inner = [message(1, 0, 0, b"a"), message(1, 0, 1, b"b")].concat();
     let compressed = snap::raw::Encoder::new().compress_vec(&inner[..inner.len() - 1]).unwrap();
-    let filtered = filter(&message(1, 2, 11, &compressed), &|_: Record<'_>| true);
+    let filtered = filter(&message(1, 2, 11, &compressed).into(), &|_: Record<'_>| true);
     assert_eq!((filtered.kept, filtered.unreadable), (0, 1));
 }
 
@@ -160,7 +171,7 @@ fn filtering_ends_when_the_result_is_long() {
     let data = [0, 1, 2].map(|offset| batch(offset, &["a"]));
     let grow =
         |_: &[Record<'_>]| Ok::<_, Infallible>(vec![Change { index: 0, value: Some(vec![0; 9 << 20]) }]);
-    let Ok(filtered) = transform(&data.concat(), grow);
+    let Ok(filtered) = transform(&data.concat().into(), grow);
     assert_eq!((filtered.kept, filtered.consumed), (2, data[..2].concat().len()));
 }
 
@@ -171,15 +182,23 @@ fn lz4_of_format_0_is_read_despite_its_checksum() {
     let mut frame = encoder.finish().unwrap();
     frame[6] ^= 1;
     assert_eq!(
-        values(filter(&message(0, 3, 5, &frame), &|_: Record<'_>| true).batches),
+        values(filter(&message(0, 3, 5, &frame).into(), &|_: Record<'_>| true).batches),
         [(5, "a".to_owned())]
     );
 }
 
 proptest! {
     #[test]
+    fn exactly_the_matches_stay(matches in any::<[bool; 12]>()) {
+        let data = [0, 3, 6, 9].map(|base| batch(base, &["a"; 3])).concat().into();
+        let filtered = filter(&data, &|record: Record<'_>| matches[record.offset as usize]);
+        let wanted: Vec<_> = (0..12).filter(|offset| matches[*offset as usize]).map(|offset| (offset, "a".to_owned())).collect();
+        prop_assert_eq!((filtered.kept, values(filtered.batches)), (wanted.len(), wanted));
+    }
+
+    #[test]
     fn any_message_keeps_its_place(offset: i64, format in 0..2_u8, rest in prop::collection::vec(prop_oneof![9 => Just(0), 1 => any::<u8>()], 9..40)) {
-        let filtered = filter(&signed(offset, &[&[format], &rest[..]].concat()), &|_: Record<'_>| true);
+        let filtered = filter(&signed(offset, &[&[format], &rest[..]].concat()).into(), &|_: Record<'_>| true);
         prop_assert_eq!(batches(&filtered.batches).map(Batch::next_offset).last(), Some(offset.saturating_add(1)));
     }
 
@@ -192,7 +211,7 @@ proptest! {
         data[21..23].copy_from_slice(&codec.to_be_bytes());
         // With a right checksum, the records are read, too.
         sign(&mut data);
-        let filtered = filter(&data, &|_: Record<'_>| true);
+        let filtered = filter(&Bytes::copy_from_slice(&data), &|_: Record<'_>| true);
         prop_assert!(!filtered.batches.is_empty());
     }
 }

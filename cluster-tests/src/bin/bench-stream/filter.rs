@@ -28,7 +28,7 @@ pub(crate) struct Speeds {
 }
 
 pub(crate) fn measure() -> Result<Speeds, Box<dyn Error>> {
-    let batch = batch()?;
+    let batch = batch()?.freeze();
     let measure = |text: &str| {
         let predicate = Predicate::compile(text)?;
         let (begun, mut records) = (Instant::now(), 0);
