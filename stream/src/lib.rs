@@ -6,6 +6,7 @@
 //! | [`predicate`] | which records a view shows, in the Common Expression Language |
 //! | [`schema`] | values in Avro and Protobuf |
 //! | [`tails`] | the offsets behind the last match of a view |
+//! | [`committed`] | offsets of views, in a form for which brokers see no lag |
 //! | [`hosts`] | Kafka's access rules for hosts |
 //! | [`ranges`] | ranges of logs in memory |
 //! | [`request`] | checks of requests before they are decoded |
@@ -15,6 +16,7 @@
 //! Messages are those of the crate `kafka-protocol`. Sockets are in `stream-part`.
 
 pub mod batch;
+pub mod committed;
 mod compression;
 pub mod datagram;
 pub mod hosts;

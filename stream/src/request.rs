@@ -7,6 +7,10 @@ use kafka_protocol::messages::ApiKey;
 
 /// The last version of `Fetch` that is checked. Versions 17 and 18 only add fields for brokers that replicate.
 pub const LAST_FETCH: i16 = 16;
+/// The last version of `OffsetCommit` that is checked. The next one has ids in place of the names of topics.
+pub const LAST_COMMIT: i16 = 9;
+/// The last version of `TxnOffsetCommit` that is checked.
+pub const LAST_TXN_COMMIT: i16 = 5;
 
 /// A field of a message.
 enum Field {
@@ -32,6 +36,7 @@ pub fn is_whole(key: ApiKey, version: i16, body: &[u8]) -> bool {
     use Field::{Fixed, List, Text};
     let since = |first: i16, len: usize| if version >= first { len } else { 0 };
     let topics = |partition: usize| List(vec![Text, List(vec![Fixed(partition)])]);
+    let commits = |partition: usize| List(vec![Text, List(vec![Fixed(partition), Text])]);
     let (flexible_from, fields) = match key {
         ApiKey::Fetch if version <= LAST_FETCH => {
             let topic = || if version >= 13 { Fixed(16) } else { Text };
@@ -49,6 +54,15 @@ pub fn is_whole(key: ApiKey, version: i16, body: &[u8]) -> bool {
             (6, vec![Fixed(4 + since(2, 1)), topics(12 + since(4, 4)), Fixed(since(10, 4))])
         }
         ApiKey::OffsetForLeaderEpoch => (4, vec![Fixed(since(3, 4)), topics(12)]),
+        ApiKey::OffsetCommit if (2..=LAST_COMMIT).contains(&version) => {
+            // The group's instance, or the time of retention.
+            let fourth = if version >= 7 { Text } else { Fixed(8 - since(5, 8)) };
+            (8, vec![Text, Fixed(4), Text, fourth, commits(12 + since(6, 4))])
+        }
+        ApiKey::TxnOffsetCommit if version < 3 => (3, vec![Text, Text, Fixed(10), commits(12 + since(2, 4))]),
+        ApiKey::TxnOffsetCommit if version <= LAST_TXN_COMMIT => {
+            (3, vec![Text, Text, Fixed(14), Text, Text, commits(16)])
+        }
         _ => return false,
     };
     Rest { bytes: body, is_flexible: version >= flexible_from }.structure(&fields).is_some()
@@ -131,11 +145,14 @@ mod tests {
     use bytes::BytesMut;
     use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
     use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+    use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
     use kafka_protocol::messages::offset_for_leader_epoch_request::{
         OffsetForLeaderPartition, OffsetForLeaderTopic,
     };
+    use kafka_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
     use kafka_protocol::messages::{
-        FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest, TopicName,
+        FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetForLeaderEpochRequest, TopicName,
+        TxnOffsetCommitRequest,
     };
     use kafka_protocol::protocol::{Encodable, StrBytes};
 
@@ -152,6 +169,8 @@ mod tests {
         let flexible_from = match key {
             ApiKey::Fetch => 12,
             ApiKey::ListOffsets => 6,
+            ApiKey::OffsetCommit => 8,
+            ApiKey::TxnOffsetCommit => 3,
             _ => 4,
         };
         let lengths = if version >= flexible_from { 2 } else { 6 };
@@ -184,6 +203,22 @@ mod tests {
                 .with_name(name())
                 .with_partitions(vec![ListOffsetsPartition::default()]);
             check(ApiKey::ListOffsets, version, &ListOffsetsRequest::default().with_topics(vec![topic]));
+        }
+        for version in 2..=LAST_COMMIT {
+            let topic = OffsetCommitRequestTopic::default()
+                .with_name(name())
+                .with_partitions(vec![Default::default(); 2]);
+            check(ApiKey::OffsetCommit, version, &OffsetCommitRequest::default().with_topics(vec![topic]));
+        }
+        for version in 0..=LAST_TXN_COMMIT {
+            let topic = TxnOffsetCommitRequestTopic::default()
+                .with_name(name())
+                .with_partitions(vec![Default::default(); 2]);
+            check(
+                ApiKey::TxnOffsetCommit,
+                version,
+                &TxnOffsetCommitRequest::default().with_topics(vec![topic]),
+            );
         }
         for version in 2..=4 {
             let topic = OffsetForLeaderTopic::default()

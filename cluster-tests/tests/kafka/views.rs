@@ -31,24 +31,29 @@ pub(crate) fn prepare() -> String {
     let views = views.map(|(topic, source, text)| {
         format!("[[kafka.view]]\ntopic = {topic:?}\nsource = {source:?}\nwhere = \"{text}\"\n")
     });
-    format!("schema_registry = \"http://{REGISTRY}\"\n{}", views.concat())
+    format!("zero_lag_at_brokers = true\nschema_registry = \"http://{REGISTRY}\"\n{}", views.concat())
 }
 
 pub(crate) fn a_group_behind_the_last_match_has_no_lag() {
     assert_eq!(read(NODE, "rare.hits"), ["hit"]);
-    let (mut node, group) = (Wire::to(NODE), GroupId("group".into()));
-    for (committed, shown) in [(0, 0), (1, 3)] {
-        let partition = OffsetCommitRequestPartition::default().with_committed_offset(committed);
+    let group = GroupId("group".into());
+    // A commit at the broker is plain, like those of nodes without `zero_lag_at_brokers`.
+    for (server, committed, shown, at_broker) in [(NODE, 0, 0, 0), (NODE, 1, 3, 0), (BROKER, 1, 3, 1)] {
+        let partition = OffsetCommitRequestPartition::default()
+            .with_committed_offset(committed)
+            .with_committed_metadata(Some("own".into()));
         let topic =
             OffsetCommitRequestTopic::default().with_name(name("rare.hits")).with_partitions(vec![partition]);
         let commit = OffsetCommitRequest::default().with_group_id(group.clone()).with_topics(vec![topic]);
         wait::until_true("the commit", PATIENCE, || {
-            node.ask(7, &commit).topics[0].partitions[0].error_code == 0
+            Wire::to(server).ask(7, &commit).topics[0].partitions[0].error_code == 0
         })
         .unwrap();
-        let found =
-            node.ask(7, &OffsetFetchRequest::default().with_group_id(group.clone()).with_topics(None));
-        assert_eq!(found.topics[0].partitions[0].committed_offset, shown);
+        let request = OffsetFetchRequest::default().with_group_id(group.clone()).with_topics(None);
+        let [node, broker] = [NODE, BROKER]
+            .map(|server| Wire::to(server).ask(7, &request).topics.remove(0).partitions.remove(0));
+        assert_eq!((node.committed_offset, node.metadata.as_deref()), (shown, Some("own")));
+        assert_eq!(broker.committed_offset, at_broker);
     }
 }
 

@@ -1,15 +1,29 @@
 //! Requests of any bytes: what passes the check can be decoded without a panic or much memory.
 #![no_main]
 
-use kafka_protocol::messages::{ApiKey, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest};
+use kafka_protocol::messages::{
+    ApiKey, FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetForLeaderEpochRequest,
+    TxnOffsetCommitRequest,
+};
 use kafka_protocol::protocol::Decodable as _;
 use libfuzzer_sys::fuzz_target;
 use stream::request::is_whole;
 
 fuzz_target!(|data: &[u8]| {
     drop(["PLAIN", "SCRAM-SHA-256"].map(|mechanism| stream::hosts::user(mechanism, data)));
+    let metadata = String::from_utf8_lossy(data);
+    if let Some(packed) = stream::committed::pack(7, &metadata) {
+        assert_eq!(stream::committed::unpack(&packed), Some((7, &*metadata)));
+    }
     let [kind, version, body @ ..] = data else { return };
-    let key = [ApiKey::Fetch, ApiKey::ListOffsets, ApiKey::OffsetForLeaderEpoch][usize::from(kind % 3)];
+    let keys = [
+        ApiKey::Fetch,
+        ApiKey::ListOffsets,
+        ApiKey::OffsetForLeaderEpoch,
+        ApiKey::OffsetCommit,
+        ApiKey::TxnOffsetCommit,
+    ];
+    let key = keys[usize::from(*kind) % keys.len()];
     let versions = key.valid_versions();
     let version = versions.min + i16::from(*version) % (versions.max - versions.min + 1);
     if is_whole(key, version, body) {
@@ -17,6 +31,8 @@ fuzz_target!(|data: &[u8]| {
         match key {
             ApiKey::Fetch => drop(FetchRequest::decode(body, version)),
             ApiKey::ListOffsets => drop(ListOffsetsRequest::decode(body, version)),
+            ApiKey::OffsetCommit => drop(OffsetCommitRequest::decode(body, version)),
+            ApiKey::TxnOffsetCommit => drop(TxnOffsetCommitRequest::decode(body, version)),
             _ => drop(OffsetForLeaderEpochRequest::decode(body, version)),
         }
     }

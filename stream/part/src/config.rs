@@ -42,6 +42,8 @@ pub struct Config {
     pub max_connections_per_client: usize,
     /// The registry with the schemas of values.
     pub schema_registry: Option<Url>,
+    /// Whether offsets of views are committed so that brokers see no lag.
+    pub zero_lag_at_brokers: bool,
     /// Networks that may connect.
     pub clients: Vec<IpNet>,
     /// Bytes of memory for record batches.
@@ -144,6 +146,7 @@ impl Config {
         let max_connections_per_client =
             limit("max_connections_per_client").unwrap_or(max_connections.div_ceil(2));
         let (schema_registry, views) = (schema_registry(&mut table), views(&mut table));
+        let zero_lag_at_brokers = table.boolean("zero_lag_at_brokers").is_some_and(|zero| zero.value);
         let span = place.unwrap_or_else(|| table.span.clone());
         table.finish();
         document.listens("[kafka]", address, &span);
@@ -156,6 +159,7 @@ impl Config {
             max_connections,
             max_connections_per_client,
             schema_registry,
+            zero_lag_at_brokers,
             clients,
             memory,
             tls,

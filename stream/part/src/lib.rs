@@ -13,7 +13,7 @@
 //! | `address`, `ports` | the node's address, and a port for each broker |
 //! | `connection`, `access`, `codes` | messages, connections with TLS and logins, error codes |
 //! | `relay` | passes messages between a client and a broker |
-//! | `produce`, `rewrite`, `versions`, `commits` | requests of producers, and replies that the node changes |
+//! | `produce`, `rewrite`, `versions`, `commits` | requests and replies that the node changes |
 //! | `rights` | access rules for hosts |
 //! | `reads` | answers consumers |
 //! | `fetches` | what is read of partitions, and how long it is kept |
@@ -163,7 +163,13 @@ impl KafkaPart {
         reads.views.configure(views);
         let listen = Some(config.listen).filter(|listen| !listen.ip().is_unspecified());
         let peers = Peers::new(config.advertised.clone().or(listen.map(Into::into)), config.peers.clone());
-        let relay = Arc::new(Relay { cluster, reads, rules: Rules::default(), peers });
+        let relay = Arc::new(Relay {
+            cluster,
+            reads,
+            rules: Rules::default(),
+            peers,
+            packs_commits: config.zero_lag_at_brokers,
+        });
         let limits = Connections {
             all: config.max_connections,
             per_client: config.max_connections_per_client,

@@ -30,7 +30,6 @@ use tokio::time::{Instant, timeout};
 
 use self::login::{ANONYMOUS, Login};
 use self::reading::{Key, Right};
-use crate::BoxError;
 use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::codes::{LEADER_NOT_AVAILABLE, TOPIC_REFUSED, UNSUPPORTED_VERSION};
@@ -41,6 +40,7 @@ use crate::reads::Reads;
 use crate::rewrite::{Request, answer};
 use crate::rights::Rules;
 use crate::versions::SHARE_GROUPS;
+use crate::{BoxError, commits};
 
 /// Requests of a connection that wait for their replies, at most. Then the client has to wait.
 const MAX_WAITING: usize = 64;
@@ -64,6 +64,8 @@ pub(crate) struct Relay {
     pub(crate) reads: Arc<Reads>,
     pub(crate) rules: Rules,
     pub(crate) peers: Peers,
+    /// Whether commits go through [`commits::pack`].
+    pub(crate) packs_commits: bool,
 }
 
 /// The three parties of a connection.
@@ -249,6 +251,13 @@ impl Requests {
                     self.begin(len, &head).await?;
                     self.broker.write_all(&body).await?;
                 }
+                Some(key)
+                    if self.relay.packs_commits
+                        && commits::REQUESTS.contains(&key)
+                        && rest <= MAX_REQUEST =>
+                {
+                    self.commit(key, version, &head, rest).await?;
+                }
                 Some(ApiKey::Produce) => {
                     self.begin(len, &head).await?;
                     produced = self.produce(rest, version).await?;
@@ -281,6 +290,15 @@ impl Requests {
             None => rules.refuse(client, Operation::Write, topic).then(|| Refusal::of_host(topic)),
         };
         Ok(produce(&mut self.client, &mut self.broker, len, version, refuse).await?)
+    }
+
+    /// Passes a commit of offsets, of which `head` is read and `rest` bytes follow.
+    async fn commit(&mut self, key: ApiKey, version: i16, head: &[u8], rest: usize) -> io::Result<()> {
+        let request = Bytes::from([head, &read(&mut self.client, rest, MAX_REQUEST).await?].concat());
+        match commits::pack(key, version, request.clone(), &self.relay.reads.views) {
+            Some(packed) => self.broker.write_all(&packed).await,
+            None => self.begin(request.len(), &request).await,
+        }
     }
 
     /// Begins to send a request to the broker.

@@ -75,7 +75,7 @@ impl Request {
             }
             ApiKey::OffsetFetch => {
                 let mut committed = OffsetFetchResponse::decode(&mut reply, version)?;
-                commits::raise(&mut committed, &relay.reads);
+                commits::show(&mut committed, &relay.reads);
                 answer(key, version, id, &committed)
             }
             ApiKey::FindCoordinator => {

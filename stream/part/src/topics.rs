@@ -43,6 +43,7 @@ pub(crate) async fn inspect(cluster: &Cluster, candidates: &[Arc<View>], views: 
             views.note_occupied(name, is_occupied);
         }
     }
+    views.note_ends(ends);
 }
 
 /// Makes the topic of a view, with as many partitions as its source.

@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use stream::request::LAST_FETCH;
+use stream::request::{LAST_COMMIT, LAST_FETCH, LAST_TXN_COMMIT};
 
 use crate::produce;
 
@@ -15,6 +15,8 @@ pub(crate) fn narrow(offer: &mut ApiVersion) -> bool {
         Ok(key @ ApiKey::Fetch) => (key.valid_versions().min, LAST_FETCH),
         // Older releases of librdkafka compress only if version 0 is offered.
         Ok(ApiKey::Produce) => (0, produce::VERSION),
+        Ok(ApiKey::OffsetCommit) => (0, LAST_COMMIT),
+        Ok(ApiKey::TxnOffsetCommit) => (0, LAST_TXN_COMMIT),
         Ok(
             key @ (ApiKey::ListOffsets
             | ApiKey::OffsetForLeaderEpoch

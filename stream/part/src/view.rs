@@ -13,6 +13,7 @@ use stream_operator::Operator;
 
 use crate::BoxError;
 use crate::cluster::lock;
+use crate::offsets::Partition;
 
 /// Begins the text of a view that has a module.
 pub(crate) const MODULE: &str = "wasm:";
@@ -88,6 +89,8 @@ struct Table {
     configured: Vec<Arc<View>>,
     /// Topics that have records.
     occupied: HashSet<String>,
+    /// The ends of the views' own topics. They are 0, unless a topic once had records.
+    ends: HashMap<Partition, i64>,
     served: Arc<ByTopic>,
 }
 
@@ -118,6 +121,18 @@ impl Views {
         } else if !is_occupied && table.occupied.remove(topic) {
             table.choose();
         }
+    }
+
+    /// Notes where the topics with the names of views end.
+    pub(crate) fn note_ends(&self, ends: HashMap<Partition, i64>) {
+        lock(&self.0).ends.extend(ends);
+    }
+
+    /// Returns the end of a partition of a view, as brokers see it. `None` if the topic is no view.
+    pub(crate) fn end_at_brokers(&self, topic: &str, partition: i32) -> Option<i64> {
+        let table = lock(&self.0);
+        let end = || table.ends.get(&(topic.to_owned(), partition)).copied().unwrap_or(0);
+        table.served.contains_key(topic).then(end)
     }
 
     /// Returns why a view cannot be read at all.
