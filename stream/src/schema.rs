@@ -71,7 +71,10 @@ impl Schema {
 mod tests {
     use std::sync::LazyLock;
 
+    use base64::prelude::*;
     use proptest::prelude::*;
+    use prost_reflect::prost::Message as _;
+    use prost_reflect::prost_types::FileDescriptorProto;
 
     use super::*;
     use crate::batch::Filter as _;
@@ -167,7 +170,40 @@ mod tests {
         assert!(outcome(text, Some(&schemas), 1, b"\0\x0a\x02\x10\x09\x10\x05").0);
     }
 
+    fn descriptor() -> FileDescriptorProto {
+        let text = "syntax = 'proto3'; message Shop { map<int32, int32> stock = 1; message Click { int32 status = 1; } }";
+        protox::file::File::from_source("shop.proto", text).unwrap().file_descriptor_proto().clone()
+    }
+
+    fn compile_descriptor(bytes: &[u8]) -> Result<Schema, NoSchema> {
+        Schema::compile("PROTOBUF", &BASE64_STANDARD.encode(bytes), &[])
+    }
+
+    #[test]
+    fn protobuf_may_be_a_descriptor() {
+        let schemas =
+            [(1, Some(Arc::new(compile_descriptor(&descriptor().encode_to_vec()).unwrap())))].into();
+        assert!(outcome("value.status == 5", Some(&schemas), 1, b"\x04\0\x02\x08\x05").0);
+        let (mut editions, mut keyless) = (descriptor(), descriptor());
+        editions.syntax = Some("editions".to_owned());
+        keyless.message_type[0].nested_type[0].field.remove(0);
+        for (file, reason) in [(editions, "use proto2 or proto3"), (keyless, "no valid entry of a map")] {
+            assert!(
+                compile_descriptor(&file.encode_to_vec()).is_err_and(|error| error.0.contains(reason)),
+                "{reason}"
+            );
+        }
+    }
+
     proptest! {
+        #[test]
+        fn a_damaged_descriptor_causes_no_panic(place: prop::sample::Index, byte in prop_oneof![0..20_u8, any::<u8>()]) {
+            let mut bytes = FileDescriptorProto { source_code_info: None, ..descriptor() }.encode_to_vec();
+            *place.get_mut(&mut bytes) = byte;
+            let value = compile_descriptor(&bytes).ok().and_then(|schema| schema.decode(b"\0\x0a\x02\x08\x01"));
+            prop_assert!(matches!(value, None | Some(Value::Map(_))));
+        }
+
         #[test]
         fn any_bytes_are_decoded_without_a_panic(data in prop::collection::vec(prop_oneof![0..5_u8, any::<u8>()], 0..24)) {
             for id in [1, 2] {

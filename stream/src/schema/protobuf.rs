@@ -4,8 +4,12 @@ mod built_in;
 
 use std::collections::HashMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use cel::Value;
 use cel::objects::Key;
+use prost_reflect::prost::Message as _;
+use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{
     DynamicMessage, FileDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage as _, Value as Field,
 };
@@ -22,7 +26,11 @@ const MAIN: &str = "(schema)";
 const MAX_DEFAULTS: usize = 1 << 20;
 
 /// Reads the messages of one file.
-pub(super) struct Reader(FileDescriptor);
+pub(super) struct Reader {
+    file: FileDescriptor,
+    /// Whether the indexes of messages count those that the compiler adds for maps. A descriptor has them, and a text does not.
+    counts_maps: bool,
+}
 
 /// The files that a schema can import: its references, those in [`built_in`], and Google's well-known types. None is read from disk.
 struct Files(Vec<Reference>);
@@ -30,7 +38,7 @@ struct Files(Vec<Reference>);
 impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         if let Some(file) = self.0.iter().find(|file| file.name == name) {
-            return File::from_source(name, &file.text);
+            return parse(name, &file.text);
         }
         match built_in::source(name) {
             Some(text) => File::from_source(name, &text),
@@ -39,12 +47,41 @@ impl FileResolver for Files {
     }
 }
 
+/// Reads a file from its text, or from its descriptor.
+fn parse(name: &str, text: &str) -> Result<File, protox::Error> {
+    let Some(file) = descriptor(text) else { return File::from_source(name, text) };
+    // The crate `prost-reflect` panics on another syntax.
+    if !matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
+        return Err(protox::Error::new(format!("its syntax is `{}`; use proto2 or proto3", file.syntax())));
+    }
+    Ok(File::from_file_descriptor_proto(FileDescriptorProto { name: Some(name.to_owned()), ..file }))
+}
+
+/// Decodes a descriptor in base64. Confluent's serializer for Python registers this form, and Apicurio Registry returns it unchanged.
+fn descriptor(text: &str) -> Option<FileDescriptorProto> {
+    FileDescriptorProto::decode(&*STANDARD.decode(text).ok()?).ok()
+}
+
+/// Returns whether an entry of a map has a key and a value. The crate `prost-reflect` relies on it, but does not check it.
+fn is_pair(entry: &MessageDescriptor) -> bool {
+    let [key, value] =
+        [1, 2].map(|number| entry.get_field(number).filter(|field| !field.is_list() && !field.is_map()));
+    let is_key =
+        |kind| !matches!(kind, Kind::Double | Kind::Float | Kind::Bytes | Kind::Message(_) | Kind::Enum(_));
+    key.is_some_and(|key| is_key(key.kind())) && value.is_some()
+}
+
 impl Reader {
     pub(super) fn new(text: &str, references: &[Reference]) -> Result<Self, String> {
         let main = Reference { name: MAIN.to_owned(), text: text.to_owned() };
         let mut compiler = Compiler::with_file_resolver(Files([&[main], references].concat()));
         compiler.open_file(MAIN).map_err(|error| error.to_string())?;
-        Ok(Self(compiler.descriptor_pool().get_file_by_name(MAIN).ok_or("the schema is empty")?))
+        let pool = compiler.descriptor_pool();
+        if let Some(entry) = pool.all_messages().find(|entry| entry.is_map_entry() && !is_pair(entry)) {
+            return Err(format!("`{}` is no valid entry of a map", entry.full_name()));
+        }
+        let file = pool.get_file_by_name(MAIN).ok_or("the schema is empty")?;
+        Ok(Self { file, counts_maps: descriptor(text).is_some() })
     }
 
     pub(super) fn decode(&self, mut data: &[u8]) -> Option<Value> {
@@ -58,10 +95,12 @@ impl Reader {
     fn message_type(&self, data: &mut &[u8]) -> Option<MessageDescriptor> {
         let mut number = || usize::try_from(varint(data)?).ok();
         let depth = number()?;
-        let mut found = self.0.messages().nth(if depth == 0 { 0 } else { number()? })?;
+        let mut found = self.file.messages().nth(if depth == 0 { 0 } else { number()? })?;
         for _ in 1..depth {
-            // Indexes count the messages in the text, without those that the compiler adds for maps.
-            let inner = found.child_messages().filter(|inner| !inner.is_map_entry()).nth(number()?)?;
+            let inner = found
+                .child_messages()
+                .filter(|inner| self.counts_maps || !inner.is_map_entry())
+                .nth(number()?)?;
             found = inner;
         }
         Some(found)
