@@ -9,7 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use cel::Value;
 use cel::objects::Key;
 use prost_reflect::prost::Message as _;
-use prost_reflect::prost_types::FileDescriptorProto;
+use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
+use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
 use prost_reflect::{
     DynamicMessage, FileDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage as _, Value as Field,
 };
@@ -38,7 +39,8 @@ struct Files(Vec<Reference>);
 impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         if let Some(file) = self.0.iter().find(|file| file.name == name) {
-            return parse(name, &file.text);
+            let file = parse(name, &file.text)?;
+            return check_maps(&file.file_descriptor_proto().message_type).map(|()| file);
         }
         match built_in::source(name) {
             Some(text) => File::from_source(name, &text),
@@ -62,13 +64,27 @@ fn descriptor(text: &str) -> Option<FileDescriptorProto> {
     FileDescriptorProto::decode(&*STANDARD.decode(text).ok()?).ok()
 }
 
-/// Returns whether an entry of a map has a key and a value. The crate `prost-reflect` relies on it, but does not check it.
-fn is_pair(entry: &MessageDescriptor) -> bool {
-    let [key, value] =
-        [1, 2].map(|number| entry.get_field(number).filter(|field| !field.is_list() && !field.is_map()));
-    let is_key =
-        |kind| !matches!(kind, Kind::Double | Kind::Float | Kind::Bytes | Kind::Message(_) | Kind::Enum(_));
-    key.is_some_and(|key| is_key(key.kind())) && value.is_some()
+/// Checks that each entry of a map has a key and a value. The crate `prost-reflect` panics otherwise, even while it compiles options.
+fn check_maps(messages: &[DescriptorProto]) -> Result<(), protox::Error> {
+    for message in messages {
+        let is_entry = message.options.as_ref().is_some_and(|options| {
+            let mut names = options.uninterpreted_option.iter().flat_map(|option| &option.name);
+            options.map_entry() || names.any(|name| name.name_part == "map_entry")
+        });
+        if is_entry && !is_pair(message) {
+            return Err(protox::Error::new(format!("`{}` is no valid entry of a map", message.name())));
+        }
+        check_maps(&message.nested_type)?;
+    }
+    Ok(())
+}
+
+fn is_pair(entry: &DescriptorProto) -> bool {
+    let [key, value] = [1, 2].map(|number| {
+        entry.field.iter().find(|field| field.number() == number && field.label() != Label::Repeated)
+    });
+    let no_keys = [Type::Double, Type::Float, Type::Bytes, Type::Message, Type::Group, Type::Enum];
+    key.is_some_and(|key| key.type_name().is_empty() && !no_keys.contains(&key.r#type())) && value.is_some()
 }
 
 impl Reader {
@@ -76,11 +92,7 @@ impl Reader {
         let main = Reference { name: MAIN.to_owned(), text: text.to_owned() };
         let mut compiler = Compiler::with_file_resolver(Files([&[main], references].concat()));
         compiler.open_file(MAIN).map_err(|error| error.to_string())?;
-        let pool = compiler.descriptor_pool();
-        if let Some(entry) = pool.all_messages().find(|entry| entry.is_map_entry() && !is_pair(entry)) {
-            return Err(format!("`{}` is no valid entry of a map", entry.full_name()));
-        }
-        let file = pool.get_file_by_name(MAIN).ok_or("the schema is empty")?;
+        let file = compiler.descriptor_pool().get_file_by_name(MAIN).ok_or("the schema is empty")?;
         Ok(Self { file, counts_maps: descriptor(text).is_some() })
     }
 
