@@ -187,7 +187,7 @@ impl Store {
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         if keep == Keep::Disk && self.0.disk.is_some() {
-            // The digest is computed here, because the disk has only one writer.
+            // Hashing here keeps that work off the disk's single writer.
             chunk.digest();
         }
         let fits = chunk.bytes.len() <= MAX_CHUNK;

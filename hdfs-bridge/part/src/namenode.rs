@@ -43,7 +43,7 @@ pub(crate) struct NameNodeClient {
 pub(crate) struct Reply {
     /// The encoded result.
     pub(crate) result: Bytes,
-    /// The reply's room. It also stands for the values that are decoded from the result.
+    /// The reply's share of the memory limit. Hold it as long as values that were decoded from `result`.
     pub(crate) room: OwnedSemaphorePermit,
 }
 

@@ -67,7 +67,10 @@ impl Queue {
         let offset = |index: u64| self.block.length().min(index * CHUNK_LEN);
         let end = offset(first + run.len() as u64);
         let (mut transfer, mut chunk) = (None, Ok(Bytes::new()));
-        for (index, waiters) in (first..).zip(run) {
+        let mut run = run.into_iter();
+        for index in first.. {
+            let is_wanted = !run.as_slice().iter().flatten().all(oneshot::Sender::is_closed);
+            let Some(waiters) = run.next().filter(|_| is_wanted) else { return };
             if chunk.is_ok() {
                 chunk = self.block.read_chunk(offset(index)..offset(index + 1), end, &mut transfer).await;
             }
