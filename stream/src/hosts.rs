@@ -66,9 +66,9 @@ impl HostRules {
 }
 
 impl Client {
-    /// Returns whether a rule may name this client. As in Kafka's authorizer, one for another type of principal, such as `Group:`, does not.
+    /// Returns whether a rule may name this client. The members of a `Group:` are unknown, so only its denying rules count.
     fn may_be(&self, rule: &AclDescription) -> bool {
-        let Some(named) = rule.principal.strip_prefix("User:") else { return false };
+        let Some(named) = rule.principal.strip_prefix("User:") else { return rule.permission_type != ALLOW };
         named == ANY || self.user.as_ref().is_none_or(|user| user == named)
     }
 
@@ -133,11 +133,9 @@ mod tests {
     }
 
     #[test]
-    fn rules_for_other_types_of_principals_name_no_user() {
-        assert_eq!(
-            refused("pay", &[(DENY, "Group:ann", "10.0.0.5"), (ALLOW, "Group:*", "10.0.0.6")]),
-            [false; 3]
-        );
+    fn rules_for_groups_deny_to_all_and_allow_to_none() {
+        assert_eq!(refused("pay", &[(DENY, "Group:ann", "10.0.0.5")]), [true; 3]);
+        assert_eq!(refused("pay", &[(ALLOW, "Group:*", "10.0.0.6")]), [false; 3]);
         assert_eq!(
             refused("pay", &[(ALLOW, ANY_USER, "10.0.0.254"), (ALLOW, "Group:staff", ANY)]),
             [true; 3]
