@@ -293,7 +293,7 @@ impl<'a> Batch<'a> {
     fn matching(self, filter: &impl Filter) -> Option<Chosen> {
         let all = self.content()?;
         let mut may_stay = filter.candidates(&all);
-        // Matches in a row are copied together, when the next row begins.
+        // Consecutive matches are copied in one piece.
         let (mut count, mut kept, mut row) = (0, Vec::new(), 0..0);
         for place in places(&all) {
             let (range, record) = place?;

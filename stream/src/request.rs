@@ -7,7 +7,7 @@ use kafka_protocol::messages::ApiKey;
 
 /// The last version of `Fetch` that is checked. Versions 17 and 18 only add fields for brokers that replicate.
 pub const LAST_FETCH: i16 = 16;
-/// The last version of `OffsetCommit` that is checked. The next one has ids in place of the names of topics.
+/// The last version of `OffsetCommit` and `OffsetFetch` that the node reads. The next one has ids in place of the names of topics.
 pub const LAST_COMMIT: i16 = 9;
 /// The last version of `TxnOffsetCommit` that is checked.
 pub const LAST_TXN_COMMIT: i16 = 5;

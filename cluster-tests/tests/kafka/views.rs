@@ -8,6 +8,7 @@ use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, D
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{DeleteRecordsRequest, GroupId, OffsetCommitRequest, OffsetFetchRequest};
 use serde_json::json;
 
@@ -54,6 +55,9 @@ pub(crate) fn a_group_behind_the_last_match_has_no_lag() {
             .map(|server| Wire::to(server).ask(7, &request).topics.remove(0).partitions.remove(0));
         assert_eq!((node.committed_offset, node.metadata.as_deref()), (shown, Some("own")));
         assert_eq!(broker.committed_offset, at_broker);
+        let groups = vec![OffsetFetchRequestGroup::default().with_group_id(group.clone()).with_topics(None)];
+        let newer = Wire::to(NODE).ask(8, &OffsetFetchRequest::default().with_groups(groups));
+        assert_eq!(newer.groups[0].topics[0].partitions[0].committed_offset, shown);
     }
 }
 

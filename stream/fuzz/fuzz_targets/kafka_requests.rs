@@ -12,8 +12,8 @@ use stream::request::is_whole;
 fuzz_target!(|data: &[u8]| {
     drop(["PLAIN", "SCRAM-SHA-256"].map(|mechanism| stream::hosts::user(mechanism, data)));
     let metadata = String::from_utf8_lossy(data);
-    if let Some(packed) = stream::committed::pack(7, &metadata) {
-        assert_eq!(stream::committed::unpack(&packed), Some((7, &*metadata)));
+    if let Some(packed) = stream::committed::pack(7, 0, &metadata) {
+        assert_eq!(stream::committed::unpack(0, &packed), Some((7, &*metadata)));
     }
     let [kind, version, body @ ..] = data else { return };
     let keys = [

@@ -25,7 +25,7 @@ pub(crate) fn pack(key: ApiKey, version: i16, mut request: Bytes, views: &Views)
     }
     let pack = |topic: &str, partition: i32, offset: &mut i64, metadata: &mut Option<StrBytes>| {
         if let Some(end) = views.end_at_brokers(topic, partition)
-            && let Some(packed) = committed::pack(*offset, metadata.as_deref().unwrap_or_default())
+            && let Some(packed) = committed::pack(*offset, end, metadata.as_deref().unwrap_or_default())
         {
             (*offset, *metadata) = (end, Some(packed.into()));
         }
@@ -60,7 +60,7 @@ pub(crate) fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
                 partition: i32,
                 (offset, epoch, metadata): (&mut i64, &mut i32, &mut Option<StrBytes>)| {
         let Some(view) = views.get(topic) else { return };
-        if let Some((real, own)) = metadata.as_deref().and_then(committed::unpack) {
+        if let Some((real, own)) = metadata.as_deref().and_then(|text| committed::unpack(*offset, text)) {
             (*offset, *metadata) = (real, Some(own.to_owned().into()));
         }
         if let Some(higher) = fetches.skip(view, partition, *offset) {
@@ -74,13 +74,11 @@ pub(crate) fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
             show(&topic.name, one.partition_index, commit);
         }
     }
-    // Answers have several groups from version 8 on, and ids in place of names from version 10 on.
+    // Answers have several groups from version 8 on.
     for topic in response.groups.iter_mut().flat_map(|group| &mut group.topics) {
-        let name =
-            fetches.cluster.topic_name(topic.topic_id.as_u128()).unwrap_or_else(|| topic.name.to_string());
         for one in &mut topic.partitions {
             let commit = (&mut one.committed_offset, &mut one.committed_leader_epoch, &mut one.metadata);
-            show(&name, one.partition_index, commit);
+            show(&topic.name, one.partition_index, commit);
         }
     }
 }

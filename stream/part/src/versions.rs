@@ -16,11 +16,11 @@ pub(crate) fn narrow(offer: &mut ApiVersion) -> bool {
         // Older releases of librdkafka compress only if version 0 is offered.
         Ok(ApiKey::Produce) => (0, produce::VERSION),
         Ok(ApiKey::OffsetCommit) => (0, LAST_COMMIT),
+        Ok(key @ ApiKey::OffsetFetch) => (key.valid_versions().min, LAST_COMMIT),
         Ok(ApiKey::TxnOffsetCommit) => (0, LAST_TXN_COMMIT),
         Ok(
             key @ (ApiKey::ListOffsets
             | ApiKey::OffsetForLeaderEpoch
-            | ApiKey::OffsetFetch
             | ApiKey::ApiVersions
             | ApiKey::Metadata
             | ApiKey::FindCoordinator
@@ -47,6 +47,7 @@ mod tests {
             narrow(&mut offer).then_some((offer.min_version, offer.max_version))
         };
         assert_eq!(offered(ApiKey::Fetch, 0, 99), Some((4, 16)));
+        assert_eq!(offered(ApiKey::OffsetFetch, 1, 10), Some((1, 9)));
         assert_eq!(offered(ApiKey::ListOffsets, 0, 7), Some((1, 7)));
         assert_eq!(offered(ApiKey::JoinGroup, 0, 99), Some((0, 99)));
         assert_eq!([offered(ApiKey::Fetch, 98, 99), offered(ApiKey::ShareFetch, 0, 1)], [None; 2]);
