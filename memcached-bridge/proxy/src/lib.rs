@@ -12,7 +12,8 @@
 //! | `servers::Servers` | connections to servers, their health, and writes in flight |
 //! | `clients::Clients` | clients, and their replies in order |
 //!
-//! The proxy carries values between them: `request` toward servers, and `reply` back. This is the way of a get that misses the cache:
+//! The proxy carries values between them: `request` toward servers, and `reply` back. For rarer work it lends them to `Router`,
+//! `Broadcast` or `Apart`, which cannot call the proxy. This is the way of a get that misses the cache:
 //!
 //! ```text
 //!  Proxy::client_received          lib.rs
@@ -124,12 +125,12 @@ use node_part::limits::TokenBucket;
 use cache::Caches;
 use clients::client::{Client, Reading, Wait};
 use clients::{Clients, Cut, Departed};
-use request::announced::Announced;
+use reply::apart::Apart;
+use request::announced::Announcements;
 use request::retrieval::Lines;
 use route::{RoutePart, Router, Routes};
 use servers::Servers;
 use servers::backend::Phase;
-use servers::server::PoolPart;
 
 pub use clients::client::{ClientId, MAX_PARTS, Transmit};
 pub use counters::{Outcome, ProxyCounters, RequestCounts};
@@ -206,10 +207,7 @@ pub struct Proxy {
     servers: Servers,
     caches: Caches,
     routes: Routes,
-    /// Whether other nodes serve one of the pools, too.
-    shares_pools: bool,
-    /// Announced writes of the request that is being read.
-    announced_writes: Vec<Announced>,
+    announced: Announcements,
     /// The request that is being read, if it is for several keys.
     lines: Lines,
 }
@@ -226,8 +224,7 @@ impl Proxy {
             clients: Clients::new(servers.pools.iter().map(|pool| Arc::clone(&pool.view.requests)).collect()),
             caches: Caches::new(&servers.pools),
             routes: Routes::default(),
-            shares_pools: servers.pools.iter().any(PoolPart::is_shared),
-            announced_writes: Vec::new(),
+            announced: Announcements::new(&servers),
             lines: Lines::default(),
             servers,
         }
@@ -340,6 +337,13 @@ impl Proxy {
     /// What is to be done next.
     pub fn next_action(&mut self) -> Option<Action> {
         self.servers.next_action().or_else(|| self.clients.next_action())
+    }
+
+    /// Other nodes have given keys up, or may have: clients that waited for that go on.
+    pub fn leases_returned(&mut self, now: Nanos, sink: &mut dyn Transmit) {
+        self.set_time(now);
+        self.clients.try_announced();
+        self.settle(sink);
     }
 
     /// No more clients will come: those that are idle are closed, others when what they have begun is done.
@@ -468,6 +472,10 @@ impl Proxy {
 
     fn set_time(&mut self, now: Nanos) {
         (self.servers.now, self.clients.now) = (now, now);
+    }
+
+    fn apart(&mut self) -> Apart<'_> {
+        Apart { routes: &mut self.routes, servers: &mut self.servers, clients: &mut self.clients }
     }
 
     fn router<'a>(&'a mut self, sink: &'a mut dyn Transmit) -> Router<'a> {

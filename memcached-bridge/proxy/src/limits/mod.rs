@@ -17,9 +17,10 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::{Request, Verb};
 use node_part::limits::{Rate, TokenBucket};
 
-use crate::clients::client::ClientId;
+use crate::MAX_STALL;
+use crate::clients::client::Client;
 use crate::failure::Failure;
-use crate::{MAX_STALL, Proxy};
+use crate::servers::Servers;
 
 pub use progress::{ENOUGH_BYTES, FIRST_REQUEST, Progress};
 pub use ttl::{MAX_TTL_SECONDS, MaxTtl};
@@ -51,33 +52,31 @@ impl ClientLimits {
     }
 }
 
-impl Proxy {
+impl Client {
     /// Why the request that stands at the front of the client's input is not carried out, if it is beyond a limit. Asked
     /// again for the same request, it says the same and counts it once.
     pub(crate) fn beyond_limit(
         &mut self,
-        id: ClientId,
+        servers: &mut Servers,
         request: &Request<'_>,
         value_len: usize,
     ) -> Option<Failure> {
-        let client = &mut self.clients[id];
-        if std::mem::replace(&mut client.is_counted, true) {
+        if std::mem::replace(&mut self.is_counted, true) {
             return None;
         }
-        let (frontend, counters) =
-            (&client.frontend, &mut self.servers.pools[usize::from(client.pool)].counters);
+        let (frontend, counters) = (&self.frontend, &mut servers.pools[usize::from(self.pool)].counters);
         if frontend.limits.max_value.is_some_and(|most| value_len > most) {
             counters.refused_too_large += 1;
             return Some(Failure::TooLarge);
         }
-        if client.bucket.is_none() && frontend.bucket.is_none() {
+        if self.bucket.is_none() && frontend.bucket.is_none() {
             return None;
         }
         let tokens = tokens(request);
         let lets_pass = |bucket: Option<&TokenBucket>| {
-            tokens == 0 || bucket.is_none_or(|bucket| bucket.take(tokens, self.servers.now.0))
+            tokens == 0 || bucket.is_none_or(|bucket| bucket.take(tokens, servers.now.0))
         };
-        if !lets_pass(client.bucket.as_deref()) {
+        if !lets_pass(self.bucket.as_deref()) {
             counters.refused_client_rate += 1;
             return Some(Failure::ClientRate);
         }
@@ -89,9 +88,9 @@ impl Proxy {
     }
 
     /// The head of `request` with a shorter life for its item, if it asks for a longer one than the pool allows.
-    pub(crate) fn lower_ttl(&self, id: ClientId, request: &Request<'_>, head: &[u8]) -> Option<Vec<u8>> {
-        let limits = &self.clients[id].frontend.limits;
-        limits.max_ttl?.lower(request, head, limits.unix(self.servers.now))
+    pub(crate) fn lower_ttl(&self, now: Nanos, request: &Request<'_>, head: &[u8]) -> Option<Vec<u8>> {
+        let limits = &self.frontend.limits;
+        limits.max_ttl?.lower(request, head, limits.unix(now))
     }
 }
 

@@ -18,13 +18,15 @@
 
 use std::time::Duration;
 
-use crate::clients::Cut;
 use crate::clients::client::{ClientId, Flow};
 use crate::clients::gather::PartId;
+use crate::clients::{Clients, Cut};
 use crate::in_flight::{InFlight, MAX_REPEATS, Owner, Place};
+use crate::route::Routes;
+use crate::servers::Servers;
 use crate::servers::backend::{Backend, BackendId, Role, ServerId};
 use crate::servers::server::FEW_KEYS;
-use crate::{MAX_KEYS, MAX_UNSENT, Proxy};
+use crate::{MAX_KEYS, MAX_UNSENT};
 
 /// Connections of a thread to one server that may be set apart at a time.
 const MAX_APART: usize = 128;
@@ -33,7 +35,18 @@ const LONG_REPLY: usize = 128 << 10;
 /// How long a client may stand still when another one needs its connection.
 const MAX_STILL: Duration = Duration::from_secs(1);
 
-impl Proxy {
+/// Sets connections apart, and pauses them. It neither reads requests nor delivers replies.
+pub(crate) struct Apart<'a> {
+    pub(crate) routes: &'a mut Routes,
+    pub(crate) servers: &'a mut Servers,
+    pub(crate) clients: &'a mut Clients,
+}
+
+impl Apart<'_> {
+    fn asker(&self, owner: Owner) -> Option<(ClientId, Place)> {
+        super::asker(self.routes, self.clients, owner)
+    }
+
     /// Stops reading a connection if the client of its reply has as much as it may, and nobody else waits.
     pub(super) fn heed(&mut self, id: BackendId, front: &InFlight, len: usize, flow: Flow) {
         match flow {
@@ -112,7 +125,7 @@ impl Proxy {
         for entry in &backend.in_flight {
             match entry.owner {
                 Owner::Part(part) => self.clients.gathers.forget(part.gather, &mut self.clients.commons),
-                Owner::Attempt(attempt) => _ = self.routes.forget_attempt(&mut self.servers, attempt),
+                Owner::Attempt(attempt) => _ = self.routes.forget_attempt(self.servers, attempt),
                 _ => {}
             }
         }

@@ -7,12 +7,13 @@ use memcached_bridge::protocol::Protocol;
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::delimit::{Garbled, Kind, Piece, Shape, is_asked_for};
 
+use crate::clients::Clients;
 use crate::clients::client::{ClientId, Flow, Transmit};
 use crate::counters::Outcome;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Place, renamed};
 use crate::quiet::Quiet;
-use crate::route::Arrived;
+use crate::route::{Arrived, Routes};
 use crate::servers::backend::{Backend, BackendId};
 use crate::{Action, Proxy};
 
@@ -50,7 +51,7 @@ impl Proxy {
             return;
         }
         backend.progress = self.servers.now;
-        self.close_if_unused(id);
+        self.apart().close_if_unused(id);
         self.read_replies(id, &[], sink);
         if self.backend_wants(id) {
             self.clients.commons.actions.push_back(Action::ReadBackend(id));
@@ -185,7 +186,9 @@ impl Proxy {
             }
         }
         let flow = self.pass_on(id, &front, piece, bytes, sink);
-        self.heed(id, &front, piece.len, flow);
+        if flow != Flow::Go {
+            self.apart().heed(id, &front, piece.len, flow);
+        }
     }
 
     /// The first piece: the server has carried the request out.
@@ -223,17 +226,15 @@ impl Proxy {
         }
         Flow::Go
     }
+}
 
-    /// The client that a reply is for, and the reply's place in its queue.
-    pub(crate) fn asker(&self, owner: Owner) -> Option<(ClientId, Place)> {
-        match owner {
-            Owner::Client { client, place } => Some((client, place)),
-            Owner::Part(part) => {
-                self.clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place))
-            }
-            Owner::Attempt(attempt) => self.asker(self.routes.attempt_owner(attempt)?),
-            Owner::Fill | Owner::Probe | Owner::Nobody => None,
-        }
+/// The client that a reply is for, and the reply's place in its queue.
+pub(crate) fn asker(routes: &Routes, clients: &Clients, owner: Owner) -> Option<(ClientId, Place)> {
+    match owner {
+        Owner::Client { client, place } => Some((client, place)),
+        Owner::Part(part) => clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place)),
+        Owner::Attempt(attempt) => asker(routes, clients, routes.attempt_owner(attempt)?),
+        Owner::Fill | Owner::Probe | Owner::Nobody => None,
     }
 }
 

@@ -1,16 +1,18 @@
 //! Writes to pools that other nodes serve, too. These nodes drop the key from their caches before the write goes to its server.
 
-use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::NotYet;
 use memcached_bridge::protocol::Class;
 
-use crate::Proxy;
 use crate::asked::Asked;
-use crate::clients::client::{Transmit, Wait};
+use crate::clients::Clients;
+use crate::clients::client::Wait;
+use crate::route::Routes;
+use crate::servers::Servers;
+use crate::servers::server::PoolPart;
 
 /// A write that is about to go to a pool.
 #[derive(Debug)]
-pub(crate) struct Announced {
+struct Announced {
     pool: u16,
     /// Hash of the key. `None` for all keys.
     hash: Option<u64>,
@@ -18,24 +20,42 @@ pub(crate) struct Announced {
     follows: bool,
 }
 
-impl Proxy {
-    /// Announces what `asked` writes, until [`retract_writes`](Self::retract_writes). If other nodes have it in their caches, its client waits.
-    pub(super) fn announce_writes(&mut self, asked: &Asked<'_>) -> Result<(), NotYet> {
+/// The announced writes of the request that is being read.
+#[derive(Debug)]
+pub(crate) struct Announcements {
+    /// Whether other nodes serve one of the pools, too.
+    shares_pools: bool,
+    writes: Vec<Announced>,
+}
+
+impl Announcements {
+    pub(crate) fn new(servers: &Servers) -> Self {
+        Self { shares_pools: servers.pools.iter().any(PoolPart::is_shared), writes: Vec::new() }
+    }
+
+    /// Announces what `asked` writes, until [`retract`](Self::retract). If other nodes have it in their caches, its client waits.
+    pub(super) fn announce(
+        &mut self,
+        routes: &Routes,
+        servers: &mut Servers,
+        clients: &mut Clients,
+        asked: &Asked<'_>,
+    ) -> Result<(), NotYet> {
         if !self.shares_pools || !asked.writes() {
             return Ok(());
         }
-        let client = &self.clients[asked.client];
+        let client = &clients[asked.client];
         let pools = match client.route {
             None => std::slice::from_ref(&client.pool),
-            Some(route) => self.routes.table[usize::from(route)].shared.all(),
+            Some(route) => routes.table[usize::from(route)].shared.all(),
         };
         let followers = asked
             .request
             .key()
-            .map_or_else(Vec::new, |key| self.routes.followers(&self.servers, client, &asked.request, &key));
+            .map_or_else(Vec::new, |key| routes.followers(servers, client, &asked.request, &key));
         let mut announced = Vec::new();
-        for pool in pools.iter().copied().filter(|pool| self.servers.pools[usize::from(*pool)].is_shared()) {
-            let shared = &self.servers.pools[usize::from(pool)].shared;
+        for pool in pools.iter().copied().filter(|pool| servers.pools[usize::from(*pool)].is_shared()) {
+            let shared = &servers.pools[usize::from(pool)].shared;
             let follows = followers.contains(&pool);
             match asked.request.class() {
                 Class::WriteAll => announced.push(Announced { pool, hash: None, follows }),
@@ -49,9 +69,9 @@ impl Proxy {
         // All of them, so that all are recalled at once.
         let mut result = Ok(());
         for write in announced {
-            let coherence = self.servers.pools[usize::from(write.pool)].shared.coherence();
-            match coherence.announce(write.hash, self.servers.now) {
-                Ok(()) => self.announced_writes.push(write),
+            let coherence = servers.pools[usize::from(write.pool)].shared.coherence();
+            match coherence.announce(write.hash, servers.now) {
+                Ok(()) => self.writes.push(write),
                 Err(not_yet) => {
                     coherence.hurry();
                     result = Err(not_yet);
@@ -59,31 +79,24 @@ impl Proxy {
             }
         }
         if result.is_err() {
-            self.retract_writes(false);
-            self.clients[asked.client].wait = Wait::Leases;
-            self.clients.commons.announcing.push(asked.client);
-            let pool = usize::from(self.clients[asked.client].pool);
-            self.servers.pools[pool].counters.waits_for_nodes += 1;
+            self.retract(servers, false);
+            clients[asked.client].wait = Wait::Leases;
+            clients.commons.announcing.push(asked.client);
+            let pool = usize::from(clients[asked.client].pool);
+            servers.pools[pool].counters.waits_for_nodes += 1;
         }
         result
     }
 
-    /// The request that was [announced](Self::announce_writes) is on its way if it `left`, or else does not leave now.
-    pub(super) fn retract_writes(&mut self, left: bool) {
-        for Announced { pool, hash, follows } in self.announced_writes.drain(..) {
-            let coherence = self.servers.pools[usize::from(pool)].shared.coherence();
+    /// The request that was [announced](Self::announce) is on its way if it `left`, or else does not leave now.
+    pub(super) fn retract(&mut self, servers: &Servers, left: bool) {
+        for Announced { pool, hash, follows } in self.writes.drain(..) {
+            let coherence = servers.pools[usize::from(pool)].shared.coherence();
             match hash.filter(|_| follows && left) {
                 // So that no other node has the key in its cache when this pool is written.
-                Some(hash) => coherence.retract_later(hash, self.servers.now),
+                Some(hash) => coherence.retract_later(hash, servers.now),
                 None => coherence.retract(hash),
             }
         }
-    }
-
-    /// Other nodes have given keys up, or may have: clients that waited for that go on.
-    pub fn leases_returned(&mut self, now: Nanos, sink: &mut dyn Transmit) {
-        self.set_time(now);
-        self.clients.try_announced();
-        self.settle(sink);
     }
 }

@@ -9,14 +9,17 @@ use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST, NOOP};
 use memcached_bridge::protocol::delimit::Shape;
 
 use crate::asked::{Asked, Taken, push_head, shape};
+use crate::binary;
+use crate::clients::Clients;
 use crate::clients::client::{ClientId, Transmit};
 use crate::clients::gather::{Merge, PartId};
 use crate::counters::Outcome;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Tag, Writes};
 use crate::quiet::Quiet;
+use crate::route::Routes;
+use crate::servers::Servers;
 use crate::servers::backend::{BackendId, ServerId};
-use crate::{Proxy, binary};
 
 /// Delays of `flush_all` beyond this are Unix times (memcached's rule).
 const MAX_FLUSH_DELAY_S: u64 = 60 * 60 * 24 * 30;
@@ -26,7 +29,14 @@ const FLUSH_MARGIN: Duration = Duration::from_secs(2);
 /// The same for a flush at a Unix time: by so much the clocks of node and server may differ.
 const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 
-impl Proxy {
+/// Sends a request to all servers that its client may reach.
+pub(super) struct Broadcast<'a> {
+    pub(super) routes: &'a Routes,
+    pub(super) servers: &'a mut Servers,
+    pub(super) clients: &'a mut Clients,
+}
+
+impl Broadcast<'_> {
     pub(super) fn ask_all(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
         let pools = self.routes.pools_of(&self.clients[asked.client]);
         let caches = |pool: &u16| self.servers.pools[usize::from(*pool)].cache.is_some();

@@ -3,18 +3,19 @@
 use memcached_bridge::protocol::{COMPATIBLE_VERSION, Dialect, ProtocolError, Verb};
 
 use crate::asked::{Asked, Taken};
+use crate::binary;
+use crate::clients::Clients;
 use crate::clients::client::Transmit;
-use crate::{Proxy, binary};
 
-impl Proxy {
+impl Clients {
     /// Answers `version`, `quit`, `mn`, the binary no-op, and refuses SASL, where nobody has to authenticate.
     pub(super) fn answer(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let mut reply = self.clients.commons.spares.take();
+        let mut reply = self.commons.spares.take();
         push_answer(&mut reply, &asked);
-        self.clients.reply(asked.client, &reply, sink);
-        self.clients.commons.spares.put(reply);
+        self.reply(asked.client, &reply, sink);
+        self.commons.spares.put(reply);
         if asked.request.verb == Verb::Quit {
-            self.clients.end(asked.client);
+            self.end(asked.client);
         }
         Taken::Yes
     }

@@ -33,7 +33,7 @@ impl Proxy {
         let before = ascii::before_keys(beginning)?;
         let head = [before, b" k\r\n"].concat();
         let lowered = match Protocol::Text.parse_head(&head) {
-            Head::Complete { request, .. } => self.lower_ttl(id, &request, &head),
+            Head::Complete { request, .. } => self.clients[id].lower_ttl(self.servers.now, &request, &head),
             _ => None,
         };
         let (request, refusal) = match Protocol::Text.parse_head(lowered.as_deref().unwrap_or(&head)) {
@@ -105,18 +105,18 @@ impl Proxy {
     fn ask_for_part(&mut self, id: ClientId, keys: Keys<'_>, sink: &mut dyn Transmit) -> bool {
         let Some(long) = &self.clients[id].long_get else { return true };
         let request = Request { keys, exptime: long.exptime, ..Request::new(long.verb, Dialect::Ascii) };
-        if let Some(failure) = self.beyond_limit(id, &request, 0) {
+        if let Some(failure) = self.clients[id].beyond_limit(&mut self.servers, &request, 0) {
             if let Some(long) = &mut self.clients[id].long_get {
                 long.refuse(failure.line());
             }
             return true;
         }
         let asked = Asked { client: id, request, head: &[], block: &[] };
-        if self.announce_writes(&asked).is_err() {
+        if self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &asked).is_err() {
             return false;
         }
         let taken = self.retrieve(asked, sink) == Taken::Yes;
-        self.retract_writes(taken);
+        self.announced.retract(&self.servers, taken);
         taken
     }
 }

@@ -21,6 +21,7 @@ use crate::in_flight::Owner;
 use crate::limits::Progress;
 use crate::route::Lead;
 use crate::{Action, MAX_HELD_VALUE, Proxy, binary};
+use broadcast::Broadcast;
 use long_get::MAX_HELD_GAT;
 use spelling::respelled;
 use stats::dump_request;
@@ -121,7 +122,11 @@ impl Proxy {
         let value = block.map_or(0, |block| block.wire_len());
         let asked = Asked { client: id, request, head: &rest[..head], block: &rest[head..] };
         self.sample(&asked, value);
-        if let Some(failure) = self.beyond_limit(id, &request, block.map_or(0, |block| block.value_len)) {
+        if let Some(failure) = self.clients[id].beyond_limit(
+            &mut self.servers,
+            &request,
+            block.map_or(0, |block| block.value_len),
+        ) {
             return self.clients.refuse_value(&asked, value, failure, sink);
         }
         let respelled = respelled(&request, asked.head, block);
@@ -129,7 +134,7 @@ impl Proxy {
             Some((line, Head::Complete { request, .. })) => Asked { request, head: line, ..asked },
             _ => asked,
         };
-        let lowered = self.lower_ttl(id, &asked.request, asked.head);
+        let lowered = self.clients[id].lower_ttl(self.servers.now, &asked.request, asked.head);
         let asked = match lowered.as_deref().map(|lowered| (lowered, protocol.parse_head(lowered))) {
             None => asked,
             Some((lowered, Head::Complete { request, .. })) => Asked { request, head: lowered, ..asked },
@@ -141,7 +146,7 @@ impl Proxy {
             self.clients[id].awaited = head + value;
             return 0;
         }
-        if self.announce_writes(&asked).is_err() {
+        if self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &asked).is_err() {
             return 0;
         }
         let done = if is_whole {
@@ -154,7 +159,7 @@ impl Proxy {
             // Not the length of a head that was lowered.
             if self.begin_upload(asked, value, sink) == 0 { 0 } else { head }
         };
-        self.retract_writes(done > 0);
+        self.announced.retract(&self.servers, done > 0);
         done
     }
 
@@ -166,15 +171,19 @@ impl Proxy {
             Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => self.retrieve(asked, sink),
             Verb::FlushAll => {
                 let client = asked.client;
-                let taken = self.ask_all(asked, sink);
+                let taken = self.broadcast().ask_all(asked, sink);
                 self.router(sink).flush_has_begun(client);
                 taken
             }
-            Verb::Verbosity => self.ask_all(asked, sink),
-            Verb::Stats => self.ask_statistics(asked, sink),
-            Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => self.answer(asked, sink),
+            Verb::Verbosity => self.broadcast().ask_all(asked, sink),
+            Verb::Stats => self.broadcast().ask_statistics(asked, sink),
+            Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => self.clients.answer(asked, sink),
             _ => self.ask_one(asked, sink),
         }
+    }
+
+    fn broadcast(&mut self) -> Broadcast<'_> {
+        Broadcast { routes: &self.routes, servers: &mut self.servers, clients: &mut self.clients }
     }
 
     fn refuse_invalid(

@@ -5,14 +5,15 @@ use memcached_bridge::protocol::{Class, Key, Keys, MAX_LINE_LEN, Protocol, Reque
 
 use crate::asked::{Asked, Taken};
 use crate::cache::{Form, Items, Lookup};
+use crate::clients::Clients;
 use crate::clients::client::{ClientId, Transmit};
 use crate::clients::gather::{GatherId, KEPT, Merge, Ordered, PartId};
 use crate::counters::Outcome;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Place, Writes};
 use crate::route::{AttemptId, Lead};
-use crate::servers::Home;
 use crate::servers::backend::BackendId;
+use crate::servers::{Home, Servers};
 use crate::{MAX_UNSENT, Proxy};
 
 /// The lines of a request, one for each server. Kept from request to request for its memory.
@@ -75,7 +76,7 @@ impl Proxy {
         }
         for line in &mut to.lines {
             self.servers.pools[usize::from(line.pool)].servers[usize::from(line.server)].part = None;
-            self.end_line(line);
+            line.end(&mut self.servers);
         }
         let is_answered = to.lines.is_empty() && to.attempts.is_empty() && to.failure.is_none();
         let end = is_answered.then(|| self.clients[asked.client].end_of_items(b"END\r\n"[..].into()));
@@ -131,7 +132,7 @@ impl Proxy {
             to.parts += 1;
             return;
         }
-        let line = self.line_for(home, key, request, to).and_then(|line| {
+        let line = to.line_for(&mut self.servers, home, key, request).and_then(|line| {
             let Some(hash) = hash.filter(|_| writes) else { return Ok(line) };
             let number = self.servers.writes + line as u64 * to.stride + u64::from(to.lines[line].keys);
             self.servers.begin_numbered_write(home.index(), number, hash).map(|()| line)
@@ -193,80 +194,6 @@ impl Proxy {
         is_hit
     }
 
-    /// The line of the server of `key`, begun if it is not there.
-    fn line_for(
-        &mut self,
-        home: Home,
-        key: &[u8],
-        request: &Request<'_>,
-        to: &mut Lines,
-    ) -> Result<usize, Failure> {
-        let pool = home.index();
-        let server = self.servers.pools[pool].ring.locate(key);
-        let touches = matches!(request.verb, Verb::Gat | Verb::Gats);
-        let (backend, part) = match self.servers.pools[pool].servers[usize::from(server.0)].part {
-            Some(index) => {
-                let line = &mut to.lines[usize::from(index)];
-                // memcached takes long lines of `get` and `gets` alone.
-                if !touches || line.len + key.len() < MAX_LINE_LEN - 1 {
-                    return Ok(usize::from(index));
-                }
-                self.end_line(line);
-                (line.backend, line.part)
-            }
-            None => {
-                let backend = self.servers.lane(home, server, Protocol::Text)?;
-                to.parts += 1;
-                (backend, to.parts - 1)
-            }
-        };
-        self.servers.pools[pool].servers[usize::from(server.0)].part = Some(to.lines.len() as u16);
-        let mut len = 0;
-        if let Some(backend) = self.servers.backends.get_mut(backend) {
-            let out = backend.outgoing.tail();
-            let start = out.len();
-            out.extend_from_slice(request.verb.name().as_bytes());
-            if touches {
-                render::signed(out, request.exptime);
-            }
-            len = out.len() - start;
-        }
-        let server = server.0;
-        to.lines.push(Line {
-            pool: home.pool,
-            server,
-            backend,
-            part,
-            keys: 0,
-            len,
-            end: None,
-            splits: false,
-        });
-        Ok(to.lines.len() - 1)
-    }
-
-    fn end_line(&mut self, line: &mut Line) {
-        if let Some(backend) = self.servers.backends.get_mut(line.backend).filter(|_| line.end.is_none()) {
-            backend.outgoing.tail().extend_from_slice(b"\r\n");
-            line.end = Some(backend.outgoing.end());
-        }
-    }
-
-    /// A reply of several parts, for the keys from the first one on that a server is asked for.
-    fn begin_ordered(&mut self, client: ClientId, place: Place, keys: Keys<'_>, to: &mut Lines) -> GatherId {
-        let mut ordered = std::mem::replace(&mut to.ordered, self.clients.gathers.ordered());
-        ordered.order.set_keys(keys);
-        let parts = to.lines.iter().map(|line| line.part).chain(to.attempts.iter().map(|(_, part)| *part));
-        let mut count = parts.map(|part| ordered.expect(part)).count();
-        if count == 0 {
-            // One that fails.
-            ordered.expect(0);
-            count = 1;
-        }
-        self.clients.table[client].owe(ordered.kept(), &mut self.clients.commons);
-        self.clients.gathers.begin(client, place, Merge::Items(ordered), count, to.failure.map(Failure::line))
-    }
-
     /// Files what servers are asked for. `keys` are those from the first one on that a server is asked for.
     fn post_lines(
         &mut self,
@@ -280,7 +207,7 @@ impl Proxy {
         self.clients[asked.client].fetches(count);
         let is_one = to.lines.len() == 1 && to.attempts.is_empty() && to.failure.is_none();
         let is_alone = is_one && to.ordered.kept() == 0 && self.clients[asked.client].long_get.is_none();
-        let gather = (!is_alone).then(|| self.begin_ordered(asked.client, place, keys, to));
+        let gather = (!is_alone).then(|| to.begin_ordered(&mut self.clients, asked.client, place, keys));
         let owner = |part| match gather {
             None => Owner::Client { client: asked.client, place },
             Some(gather) => Owner::Part(PartId { gather, part }),
@@ -299,7 +226,7 @@ impl Proxy {
             if let (Some(entry), Some(end)) = (entry, line.end) {
                 entry.end = end;
             }
-            self.set_apart_if_long(line.backend, line.keys);
+            self.apart().set_apart_if_long(line.backend, line.keys);
         }
         for (attempt, part) in &to.attempts {
             self.router(sink).begin_attempt(*attempt, owner(*part));
@@ -327,5 +254,90 @@ impl Proxy {
         parts.extend(end);
         self.clients.deliver(id, place, &parts, end.is_some(), sink);
         *items = Items::default();
+    }
+}
+
+impl Lines {
+    /// The line of the server of `key`, begun if it is not there.
+    fn line_for(
+        &mut self,
+        servers: &mut Servers,
+        home: Home,
+        key: &[u8],
+        request: &Request<'_>,
+    ) -> Result<usize, Failure> {
+        let pool = home.index();
+        let server = servers.pools[pool].ring.locate(key);
+        let touches = matches!(request.verb, Verb::Gat | Verb::Gats);
+        let (backend, part) = match servers.pools[pool].servers[usize::from(server.0)].part {
+            Some(index) => {
+                let line = &mut self.lines[usize::from(index)];
+                // memcached takes long lines of `get` and `gets` alone.
+                if !touches || line.len + key.len() < MAX_LINE_LEN - 1 {
+                    return Ok(usize::from(index));
+                }
+                line.end(servers);
+                (line.backend, line.part)
+            }
+            None => {
+                let backend = servers.lane(home, server, Protocol::Text)?;
+                self.parts += 1;
+                (backend, self.parts - 1)
+            }
+        };
+        servers.pools[pool].servers[usize::from(server.0)].part = Some(self.lines.len() as u16);
+        let mut len = 0;
+        if let Some(backend) = servers.backends.get_mut(backend) {
+            let out = backend.outgoing.tail();
+            let start = out.len();
+            out.extend_from_slice(request.verb.name().as_bytes());
+            if touches {
+                render::signed(out, request.exptime);
+            }
+            len = out.len() - start;
+        }
+        let server = server.0;
+        self.lines.push(Line {
+            pool: home.pool,
+            server,
+            backend,
+            part,
+            keys: 0,
+            len,
+            end: None,
+            splits: false,
+        });
+        Ok(self.lines.len() - 1)
+    }
+
+    /// A reply of several parts, for the keys from the first one on that a server is asked for.
+    fn begin_ordered(
+        &mut self,
+        clients: &mut Clients,
+        client: ClientId,
+        place: Place,
+        keys: Keys<'_>,
+    ) -> GatherId {
+        let mut ordered = std::mem::replace(&mut self.ordered, clients.gathers.ordered());
+        ordered.order.set_keys(keys);
+        let parts =
+            self.lines.iter().map(|line| line.part).chain(self.attempts.iter().map(|(_, part)| *part));
+        let mut count = parts.map(|part| ordered.expect(part)).count();
+        if count == 0 {
+            // One that fails.
+            ordered.expect(0);
+            count = 1;
+        }
+        clients.table[client].owe(ordered.kept(), &mut clients.commons);
+        clients.gathers.begin(client, place, Merge::Items(ordered), count, self.failure.map(Failure::line))
+    }
+}
+
+impl Line {
+    fn end(&mut self, servers: &mut Servers) {
+        if let Some(backend) = servers.backends.get_mut(self.backend).filter(|_| self.end.is_none()) {
+            backend.outgoing.tail().extend_from_slice(b"\r\n");
+            self.end = Some(backend.outgoing.end());
+        }
     }
 }

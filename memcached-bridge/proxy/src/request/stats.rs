@@ -16,8 +16,8 @@
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Invalid, ProtocolError, Request, Verb};
 
+use super::broadcast::Broadcast;
 use super::spelling::{has_plain_words, words};
-use crate::Proxy;
 use crate::asked::{Asked, Taken};
 use crate::clients::client::{ClientId, Transmit, Wait};
 use crate::clients::gather::{Listing, Merge};
@@ -105,7 +105,7 @@ pub(crate) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'s
     (words.count() == arguments).then(|| Request::new(Verb::Stats, Dialect::Ascii))
 }
 
-impl Proxy {
+impl Broadcast<'_> {
     pub(super) fn ask_statistics(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
         let form = Form::of(&asked);
         let shape = form.shape(asked.tag().is_some());

@@ -6,6 +6,7 @@ use crate::Proxy;
 use crate::asked::Asked;
 use crate::counters::Outcome;
 use crate::in_flight::{InFlight, Owner};
+use crate::reply::asker;
 use crate::servers::backend::{BackendId, ServerId};
 
 impl Proxy {
@@ -65,7 +66,7 @@ impl Proxy {
         if self.clients.commons.tracer.is_idle() {
             return None;
         }
-        let (client, place) = self.asker(owner)?;
+        let (client, place) = asker(&self.routes, &self.clients, owner)?;
         self.clients.commons.tracer.open(client, place)
     }
 
