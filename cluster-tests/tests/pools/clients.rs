@@ -27,17 +27,14 @@ struct Client {
     packages: &'static str,
 }
 
+/// The library is where Debian puts it; nothing is downloaded.
+pub(crate) const GO_ENVIRONMENT: &[(&str, &str)] =
+    &[("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("GOFLAGS", ""), ("GOTOOLCHAIN", "local")];
 const GO: Client = Client {
     script: "go/client.go",
     program: "go",
     arguments: &["run"],
-    // The library is where Debian puts it; nothing is downloaded.
-    environment: &[
-        ("GO111MODULE", "off"),
-        ("GOPATH", "/usr/share/gocode"),
-        ("GOFLAGS", ""),
-        ("GOTOOLCHAIN", "local"),
-    ],
+    environment: GO_ENVIRONMENT,
     packages: "golang-go golang-github-bradfitz-gomemcache-dev",
 };
 const JAVA: Client = Client {

@@ -138,12 +138,7 @@ fn cache_memcached() {
 fn gomemcache() {
     let client = Client {
         command: &["go", "run", "clients/go/placement.go"],
-        environment: &[
-            ("GO111MODULE", "off"),
-            ("GOPATH", "/usr/share/gocode"),
-            ("GOFLAGS", ""),
-            ("GOTOOLCHAIN", "local"),
-        ],
+        environment: crate::clients::GO_ENVIRONMENT,
         packages: "golang-go golang-github-bradfitz-gomemcache-dev",
     };
     finds_keys_of(&client, &[setting("", "distribution = 'modula'\nhash = 'crc32a'")]);

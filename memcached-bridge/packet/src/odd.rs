@@ -123,7 +123,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return Self::drop_slot(burst, slot);
         }
         match &headers.transport {
-            Transport::Fragment => self.fragment(slot, headers, burst, view, context),
+            Transport::Fragment => {
+                let Some(packet) = burst.take(slot) else { return };
+                self.fragment(packet, headers, view, context);
+            }
             Transport::Udp(udp) if udp.dst_port == self.state.address().service_port => {
                 let Some(packet) = burst.take(slot) else { return };
                 let Network::Ipv4(ipv4) = headers.network else { return };

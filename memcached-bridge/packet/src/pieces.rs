@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use fabric_dataplane::fragments::{FragmentError, FragmentLimits, Offer};
-use fabric_dataplane::function::{Burst, Context};
+use fabric_dataplane::function::Context;
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::checksum::pseudo_v4;
 use fabric_dataplane::packet::ipv4::Ipv4;
@@ -26,13 +26,11 @@ pub(super) const FRAGMENT_LIMITS: FragmentLimits =
 impl<P: PacketBuf> MemcachedSwitch<P> {
     pub(super) fn fragment(
         &mut self,
-        slot: usize,
+        packet: P,
         headers: &Headers,
-        burst: &mut Burst<P>,
         view: &PoolView,
         context: &mut dyn Context<P>,
     ) {
-        let Some(packet) = burst.take(slot) else { return };
         let Network::Ipv4(ipv4) = headers.network else { return };
         // Fragments do not name their port; who poses as the node is told when the datagram is whole.
         if !self.state.allows(u32::from(ipv4.src)) {

@@ -64,7 +64,8 @@ pub struct Pool {
     pub hash_tag: Option<HashedPart>,
     /// The hot-key cache; `None` switches it off, and with it all tracking of writes.
     pub cache: Option<CacheLimits>,
-    /// Whether other nodes may serve the pool, too. Then somebody has to keep an [`Agreement`](memcached_bridge::coherence::Agreement) with them.
+    /// Whether other nodes may serve the pool, too. The module `neighbours` of `memcached-part` then keeps an
+    /// [`Agreement`](memcached_bridge::coherence::Agreement) with them.
     pub shared: bool,
     /// How long servers may take.
     pub deadlines: Deadlines,
@@ -84,12 +85,7 @@ impl MemberPool for Pool {
     }
 
     fn ring(&self, alive: &[bool]) -> Result<Ring, RingError> {
-        let member = |(server, alive): (&Server, &bool)| Member {
-            name: server.name.clone(),
-            weight: server.weight,
-            alive: *alive,
-        };
-        let members: Vec<Member> = self.servers.iter().zip(alive).map(member).collect();
+        let members = Member::list(self.servers.iter().map(|server| (&server.name, server.weight)), alive);
         Ring::build(self.distribution, self.key_hash, self.hash_tag.clone(), &members)
     }
 

@@ -110,10 +110,6 @@ impl Epochs {
         self.words.len() - BUCKETS
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.words)
-    }
-
     /// The word that stands for the whole pool.
     #[inline]
     pub(super) fn gate(&self) -> EpochWord<'_> {

@@ -60,10 +60,6 @@ impl InFlight {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.sets)
-    }
-
     /// Makes the cell of a write whose target was raised.
     pub(super) fn insert(
         &self,

@@ -61,10 +61,6 @@ impl Leases {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.held) + size_of_val(&*self.granted)
-    }
-
     pub(super) fn lease(&self) -> Duration {
         self.lease
     }

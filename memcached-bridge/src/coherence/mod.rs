@@ -278,12 +278,6 @@ impl Coherence {
         })
     }
 
-    /// Bytes of its tables.
-    pub fn memory_bytes(&self) -> usize {
-        let leases = self.leases.as_ref().map_or(0, Leases::memory_bytes);
-        self.epochs.memory_bytes() + self.in_flight.memory_bytes() + leases
-    }
-
     /// The id of a request. `protocol` tells apart protocols that number requests independently (UDP frames from
     /// the opaque of a TCP connection, say).
     pub fn write_id(&self, client: IpAddr, port: u16, request: u64, protocol: u8) -> WriteId {

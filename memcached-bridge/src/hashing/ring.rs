@@ -81,6 +81,16 @@ pub struct Member {
     pub alive: bool,
 }
 
+impl Member {
+    /// Returns the members with these names and weights. `alive` has an item for each.
+    pub fn list<'a>(servers: impl Iterator<Item = (&'a String, u32)>, alive: &[bool]) -> Vec<Self> {
+        servers
+            .zip(alive)
+            .map(|((name, weight), &alive)| Self { name: name.clone(), weight, alive })
+            .collect()
+    }
+}
+
 /// Why no ring can be built.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]

@@ -34,10 +34,6 @@ impl Ghost {
         true
     }
 
-    pub(super) fn clear(&mut self) {
-        self.sets.fill([0; WAYS]);
-    }
-
     fn set(&mut self, hash: u64) -> Option<&mut [u32; WAYS]> {
         let index = ((hash & 0xffff_ffff) * self.sets.len() as u64) >> 32;
         self.sets.get_mut(index as usize)

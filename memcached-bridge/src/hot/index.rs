@@ -54,10 +54,6 @@ impl Index {
         self.buckets.len()
     }
 
-    pub(super) fn clear(&mut self) {
-        self.buckets.fill(Bucket::default());
-    }
-
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
         prefetch_index::prefetch_index(&self.buckets, self.home(hash));

@@ -44,11 +44,6 @@ impl Sketch {
         Self { lines: vec![line; LINES].into_boxed_slice(), epoch: 0, window, next: None }
     }
 
-    /// Bytes allocated.
-    pub fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.lines)
-    }
-
     /// Counts `weight` more requests for a key and returns the estimate of their number, these included.
     #[inline]
     pub fn observe(&mut self, hash: u64, weight: u16) -> u16 {

@@ -203,13 +203,6 @@ impl HotTable {
         Inserted::Replaced
     }
 
-    /// Takes `key` out. Returns whether it was there.
-    pub fn remove(&mut self, hash: u64, key: &[u8]) -> bool {
-        let Some((slot, position)) = self.locate(hash, key) else { return false };
-        self.forget(slot, position);
-        true
-    }
-
     /// Notes that a refresh of `key` is under way: [`Hit::refresh_not_before`] is then `until`. Installing a value
     /// sets it back.
     pub fn note_refresh(&mut self, hash: u64, key: &[u8], until: Nanos) {
@@ -225,17 +218,6 @@ impl HotTable {
         if let Some(header) = self.arena[position * UNIT..].first_chunk_mut() {
             record::add_hits(header, hits);
         }
-    }
-
-    /// Takes everything out.
-    pub fn clear(&mut self) {
-        self.index.clear();
-        self.ghost.clear();
-        self.small = Ring::new(0, self.small.capacity());
-        self.main = Ring::new(self.small.capacity(), self.small.capacity() + self.main.capacity());
-        self.main_was_full = false;
-        self.len = 0;
-        self.live_units = 0;
     }
 
     /// Looks at up to `buckets` buckets of the index for the keys with the most hits, from where `top` stopped.

@@ -118,7 +118,7 @@ fn a_table_without_room_holds_nothing() {
         table.prefetch(5);
         table.guess(5);
         put(&mut table, b"k", b"v");
-        assert!(!table.remove(1, b"absent"));
+        assert_eq!(value_of(&mut table, b"absent"), None);
     }
 }
 
@@ -150,16 +150,11 @@ fn finds_only_the_last_value_of_a_key() {
                         assert_eq!(value_of(&mut table, &key), Some(value), "seed {seed} step {step}");
                     }
                 }
-                95..99 => {
-                    table.remove(hash(&key), &key);
+                _ => {
+                    assert_eq!(put(&mut table, &key, &[0; 100_000]), Inserted::TooLarge);
                     last.remove(&key);
                     assert_eq!(value_of(&mut table, &key), None, "seed {seed} step {step}");
                 }
-                _ if random.chance(3) => {
-                    table.clear();
-                    last.clear();
-                }
-                _ => {}
             }
             assert_eq!(table.memory_bytes(), memory);
             assert!(table.bytes() <= memory && table.len() <= last.len());
