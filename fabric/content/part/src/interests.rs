@@ -7,14 +7,13 @@
 //! | `/files/ORIGIN/PATH/v=N/seg=0` | a version of the file, which never changes |
 //! | `/files/ORIGIN/PATH/32=metadata` | the name of the current version |
 
-use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_content::chunk;
-use fabric_dataplane::counters::Published;
+use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::MacAddr;
@@ -53,6 +52,7 @@ const METADATA: &[u8] = b"metadata";
 pub struct Interests {
     node: Arc<Node>,
     workers: Vec<Channel>,
+    counters: CounterSet,
 }
 
 /// A node whose workers answer Interests.
@@ -70,7 +70,6 @@ struct Channel {
     questions: OwnedFd,
     asks: Arc<OwnedFd>,
     answers: Answers,
-    published: Arc<Published>,
 }
 
 impl Interests {
@@ -81,11 +80,14 @@ impl Interests {
     pub fn new(node: Node, workers: usize) -> io::Result<Self> {
         let channel = |_| {
             let (questions, asks) = pipe2(OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)?;
-            let published = Published::new::<InterestCounters>();
-            Ok(Channel { questions, asks: Arc::new(asks), answers: Answers::new(), published })
+            Ok(Channel { questions, asks: Arc::new(asks), answers: Answers::new() })
+        };
+        let counters = CounterSet {
+            by_worker: false,
+            ..CounterSet::new::<InterestCounters>("interests", None, workers)
         };
         let workers = (0..workers).map(channel).collect::<io::Result<_>>()?;
-        Ok(Self { node: Arc::new(node), workers })
+        Ok(Self { node: Arc::new(node), workers, counters })
     }
 
     /// Returns the network function of a worker.
@@ -97,7 +99,7 @@ impl Interests {
             let fits = question.len() <= MAX_QUESTION - length.len();
             fits && writev(&*pipe, &[IoSlice::new(&length), IoSlice::new(question)]).is_ok()
         });
-        let (answers, published) = (channel.answers.clone(), Arc::clone(&channel.published));
+        let (answers, published) = (channel.answers.clone(), self.counters.of_worker(worker));
         Some(Box::new(fabric_interests::Interests::new(Arc::clone(&self.node), ask, answers, published)))
     }
 
@@ -107,13 +109,9 @@ impl Interests {
         Station { mac: *mac, serves: Digest::of(format!("{} {clients:?}", address.trunc()).as_bytes()) }
     }
 
-    /// Returns the counters of all workers with what they count.
-    pub(crate) fn counters(&self) -> BTreeMap<&'static str, (&'static str, u64)> {
-        let mut counters = BTreeMap::new();
-        for (name, help, count) in self.workers.iter().flat_map(|worker| worker.published.read()) {
-            counters.entry(name).or_insert((help, 0)).1 += count;
-        }
-        counters
+    /// Returns the counters of the workers.
+    pub fn counters(&self) -> &CounterSet {
+        &self.counters
     }
 
     /// Answers the questions of all workers.

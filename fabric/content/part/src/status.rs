@@ -30,7 +30,7 @@ struct ContentStatus {
     received_bytes: u64,
     store: fabric_store::Status,
     /// Interests on the packet path.
-    interests: BTreeMap<&'static str, u64>,
+    interests: BTreeMap<String, u64>,
 }
 
 /// Where the copies of a file are.
@@ -76,7 +76,11 @@ impl ContentPart {
             counters: self.content.counters(),
             received_bytes: self.web.received(),
             store: self.store.status(),
-            interests: self.interests().map(|(name, _, count)| (name, count)).collect(),
+            interests: self
+                .interests
+                .as_ref()
+                .map(|interests| interests.counters().totals())
+                .unwrap_or_default(),
         }
     }
 
@@ -112,15 +116,6 @@ impl ContentPart {
         }
         let help = "Bytes that HTTP origins sent to this node, headers included.";
         metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.received());
-        for (name, help, count) in self.interests() {
-            metrics.counter(&format!("smartswitch_interests_{name}_total"), help, &[], count);
-        }
-    }
-
-    /// Returns the counters of Interests: name, help and count.
-    fn interests(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-        let counters = self.interests.as_ref().map(|interests| interests.counters()).unwrap_or_default();
-        counters.into_iter().map(|(name, (help, count))| (name, help, count))
     }
 
     /// Returns what copies of a file of an HTTP origin are called.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use content_part::interests::Interests;
+use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_interests::Node;
 use fabric_switch::{Functions, Packet};
@@ -14,6 +15,10 @@ pub(crate) struct OnPath(pub(crate) Arc<Interests>);
 impl Functions for OnPath {
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
         self.0.of_worker(worker).into_iter().collect()
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        vec![self.0.counters().clone()]
     }
 }
 
