@@ -16,7 +16,7 @@
 mod hosts;
 pub(crate) mod rights;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::extract::{Path, Query, Request, State};
@@ -41,7 +41,11 @@ use hosts::Hosts;
 
 const PAGE: &str = include_str!("admin/page.html");
 const STYLE: &str = include_str!("admin/page.css");
-const SCRIPT: &str = include_str!("admin/page.js");
+/// The frame of the page, and the script of each part in a scope of its own.
+static SCRIPT: LazyLock<String> = LazyLock::new(|| {
+    let frame = include_str!("admin/page.js").to_owned();
+    parts::all().iter().fold(frame, |script, kind| script + "{\n" + kind.script() + "}\n")
+});
 const ICON: &str = include_str!("admin/icon.svg");
 /// The page takes everything from this server, and nothing that stands in a status is ever run.
 const PAGE_POLICY: &str =
@@ -100,7 +104,7 @@ fn router(admin: Admin) -> Router {
     Router::new()
         .route("/", get(page))
         .route("/page.css", get(|| asset("text/css", STYLE)))
-        .route("/page.js", get(|| asset("text/javascript", SCRIPT)))
+        .route("/page.js", get(|| asset("text/javascript", &SCRIPT)))
         .route("/icon.svg", get(|| asset("image/svg+xml", ICON)))
         .route("/healthz", get(health))
         .route("/healthz/{part}", get(health_of_part))

@@ -1,4 +1,4 @@
-//! The list of parts. The configuration, the start, the commands, the status and `top` know the parts from here.
+//! The list of parts. The configuration, the start, the commands, the status, the page and `top` know the parts from here.
 
 mod content;
 mod directory;
@@ -76,6 +76,11 @@ pub(crate) trait Kind: Send {
     /// Returns the part's commands of `smartswitch`.
     fn commands(&self) -> Option<Commands> {
         None
+    }
+
+    /// Returns the script that draws the part on the admin page. It adds an item to `views` of `admin/page.js`.
+    fn script(&self) -> &'static str {
+        ""
     }
 
     /// Returns the numbers that `smartswitch top` shows: a label, a unit, and a JSON pointer into the part's status.

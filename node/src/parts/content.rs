@@ -26,6 +26,10 @@ impl Kind for Content {
         "content"
     }
 
+    fn script(&self) -> &'static str {
+        include_str!("content.js")
+    }
+
     fn sections(&self) -> &'static [&'static str] {
         &["content", "origin"]
     }

@@ -17,6 +17,10 @@ impl Kind for Directory {
         "directory"
     }
 
+    fn script(&self) -> &'static str {
+        include_str!("directory.js")
+    }
+
     fn sections(&self) -> &'static [&'static str] {
         &["directory"]
     }

@@ -15,6 +15,10 @@ impl Kind for Hdfs {
         "hdfs"
     }
 
+    fn script(&self) -> &'static str {
+        include_str!("hdfs.js")
+    }
+
     fn sections(&self) -> &'static [&'static str] {
         &["hdfs"]
     }

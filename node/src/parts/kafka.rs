@@ -19,6 +19,10 @@ impl Kind for Kafka {
         "kafka"
     }
 
+    fn script(&self) -> &'static str {
+        include_str!("kafka.js")
+    }
+
     fn sections(&self) -> &'static [&'static str] {
         &["kafka"]
     }

@@ -27,6 +27,10 @@ impl Kind for Memcached {
         "memcached"
     }
 
+    fn script(&self) -> &'static str {
+        include_str!("memcached.js")
+    }
+
     fn sections(&self) -> &'static [&'static str] {
         &["embedded", "pool", "route", "proxy"]
     }

@@ -17,6 +17,10 @@ impl Kind for Switch {
         "dataplane"
     }
 
+    fn script(&self) -> &'static str {
+        include_str!("switch.js")
+    }
+
     fn sections(&self) -> &'static [&'static str] {
         &["dataplane"]
     }
