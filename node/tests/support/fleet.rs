@@ -1,28 +1,22 @@
 //! Real memcached servers and a node before them.
 
 use std::fmt::Write as _;
-use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::daemon::Daemon;
 use super::{Node, wait, write_config};
 use cluster_tests::loopback::free_address;
 
-const MEMCACHED: &str = "/usr/bin/memcached";
-
 /// A memcached on the loopback interface, ended when dropped.
 pub struct Memcached {
-    process: Option<Child>,
+    process: Option<Daemon>,
     pub port: u16,
 }
 
 impl Memcached {
     pub fn start() -> Self {
-        assert!(
-            std::path::Path::new(MEMCACHED).exists(),
-            "{MEMCACHED} is missing: apt-get install memcached"
-        );
         let port = free_address().unwrap().port();
         let mut server = Self { process: None, port };
         server.restart();
@@ -31,12 +25,7 @@ impl Memcached {
 
     /// Starts it again, empty, where it was.
     pub fn restart(&mut self) {
-        let port = self.port.to_string();
-        let mut command = Command::new(MEMCACHED);
-        command.args(["-u", "nobody", "-l", "127.0.0.1", "-U", "0", "-p", &port]);
-        command.args(["-t", "2", "-I", "128m", "-m", "512", "-c", "8192"]);
-        self.process = Some(command.stderr(Stdio::null()).spawn().unwrap());
-        wait("memcached", || std::net::TcpStream::connect(("127.0.0.1", self.port)).ok());
+        self.process = Some(Daemon::memcached_on(self.port, "-t 2 -I 128m -m 512 -c 8192"));
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -62,16 +51,7 @@ impl Memcached {
 
     /// `kill -9`
     pub fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            _ = process.kill();
-            _ = process.wait();
-        }
-    }
-}
-
-impl Drop for Memcached {
-    fn drop(&mut self) {
-        self.kill();
+        self.process = None;
     }
 }
 

@@ -1,7 +1,4 @@
 //! TLS to clients and to servers: the built program, real sockets, OpenSSL and a real memcached.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,9 +6,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 
+use crate::support::{Node, connect, wait, write_config};
 use cluster_tests::loopback::free_address;
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair};
-use support::{Node, connect, wait, write_config};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
@@ -309,7 +306,7 @@ fn a_server_that_is_another_one_is_not_used() {
 
 fn reload(node: &Node) -> Output {
     let admin = node.admin.to_string();
-    Command::new(support::SMARTSWITCH).args(["reload", "--admin", &admin]).output().unwrap()
+    Command::new(crate::support::SMARTSWITCH).args(["reload", "--admin", &admin]).output().unwrap()
 }
 
 #[test]
@@ -360,7 +357,7 @@ fn files_that_cannot_be_used_are_named_with_a_remedy() {
             "[embedded]\nlisten = \"127.0.0.1:0\"\n[embedded.tls]\ncertificate = {certificate:?}\nkey = {key:?}\n"
         );
         let config = write_config(name, &tls);
-        let mut command = Command::new(support::SMARTSWITCH);
+        let mut command = Command::new(crate::support::SMARTSWITCH);
         let output =
             command.args(["run", "--admin", "127.0.0.1:0", "--config"]).arg(config).output().unwrap();
         assert_eq!(output.status.code(), Some(1));
@@ -388,9 +385,9 @@ fn a_reload_renews_the_certificates_of_the_built_in_server_and_the_admin_server(
     std::fs::copy(&renewed.certificate, &identity.certificate).unwrap();
     std::fs::copy(&renewed.key, &identity.key).unwrap();
     for (trusted, code) in [(&after, 1), (&before, 0), (&before, 1), (&after, 0)] {
-        let mut reload = Command::new(support::SMARTSWITCH);
+        let mut reload = Command::new(crate::support::SMARTSWITCH);
         reload.args(["reload", "--admin", &format!("https://{}", node.admin)]);
-        support::said(reload.env("SSL_CERT_FILE", &trusted.ca), code);
+        crate::support::said(reload.env("SSL_CERT_FILE", &trusted.ca), code);
     }
     assert_eq!(ask(&mut dial(node.memcached, &after.client(&TLS13, None)), b"mn\r\n", 4), b"MN\r\n");
 }

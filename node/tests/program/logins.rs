@@ -1,16 +1,13 @@
 //! Logins of the node at servers, and of clients at the node. The servers are real memcacheds that want a password.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::support::daemon::Daemon;
+use crate::support::{Node, ask, fresh_directory, wait, write_config};
 use serde_json::Value;
-use support::daemon::Daemon;
-use support::{Node, ask, fresh_directory, wait, write_config};
 
 const LOGIN: &str = "set auth 0 0 12\r\nalice secret\r\n";
 
@@ -57,7 +54,7 @@ fn binary(opcode: u8, key: &str, value: &str) -> Vec<u8> {
 /// The status of the reply to the last of `requests`.
 fn binary_status(to: SocketAddr, requests: &[Vec<u8>]) -> u16 {
     use std::io::{Read, Write};
-    let mut connection = support::connect(to);
+    let mut connection = crate::support::connect(to);
     let mut status = 0;
     for request in requests {
         connection.write_all(request).unwrap();
@@ -147,7 +144,7 @@ fn clients_log_in_by_both_protocols() {
         let refused = "CLIENT_ERROR unauthenticated\r\n";
         let wrong = LOGIN.replace("secret", "wrong!");
         // `quit` has to wait for a login, too, so the connection is left.
-        let mut connection = support::connect(place);
+        let mut connection = crate::support::connect(place);
         std::io::Write::write_all(&mut connection, format!("get a\r\n{wrong}").as_bytes()).unwrap();
         let expected = format!("{refused}CLIENT_ERROR authentication failure\r\n");
         let mut reply = vec![0; expected.len()];

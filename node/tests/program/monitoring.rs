@@ -1,14 +1,10 @@
 //! Every metric that the alerts and the dashboard name exists.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
-mod troubles;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use support::{Node, SMARTSWITCH, fresh_directory, write_config};
+use crate::support::{Node, SMARTSWITCH, fresh_directory, write_config};
 
 /// Returns the names of metrics in a text, without the suffixes of histograms.
 fn metrics(text: &str) -> BTreeSet<String> {

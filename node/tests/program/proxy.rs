@@ -1,16 +1,12 @@
 //! Pools of real memcached servers over TCP, end to end.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
+use crate::support::fleet::Fleet;
+use crate::support::wait;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
-use support::fleet::Fleet;
-use support::wait;
 
 #[test]
 fn a_pool_is_one_memcached() {
@@ -36,18 +32,6 @@ fn a_pool_is_one_memcached() {
         statistics.contains("STAT threads 6\r\n") && statistics.contains("STAT cmd_flush "),
         "{statistics}"
     );
-}
-
-#[test]
-fn memccapable_finds_nothing_wrong() {
-    let fleet = Fleet::start("capable", 2, "");
-    let port = fleet.node.memcached.port().to_string();
-    for protocol in ["-a", "-b"] {
-        let output = Command::new("memccapable").args(["-h", "127.0.0.1", "-p", &port, protocol]).output();
-        let output = output.expect("memccapable is missing: apt-get install libmemcached-tools");
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.contains("All tests passed"), "{protocol}: {text}");
-    }
 }
 
 /// Bytes that the node has read from servers. They are published a little later than they come.

@@ -1,7 +1,4 @@
 //! Pools whose list of servers is in DNS or at a configuration endpoint. The servers are real memcacheds, and the DNS server is dnsmasq.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
+use crate::support::daemon::Daemon;
+use crate::support::{DEADLINE, Node, SMARTSWITCH, ask, fresh_directory, wait, write_config};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use support::daemon::Daemon;
-use support::{DEADLINE, Node, SMARTSWITCH, ask, fresh_directory, wait, write_config};
 
 /// Servers at 127.0.0.1 and on, all at one port.
 struct Servers {

@@ -1,14 +1,11 @@
 //! memcached over kernel sockets, end to end: the built program, real sockets.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::process::Command;
 
+use crate::support::{DEADLINE, Node, SMARTSWITCH, wait};
 use nix::sys::signal::Signal;
-use support::{DEADLINE, Node, SMARTSWITCH, wait};
 
 /// One request over UDP, and the datagrams of the reply: sequence, total, payload.
 fn ask_udp(node: &Node, socket: &UdpSocket, commands: &[u8]) -> Vec<(u16, u16, Vec<u8>)> {
@@ -269,7 +266,7 @@ fn ask_binary(stream: &mut TcpStream, opcode: u8, key: &[u8], value: &[u8]) -> (
 
 #[test]
 fn with_a_password_file_strangers_are_not_served() {
-    let users = support::write_config("users", "alice:wonderland\n");
+    let users = crate::support::write_config("users", "alice:wonderland\n");
     let node = Node::start_configured("passwords", "", &format!("password_file = {users:?}"));
     assert!(node.ready.contains(" (tcp), "), "{}: a datagram cannot authenticate", node.ready);
     let mut stranger = node.connect();
@@ -293,7 +290,7 @@ fn with_a_password_file_strangers_are_not_served() {
 fn a_password_file_that_cannot_be_used_is_named_with_a_remedy() {
     let fails = |name: &str, path: &str| {
         let config = format!("[embedded]\nlisten = \"127.0.0.1:0\"\npassword_file = {path:?}\n");
-        let config = support::write_config(name, &config);
+        let config = crate::support::write_config(name, &config);
         let output = Command::new(SMARTSWITCH)
             .args(["run", "--admin", "127.0.0.1:0", "--config"])
             .arg(config)
@@ -304,7 +301,7 @@ fn a_password_file_that_cannot_be_used_is_named_with_a_remedy() {
     };
     let message = fails("no-users", "/nonexistent/users");
     assert!(message.contains("/nonexistent/users") && message.contains("`password_file`"), "{message}");
-    let bad = support::write_config("bad-users", "alice:wonderland\nnonsense\n");
+    let bad = crate::support::write_config("bad-users", "alice:wonderland\nnonsense\n");
     let message = fails("wrong-users", bad.to_str().unwrap());
     assert!(message.contains("line 2: write `user:password`"), "{message}");
 }

@@ -1,22 +1,19 @@
 //! Traces reach a collector, and nobody waits for one that does not take them.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
+use crate::support::fleet::Fleet;
+use crate::support::pair::Pair;
+use crate::support::{DEADLINE, Node, wait};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::StatusCode};
 use prost::Message as _;
-use support::fleet::Fleet;
-use support::pair::Pair;
-use support::{DEADLINE, Node, wait};
 
 /// A collector of spans: its port, and what it gets.
 fn collector() -> (u16, Receiver<ExportTraceServiceRequest>) {

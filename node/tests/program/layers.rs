@@ -7,7 +7,8 @@ use std::path::Path;
 /// in `naming/directory/part`.
 const LAYERS: [&[&str]; 7] = [
     &["node"],
-    &["memcached-bridge", "hdfs-bridge", "stream"],
+    // Each other folder at the top is a part in this layer.
+    &[],
     &["fabric/switch", "fabric/content"],
     &["naming/directory", "fabric/dpdk", "fabric/store"],
     &["fabric/dataplane", "fabric/quic", "fabric/dpdk-sys"],
@@ -16,18 +17,17 @@ const LAYERS: [&[&str]; 7] = [
 ];
 
 /// Returns the layer of the crate in `folder`, and the folder that stands for its part.
-fn place(folder: &str) -> Option<(usize, &'static str)> {
+fn place(folder: &str) -> (usize, &str) {
     let all =
         LAYERS.iter().enumerate().flat_map(|(layer, parts)| parts.iter().map(move |part| (layer, *part)));
     let holds = |part: &str| folder == part || folder.starts_with(&format!("{part}/"));
-    all.filter(|(_, part)| holds(part)).max_by_key(|(_, part)| part.len())
+    let listed = all.filter(|(_, part)| holds(part)).max_by_key(|(_, part)| part.len());
+    listed.unwrap_or((1, folder.split_once('/').map_or(folder, |(top, _)| top)))
 }
 
 /// Returns what is wrong with a crate in `folder` that uses the crate in `used`.
 fn violation(folder: &str, used: &str) -> Option<String> {
-    let (Some((layer, part)), Some((used_layer, used_part))) = (place(folder), place(used)) else {
-        return Some(format!("{folder} or {used} has no layer: add it to LAYERS"));
-    };
+    let ((layer, part), (used_layer, used_part)) = (place(folder), place(used));
     (part != used_part && used_layer <= layer)
         .then(|| format!("{folder} (layer {}) uses {used} (layer {})", layer + 1, used_layer + 1))
 }
@@ -68,6 +68,8 @@ fn a_crate_that_uses_a_layer_above_it_is_found() {
         violation("fabric/quic", "fabric/dataplane").is_some(),
         "crates beside it are none of its business"
     );
+    assert!(violation("redis/part", "stream").is_some() && violation("fabric/store", "redis").is_some());
+    assert_eq!(violation("redis/part", "fabric/content"), None);
     assert_eq!(violation("memcached-bridge/part", "memcached-bridge"), None);
     assert_eq!(violation("naming/directory/part", "fabric/quic"), None);
 }

@@ -1,16 +1,13 @@
 //! Certificates of nodes are read again at a reload: a peer that was believed is believed no more, and the other way round.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, write_config};
 use fabric_quic::{Builder, Config, Files, Identity, Messages, SendError, Unreachable};
 use naming::NodeId;
-use support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, write_config};
 
 /// What the node's peers send with; its number is part of the protocol.
 const REQUEST: Messages = Messages::new(3, "directory-request");
@@ -70,7 +67,7 @@ async fn connect(authority: &Path, address: SocketAddr) -> Result<(), String> {
         if let Err(SendError::Unreachable(Unreachable::Resting { why, .. })) = sent {
             break Err(why.to_string());
         }
-        if endpoint.peer(id(1)).unwrap().connection.is_some() {
+        if endpoint.connections() > 0 {
             break Ok(());
         }
         assert!(std::time::Instant::now() < deadline, "no connection, and no reason why not");

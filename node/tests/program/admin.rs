@@ -1,14 +1,11 @@
 //! Who may ask the admin server: the built program, real sockets.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
+use crate::support::{DEADLINE, Node, SMARTSWITCH, connect, said, write_config};
 use socket2::{Domain, Socket, Type};
-use support::{DEADLINE, Node, SMARTSWITCH, connect, said, write_config};
 
 /// Status and body of the answer to a request with these lines.
 fn ask(node: &Node, lines: &[&str]) -> (u16, String) {

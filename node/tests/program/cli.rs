@@ -1,12 +1,8 @@
 //! The command line: what it says, and how it ends.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod released;
-mod support;
 
 use std::process::{Command, Output, Stdio};
 
-use support::{Node, SMARTSWITCH, wait, write_config};
+use crate::support::{Node, SMARTSWITCH, wait, write_config};
 
 fn smartswitch(arguments: &[&str]) -> Output {
     Command::new(SMARTSWITCH).args(arguments).output().unwrap()

@@ -1,7 +1,4 @@
 //! A new configuration for a running node: what is shown, what is taken on, and that no request is lost.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
+use crate::support::{DEADLINE, Node, SMARTSWITCH, wait, write_config};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use support::{DEADLINE, Node, SMARTSWITCH, wait, write_config};
 
 /// Requests that a client has under way.
 const DEPTH: usize = 8;
@@ -336,9 +333,9 @@ fn the_built_in_server_takes_on_changed_passwords() {
         ask(&mut connect(node.memcached), &format!("set a 0 0 9\r\nalice {password}\r\n")) == "STORED\r\n"
     };
     std::fs::write(&file, "no colon\n").unwrap();
-    assert!(support::said(&mut node.command("reload --dry-run"), 1).contains("write `user:password`"));
+    assert!(crate::support::said(&mut node.command("reload --dry-run"), 1).contains("write `user:password`"));
     std::fs::write(&file, "alice:new\n").unwrap();
     assert_eq!(["old", "new"].map(logs_in), [true, false]);
-    support::said(&mut node.command("reload"), 0);
+    crate::support::said(&mut node.command("reload"), 0);
     assert_eq!(["old", "new"].map(logs_in), [false, true]);
 }

@@ -1,18 +1,14 @@
-//! Pools over TCP whose servers are killed, paused and started again.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
+//! Pools over TCP whose servers are killed, paused and started again. `cluster-tests/tests/pools` does so under load.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::fleet::Fleet;
+use crate::support::{DEADLINE, Node, SMARTSWITCH, wait, write_config};
 use nix::sys::signal::Signal;
-use support::fleet::Fleet;
-use support::{DEADLINE, Node, SMARTSWITCH, wait, write_config};
 
 /// A client with one connection.
 struct Client {
@@ -46,57 +42,6 @@ impl Client {
 }
 
 #[test]
-fn a_killed_server_fails_only_its_keys_and_only_until_it_is_ejected() {
-    let mut fleet = Fleet::start("killed", 3, "cache = 0\nauto_eject = true");
-    let keys = fleet.key_of_each();
-    let killed = AtomicBool::new(false);
-    let stop = AtomicBool::new(false);
-    let fleet_ref = &fleet;
-    let (killed, stop, keys) = (&killed, &stop, &keys);
-    // Each client asks for the key of one server, over and over; returns when it sent what was refused.
-    let run = move |server: usize| {
-        let mut client = Client::new(fleet_ref);
-        let (mut refused, mut asked) = (Vec::new(), 0);
-        while !stop.load(Ordering::Relaxed) {
-            let sent = Instant::now();
-            let reply = client.ask(&format!("get {}\r\n", keys[server]));
-            asked += 1;
-            if reply.starts_with("SERVER_ERROR") {
-                assert!(killed.load(Ordering::Relaxed) && server == 1, "server {server}: {reply}");
-                refused.push(sent);
-            } else {
-                assert!(reply.starts_with("VALUE") || reply == "END\r\n", "{reply}");
-            }
-        }
-        (refused, asked)
-    };
-    let (outcomes, ejected) = std::thread::scope(|scope| {
-        let clients: Vec<_> = (0..6).map(|index| scope.spawn(move || run(index % 3))).collect();
-        fleet_ref.node.wait_metric("smartswitch_proxy_requests_total", 300.0);
-        killed.store(true, Ordering::Relaxed);
-        fleet_ref.servers[1].signal(Signal::SIGKILL);
-        wait("the ejection", || {
-            (fleet_ref.node.metric("smartswitch_proxy_server_ejected") == 1.0).then_some(())
-        });
-        let ejected = Instant::now();
-        let seen = fleet_ref.node.metric("smartswitch_proxy_requests_total");
-        fleet_ref.node.wait_metric("smartswitch_proxy_requests_total", seen + 1000.0);
-        stop.store(true, Ordering::Relaxed);
-        (clients.into_iter().map(|client| client.join().unwrap()).collect::<Vec<_>>(), ejected)
-    });
-    for (refused, asked) in outcomes {
-        assert!(asked > 10);
-        assert!(refused.iter().all(|at| *at <= ejected), "refused after the ejection");
-    }
-    // Back again it has its keys.
-    fleet.servers[1].kill();
-    fleet.servers[1].restart();
-    wait("the return", || (fleet.node.metric("smartswitch_proxy_server_ejected") == 0.0).then_some(()));
-    assert_eq!(fleet.node.ask(&format!("set {} 0 0 1\r\n2\r\n", keys[1])), "STORED\r\n");
-    assert!(fleet.servers[1].ask(&format!("get {}\r\n", keys[1])).starts_with("VALUE"));
-}
-
-#[test]
 fn a_paused_server_holds_up_only_its_keys() {
     let fleet = Fleet::start("paused", 2, "reply_timeout_ms = 2000\nprobe_failures = 2\nauto_eject = true");
     let keys = fleet.key_of_each();
@@ -115,9 +60,11 @@ fn a_paused_server_holds_up_only_its_keys() {
     // Its key goes elsewhere once it is ejected, and comes back with it.
     let get = format!("get {}\r\n", keys[0]);
     wait("the ejection", || (slow.ask(&get) == "END\r\n").then_some(()));
+    fleet.node.wait_metric("smartswitch_proxy_server_ejected", 1.0);
     fleet.servers[0].signal(Signal::SIGCONT);
     wait("the return", || slow.ask(&get).starts_with("VALUE").then_some(()));
     assert_eq!(fleet.node.metric("smartswitch_proxy_server_alive"), 2.0);
+    wait("the metric", || (fleet.node.metric("smartswitch_proxy_server_ejected") == 0.0).then_some(()));
 }
 
 #[test]

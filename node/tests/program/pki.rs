@@ -1,5 +1,4 @@
 //! `smartswitch pki`: the built program, and OpenSSL's opinion of what it makes.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,4 @@
 //! Unix sockets of servers and of pools.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,9 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::daemon::Daemon;
+use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, wait, write_config};
 use nix::sys::signal::Signal;
-use support::daemon::Daemon;
-use support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, wait, write_config};
 
 fn connect(path: &Path) -> BufReader<UnixStream> {
     let stream = UnixStream::connect(path).unwrap();

@@ -1,13 +1,10 @@
 //! Files over HTTP, as readers and scripts see them.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::process::{Command, Output};
 
+use crate::support::pair::Pair;
+use crate::support::{Node, SMARTSWITCH, fresh_directory};
 use serde_json::Value;
-use support::pair::Pair;
-use support::{Node, SMARTSWITCH, fresh_directory};
 
 fn smartswitch(node: &Node, arguments: &[&str]) -> Output {
     let admin = node.admin.to_string();

@@ -1,14 +1,11 @@
 //! The directory of one node: its configuration, its data, and the command line.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::support::{Node, SMARTSWITCH, fresh_directory, wait, write_config};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use support::{Node, SMARTSWITCH, fresh_directory, wait, write_config};
 
 fn directory(node: &Node, arguments: &[&str]) -> Output {
     let admin = node.admin.to_string();

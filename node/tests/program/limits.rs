@@ -1,16 +1,13 @@
 //! What clients of pools and of the embedded server may do: the built program, real sockets.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 
+use crate::support::{DEADLINE, Node, ask, connect, wait, write_config};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use support::{DEADLINE, Node, ask, connect, wait, write_config};
 
 /// A node with a pool `web` in front of another one.
 fn behind(server: &Node, name: &str, keys: &str) -> Node {

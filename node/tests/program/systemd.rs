@@ -1,7 +1,4 @@
 //! The node as a service of systemd.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -10,8 +7,8 @@ use std::os::linux::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 
+use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, write_config};
 use nix::sys::signal::Signal;
-use support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, write_config};
 
 #[test]
 fn systemd_learns_when_the_node_serves_and_when_it_stops() {

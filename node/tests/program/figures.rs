@@ -1,15 +1,12 @@
 //! The figures that a node shows of its pools: one for each server and each hot key, however many threads there are.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::process::Command;
 
+use crate::support::fleet::Fleet;
+use crate::support::{SMARTSWITCH, wait};
 use serde_json::Value;
-use support::fleet::Fleet;
-use support::{SMARTSWITCH, wait};
 
 /// Lets 16 clients ask for each of `keys`, so that each thread of the node has some of them.
 fn read_all(fleet: &Fleet, keys: &[String]) {

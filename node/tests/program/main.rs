@@ -1,0 +1,29 @@
+//! The program as its users run it, on the loopback interface.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+
+#[path = "../released/mod.rs"]
+mod released;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod admin;
+mod certificates;
+mod cli;
+mod directory;
+mod discovery;
+mod embedded;
+mod figures;
+mod files;
+mod layers;
+mod limits;
+mod logins;
+mod monitoring;
+mod pki;
+mod proxy;
+mod proxy_failures;
+mod reload;
+mod systemd;
+mod tls;
+mod traces;
+mod troubles;
+mod unix_sockets;
