@@ -44,11 +44,6 @@ impl ComponentType {
         }
     }
 
-    /// Its number.
-    pub fn number(self) -> u16 {
-        self.0
-    }
-
     pub(crate) fn is_digest(self) -> bool {
         matches!(self, Self::IMPLICIT_DIGEST | Self::PARAMETERS_DIGEST)
     }

@@ -19,8 +19,6 @@ pub enum NameError {
     BadType(u64),
     #[error("a component of type {kind} has 32 bytes, this one has {len}")]
     BadDigestLength { kind: ComponentType, len: usize },
-    #[error("the element has type {0}, a name has type 7")]
-    NotAName(u64),
     #[error("`{0}` does not begin with `/`")]
     NoSlash(String),
     #[error("`{0}` has an empty component; one without bytes is written `...`")]

@@ -20,7 +20,7 @@ use crate::{NameError, tlv, uri};
 
 /// Bytes that a name takes at most, without the type and length of the Name element. A memcached key has 250.
 pub const MAX_LEN: usize = 4096;
-/// Components that a name has at most: longest-prefix matching looks at each prefix.
+/// Components that a name has at most.
 pub const MAX_COMPONENTS: usize = 64;
 
 /// A name of its own.
@@ -49,18 +49,6 @@ impl Name {
             component.encode(&mut bytes);
         }
         Ok(Self(bytes.into()))
-    }
-
-    /// The name inside the NDN Name element that `bytes` begin with, and the bytes behind it.
-    ///
-    /// # Errors
-    /// If there is no valid name, or it is larger than names may be here.
-    pub fn from_tlv(bytes: &[u8]) -> Result<(NameRef<'_>, &[u8]), NameError> {
-        let ((kind, value), rest) = tlv::read_element(bytes, 0)?;
-        match kind {
-            tlv::NAME => Ok((NameRef::from_bytes(value)?, rest)),
-            _ => Err(NameError::NotAName(kind)),
-        }
     }
 
     /// The same name, borrowed.
@@ -131,21 +119,9 @@ impl<'a> NameRef<'a> {
         NameRef(&self.0[..self.0.len() - components.rest.len()])
     }
 
-    /// All prefixes, the name itself first and the root last: the order of longest-prefix matching.
-    pub fn prefixes(self) -> impl Iterator<Item = NameRef<'a>> {
-        let mut ends = [0_u16; MAX_COMPONENTS + 1];
-        let mut components = self.components();
-        let mut count = 0;
-        while components.next().is_some() {
-            count += 1;
-            ends[count] = (self.0.len() - components.rest.len()) as u16;
-        }
-        (0..=count).rev().map(move |index| NameRef(&self.0[..usize::from(ends[index])]))
-    }
-
     /// All but the last component; `None` of the root.
     pub fn parent(self) -> Option<NameRef<'a>> {
-        self.prefixes().nth(1)
+        Some(self.prefix(self.len().checked_sub(1)?))
     }
 
     /// This name with one more component.
@@ -181,9 +157,6 @@ impl<'a> NameRef<'a> {
         Name(self.0.into())
     }
 }
-
-// The positions in `NameRef::prefixes`.
-const _: () = assert!(MAX_LEN <= u16::MAX as usize);
 
 fn check_limits(len: usize, count: usize) -> Result<(), NameError> {
     match () {

@@ -1,20 +1,17 @@
-//! What the archives of stores have, whatever their format. `tests/cluster/format.rs` makes them and opens them in its process,
+//! What the archives of stores have, whatever their format. `tests/cluster/format.rs` opens them in its process,
 //! `cluster-tests` in processes of their own.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use naming::{Digest, Name, NodeId};
-use naming_directory::catalog::{Change, RecordKind};
+use naming_directory::catalog::Change;
 use naming_directory_client::Client;
 use naming_directory_client::client::Copy;
 use naming_directory_transport::wire::Freshness;
 
 /// The owner of the store.
 pub const OWNER: u64 = 1;
-/// Longer than any test takes: time stands still in a store that is not open.
-pub const LEASE: Duration = Duration::from_secs(24 * 3600);
 pub const NAMES: u32 = 200;
 
 /// The archive of a format, below the server's package.
@@ -55,14 +52,9 @@ pub async fn check(client: &Client) {
     let seventh =
         |change: &Change| matches!(change, Change::NodeUp { location, .. } if location.node.get() == 7);
     assert!(nodes.iter().any(|event| seventh(&event.change)), "{nodes:?}");
-    let web = client.resolve(&[name("/mc/web").as_name()], Freshness::Linearizable).await.unwrap();
-    let held = web[0].authority.as_ref().unwrap();
-    assert_eq!((held.node, held.term > 0), (NodeId::new(7), true));
-    assert!(held.remaining > LEASE / 2, "{:?}", held.remaining);
-    let (records, shards) = client.list(name("/mc/web").as_name(), Freshness::Linearizable).await.unwrap();
-    // One of each kind, and the authority.
-    assert_eq!((records.len(), shards.len()), (RecordKind::ALL.len() + 1, 1), "{records:?}");
-    assert!(records.iter().filter(|event| format!("{:?}", event.change).contains("second")).count() == 4);
+    // The records and the authority under /mc are left out.
     let (all, shards) = client.list(name("/").as_name(), Freshness::Linearizable).await.unwrap();
-    assert!(shards.len() == 2 && !all.iter().any(|event| event.name == name("/gone")));
+    assert!(
+        shards.len() == 2 && !all.iter().any(|event| event.name.as_name().starts_with(name("/mc").as_name()))
+    );
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use naming::{Digest, Location, Name, NodeId};
 use naming_directory::Position;
 use naming_directory::catalog::snapshot::SnapshotWriter;
-use naming_directory::catalog::{Catalog, NameRange, RecordKind};
+use naming_directory::catalog::{Catalog, NameRange};
 use naming_directory::proto::{self, command::Action, reply::Outcome};
 use naming_directory_client::cache::Size;
 use naming_directory_client::client::{Copy, Settings};
@@ -118,7 +118,6 @@ fn proper(request: &Request) -> Option<Body> {
             Action::OpenSession(_) => Outcome::SessionOpened(proto::SessionOpened { client: 1 }),
             Action::RegisterNode(_) => Outcome::Registered(proto::Registered { epoch: 1 }),
             Action::RenewNodes(_) => Outcome::Renewed(proto::Renewed::default()),
-            Action::PutRecord(_) => Outcome::Stored(proto::Stored { revision: 1 }),
             Action::Publish(_) => Outcome::Published(proto::Published::default()),
             Action::Withdraw(_) => Outcome::Withdrawn(proto::Withdrawn::default()),
             _ => Outcome::Done(proto::Done {}),
@@ -184,7 +183,7 @@ async fn ask(client: &Client, own: NodeId, what: u32) -> Result<(), Error> {
             assert_eq!(resolved.len(), names.len());
         }
         1 => drop(client.list(name("/").as_name(), Freshness::Local).await?),
-        2 => drop(client.put_record(RecordKind::Route, first, "x", Some(1)).await?),
+        2 => client.raise_version(ShardId::FIRST, 1).await?,
         3 => drop(client.publish(own, 1, names.iter().map(copy).collect()).await?),
         4 => drop(client.withdraw(own, names.to_vec()).await?),
         5 => client.retire_holder(own, 1).await?,

@@ -1,24 +1,19 @@
-//! Clients that write and read records, and record what they saw.
+//! Clients that publish, withdraw and resolve names, and record what they saw.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_tests::fleet::{CLIENT, Fleet, PATIENCE};
-use cluster_tests::linearizability::{Interval, Verdict, search};
 use cluster_tests::random::Random;
 use cluster_tests::wait;
 use naming::{Digest, Name, NodeId};
-use naming_directory::catalog::RecordKind;
-use naming_directory::proto::refused::Reason;
 use naming_directory_client::client::{Copy, Settings};
 use naming_directory_client::{Client, Error};
 use naming_directory_transport::quic::Link;
 use naming_directory_transport::wire::Freshness;
+use test_kit::copies::{History, Operation, Outcome};
 use tokio::runtime::Runtime;
-
-use crate::record::{Operation, Outcome, Register, Step};
 
 const CLIENTS: usize = 6;
 /// Few enough that clients meet, enough that the check of each is quick.
@@ -27,14 +22,12 @@ const NAMES: usize = 8;
 const PACE: Duration = Duration::from_millis(4);
 /// After so many more operations load counts as going on.
 const GOES_ON: u64 = 60;
-/// Steps of the model that the check of one name may take.
-const BUDGET: u64 = 20_000_000;
 
 struct Shared {
     origin: Instant,
     done: AtomicU64,
     stop: AtomicBool,
-    records: Mutex<BTreeMap<usize, Vec<Interval<Step>>>>,
+    history: Mutex<History>,
     failed: Mutex<Vec<String>>,
 }
 
@@ -68,7 +61,7 @@ impl Load {
             origin: Instant::now(),
             done: AtomicU64::new(0),
             stop: AtomicBool::new(false),
-            records: Mutex::default(),
+            history: Mutex::default(),
             failed: Mutex::default(),
         });
         let start = |number: usize| {
@@ -112,7 +105,7 @@ impl Load {
         }
     }
 
-    /// Stops, reads every record once more, and checks that what clients saw is explained by one directory that executes one
+    /// Stops, reads every name once more, and checks that what clients saw is explained by one directory that executes one
     /// command at a time. What failed on the way, in words.
     pub(crate) fn check(self) -> Vec<String> {
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -125,30 +118,11 @@ impl Load {
                 read.unwrap_or_else(|error| panic!("seed {}: the last read of {name}: {error}", self.seed));
             }
         });
-        let records = std::mem::take(&mut *self.shared.records.lock().unwrap());
-        for (name, history) in &records {
-            match search(&Register, history, BUDGET) {
-                Verdict::Linearizable => {}
-                Verdict::Undecided => panic!("seed {}: the check of {name} was given up", self.seed),
-                Verdict::Violation { longest, stuck } => {
-                    let around = longest.iter().rev().take(20).rev().map(|place| &history[*place]);
-                    panic!(
-                        "seed {}: record {name} is not linearizable: after {:#?}\nthere is no place for {:#?}",
-                        self.seed,
-                        around.collect::<Vec<_>>(),
-                        history[stuck]
-                    );
-                }
-            }
-        }
+        let history = self.shared.history.lock().unwrap();
+        history.check().unwrap_or_else(|error| panic!("seed {}: {error}", self.seed));
         let failed = std::mem::take(&mut *self.shared.failed.lock().unwrap());
-        let all: usize = records.values().map(Vec::len).sum();
-        println!(
-            "seed {}: {all} operations of {} records, {} failed",
-            self.seed,
-            records.len(),
-            failed.len()
-        );
+        let all = history.answered() + failed.len();
+        println!("seed {}: {all} operations, {} failed", self.seed, failed.len());
         assert!(
             failed.len() * 4 < all,
             "too much that nobody knows the outcome of explains everything: {:?}",
@@ -158,29 +132,24 @@ impl Load {
     }
 }
 
-/// On both sides of the records.
+/// On both sides of the names that the clients change.
 fn copy(number: usize) -> Copy {
     let name = format!("/{}/{number:05}/v=1", if number.is_multiple_of(2) { "hdfs" } else { "tests" });
     Copy { name: name.parse().unwrap(), digest: Digest::of(name.as_bytes()), length: 1 }
 }
 
 async fn work(client: Client, shared: Arc<Shared>, mut random: Random, number: u64) {
-    let mut revisions = [0; NAMES];
     let mut values = number << 32;
     while !shared.stop.load(Ordering::Relaxed) {
         let name = random.below(NAMES);
         values += 1;
         let operation = match random.below(4) {
             0 | 1 => Operation::Read,
-            2 => Operation::Put { value: values, expected: None },
-            _ => Operation::Put { value: values, expected: Some(revisions[name]) },
+            2 => Operation::Publish { node: CLIENT, content: values },
+            _ => Operation::Withdraw { node: CLIENT },
         };
         match run(&client, &shared, name, operation).await {
-            Ok(outcome) => {
-                revisions[name] = match outcome {
-                    Outcome::Stored { revision } | Outcome::Conflict { revision } => revision,
-                    Outcome::Found(found) => found.map_or(0, |(_, revision)| revision),
-                };
+            Ok(()) => {
                 shared.done.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => shared.failed.lock().unwrap().push(error.to_string()),
@@ -190,40 +159,25 @@ async fn work(client: Client, shared: Arc<Shared>, mut random: Random, number: u
 }
 
 /// Asks, and records what came of it. A command that failed may still be executed, a read is then as if it had not been.
-async fn run(client: &Client, shared: &Shared, name: usize, operation: Operation) -> Result<Outcome, Error> {
+async fn run(client: &Client, shared: &Shared, name: usize, operation: Operation) -> Result<(), Error> {
     let now = || shared.origin.elapsed().as_nanos() as u64;
-    let called = now();
-    let outcome = ask(client, &format!("/test/{name}").parse().unwrap(), operation).await;
-    let returned = now();
-    if outcome.is_ok() || matches!(operation, Operation::Put { .. }) {
-        let operation = Step { operation, outcome: outcome.as_ref().ok().copied() };
-        let returned = outcome.is_ok().then_some(returned);
-        let interval = Interval { operation, called, returned };
-        shared.records.lock().unwrap().entry(name).or_default().push(interval);
-    }
-    outcome
+    let call = shared.history.lock().unwrap().call(now(), name, operation);
+    let outcome = ask(client, format!("/test/{name}").parse().unwrap(), operation).await?;
+    shared.history.lock().unwrap().returned(now(), call, outcome);
+    Ok(())
 }
 
-async fn ask(client: &Client, name: &Name, operation: Operation) -> Result<Outcome, Error> {
-    match operation {
-        Operation::Put { value, expected } => {
-            let value = value.to_be_bytes().to_vec();
-            match client.put_record(RecordKind::Route, name.as_name(), value, expected).await {
-                Ok(revision) => Ok(Outcome::Stored { revision }),
-                Err(Error::Refused(Reason::Conflict(conflict))) => {
-                    Ok(Outcome::Conflict { revision: conflict.revision })
-                }
-                Err(error) => Err(error),
-            }
+async fn ask(client: &Client, name: Name, operation: Operation) -> Result<Outcome, Error> {
+    let id = |node| NodeId::new(node).unwrap();
+    Ok(match operation {
+        Operation::Publish { node, content } => {
+            let copy = Copy { name, digest: Digest::of(b""), length: content };
+            Outcome::Changed(client.publish(id(node), 1, vec![copy]).await?.added)
         }
+        Operation::Withdraw { node } => Outcome::Changed(client.withdraw(id(node), vec![name]).await?),
         Operation::Read => {
-            let resolved = client.resolve(&[name.as_name()], Freshness::Linearizable).await?;
-            let route = resolved.first().and_then(|resolved| resolved.route.as_ref());
-            let found = route.map(|route| {
-                let value = route.record.value[..].try_into().map(u64::from_be_bytes).unwrap();
-                (value, route.record.revision)
-            });
-            Ok(Outcome::Found(found))
+            let found = client.resolve(&[name.as_name()], Freshness::Linearizable).await?.remove(0).copies;
+            Outcome::Found(found.iter().map(|copies| (copies.holders[0].get(), copies.length)).collect())
         }
-    }
+    })
 }

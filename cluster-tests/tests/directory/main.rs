@@ -5,14 +5,12 @@
 //! |---|---|
 //! | `beginning` | members with new disks: new members, and members that lost theirs |
 //! | `load` | clients that write and read, and record what they saw |
-//! | `record` | the model by which that is checked |
 //! | `spread` | a directory that divides itself, and spreads over its nodes; backups of it |
 //! | `upgrade` | the data of an earlier release under this one |
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod beginning;
 mod load;
-mod record;
 mod spread;
 mod upgrade;
 

@@ -2,28 +2,14 @@
 
 use std::path::Path;
 
-use cluster_tests::directory::archive::{self, OWNER, archive, tar};
+use cluster_tests::directory::archive::{OWNER, archive, check, tar};
 use cluster_tests::fleet::Fleet;
-use naming::Name;
-use naming_directory_client::Client;
-use naming_directory_transport::wire::Freshness;
 use nix::sys::signal::Signal;
 
 use crate::load::Load;
 
 /// The first one that was released.
 const OLDEST_FORMAT: u32 = 1;
-
-/// All that was acknowledged to whoever filled the store, and what was written last.
-async fn check(client: &Client) {
-    archive::check(client).await;
-    for (at, value) in [("/in/a/session", "two"), ("/a", "last"), ("/hdfs/z", "last")] {
-        let at: Name = at.parse().unwrap();
-        let found = client.resolve(&[at.as_name()], Freshness::Linearizable).await.unwrap();
-        let route = found[0].route.as_ref().unwrap();
-        assert_eq!((&route.prefix, &route.record.value[..]), (&at, value.as_bytes()));
-    }
-}
 
 #[test]
 fn long_data_of_the_oldest_format_is_served_and_grows_to_three_members() {

@@ -13,7 +13,6 @@ use crate::channel::CONTROL;
 use crate::chunks::Hold;
 use crate::error::{Farewell, Refusal};
 use crate::frame::{Decoder, Encoder};
-use crate::link::Origin;
 
 /// What ends say about a connection, each on a stream of its own of channel 0: one frame, its first byte one of these.
 /// What follows is for later versions.
@@ -49,7 +48,6 @@ pub(crate) struct Connection {
     pub(crate) id: u64,
     pub(crate) peer: NodeId,
     pub(crate) quic: quinn::Connection,
-    pub(crate) origin: Origin,
     pub(crate) since: Instant,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// When its certificates end.
@@ -64,13 +62,12 @@ impl Connection {
         id: u64,
         peer: NodeId,
         quic: quinn::Connection,
-        origin: Origin,
         chain: Vec<CertificateDer<'static>>,
         expires: SystemTime,
     ) -> Self {
         let (use_seen, used_at_ms) = (AtomicU64::new(0), AtomicU64::new(0));
         let (since, uses) = (Instant::now(), Use::default());
-        Self { id, peer, quic, origin, since, chain, expires, uses, use_seen, used_at_ms }
+        Self { id, peer, quic, since, chain, expires, uses, use_seen, used_at_ms }
     }
 
     /// For a stream of it, and its place among those that are served.

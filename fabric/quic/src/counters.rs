@@ -2,29 +2,26 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-macro_rules! counters {
+/// Declares a struct `Counters` of atomic counters. The doc comment of a field becomes its help text.
+#[macro_export]
+macro_rules! atomic_counters {
     ($($(#[doc = $help:literal])+ $field:ident,)+) => {
-        /// Counters since the endpoint was made. They only grow.
+        /// Counters since the start. They only grow.
         #[derive(Debug, Default)]
-        pub struct Counters { $($(#[doc = $help])+ pub(crate) $field: AtomicU64,)+ }
+        pub struct Counters { $($(#[doc = $help])+ pub $field: std::sync::atomic::AtomicU64,)+ }
 
         impl Counters {
-            /// `(name, help, value)` of each.
-            pub fn read(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> + '_ {
+            /// Each counter's name, help text and value.
+            pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
                 [$((stringify!($field), concat!($($help),+).trim_ascii(), &self.$field)),+]
                     .into_iter()
-                    .map(|(name, help, cell)| (name, help, cell.load(Ordering::Relaxed)))
-            }
-
-            /// The value of the counter `name`.
-            pub fn value(&self, name: &str) -> Option<u64> {
-                self.read().find(|(known, ..)| *known == name).map(|(.., value)| value)
+                    .map(|(name, help, cell)| (name, help, cell.load(std::sync::atomic::Ordering::Relaxed)))
             }
         }
     };
 }
 
-counters! {
+atomic_counters! {
     /// Connections that this node made.
     connections_dialed,
     /// Connections that peers made.

@@ -13,7 +13,7 @@ use crate::accept;
 use crate::ask;
 use crate::channel::{Calls, Messages, Streams};
 use crate::chunks::{Bounds, ChunkReceiver, ChunkSender};
-use crate::config::{Config, ConfigError};
+use crate::config::Config;
 use crate::counters::{Counters, add, one};
 use crate::error::{CallError, Farewell, SendError, StreamError, Unreachable};
 use crate::herald;
@@ -26,22 +26,19 @@ use crate::peer::MAX_ADDRESSES;
 use crate::serve::{BothWays, Served, Service};
 use crate::shared::{MAX_PEERS, Shared, guard};
 use crate::socket::Socket;
-use crate::status::{self, PeerStatus};
-use crate::transport::{self, SocketBuffers};
+use crate::transport;
 
 /// The endpoint cannot be made.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum BindError {
-    #[error("the endpoint's configuration: {0}")]
-    Config(#[from] ConfigError),
     #[error("cannot listen on {address} (udp): {source}; choose an address of this host and a free port")]
     Socket { address: SocketAddr, source: io::Error },
 }
 
 /// The address book is full.
 #[derive(Debug, thiserror::Error)]
-#[error("{MAX_PEERS} peers are known already; forget some first")]
+#[error("{MAX_PEERS} peers are known already")]
 pub struct BookFull;
 
 /// Declares who serves what, before the endpoint begins to listen.
@@ -109,16 +106,15 @@ impl Builder {
     /// Begins to listen. Runs on the tokio runtime it is called on.
     ///
     /// # Errors
-    /// [`BindError`], if the configuration or the address does not do.
+    /// [`BindError`], if the address does not do.
     pub fn bind(self, address: SocketAddr) -> Result<Endpoint, BindError> {
         let Self { identity, config, served } = self;
-        config.check()?;
         let failed = |source| BindError::Socket { address, source };
-        let (socket, buffers) = transport::socket(address, config.socket_buffer_bytes).map_err(failed)?;
+        let socket = transport::socket(address).map_err(failed)?;
         let transport = transport::transport(&config);
         let server = transport::server(&identity, &transport, config.max_handshakes);
         let runtime = Arc::new(quinn::TokioRuntime);
-        let endpoint = transport::endpoint(&identity, &config);
+        let endpoint = transport::endpoint(&identity);
         let socket = Arc::new(Socket::new(socket).map_err(failed)?);
         let quinn = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(server), socket, runtime)
             .map_err(failed)?;
@@ -127,7 +123,7 @@ impl Builder {
         shared.runtime.spawn(accept::accept(Arc::clone(&shared)));
         shared.runtime.spawn(housekeeping::keep(Arc::clone(&shared)));
         shared.runtime.spawn(herald::run(Arc::clone(&shared)));
-        Ok(Endpoint { handle: Arc::new(LastOne(shared)), local, buffers })
+        Ok(Endpoint { handle: Arc::new(LastOne(shared)), local })
     }
 }
 
@@ -139,7 +135,6 @@ impl Builder {
 pub struct Endpoint {
     handle: Arc<LastOne>,
     local: SocketAddr,
-    buffers: SocketBuffers,
 }
 
 struct LastOne(Arc<Shared>);
@@ -171,12 +166,6 @@ impl Endpoint {
         self.local
     }
 
-    /// What the kernel gave for the socket's buffers; below [`Config::socket_buffer_bytes`], raise
-    /// `net.core.rmem_max` and `net.core.wmem_max`.
-    pub fn socket_buffers(&self) -> SocketBuffers {
-        self.buffers
-    }
-
     /// Says where a peer is reached, the best address first; of more than 8 the first count. Other addresses than
     /// before make a peer that was given up for a while worth a try at once. Connections stay.
     ///
@@ -195,12 +184,6 @@ impl Endpoint {
             peer.change(|link| link.wake());
         }
         Ok(())
-    }
-
-    /// Forgets a peer: its addresses, its connections, what waits for it. It may still connect by itself as long as
-    /// its certificate is good.
-    pub fn forget(&self, node: NodeId) {
-        self.shared().forget(node);
     }
 
     /// Sends a message, in order with earlier ones on the channel to this peer. Never blocks. Whether it arrives is
@@ -252,7 +235,7 @@ impl Endpoint {
     /// Asks a peer, and waits for its reply. Dropping the future tells the peer that the reply is not wanted.
     ///
     /// # Errors
-    /// [`CallError`]; its [`was_never_taken`](CallError::was_never_taken) says whether asking again is safe whatever was asked.
+    /// If the peer cannot be reached, refuses the call, or does not reply in time.
     pub async fn call(
         &self,
         node: NodeId,
@@ -300,18 +283,6 @@ impl Endpoint {
     /// Returns when the certificate of this node expires.
     pub fn certificate_expires(&self) -> SystemTime {
         self.shared().identity().expires()
-    }
-
-    /// All peers that are known, in the order of their ids.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        let mut peers: Vec<_> = self.shared().peers().iter().map(|peer| status::of(peer)).collect();
-        peers.sort_by_key(|peer| peer.node);
-        peers
-    }
-
-    /// One peer, if it is known.
-    pub fn peer(&self, node: NodeId) -> Option<PeerStatus> {
-        self.shared().peer(node).map(|peer| status::of(&peer))
     }
 
     /// Connections that live, those that are being retired among them.

@@ -62,7 +62,6 @@ pub(crate) enum Farewell {
     Retired,
     Unused,
     Expired,
-    Forgotten,
 }
 
 impl Farewell {
@@ -74,7 +73,6 @@ impl Farewell {
             Farewell::Retired => (3, "a newer connection took its place"),
             Farewell::Unused => (4, "nobody used the connection"),
             Farewell::Expired => (5, "the certificate has ended or is not believed any more"),
-            Farewell::Forgotten => (6, "the node is no peer any more"),
         };
         connection.close(code.into(), words.as_bytes());
     }
@@ -186,15 +184,6 @@ pub enum CallFailure {
     /// The stream of the call broke.
     #[error(transparent)]
     Stream(#[from] StreamError),
-}
-
-impl CallError {
-    /// Whether the peer's handler has certainly not seen the request, so that it may be sent again elsewhere even if
-    /// carrying it out twice did harm.
-    pub fn was_never_taken(&self) -> bool {
-        use StreamError::{Refused, Unreachable};
-        matches!(self.reason, CallFailure::Stream(Unreachable(_) | Refused(Refusal::Channel | Refusal::Busy)))
-    }
 }
 
 impl StreamError {

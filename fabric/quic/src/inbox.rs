@@ -29,16 +29,6 @@ impl MessageInbox {
     pub async fn recv(&mut self) -> Option<Message> {
         self.queue.recv().await.map(|(message, _)| message)
     }
-
-    /// The next message, if one is here.
-    pub fn try_recv(&mut self) -> Option<Message> {
-        self.queue.try_recv().ok().map(|(message, _)| message)
-    }
-
-    /// The next message, waited for on a thread that is none of tokio's; none once the endpoint is closed.
-    pub fn blocking_recv(&mut self) -> Option<Message> {
-        self.queue.blocking_recv().map(|(message, _)| message)
-    }
 }
 
 /// Where the messages of a channel come in.

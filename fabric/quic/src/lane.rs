@@ -74,12 +74,6 @@ impl Lane {
         self.filled.notify_one();
     }
 
-    /// Messages and bytes that wait.
-    pub(crate) fn waiting(&self) -> (usize, usize) {
-        let queue = self.lock();
-        (queue.messages.len(), queue.bytes)
-    }
-
     /// Removes a batch from the front.
     fn take(&self) -> Vec<Bytes> {
         let mut queue = self.lock();
@@ -194,12 +188,12 @@ mod tests {
         assert_eq!(lane.push(message(500), now), Ok(false));
         assert_eq!(lane.push(message(0), now), Ok(false));
         assert_eq!(lane.push(message(0), now), Err(Rejected::Full));
-        assert_eq!(lane.waiting(), (3, 1500));
+        assert_eq!(lane.lock().bytes, 1500);
         assert_eq!(lane.take().len(), 3);
-        assert_eq!(lane.waiting(), (0, 0));
+        assert_eq!(lane.lock().bytes, 0);
         assert_eq!(lane.push(message(1000), now), Ok(true));
         assert_eq!(lane.clear(), 1);
-        assert_eq!(lane.waiting(), (0, 0));
+        assert_eq!(lane.lock().bytes, 0);
     }
 
     #[test]

@@ -32,7 +32,7 @@
 //! | `thread` | [`Thread`]: a runtime for endpoints |
 //! | `housekeeping` | closes connections that are unused or whose certificates have ended |
 //! | `transport`, `socket` | QUIC's settings, and the UDP socket |
-//! | [`counters`], [`status`], [`error`] | what can be observed, and what can go wrong |
+//! | [`counters`], [`error`] | what can be observed, and what can go wrong |
 
 mod accept;
 mod ask;
@@ -58,7 +58,6 @@ pub mod pki;
 mod serve;
 mod shared;
 mod socket;
-pub mod status;
 mod thread;
 mod transport;
 
@@ -70,7 +69,5 @@ pub use error::{CallError, CallFailure, Refusal, SendError, StreamError, Unreach
 pub use identity::{Files, Identity, IdentityError};
 pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
-pub use link::Origin;
 pub use shared::MAX_PEERS;
 pub use thread::Thread;
-pub use transport::SocketBuffers;

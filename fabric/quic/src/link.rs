@@ -38,7 +38,7 @@ impl Backoff {
 
 /// Who made a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// This node.
     Dialed,
     /// The peer.
@@ -112,6 +112,7 @@ impl<C: Clone> Link<C> {
     }
 
     /// The connection in use.
+    #[cfg(test)]
     pub(crate) fn current(&self) -> Option<C> {
         self.held.last().map(|held| held.connection.clone())
     }

@@ -64,12 +64,6 @@ impl Peer {
         Arc::clone(lane)
     }
 
-    /// Messages and bytes that wait in all lanes.
-    pub(crate) fn waiting(&self) -> (usize, usize) {
-        let lanes = self.lanes();
-        lanes.values().map(|(lane, _)| lane.waiting()).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
-    }
-
     /// Ends the tasks of all lanes.
     pub(crate) fn stop(&self) {
         for (_, (_, writer)) in std::mem::take(&mut *self.lanes()) {

@@ -24,6 +24,10 @@ use crate::serve::{self, Served};
 
 /// Peers that are known at most, connected or not.
 pub const MAX_PEERS: usize = 65_536;
+/// The limit for dials at a time. Further ones wait.
+const MAX_DIALS: usize = 64;
+/// The pause after a first failed dial. It doubles with each further one.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
 /// A retired connection stays for so long, for what is under way on it.
 const RETIREMENT: Duration = Duration::from_secs(5);
 
@@ -74,7 +78,7 @@ impl Shared {
             runtime: Handle::current(),
             connection_slots: Arc::new(Semaphore::new(config.max_connections)),
             handshake_slots: Arc::new(Semaphore::new(config.max_handshakes)),
-            dial_slots: Semaphore::new(config.max_dials),
+            dial_slots: Semaphore::new(MAX_DIALS),
             peers: RwLock::default(),
             connections: Mutex::default(),
             served: Mutex::new(Arc::new(served)),
@@ -111,9 +115,8 @@ impl Shared {
         if peers.len() >= MAX_PEERS {
             return None;
         }
-        let min = Duration::from_millis(self.config.backoff_min_ms);
         let max = Duration::from_millis(self.config.backoff_max_ms);
-        let peer = Arc::new(Peer::new(self.node, node, Backoff { min, max }));
+        let peer = Arc::new(Peer::new(self.node, node, Backoff { min: MIN_BACKOFF, max }));
         peers.insert(node, Arc::clone(&peer));
         Some(peer)
     }
@@ -160,16 +163,16 @@ impl Shared {
     pub(crate) fn establish(self: &Arc<Self>, peer: &Arc<Peer>, introduced: Introduced) {
         let Introduced { quic, origin, chain, expires, slot } = introduced;
         let id = self.serial.fetch_add(1, Ordering::Relaxed);
-        let connection = Arc::new(Connection::new(id, peer.node, quic, origin, chain, expires));
+        let connection = Arc::new(Connection::new(id, peer.node, quic, chain, expires));
         one(match origin {
             Origin::Dialed => &self.counters.connections_dialed,
             Origin::Accepted => &self.counters.connections_accepted,
         });
         tracing::debug!(node = %peer.node, address = %connection.quic.remote_address(), ?origin, "connected");
         guard(&self.connections).insert(id, Arc::clone(&connection));
-        // Whoever closed the endpoint or forgot the peer meanwhile did not see this connection.
-        if self.is_closed() || self.peer(peer.node).is_none() {
-            connection.close(if self.is_closed() { Farewell::Shutdown } else { Farewell::Forgotten });
+        // Whoever closed the endpoint meanwhile did not see this connection.
+        if self.is_closed() {
+            connection.close(Farewell::Shutdown);
         }
         let own = Arc::clone(&connection);
         let retired = peer.change(|link| link.established(id, own, origin, Instant::now()));
@@ -209,16 +212,6 @@ impl Shared {
             }
             connection.close(Farewell::Retired);
         });
-    }
-
-    /// Forgets all about a peer.
-    pub(crate) fn forget(&self, node: NodeId) {
-        let peer = self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
-        let Some(peer) = peer else { return };
-        peer.stop();
-        for connection in self.connections().into_iter().filter(|connection| connection.peer == node) {
-            connection.close(Farewell::Forgotten);
-        }
     }
 
     /// Closes everything. Tasks end by themselves, since their connections are gone.

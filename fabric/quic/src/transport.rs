@@ -16,6 +16,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::config::Config;
 use crate::identity::Identity;
 
+/// The limit for open streams of one peer, in each direction.
+const MAX_STREAMS: u32 = 1024;
+/// The largest UDP payload that is tried. Ten payloads are sent at once, and the kernel takes 64 KiB.
+const MAX_UDP_PAYLOAD_BYTES: u16 = 6500;
+/// The buffer that the socket asks for, in each direction.
+const SOCKET_BUFFER_BYTES: usize = 16 << 20;
 /// Streams that may stand still at once, each with a full window unread, without stopping the other streams of their
 /// connection.
 const STALLED_STREAMS: u32 = 16;
@@ -30,7 +36,7 @@ const WAITING_PER_HANDSHAKE: usize = 4;
 pub(crate) fn transport(config: &Config) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(config.max_udp_payload_bytes);
+    discovery.upper_bound(MAX_UDP_PAYLOAD_BYTES);
     let window = config.stream_window_bytes;
     let connection_window = window.saturating_mul(STALLED_STREAMS);
     let idle = VarInt::from_u64(config.idle_timeout_ms).unwrap_or(VarInt::MAX);
@@ -39,8 +45,8 @@ pub(crate) fn transport(config: &Config) -> Arc<TransportConfig> {
         .initial_rtt(INITIAL_RTT)
         .max_idle_timeout(Some(IdleTimeout::from(idle)))
         .keep_alive_interval(Some(Duration::from_millis(config.keep_alive_ms)))
-        .max_concurrent_bidi_streams(config.max_streams_per_peer.into())
-        .max_concurrent_uni_streams(config.max_streams_per_peer.into())
+        .max_concurrent_bidi_streams(MAX_STREAMS.into())
+        .max_concurrent_uni_streams(MAX_STREAMS.into())
         .stream_receive_window(window.into())
         .receive_window(connection_window.into())
         .send_window(connection_window.into())
@@ -75,15 +81,15 @@ pub(crate) fn server(
 /// It answers all of them. Its peers come at once, and after they have waited in vain once more at once: were there one
 /// answer in 20 ms, as quinn would have it, most would wait for their time-outs all the same. Nobody is flooded by that:
 /// what is answered has an id of the node's own making, and the answer is shorter, with no such id.
-pub(crate) fn endpoint(identity: &Identity, config: &Config) -> EndpointConfig {
+pub(crate) fn endpoint(identity: &Identity) -> EndpointConfig {
     let reset = hmac::Key::new(hmac::HMAC_SHA256, &identity.lasting_key("stateless reset"));
     let ids = id_key(identity);
     let mut endpoint = EndpointConfig::new(Arc::new(reset));
     endpoint
         .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)))
         .min_reset_interval(Duration::ZERO);
-    // `Config` keeps it above the least that QUIC allows.
-    let _ = endpoint.max_udp_payload_size(config.max_udp_payload_bytes);
+    // The size is within the range that QUIC allows.
+    let _ = endpoint.max_udp_payload_size(MAX_UDP_PAYLOAD_BYTES);
     endpoint
 }
 
@@ -92,32 +98,21 @@ fn id_key(identity: &Identity) -> u64 {
     identity.lasting_key("connection ids").first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// The bytes that the kernel gave for a socket's buffers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SocketBuffers {
-    /// For packets received.
-    pub receive_bytes: usize,
-    /// For packets to send.
-    pub send_bytes: usize,
-}
-
 /// A UDP socket with large buffers. An IPv6 address serves IPv4 as well where it is the unspecified one.
-pub(crate) fn socket(address: SocketAddr, buffer_bytes: usize) -> io::Result<(UdpSocket, SocketBuffers)> {
+pub(crate) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
     // Beyond net.core.rmem_max and wmem_max only a privileged process gets what it asks for.
-    if setsockopt(&socket, sockopt::RcvBufForce, &buffer_bytes).is_err() {
-        socket.set_recv_buffer_size(buffer_bytes)?;
+    if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES).is_err() {
+        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
     }
-    if setsockopt(&socket, sockopt::SndBufForce, &buffer_bytes).is_err() {
-        socket.set_send_buffer_size(buffer_bytes)?;
+    if setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES).is_err() {
+        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     }
-    // The kernel tells twice the size, its own bookkeeping included.
-    let (receive_bytes, send_bytes) = (socket.recv_buffer_size()? / 2, socket.send_buffer_size()? / 2);
     socket.bind(&address.into())?;
-    Ok((socket.into(), SocketBuffers { receive_bytes, send_bytes }))
+    Ok(socket.into())
 }
 
 #[cfg(test)]

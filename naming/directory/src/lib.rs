@@ -1,4 +1,4 @@
-//! The core of the name directory: authorities and copies of names, replicated with Raft, linearizable,
+//! The core of the name directory: nodes and copies of names, replicated with Raft, linearizable,
 //! sharded by prefix. No I/O.
 //!
 //! | module | contents |
@@ -6,7 +6,7 @@
 //! | [`replica`] | a replica of a shard: a group member with its state |
 //! | [`catalog`] | the state machine of a shard |
 //! | [`balance`] | decides where replicas and leaders should be |
-//! | [`proto`] | commands and replies |
+//! | [`proto`] | commands, replies and events |
 //! | [`group`] | a member of a Raft group |
 //! | [`log`] | the log of a group member, and its encoding |
 //! | [`backup`] | the format of backups |

@@ -212,11 +212,6 @@ impl Replica {
         self.group.transfer_leader(to)
     }
 
-    /// Notes that the last message to a peer was lost.
-    pub fn report_unreachable(&mut self, peer: NodeId) {
-        self.group.report_unreachable(peer);
-    }
-
     /// Notes whether a snapshot has arrived at a peer.
     pub fn report_snapshot(&mut self, peer: NodeId, delivered: bool) {
         self.group.report_snapshot(peer, delivered);

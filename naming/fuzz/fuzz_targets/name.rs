@@ -7,12 +7,7 @@ use naming::{Name, NameRef};
 fuzz_target!(|data: &[u8]| {
     if let Ok(name) = NameRef::from_bytes(data) {
         assert_eq!(name.to_string().parse::<Name>().as_ref().map(Name::as_bytes), Ok(data));
-        assert!(name.prefixes().all(|prefix| name.starts_with(prefix)));
-    }
-    if let Ok((name, rest)) = Name::from_tlv(data) {
-        let mut again = Vec::new();
-        name.write_tlv(&mut again);
-        assert_eq!([&again, rest].concat(), data);
+        assert!(name.parent().is_none_or(|prefix| name.starts_with(prefix)));
     }
     if let Ok(name) = String::from_utf8_lossy(data).parse::<Name>() {
         assert_eq!(name.to_string().parse(), Ok(name));

@@ -34,10 +34,6 @@ proptest! {
         prop_assert_eq!(name.as_name().components().collect::<Vec<_>>(), components.clone());
         prop_assert_eq!(name.as_name().len(), components.len());
         prop_assert_eq!(name.to_string().parse::<Name>(), Ok(name.clone()));
-        let mut tlv = Vec::new();
-        name.as_name().write_tlv(&mut tlv);
-        tlv.push(7);
-        prop_assert_eq!(Name::from_tlv(&tlv), Ok((name.as_name(), &[7][..])));
     }
 
     #[test]
@@ -53,10 +49,9 @@ proptest! {
         let name = Name::of(parts.iter().copied()).unwrap();
         let stranger = Name::of(other.iter().copied()).unwrap();
         prop_assert_eq!(name.as_name().starts_with(stranger.as_name()), parts.starts_with(&other));
-        let prefixes: Vec<Name> = name.as_name().prefixes().map(NameRef::to_name).collect();
         let expected: Vec<Name> =
             (0..=parts.len()).rev().map(|count| Name::of(parts[..count].iter().copied()).unwrap()).collect();
-        prop_assert_eq!(&prefixes, &expected);
+        prop_assert_eq!(name.as_name().parent(), expected.get(1).map(Name::as_name));
         for (prefix, count) in expected.iter().zip((0..=parts.len()).rev()) {
             prop_assert_eq!(name.as_name().prefix(count), prefix.as_name());
             prop_assert!(name.as_name().starts_with(prefix.as_name()));
@@ -71,7 +66,6 @@ proptest! {
             let again = Name::of(name.components()).unwrap();
             prop_assert_eq!(again.as_bytes(), &bytes);
         }
-        let _ = Name::from_tlv(&bytes);
         let _ = String::from_utf8_lossy(&bytes).parse::<Name>();
     }
 }
@@ -80,8 +74,9 @@ proptest! {
 fn an_ndn_name_has_its_published_bytes() {
     // Type 7, length 9; "8=ndn"; "54" with the integer 256.
     let bytes = [7, 9, 8, 3, b'n', b'd', b'n', 54, 2, 1, 0];
-    let (decoded, rest) = Name::from_tlv(&bytes).unwrap();
-    assert_eq!((decoded.to_string().as_str(), rest), ("/ndn/v=256", &[][..]));
+    let mut written = Vec::new();
+    name("/ndn/v=256").as_name().write_tlv(&mut written);
+    assert_eq!(written, bytes);
 }
 
 #[test]
@@ -95,7 +90,6 @@ fn what_is_no_name() {
         error(&[1, 1, 0]),
         NameError::BadDigestLength { kind: ComponentType::IMPLICIT_DIGEST, len: 1 }
     );
-    assert_eq!(Name::from_tlv(&[8, 0]).unwrap_err(), NameError::NotAName(8));
     assert_eq!(error(&[8, 0].repeat(MAX_COMPONENTS + 1)), NameError::TooManyComponents);
     assert_eq!(Name::of([Component::generic(&[0; MAX_LEN])]), Err(NameError::TooLong));
     assert!(NameRef::from_bytes(&[8, 0].repeat(MAX_COMPONENTS)).is_ok());
@@ -119,7 +113,11 @@ fn maps_are_asked_without_a_name_of_ones_own() {
     let sorted: BTreeMap<Name, usize> = names.iter().cloned().zip(0..).collect();
     let asked = name("/mc/web/user/42");
     let longest = |prefix: &NameRef<'_>| hashed.get(prefix.as_bytes()).copied();
-    assert_eq!(asked.as_name().prefixes().find_map(|prefix| longest(&prefix)), Some(2));
+    assert_eq!(
+        std::iter::successors(Some(asked.as_name()), |name| name.parent())
+            .find_map(|prefix| longest(&prefix)),
+        Some(2)
+    );
     let under: Vec<String> = sorted
         .range::<[u8], _>((Bound::Included(name("/mc").as_bytes()), Bound::Unbounded))
         .take_while(|(other, _)| other.as_name().starts_with(name("/mc").as_name()))

@@ -32,7 +32,7 @@ fn forgotten(identity: &Identity, len: usize) -> Vec<u8> {
 #[test]
 fn all_peers_that_come_at_once_hear_that_the_node_forgot_them() {
     let (own, other) = (identity(1), identity(2));
-    let mut anew = Endpoint::new(Arc::new(endpoint(&own, &Config::default())), None, true, None);
+    let mut anew = Endpoint::new(Arc::new(endpoint(&own)), None, true, None);
     let now = Instant::now();
     let mut answer = |packet: &[u8]| {
         let (from, mut answer) = ("127.0.0.1:9".parse().unwrap(), Vec::new());

@@ -10,7 +10,7 @@ use cluster_tests::loopback::free_address;
 use fabric_quic::{Config, Files, Identity, SendError, Unreachable};
 
 use crate::relay::{Relay, Weather};
-use crate::support::{ASK, Ca, FLOW, NEWS, Node, PATIENCE, config, id, impatient, soon, until};
+use crate::support::{ASK, Ca, FLOW, NEWS, Node, PATIENCE, answered, config, id, impatient, soon, until};
 
 /// A node in a process of its own, killed with it.
 struct Process {
@@ -66,14 +66,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-async fn answered(a: &Node) {
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(error) = a.endpoint.call(id(2), &ASK, Bytes::new(), Duration::from_secs(2)).await {
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -155,9 +147,10 @@ async fn two_that_dial_at_once_come_to_share_one_connection() {
     assert!(twice.count() > 0, "no two dialed at once");
     for (a, b) in &pairs {
         until("one connection", || a.endpoint.connections() == 1 && b.endpoint.connections() == 1).await;
-        let origins =
-            [(a, 2), (b, 1)].map(|(node, to)| node.endpoint.peer(id(to)).unwrap().connection.unwrap().origin);
-        assert_ne!(origins[0], origins[1], "both ends use the same connection");
+        let before = a.connections();
+        answered(a).await;
+        b.endpoint.call(id(1), &ASK, Bytes::new(), PATIENCE).await.unwrap();
+        assert_eq!(a.connections(), before, "both ends use the connection that is left");
     }
 }
 
@@ -206,7 +199,7 @@ async fn a_partition_is_noticed_and_over_when_it_is_over() {
     relay.cut(true);
     let lost = soon("the loss", receiver.next()).await.unwrap_err().to_string();
     assert!(lost.contains("timed out"), "{lost}");
-    until("b's notice", || !b.is_connected(a.id())).await;
+    until("b's notice", || !b.is_connected()).await;
     relay.cut(false);
     answered(&a).await;
 }
@@ -224,10 +217,10 @@ async fn a_connection_that_nobody_uses_is_closed_and_made_again() {
     let before = a.count("connections_unused");
     let used = Instant::now();
     until("three times the limit", || used.elapsed() > Duration::from_millis(1200)).await;
-    assert_eq!((a.count("connections_unused"), a.is_connected(b.id())), (before, true));
+    assert_eq!((a.count("connections_unused"), a.is_connected()), (before, true));
     drop(watch);
-    until("the end", || a.count("connections_unused") == before + 1 && !a.is_connected(b.id())).await;
-    until("the end", || !b.is_connected(a.id())).await;
+    until("the end", || a.count("connections_unused") == before + 1 && !a.is_connected()).await;
+    until("the end", || !b.is_connected()).await;
     answered(&a).await;
     assert!(a.count("connections_dialed") >= 2);
 }

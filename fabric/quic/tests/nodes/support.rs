@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use fabric_quic::pki::{Authority, Validity};
 use fabric_quic::{
     Builder, Calls, Config, Endpoint, Files, Identity, IncomingCall, IncomingStream, MessageInbox, Messages,
@@ -136,7 +137,7 @@ impl Node {
     }
 
     pub(crate) fn count(&self, counter: &str) -> u64 {
-        self.endpoint.counters().value(counter).unwrap_or_else(|| panic!("no counter {counter}"))
+        self.endpoint.counters().all().find(|(name, ..)| *name == counter).expect(counter).2
     }
 
     /// Connections made, by whom ever.
@@ -144,8 +145,8 @@ impl Node {
         self.count("connections_dialed") + self.count("connections_accepted")
     }
 
-    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        self.endpoint.peer(peer).is_some_and(|peer| peer.connection.is_some())
+    pub(crate) fn is_connected(&self) -> bool {
+        self.endpoint.connections() > 0
     }
 
     /// Answers each call with what it asks, from now on.
@@ -181,4 +182,13 @@ pub(crate) async fn soon<T>(what: &str, coming: impl Future<Output = T>) -> T {
         }
     }
     panic!("it did not come: {what}");
+}
+
+/// Calls node 2 until it answers.
+pub(crate) async fn answered(a: &Node) {
+    let deadline = Instant::now() + PATIENCE;
+    while let Err(error) = a.endpoint.call(id(2), &ASK, Bytes::new(), Duration::from_secs(2)).await {
+        assert!(Instant::now() < deadline, "{error}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }

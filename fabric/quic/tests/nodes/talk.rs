@@ -111,26 +111,22 @@ async fn calls_that_fail_say_why() {
         async move { endpoint.call(id(2), channel, Bytes::from(vec![0; len]), time).await.unwrap_err() }
     };
     let unknown = call_within(&ASK, 0, PATIENCE).await;
-    assert!(unknown.was_never_taken(), "{unknown}");
     assert!(unknown.to_string().contains("nothing is known of node 0000000000000002"), "{unknown}");
 
     a.knows(&b);
     let nobody = call_within(&NOBODY, 0, PATIENCE).await;
     assert_eq!(nobody.reason, CallFailure::Stream(StreamError::Refused(Refusal::Channel)));
-    assert!(nobody.was_never_taken());
     let too_long = call_within(&ONE, (1 << 20) + 1, PATIENCE).await;
     assert!(matches!(too_long.reason, CallFailure::Stream(StreamError::TooLong { .. })), "{too_long}");
 
     // Nobody takes it out of the inbox.
     let late = call_within(&ONE, 0, SECOND).await;
     assert_eq!(late.reason, CallFailure::Deadline(SECOND));
-    assert!(!late.was_never_taken());
     let taken = b.one.recv().await.unwrap();
     soon("the caller's change of mind", taken.cancelled()).await;
     // While it is held, there is no place for another.
     let busy = call_within(&ONE, 0, PATIENCE).await;
     assert_eq!(busy.reason, CallFailure::Stream(StreamError::Refused(Refusal::Busy)));
-    assert!(busy.was_never_taken());
     drop(taken);
     assert_eq!(b.count("calls_refused_busy"), 1);
 
@@ -139,7 +135,6 @@ async fn calls_that_fail_say_why() {
     drop(soon("the call", b.one.recv()).await);
     let dropped = dropped.await.unwrap();
     assert_eq!(dropped.reason, CallFailure::Stream(StreamError::Refused(Refusal::Cancelled)));
-    assert!(!dropped.was_never_taken());
 
     let too_long = tokio::spawn(call_within(&ONE, 0, PATIENCE));
     let taken = soon("the call", b.one.recv()).await.unwrap();
@@ -222,7 +217,7 @@ async fn a_closed_endpoint_says_so_to_all() {
     soon("closing", b.endpoint.close()).await;
     let lost = soon("the loss", receiver.next()).await.unwrap_err();
     assert!(lost.to_string().contains("the node shuts down"), "{lost}");
-    until("the loss", || !a.is_connected(b.id())).await;
+    until("the loss", || !a.is_connected()).await;
     a.endpoint.close().await;
     assert!(matches!(a.endpoint.send(b.id(), &NEWS, Bytes::new()), Err(SendError::Unreachable(_))));
     assert_eq!(soon("the inbox's end", a.news.recv()).await, None);

@@ -3,15 +3,15 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use fabric_quic::{Files, Identity};
+use fabric_quic::{CallFailure, Files, Identity, StreamError};
 
 use crate::stranger::Stranger;
-use crate::support::{ASK, Ca, Node, PATIENCE, config, id, until};
+use crate::support::{ASK, Ca, Node, PATIENCE, answered, config, id, until};
 
 /// Why `a` cannot reach the node `number`.
 async fn failure(a: &Node, number: u64) -> String {
     let error = a.endpoint.call(id(number), &ASK, Bytes::new(), PATIENCE).await.unwrap_err();
-    assert!(error.was_never_taken(), "{error}");
+    assert!(matches!(error.reason, CallFailure::Stream(StreamError::Unreachable(_))), "{error}");
     error.to_string()
 }
 
@@ -113,7 +113,7 @@ async fn a_connection_does_not_outlive_its_certificates() {
     a.endpoint.call(b.id(), &ASK, Bytes::new(), PATIENCE).await.unwrap();
     until("the end", || a.count("connections_expired") == 1).await;
     assert!(SystemTime::now() >= short_of(expires));
-    until("the end", || !a.is_connected(b.id())).await;
+    until("the end", || !a.is_connected()).await;
     let why = failure(&a, 2).await;
     assert!(why.contains("xpired"), "{why}");
 
@@ -157,10 +157,9 @@ async fn authorities_change_while_nodes_talk() {
     // ... then the old one is not believed any more, and what it vouched for is over.
     b.endpoint.reload(open(new.files(id(2)))).unwrap();
     assert_eq!(b.count("connections_expired"), 1);
-    until("the end", || !a.is_connected(b.id())).await;
+    until("the end", || !a.is_connected()).await;
     a.endpoint.reload(open(new.files(id(1)))).unwrap();
-    until("a rest's end", || a.endpoint.peer(id(2)).unwrap().resting.is_none()).await;
-    ask().await.unwrap();
+    answered(&a).await;
 
     let error = a.endpoint.reload(open(new.files(id(3)))).unwrap_err().to_string();
     assert!(error.ends_with("is for node 0000000000000003, but this is node 0000000000000001"), "{error}");

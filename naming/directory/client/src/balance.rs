@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use naming_directory::balance::{self, Action, Goals, Learner, Reason, View};
+use naming_directory::balance::{self, Action, Goals, Learner, View};
 use naming_directory_transport::wire::member_change::Kind;
 
 use crate::{Client, Error, ShardId};
@@ -20,6 +20,7 @@ use crate::{Client, Error, ShardId};
 mod observe;
 mod survey;
 
+pub use naming_directory::balance::Step;
 use observe::Observer;
 
 /// The pauses between two rounds while replicas move, and while there is nothing to do.
@@ -35,64 +36,22 @@ pub struct Settings {
     pub replace_after: Option<Duration>,
 }
 
-/// A step that was taken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
-    /// The shard.
-    pub shard: ShardId,
-    /// The action.
-    pub action: Action,
-    /// The reason for the action.
-    pub reason: Reason,
-}
-
-/// Counts the steps since the node started.
-#[derive(Debug, Default)]
-#[allow(missing_docs, reason = "the texts of `all` say it")]
-pub struct Counters {
-    pub leaders_moved: AtomicU64,
-    pub replicas_added: AtomicU64,
-    pub replicas_promoted: AtomicU64,
-    pub replicas_dropped: AtomicU64,
-    pub replicas_retired: AtomicU64,
-    pub steps_failed: AtomicU64,
+naming_directory_transport::atomic_counters! {
+    /// Leaders that this node moved to spread them, or to remove a voter.
+    leaders_moved,
+    /// Learners that this node added to move or to add a replica.
+    replicas_added,
+    /// Learners that this node made voters.
+    replicas_promoted,
+    /// Learners that this node removed before they became voters.
+    replicas_dropped,
+    /// Replicas that this node told former members to delete.
+    replicas_retired,
+    /// Rounds of moving replicas and leaders that failed.
+    balance_steps_failed,
 }
 
 impl Counters {
-    /// Each counter's name, description and value.
-    pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-        [
-            (
-                "leaders_moved",
-                "Leaders that this node moved to spread them, or to remove a voter.",
-                &self.leaders_moved,
-            ),
-            (
-                "replicas_added",
-                "Learners that this node added to move or to add a replica.",
-                &self.replicas_added,
-            ),
-            ("replicas_promoted", "Learners that this node made voters.", &self.replicas_promoted),
-            (
-                "replicas_dropped",
-                "Learners that this node removed before they became voters.",
-                &self.replicas_dropped,
-            ),
-            (
-                "replicas_retired",
-                "Replicas that this node told former members to delete.",
-                &self.replicas_retired,
-            ),
-            (
-                "balance_steps_failed",
-                "Rounds of moving replicas and leaders that failed.",
-                &self.steps_failed,
-            ),
-        ]
-        .map(|(name, help, value)| (name, help, value.load(Ordering::Relaxed)))
-        .into_iter()
-    }
-
     fn of(&self, action: Action) -> &AtomicU64 {
         match action {
             Action::Lead(_) => &self.leaders_moved,
@@ -131,7 +90,7 @@ impl Balancer {
         let round = self.try_round().await;
         if round.is_err() {
             self.busy = false;
-            self.counters.steps_failed.fetch_add(1, Ordering::Relaxed);
+            self.counters.balance_steps_failed.fetch_add(1, Ordering::Relaxed);
         }
         round
     }
@@ -148,7 +107,7 @@ impl Balancer {
         let coming =
             |shard: &balance::Shard| shard.learners.values().any(|learner| *learner != Learner::Foreign);
         self.busy = step.is_some() || view.shards.values().any(coming);
-        let Some(balance::Step { shard, action, reason }) = step else { return Ok(None) };
+        let Some(Step { shard, action, reason }) = step else { return Ok(None) };
         self.take(&view, shard, action).await?;
         self.observer.note(shard, action, self.began.elapsed());
         self.counters.of(action).fetch_add(1, Ordering::Relaxed);

@@ -5,12 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
-use naming_directory::catalog::RecordKind;
 use naming_directory::proto::command::Action;
 use naming_directory::proto::refused::Reason;
 use naming_directory::proto::reply::Outcome;
 use naming_directory::{Bytes, proto};
-use naming_directory_transport::wire::{Malformed, kind_to, request, response};
+use naming_directory_transport::wire::{Malformed, request, response};
 use naming_directory_transport::{Channel, Receive, Transport};
 use tokio::time::Instant;
 
@@ -27,8 +26,9 @@ mod snapshot;
 
 pub use backup::Backup;
 pub use leases::Liveness;
+pub use naming_directory::catalog::Copies;
 pub use publish::{Copy, Published, RefusedCopy};
-pub use resolve::{Copies, Held, Resolution, Routed};
+pub use resolve::Resolution;
 pub use snapshot::Snapshot;
 
 pub(crate) use ask::{Role, Target};
@@ -81,30 +81,6 @@ impl Client {
         let (calls, sessions) = (Calls::new(), Sessions::default());
         let refreshing = AtomicBool::new(false);
         Self(Arc::new(Inner { id, transport, settings, calls, shards, refreshing, sessions }))
-    }
-
-    /// Writes a record and returns its new revision. With `expected`, the record must have this revision; 0
-    /// means that it must not exist.
-    ///
-    /// # Errors
-    /// If the directory refuses the command or does not answer.
-    pub async fn put_record(
-        &self,
-        kind: RecordKind,
-        name: NameRef<'_>,
-        value: impl Into<Bytes>,
-        expected: Option<u64>,
-    ) -> Result<u64, Error> {
-        let put = proto::PutRecord {
-            kind: kind_to(kind).into(),
-            name: bytes_of(name),
-            value: value.into(),
-            expected_revision: expected,
-        };
-        match self.execute(Target::Name(name), Action::PutRecord(put)).await? {
-            Outcome::Stored(stored) => Ok(stored.revision),
-            _ => Err(unexpected()),
-        }
     }
 
     /// Splits a shard: the names from `at` on become a new shard with the same members.

@@ -63,14 +63,7 @@ fn reason(reason: &Reason) -> String {
         Reason::Full(full) => {
             format!("the table `{}` is full ({} items): split the shard", full.table, full.capacity)
         }
-        Reason::Conflict(conflict) => match conflict.revision {
-            0 => "the record does not exist: read it again".to_owned(),
-            revision => format!("the record has revision {revision}: read it again"),
-        },
         Reason::NotFound(_) => "not found".to_owned(),
-        Reason::Held(held) => {
-            format!("node {:016x} holds the authority for another {} ms", held.node, held.remaining_ms)
-        }
         Reason::StaleEpoch(stale) => {
             format!("the node has epoch {} or later: register it again", stale.epoch)
         }

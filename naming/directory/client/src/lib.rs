@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`client`] | [`Client`]: resolve, list, publish, withdraw, records, leases, snapshots, backups |
+//! | [`client`] | [`Client`]: resolve, list, publish, withdraw, leases, snapshots, backups |
 //! | [`watch`] | [`Watch`]: the names under a prefix and all their changes, without loss |
 //! | [`cache`] | [`Cache`]: a local copy of the names under a prefix |
 //! | [`members`] | [`Members`]: changes the members and the leader of a shard |

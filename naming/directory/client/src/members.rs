@@ -3,17 +3,20 @@
 //! Every call can be repeated: steps that are already done are skipped. So an interrupted caller starts
 //! again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
 use naming_directory_transport::wire::member_change::Kind;
 use naming_directory_transport::wire::{self, request, response};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Role, Target, unexpected};
 use crate::{Client, Error, ShardId};
 
+/// The number of nodes that are asked at the same time.
+const AT_ONCE: usize = 64;
 /// The pause between two checks of a change's progress.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -36,6 +39,35 @@ impl Client {
     /// The members of a shard.
     pub fn members(&self, shard: ShardId) -> Members<'_> {
         Members { client: self, shard }
+    }
+
+    /// The descriptions of those nodes that answer.
+    pub async fn describe_all(&self, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
+        let (mut nodes, mut tasks, mut answers) = (nodes.into_iter(), JoinSet::new(), Vec::new());
+        loop {
+            for node in nodes.by_ref().take(AT_ONCE - tasks.len()) {
+                let client = self.clone();
+                tasks.spawn(async move { Some((node, client.description(node).await.ok()?)) });
+            }
+            let Some(answer) = tasks.join_next().await else { return answers };
+            answers.extend(answer.ok().flatten());
+        }
+    }
+
+    /// Asks these nodes, and all members that any answer names. Returns the answers and the silent nodes.
+    pub async fn describe_with_members(
+        &self,
+        mut nodes: BTreeSet<NodeId>,
+    ) -> (BTreeMap<NodeId, wire::Description>, BTreeSet<NodeId>) {
+        let (mut answers, mut asked) = (BTreeMap::new(), BTreeSet::new());
+        while !nodes.is_empty() {
+            asked.extend(nodes.iter().copied());
+            answers.extend(self.describe_all(nodes).await);
+            let members = answers.values().flat_map(|answer| &answer.shards).flat_map(wire::Shard::members);
+            nodes = members.filter(|member| !asked.contains(member)).collect();
+        }
+        asked.retain(|node| !answers.contains_key(node));
+        (answers, asked)
     }
 
     /// The status of all replicas on a server.

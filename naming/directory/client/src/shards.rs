@@ -23,12 +23,12 @@ pub(crate) struct Shard {
 
 impl Shard {
     fn of_wire(message: &wire::Shard) -> Option<Self> {
-        let name = |bytes: &[u8]| NameRef::from_bytes(bytes).map(NameRef::to_name).ok();
+        let name = |bytes: &[u8]| NameRef::from_bytes(bytes).map(NameRef::to_name);
         let members: BTreeSet<NodeId> = message.members().collect();
         Some(Self {
             id: ShardId(message.shard),
-            from: name(&message.from)?,
-            until: message.until.as_ref().map(|until| name(until)).transpose_none()?,
+            from: name(&message.from).ok()?,
+            until: message.until.as_deref().map(name).transpose().ok()?,
             members: members.into_iter().collect(),
             leader: NodeId::new(message.leader),
             applied: message.applied,
@@ -39,20 +39,6 @@ impl Shard {
 
     fn contains(&self, name: NameRef<'_>) -> bool {
         self.from.as_name() <= name && self.until.as_ref().is_none_or(|until| name < until.as_name())
-    }
-}
-
-/// Transposes `Option<Option<T>>`. The inner `None` is an error.
-trait TransposeNone<T> {
-    fn transpose_none(self) -> Option<Option<T>>;
-}
-
-impl<T> TransposeNone<T> for Option<Option<T>> {
-    fn transpose_none(self) -> Option<Option<T>> {
-        match self {
-            None => Some(None),
-            Some(inner) => inner.map(Some),
-        }
     }
 }
 

@@ -26,7 +26,6 @@ fuzz_target!(|data: &[u8]| {
         let passed = sequence.push(&chunk);
         assert!(restore.push(&chunk).is_err() || passed.is_ok());
     }
-    assert_eq!(sequence.is_complete(), restore.is_complete());
     let passed = sequence.finish();
     assert!(restore.finish().is_err() || passed.is_ok());
 });

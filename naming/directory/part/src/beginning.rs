@@ -2,15 +2,11 @@
 //!
 //! Why it must ask, and what the answers mean, is in [`naming_directory_server::beginning`].
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use naming::NodeId;
-use naming_directory_client::Client;
 use naming_directory_server::{Begin, Waiting};
-use naming_directory_transport::wire;
-use tokio::task::JoinSet;
 
 use crate::config::Config;
 use crate::{Directory, peers};
@@ -45,7 +41,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             tracing::warn!("the node has no part in the directory yet: {}", waiting.text);
             said = Some(waiting.text);
         }
-        let answers = ask(&directory.client, waiting.ask).await;
+        let answers = directory.client.describe_all(waiting.ask).await;
         let server = Arc::clone(&directory.server);
         let Ok(waiting) = tokio::task::spawn_blocking(move || server.take_answers(answers)).await else {
             return;
@@ -66,14 +62,4 @@ pub(super) async fn known(directory: &Directory) {
     let known = |waiting: &Option<Waiting>| waiting.as_ref().is_none_or(|waiting| waiting.joins);
     // The sender lives as long as the directory.
     _ = directory.waiting.subscribe().wait_for(known).await;
-}
-
-/// Returns the descriptions of those nodes that answer.
-pub(super) async fn ask(client: &Client, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
-    let mut asked = JoinSet::new();
-    for node in nodes {
-        let client = client.clone();
-        asked.spawn(async move { Some((node, client.description(node).await.ok()?)) });
-    }
-    asked.join_all().await.into_iter().flatten().collect()
 }

@@ -19,7 +19,7 @@ Examples:
   smartswitch directory status                 the shards, who leads them, how far each member is
   smartswitch directory ls /node               the nodes that live
   smartswitch directory resolve /hdfs/c1/BP-1/17/v=1001/seg=3
-  smartswitch directory watch /mc --json       every change under /mc, one line each
+  smartswitch directory watch /node --json     every change under /node, one line each
   smartswitch directory add-node 2             node 2 becomes a member, once it has caught up
   smartswitch directory add-node 4 --replace 3
   smartswitch directory split /hdfs            the names from /hdfs on become a shard of their own
@@ -76,7 +76,7 @@ pub enum DirectoryCommand {
     Status,
     /// Show the nodes: where they are, and which shards they lead, vote in or catch up with.
     Members,
-    /// Show who answers for a name, where its copies are, and where requests for it go.
+    /// Show which nodes have copies of a name.
     Resolve(NameOptions),
     /// List everything under a prefix.
     Ls(NameOptions),
@@ -115,7 +115,7 @@ pub struct NameOptions {
 /// Options of `directory watch`.
 #[derive(Debug, Args)]
 pub struct WatchOptions {
-    /// The prefix, such as /mc.
+    /// The prefix, such as /node.
     #[arg(value_name = "PREFIX")]
     pub prefix: Name,
 }

@@ -95,7 +95,7 @@ impl Directory {
         for (name, help, value) in self.counters() {
             metrics.counter(&format!("smartswitch_directory_{name}_total"), help, &[], value);
         }
-        for (name, help, value) in self.link.endpoint().iter().flat_map(|endpoint| endpoint.counters().read())
+        for (name, help, value) in self.link.endpoint().iter().flat_map(|endpoint| endpoint.counters().all())
         {
             metrics.counter(&format!("smartswitch_fabric_{name}_total"), help, &[], value);
         }

@@ -9,7 +9,7 @@ use naming_directory::catalog::VERSION;
 use naming_directory_client::ShardId;
 use naming_directory_transport::wire;
 
-use crate::{Directory, Nodes, beginning};
+use crate::{Directory, Nodes};
 
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             continue;
         }
         let asked = behind().flat_map(|shard| concerned(&shard, &nodes())).collect();
-        let answers = beginning::ask(&directory.client, asked).await;
+        let answers = directory.client.describe_all(asked).await;
         let known = answers.iter().map(|(node, answer)| (*node, answer.known_version)).collect();
         // Members may have changed meanwhile. A new one has not answered.
         for shard in behind() {

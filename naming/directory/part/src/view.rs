@@ -1,15 +1,14 @@
 //! How the directory looks from here: what the admin server tells, the command line shows and the page draws.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
-use naming_directory::catalog::{Change, Event, Record, RecordKind};
+use naming_directory::catalog::{Change, Event};
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Client, Resolution, ShardId};
 use naming_directory_transport::wire::{self, Freshness};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 /// How long the list of nodes may take. Without it the rest is shown.
 const NODES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -116,9 +115,6 @@ pub struct Entry {
 pub enum What {
     Node(Node),
     NodeDown { id: String, epoch: u64 },
-    Record { record: String, revision: u64, value: String },
-    RecordGone { record: String },
-    Authority { node: Option<String>, term: u64 },
     Copy { node: String, digest: String, length: u64 },
     CopyGone { node: String },
     HolderRetired { node: String },
@@ -149,10 +145,10 @@ pub struct Resolved {
     pub name: String,
     /// Of an immutable name: its content, and who holds copies.
     pub copies: Option<Copies>,
-    /// Who answers for it.
-    pub authority: Option<Authority>,
-    /// Where requests for it go.
-    pub route: Option<Route>,
+    /// Always `null`. Scripts may expect the field.
+    pub authority: (),
+    /// Always `null`, too.
+    pub route: (),
 }
 
 /// Copies of immutable content.
@@ -166,50 +162,10 @@ pub struct Copies {
     pub holders: Vec<String>,
 }
 
-/// Who answers for names under a prefix.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Authority {
-    /// The prefix.
-    pub prefix: String,
-    /// Who; nobody, if it was given back.
-    pub node: Option<String>,
-    /// Rises with each change of the holder.
-    pub term: u64,
-    /// What is left of its lease.
-    pub remaining_ms: u64,
-}
-
-/// The route of a prefix.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Route {
-    /// The prefix.
-    pub prefix: String,
-    /// The entry of the log that wrote it.
-    pub revision: u64,
-    /// What it says; bytes that are no printable ASCII as `\x..`.
-    pub value: String,
-}
-
 /// Asks this node, its `peers`, and every member they name how their replicas are.
 pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<Item = NodeId>) -> Overview {
-    let mut wanted: BTreeSet<NodeId> = peers.into_iter().chain([node]).collect();
-    let (mut told, mut silent) = (BTreeMap::new(), BTreeSet::new());
-    while !wanted.is_empty() {
-        let mut asked = JoinSet::new();
-        for node in std::mem::take(&mut wanted) {
-            let client = client.clone();
-            asked.spawn(async move { (node, client.describe(node).await.ok()) });
-        }
-        for (node, shards) in asked.join_all().await {
-            match shards {
-                Some(shards) => _ = told.insert(node, shards),
-                None => _ = silent.insert(node),
-            }
-        }
-        let members =
-            told.values().flatten().flat_map(members_of).filter_map(|(member, _)| NodeId::new(member));
-        wanted.extend(members.filter(|member| !told.contains_key(member) && !silent.contains(member)));
-    }
+    let (answers, silent) = client.describe_with_members(peers.into_iter().chain([node]).collect()).await;
+    let told = answers.into_iter().map(|(node, answer)| (node, answer.shards)).collect();
     let prefix: naming::Name = "/node".parse().unwrap_or_default();
     let nodes = client.list(prefix.as_name(), Freshness::Local);
     let nodes = tokio::time::timeout(NODES_TIMEOUT, nodes).await;
@@ -321,13 +277,6 @@ pub fn entry(event: &Event) -> Entry {
             epoch: *epoch,
         }),
         Change::NodeDown { node, epoch } => What::NodeDown { id: node.to_string(), epoch: *epoch },
-        Change::Record { kind, record: Some(Record { revision, value }) } => {
-            What::Record { record: kind_of(*kind), revision: *revision, value: text(value) }
-        }
-        Change::Record { kind, record: None } => What::RecordGone { record: kind_of(*kind) },
-        Change::Authority { node, term } => {
-            What::Authority { node: node.map(|node| node.to_string()), term: *term }
-        }
         Change::Copy { node, digest, length } => {
             What::Copy { node: node.to_string(), digest: digest.to_string(), length: *length }
         }
@@ -348,17 +297,8 @@ pub fn resolved(name: NameRef<'_>, resolution: &Resolution) -> Resolved {
             length: copies.length,
             holders: copies.holders.iter().map(text_of).collect(),
         }),
-        authority: resolution.authority.as_ref().map(|held| Authority {
-            prefix: held.prefix.to_string(),
-            node: held.node.as_ref().map(text_of),
-            term: held.term,
-            remaining_ms: held.remaining.as_millis() as u64,
-        }),
-        route: resolution.route.as_ref().map(|route| Route {
-            prefix: route.prefix.to_string(),
-            revision: route.record.revision,
-            value: text(&route.record.value),
-        }),
+        authority: (),
+        route: (),
     }
 }
 
@@ -369,23 +309,8 @@ fn node_of(event: &Event) -> Option<Node> {
     }
 }
 
-fn kind_of(kind: RecordKind) -> String {
-    match kind {
-        RecordKind::Pool => "pool",
-        RecordKind::Route => "route",
-        RecordKind::Program => "program",
-        RecordKind::Limits => "limits",
-    }
-    .to_owned()
-}
-
-/// Bytes as text: what is no printable ASCII as `\x..`.
-fn text(value: &[u8]) -> String {
-    value.escape_ascii().to_string()
-}
-
 pub(super) fn name(bytes: &[u8]) -> String {
-    NameRef::from_bytes(bytes).map_or_else(|_| text(bytes), |name| name.to_string())
+    NameRef::from_bytes(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), |name| name.to_string())
 }
 
 pub(super) fn id(node: u64) -> String {

@@ -2,24 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-macro_rules! counters {
-    ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
-        /// The counters since the start of the server.
-        #[derive(Debug, Default)]
-        pub struct Counters {
-            $($(#[doc = $doc])+ pub $name: AtomicU64,)+
-        }
-
-        impl Counters {
-            /// Each counter's name, description and value.
-            pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-                [$((stringify!($name), concat!($($doc),+).trim_ascii(), self.$name.load(Ordering::Relaxed)),)+].into_iter()
-            }
-        }
-    };
-}
-
-counters! {
+naming_directory_transport::atomic_counters! {
     /// Requests received from clients.
     requests,
     /// Requests refused because there were too many open ones.

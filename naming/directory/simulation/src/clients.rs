@@ -1,31 +1,31 @@
 //! Clients that write in sessions, retry until they know the outcome, and read from any replica.
 
-use std::collections::BTreeSet;
-
 use naming::{Digest, Name, NodeId};
-use naming_directory::catalog::{Catalog, RecordKind};
+use naming_directory::catalog::Catalog;
 use naming_directory::proto::command::Action;
 use naming_directory::proto::refused::Reason;
 use naming_directory::proto::reply::Outcome as Reply;
 use naming_directory::{Bytes, proto};
-use test_kit::random::Random;
+use test_kit::copies::{CallId, Operation, Outcome};
 
 use crate::broken::Broken;
-use crate::history::{CallId, Key, Operation, Outcome};
 use crate::host::command;
 use crate::world::{Context, Event, Shard};
 
-/// The numbers of names with records and of names with copies.
-const RECORDS: usize = 4;
-const COPIES: usize = 2;
-/// The number of names.
-pub(crate) const NAMES: usize = RECORDS + COPIES;
+/// The names that clients use, on both sides of the split.
+const TEXTS: [&str; NAMES] = ["/c/shared", "/x/shared", "/a/own", "/f/own", "/p/own", "/z/own"];
+pub(crate) const NAMES: usize = 6;
+/// The first names have several holders and one content. The others have one holder, and a new content each time.
+const SHARED: usize = 2;
 /// The number of nodes that clients publish for.
 const HOLDERS: usize = 3;
 /// The time after which a client tries another node.
 const TIMEOUT_MICROS: u64 = 250_000;
 /// The number of tries after which a client gives up. The outcome stays unknown.
 const MAX_TRIES: u32 = 40;
+
+/// The index of a name.
+type Key = usize;
 
 /// A request to a node.
 #[derive(Clone, Debug)]
@@ -69,8 +69,6 @@ pub(crate) struct Client {
     sessions: [Option<(u64, u64)>; 2],
     work: Option<Work>,
     pub(crate) target: NodeId,
-    /// The known revision of each record.
-    revisions: [u64; RECORDS],
 }
 
 #[derive(Clone, Debug)]
@@ -85,12 +83,7 @@ struct Work {
 }
 
 fn name_of(key: Key) -> Name {
-    // There are names on both sides of the split.
-    let text = match key {
-        Key::Record(number) => format!("/{}/record", ["a", "f", "p", "z"][number % 4]),
-        Key::Copies(number) => format!("/{}/copies", ["c", "x"][number % 2]),
-    };
-    text.parse().unwrap_or_default()
+    TEXTS[key].parse().unwrap_or_default()
 }
 
 fn bytes_of(key: Key) -> Bytes {
@@ -103,23 +96,14 @@ pub(crate) fn read(state: &Catalog, key: Key) -> Answer {
     if !state.range().contains(name.as_name()) {
         return Answer::WrongShard;
     }
-    Answer::Read(match key {
-        Key::Record(_) => {
-            let record = state.record(RecordKind::Route, name.as_name());
-            let value =
-                |value: &[u8]| value.iter().rev().fold(0, |number, &byte| number << 8 | u64::from(byte));
-            Outcome::Record(record.map(|record| (value(&record.value), record.revision)))
-        }
-        Key::Copies(_) => {
-            let holders = state.copies(name.as_name()).map(|copies| copies.holders).unwrap_or_default();
-            Outcome::Copies(holders.into_iter().map(NodeId::get).collect::<BTreeSet<_>>())
-        }
-    })
+    let copies = state.copies(name.as_name());
+    let held = copies.iter().flat_map(|copies| copies.holders.iter().map(|node| (node.get(), copies.length)));
+    Answer::Read(Outcome::Found(held.collect()))
 }
 
 impl Client {
     pub(crate) fn new(id: usize, target: NodeId) -> Self {
-        Self { id, attempt: 0, sessions: [None; 2], work: None, target, revisions: [0; RECORDS] }
+        Self { id, attempt: 0, sessions: [None; 2], work: None, target }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -135,7 +119,7 @@ impl Client {
             self.work =
                 Some(Work { call: None, action: Some(bulk(ctx)), shard: Shard(0), sequence: None, tries: 0 });
         } else {
-            let (key, operation) = self.choose(&mut ctx.random, ctx.settings.values.next_value());
+            let (key, operation) = Self::choose(ctx);
             self.begin(key, operation, ctx);
         }
         self.send(ctx);
@@ -143,36 +127,24 @@ impl Client {
 
     /// Reads a name at the end of the run.
     pub(crate) fn read_at_last(&mut self, number: usize, ctx: &mut Context) {
-        let number = number % NAMES;
-        match number.checked_sub(RECORDS) {
-            None => self.begin(Key::Record(number), Operation::ReadRecord, ctx),
-            Some(number) => self.begin(Key::Copies(number), Operation::ReadCopies, ctx),
-        }
+        self.begin(number % NAMES, Operation::Read, ctx);
         self.send(ctx);
     }
 
-    fn choose(&self, random: &mut Random, value: u64) -> (Key, Operation) {
-        if random.one_in(3) {
-            let node = 100 + random.below(HOLDERS) as u64;
-            let operation = match random.below(4) {
-                0 | 1 => Operation::ReadCopies,
-                2 => Operation::Publish { node },
-                _ => Operation::Withdraw { node },
-            };
-            return (Key::Copies(random.below(COPIES)), operation);
-        }
-        let record = random.below(RECORDS);
-        let expected = random.one_in(2).then_some(self.revisions[record]);
-        let operation = match random.below(8) {
-            0..4 => Operation::ReadRecord,
-            4 => Operation::Remove { expected },
-            _ => Operation::Put { value, expected },
+    fn choose(ctx: &mut Context) -> (Key, Operation) {
+        let key = ctx.random.below(NAMES);
+        let (node, content) =
+            if key < SHARED { (100 + ctx.random.below(HOLDERS) as u64, 1) } else { (100, ctx.now) };
+        let operation = match ctx.random.below(4) {
+            0 | 1 => Operation::Read,
+            2 => Operation::Publish { node, content },
+            _ => Operation::Withdraw { node },
         };
-        (Key::Record(record), operation)
+        (key, operation)
     }
 
     fn begin(&mut self, key: Key, operation: Operation, ctx: &mut Context) {
-        let call = ctx.history.call(ctx.now, key, operation.clone());
+        let call = ctx.history.call(ctx.now, key, operation);
         let action = action_of(key, &operation);
         self.work = Some(Work {
             call: Some((call, key, operation)),
@@ -267,15 +239,12 @@ impl Client {
                     self.work = None;
                     return Ok(());
                 }
-                Reason::Conflict(conflict) => Outcome::Conflict { revision: conflict.revision },
-                Reason::NotFound(_) => Outcome::NotFound,
-                Reason::StaleEpoch(_) if work.call.is_none() => Outcome::NotFound,
+                Reason::StaleEpoch(_) if work.call.is_none() => Outcome::Changed(0),
                 reason => return Err(format!("a client was refused: {reason:?}")),
             },
-            Some(Reply::Stored(stored)) => Outcome::Stored { revision: stored.revision },
-            Some(Reply::Done(_)) => Outcome::Removed,
-            Some(Reply::Published(published)) => Outcome::Changed(published.added),
-            Some(Reply::Withdrawn(withdrawn)) => Outcome::Changed(withdrawn.removed),
+            Some(Reply::Done(_)) => Outcome::Changed(0),
+            Some(Reply::Published(published)) => Outcome::Changed(published.added.into()),
+            Some(Reply::Withdrawn(withdrawn)) => Outcome::Changed(withdrawn.removed.into()),
             other => return Err(format!("a client got {other:?}")),
         };
         self.finish(outcome, ctx);
@@ -295,34 +264,18 @@ impl Client {
 
     fn finish(&mut self, outcome: Outcome, ctx: &mut Context) {
         let Some(work) = self.work.take() else { return };
-        let Some((call, key, _)) = work.call else { return };
-        let revision = match outcome {
-            Outcome::Stored { revision } | Outcome::Conflict { revision } => Some(revision),
-            Outcome::Record(record) => Some(record.map_or(0, |(_, revision)| revision)),
-            _ => None,
-        };
-        if let (Key::Record(number), Some(revision)) = (key, revision) {
-            self.revisions[number] = revision;
-        }
+        let Some((call, ..)) = work.call else { return };
         ctx.history.returned(ctx.now, call, outcome);
     }
 }
 
 fn action_of(key: Key, operation: &Operation) -> Option<Action> {
-    let kind = proto::RecordKind::Route.into();
     let name = bytes_of(key);
     Some(match *operation {
-        Operation::ReadRecord | Operation::ReadCopies => return None,
-        Operation::Put { value, expected } => {
-            let value = value.to_le_bytes().to_vec().into();
-            Action::PutRecord(proto::PutRecord { kind, name, value, expected_revision: expected })
-        }
-        Operation::Remove { expected } => {
-            Action::RemoveRecord(proto::RemoveRecord { kind, name, expected_revision: expected })
-        }
-        Operation::Publish { node } => {
+        Operation::Read => return None,
+        Operation::Publish { node, content } => {
             let digest = Digest::of(&name).as_bytes().to_vec().into();
-            let copy = proto::Copy { name, digest, length: 1 };
+            let copy = proto::Copy { name, digest, length: content };
             Action::Publish(proto::Publish { node, epoch: 1, copies: vec![copy] })
         }
         Operation::Withdraw { node } => Action::Withdraw(proto::Withdraw { node, names: vec![name] }),

@@ -13,7 +13,6 @@
 //! | `faults` | injects faults |
 //! | `balancer` | moves replicas and leaders, based on outdated observations |
 //! | `clients` | clients that retry |
-//! | `history` | the clients' operations and their check for linearizability |
 //! | `invariants` | checks at every step |
 //! | [`broken`] | rules that can be broken on purpose |
 
@@ -22,7 +21,6 @@ pub mod broken;
 mod clients;
 mod disk;
 mod faults;
-mod history;
 mod host;
 mod invariants;
 mod many;

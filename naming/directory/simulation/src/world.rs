@@ -10,13 +10,13 @@ use naming_directory::group::{Config, Incoming, Outgoing, Role};
 use naming_directory::log::Members;
 use naming_directory::replica::Replica;
 use serde::Serialize;
+use test_kit::copies::History;
 use test_kit::random::Random;
 
 use crate::balancer::{self, Plan};
 use crate::broken::Broken;
 use crate::clients::{Answer, Client, NAMES, Request};
 use crate::faults;
-use crate::history::History;
 use crate::host::Host;
 use crate::invariants::{Invariants, Seen};
 pub(crate) use crate::network::Micros;
@@ -44,6 +44,7 @@ impl Shard {
 
 /// An event.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a run has few events at a time")]
 pub(crate) enum Event {
     Tick { host: NodeId, life: u64 },
     Start { host: NodeId },
@@ -70,22 +71,10 @@ pub(crate) struct Settings {
     trace: bool,
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) tick_micros: Micros,
-    pub(crate) values: Values,
     snapshot_entries: u64,
     retained_entries: u64,
     max_committed_bytes: u64,
     max_append_bytes: u64,
-}
-
-/// A source of unique values.
-#[derive(Debug, Default)]
-pub(crate) struct Values(u64);
-
-impl Values {
-    pub(crate) fn next_value(&mut self) -> u64 {
-        self.0 += 1;
-        self.0
-    }
 }
 
 impl Settings {
@@ -96,7 +85,6 @@ impl Settings {
             trace,
             nodes: (1..=NODES).filter_map(NodeId::new).collect(),
             tick_micros: 15_000,
-            values: Values::default(),
             snapshot_entries: *random.pick(&[5, 40, 200]),
             retained_entries: *random.pick(&[0, 10, 100]),
             max_committed_bytes: *random.pick(&[1, 500, 1 << 20]),

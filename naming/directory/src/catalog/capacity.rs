@@ -1,4 +1,4 @@
-//! Capacities of the state. Commands beyond a capacity are refused and counted. All replicas must have the
+//! Capacities of the state. Commands beyond a capacity are refused. All replicas must have the
 //! same capacities, so a change needs a new [version](super::VERSION).
 
 /// The limit for the length of an encoded command.
@@ -7,8 +7,6 @@ pub const MAX_COMMAND_LEN: usize = 4 << 20;
 pub const MAX_BATCH: usize = 4096;
 /// The limit for refused copies that a reply lists. It counts all of them.
 pub const MAX_REFUSALS_LISTED: usize = 64;
-/// The limit for the length of a record's value.
-pub const MAX_RECORD_LEN: usize = 64 << 10;
 /// The limit for addresses of a node.
 pub const MAX_ADDRESSES: usize = 8;
 /// The longest lease in milliseconds: one day.
@@ -16,16 +14,6 @@ pub const MAX_LEASE_MS: u64 = 24 * 3600 * 1000;
 
 /// Nodes per shard.
 pub const NODES: usize = 1 << 16;
-/// Authorities per shard.
-pub const AUTHORITIES: usize = 1 << 18;
-/// Pools per shard.
-pub const POOLS: usize = 1 << 12;
-/// Routes per shard.
-pub const ROUTES: usize = 1 << 18;
-/// Stream programs per shard.
-pub const PROGRAMS: usize = 1 << 12;
-/// Tenants' limits per shard.
-pub const LIMITS: usize = 1 << 16;
 /// Nodes with copies or with retired epochs, per shard.
 pub const HOLDERS: usize = 1 << 20;
 /// Names with copies per shard. They take about 4 GB of memory.

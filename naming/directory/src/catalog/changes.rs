@@ -7,9 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use naming::{Digest, Location, Name, NameRef, NodeId};
-
-use super::records::{Record, RecordKind};
+use super::Event;
 use crate::Position;
 
 /// The changes of a log entry.
@@ -19,66 +17,6 @@ pub struct Changes {
     pub position: Position,
     /// The events in their order.
     pub events: Vec<Event>,
-}
-
-/// The new state of a name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// The name.
-    pub name: Name,
-    /// The new state.
-    pub change: Change,
-}
-
-/// The kinds of changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants' docs say it")]
-pub enum Change {
-    /// A node is alive, with this location and epoch. The event has the node's name.
-    NodeUp { location: Location, epoch: u64 },
-    /// A node's lease has ended, or the node was removed. The event has the node's name.
-    NodeDown { node: NodeId, epoch: u64 },
-    /// A record has changed. `None`: it was removed.
-    Record { kind: RecordKind, record: Option<Record> },
-    /// A prefix has a new authority. `None`: the holder has released it.
-    Authority { node: Option<NodeId>, term: u64 },
-    /// A node has a copy.
-    Copy { node: NodeId, digest: Digest, length: u64 },
-    /// A node has no copy any more.
-    CopyGone { node: NodeId },
-    /// A node has no copies any more in the whole shard. The event has the first name of the shard.
-    HolderRetired { node: NodeId },
-    /// The names from this one on are in another shard now.
-    Split,
-}
-
-impl Event {
-    pub(super) fn new(name: &Name, change: Change) -> Self {
-        Self { name: name.clone(), change }
-    }
-
-    /// Whether a watcher of `prefix` needs the event.
-    pub fn concerns(&self, prefix: NameRef<'_>) -> bool {
-        match self.change {
-            Change::HolderRetired { .. } => true,
-            // Some names under the prefix may be behind the split.
-            Change::Split => {
-                prefix.starts_with(self.name.as_name()) || self.name.as_name() <= prefix || {
-                    self.name.as_name().starts_with(prefix)
-                }
-            }
-            _ => self.name.as_name().starts_with(prefix),
-        }
-    }
-
-    /// The approximate memory in bytes.
-    fn weight(&self) -> usize {
-        let value = match &self.change {
-            Change::Record { record: Some(record), .. } => record.value.len(),
-            _ => 0,
-        };
-        size_of::<Self>() + self.name.as_bytes().len() + value
-    }
 }
 
 /// The requested changes are not in the history any more. List the prefix, and watch from the position of the
@@ -140,7 +78,10 @@ fn weight(changes: &Changes) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use naming::{Name, NodeId};
+
     use super::*;
+    use crate::catalog::Change;
 
     fn name(text: &str) -> Name {
         text.parse().unwrap()

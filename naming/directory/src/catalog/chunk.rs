@@ -3,6 +3,8 @@
 use super::capacity;
 
 /// The kind of a chunk. The numbers are part of the format.
+///
+/// The tables from `Authorities` to `Limits` are always empty. The format has them, and status and metrics list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum Chunk {
@@ -61,11 +63,9 @@ impl Chunk {
     pub(super) fn capacity(self) -> usize {
         match self {
             Self::Nodes => capacity::NODES,
-            Self::Authorities => capacity::AUTHORITIES,
-            Self::Pools => capacity::POOLS,
-            Self::Routes => capacity::ROUTES,
-            Self::Programs => capacity::PROGRAMS,
-            Self::Limits => capacity::LIMITS,
+            Self::Authorities | Self::Routes => 1 << 18,
+            Self::Pools | Self::Programs => 1 << 12,
+            Self::Limits => 1 << 16,
             // A holder has one slot, and another one for each retired epoch that is not purged yet.
             Self::Holders | Self::Slots => capacity::HOLDERS,
             Self::Copies => capacity::NAMES,

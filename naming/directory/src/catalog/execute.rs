@@ -3,11 +3,11 @@
 use naming::{Name, NameRef};
 use prost::bytes::Bytes;
 
-use super::changes::{Change, Event};
-use super::command::{self, Action, Command};
+use super::command::{self, Action};
+use super::event::{Change, Event};
 use super::refusal::{self, Reason};
 use super::sessions::Admission;
-use super::{ApplyError, Catalog, VERSION, authorities, nodes, records};
+use super::{ApplyError, Catalog, ReplicatedTime, VERSION, nodes};
 use crate::proto::reply::Outcome;
 use crate::{Position, proto};
 
@@ -28,20 +28,20 @@ impl Catalog {
                 return Ok((self.reply(Err(reason)), None));
             }
         };
-        let Command { time, session, action } = command::parse(&message, self.version);
+        let action = command::parse(&message, self.version);
         if let Ok(Action::RaiseVersion(version @ VERSION_BEHIND..)) = action {
             return Err(ApplyError::TooNew { at: position, version });
         }
         self.advance(position);
-        self.time = self.time.max(time);
-        self.counters.sessions_expired += self.sessions.expire(self.time) as u64;
+        self.time = self.time.max(ReplicatedTime(message.time_ms));
+        self.sessions.expire(self.time);
         self.nodes.expire(self.time, events);
         self.copies.purge();
         let action = match action {
             Ok(action) => action,
             Err(reason) => return Ok((self.reply(Err(reason)), None)),
         };
-        let Some(session) = session else {
+        let Some(session) = message.session else {
             let (outcome, split) = self.act(action, 0, events);
             return Ok((self.reply(outcome), split));
         };
@@ -54,10 +54,7 @@ impl Catalog {
                 }
                 Ok((reply, split))
             }
-            Admission::Answer(reply) => {
-                self.counters.repeated += 1;
-                Ok((reply, None))
-            }
+            Admission::Answer(reply) => Ok((reply, None)),
             Admission::Refuse(reason) => Ok((self.reply(Err(reason)), None)),
         }
     }
@@ -97,7 +94,7 @@ impl Catalog {
                 Ok(done())
             }
             Action::RegisterNode(request) => {
-                let name = self.own(nodes::name_of(request.node).as_name())?;
+                let name = self.own(nodes::name_of(request.location.node).as_name())?;
                 self.nodes.register(name, request, now, index, events)
             }
             Action::RenewNodes { nodes, lease_ms } => {
@@ -110,28 +107,10 @@ impl Catalog {
                 let name = self.own(nodes::name_of(id).as_name())?;
                 self.nodes.remove(&name, events)
             }
-            Action::PutRecord { kind, name, value, expected } => {
-                let name = self.own(name)?;
-                let record = records::Record { revision: index, value };
-                records::put(self.table_mut(kind), kind, name, record, expected, events)
-            }
-            Action::RemoveRecord { kind, name, expected } => {
-                let name = self.own(name)?;
-                records::remove(self.table_mut(kind), kind, &name, expected, events)
-            }
-            Action::AcquireAuthority { prefix, claim, lease_ms } => {
-                let prefix = self.own(prefix)?;
-                authorities::acquire(&mut self.authorities, prefix, claim, lease_ms, now, events)
-            }
-            Action::ReleaseAuthority { prefix, claim } => {
-                let prefix = self.own(prefix)?;
-                authorities::release(&mut self.authorities, prefix, claim, events)
-            }
-            Action::Publish { holder, copies } => {
+            Action::Publish(publish) => {
+                let copies = &publish.copies;
                 self.own_all(copies.first().map(|copy| copy.name), copies.last().map(|copy| copy.name))?;
-                let published = self.copies.publish(holder, &copies, events)?;
-                self.counters.copies_refused += u64::from(published.refused);
-                Ok(Outcome::Published(published))
+                self.copies.publish(&publish, events).map(Outcome::Published)
             }
             Action::Withdraw { node, names } => {
                 self.own_all(names.first().copied(), names.last().copied())?;
@@ -161,20 +140,7 @@ impl Catalog {
         if own { Ok(()) } else { Err(refusal::wrong_shard(&self.range)) }
     }
 
-    fn reply(&mut self, outcome: Result<Outcome, Reason>) -> proto::Reply {
-        let counters = &mut self.counters;
-        *match &outcome {
-            Ok(_) => &mut counters.executed,
-            Err(Reason::Unsupported(_)) => &mut counters.unsupported,
-            Err(Reason::Malformed(_)) => &mut counters.malformed,
-            Err(Reason::WrongShard(_)) => &mut counters.wrong_shard,
-            Err(Reason::SessionUnknown(_)) => &mut counters.session_unknown,
-            Err(Reason::SequencePassed(_)) => &mut counters.sequence_passed,
-            Err(Reason::Full(_)) => &mut counters.table_full,
-            Err(Reason::Conflict(_) | Reason::NotFound(_) | Reason::Held(_) | Reason::StaleEpoch(_)) => {
-                &mut counters.refused
-            }
-        } += 1;
+    fn reply(&self, outcome: Result<Outcome, Reason>) -> proto::Reply {
         let outcome =
             outcome.unwrap_or_else(|reason| Outcome::Refused(proto::Refused { reason: Some(reason) }));
         let Position { term, index } = self.position;

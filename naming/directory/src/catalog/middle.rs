@@ -50,8 +50,6 @@ impl Counted {
     fn of(catalog: &Catalog) -> Self {
         let mut runs = catalog.copies.runs();
         runs.extend(catalog.nodes.table.iter().map(|(name, _)| (name.clone(), 1)));
-        runs.extend(catalog.authorities.iter().map(|(name, _)| (name.clone(), 1)));
-        runs.extend(catalog.records.iter().flat_map(|table| table.iter().map(|(name, _)| (name.clone(), 1))));
         // A stable sort needs one pass for each sorted run.
         runs.sort_by(|one, other| one.0.cmp(&other.0));
         let mut all = 0;

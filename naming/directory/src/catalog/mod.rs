@@ -17,8 +17,6 @@
 //! | module | contents | key |
 //! |---|---|---|
 //! | `nodes` | locations and leases of nodes | `/node/<id>` |
-//! | `authorities` | authorities for mutable names | prefix |
-//! | `records` | pools, routes, stream programs, tenants' limits | name |
 //! | `copies` | digests and holders of immutable names | name |
 //! | `sessions` | last replies to clients | client |
 //!
@@ -28,24 +26,22 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use naming::{Name, NameRef, NodeId};
+use naming::{Name, NameRef};
 use prost::bytes::Bytes;
 
 use crate::{Position, proto};
 
-mod authorities;
 pub mod capacity;
 mod changes;
 mod checksum;
 mod chunk;
 mod command;
 mod copies;
-mod counters;
+pub mod event;
 mod execute;
 mod middle;
 mod nodes;
 mod range;
-mod records;
 mod refusal;
 mod sessions;
 pub mod snapshot;
@@ -56,15 +52,13 @@ pub mod time;
 #[cfg(test)]
 mod tests;
 
-pub use authorities::Authority;
-pub use changes::{Change, Changes, Event, Gap};
+pub use changes::{Changes, Gap};
 pub use checksum::Checksum;
 pub use copies::{Copies, HeardCopies};
-pub use counters::Counters;
+pub use event::{Change, Event};
 pub use middle::divides_nodes;
 pub use nodes::Node;
 pub use range::NameRange;
-pub use records::{Record, RecordKind};
 pub use time::{LeaderClock, ReplicatedTime};
 
 use changes::History;
@@ -72,7 +66,6 @@ use chunk::Chunk;
 use copies::CopyTable;
 use nodes::Nodes;
 use sessions::Sessions;
-use table::Table;
 
 /// The newest version of the state machine that this release knows. A release that adds an action or a field counts it up, and
 /// refuses the addition while the state has a lower version. Leaders raise their shards once all nodes know it.
@@ -86,13 +79,10 @@ pub struct Catalog {
     position: Position,
     time: ReplicatedTime,
     nodes: Nodes,
-    authorities: Table<Name, Authority>,
-    records: [Table<Name, Record>; RecordKind::ALL.len()],
     copies: CopyTable,
     sessions: Sessions,
     history: History,
     history_bytes: usize,
-    counters: Counters,
 }
 
 /// The result of a log entry.
@@ -131,13 +121,10 @@ impl Catalog {
             position,
             time: ReplicatedTime::default(),
             nodes: Nodes::new(),
-            authorities: Table::new(Chunk::Authorities),
-            records: RecordKind::ALL.map(|kind| Table::new(kind.chunk())),
             copies: CopyTable::new(),
             sessions: Sessions::new(),
             history: History::new(history_bytes, position),
             history_bytes,
-            counters: Counters::default(),
         }
     }
 
@@ -161,11 +148,6 @@ impl Catalog {
         self.version
     }
 
-    /// Counters of this replica since its start.
-    pub fn counters(&self) -> &Counters {
-        &self.counters
-    }
-
     /// The name, the number of items and the capacity of each table.
     pub fn tables(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
         Chunk::TABLES.into_iter().map(|table| (table.name(), self.len_of(table), table.capacity()))
@@ -173,69 +155,21 @@ impl Catalog {
 
     /// The number of names with data. A name counts once for each table.
     pub fn names(&self) -> usize {
-        let records: usize = self.records.iter().map(Table::len).sum();
-        self.nodes.table.len() + self.authorities.len() + records + self.copies.len()
+        self.nodes.table.len() + self.copies.len()
     }
 
     /// The checksum of the replicated state. Replicas that applied the same entries have the same checksum.
     pub fn checksum(&self) -> Checksum {
         let mut sum = self.nodes.table.checksum();
-        sum += self.authorities.checksum();
-        self.records.iter().for_each(|table| sum += table.checksum());
         sum += self.copies.checksum();
         sum += self.sessions.table.checksum();
         sum += Checksum::of_item(Chunk::Header, &[], &self.header_bytes());
         sum
     }
 
-    /// A registered node. Compare [`Node::expires`] with [`Self::time`] to see whether it is alive.
-    pub fn node(&self, id: NodeId) -> Option<&Node> {
-        self.nodes.table.get(nodes::name_of(id).as_bytes())
-    }
-
-    /// The nodes behind `after`, or all nodes, ordered by id.
-    pub fn nodes(&self, after: Option<NodeId>) -> impl Iterator<Item = &Node> {
-        let name = after.map(nodes::name_of);
-        let first = name.as_ref().map_or(Bound::Unbounded, |name| Bound::Excluded(name.as_bytes()));
-        self.nodes.table.from::<[u8]>(first).map(|(_, node)| node)
-    }
-
-    /// The record of this kind with exactly this name.
-    pub fn record(&self, kind: RecordKind, name: NameRef<'_>) -> Option<&Record> {
-        self.table(kind).get(name.as_bytes())
-    }
-
-    /// The record of this kind for the longest prefix of `name` that has one, with the prefix.
-    pub fn longest_record<'n>(&self, kind: RecordKind, name: NameRef<'n>) -> Option<(NameRef<'n>, &Record)> {
-        name.prefixes().find_map(|prefix| Some((prefix, self.record(kind, prefix)?)))
-    }
-
-    /// The records of this kind under `prefix` and behind `after`, in canonical order.
-    pub fn records<'a>(
-        &'a self,
-        kind: RecordKind,
-        prefix: NameRef<'a>,
-        after: Option<NameRef<'_>>,
-    ) -> impl Iterator<Item = (NameRef<'a>, &'a Record)> + use<'a> {
-        let items = self.table(kind).from::<[u8]>(first_of(prefix, after).map(NameRef::as_bytes));
-        items
-            .map(|(name, record)| (name.as_name(), record))
-            .take_while(move |(name, _)| name.starts_with(prefix))
-    }
-
-    /// The authority for the longest prefix of `name` that has one, with the prefix.
-    pub fn authority<'n>(&self, name: NameRef<'n>) -> Option<(NameRef<'n>, &Authority)> {
-        name.prefixes().find_map(|prefix| Some((prefix, self.authorities.get(prefix.as_bytes())?)))
-    }
-
-    /// The authorities under `prefix` and behind `after`, in canonical order.
-    pub fn authorities<'a>(
-        &'a self,
-        prefix: NameRef<'a>,
-        after: Option<NameRef<'_>>,
-    ) -> impl Iterator<Item = (NameRef<'a>, &'a Authority)> + use<'a> {
-        let items = self.authorities.from::<[u8]>(first_of(prefix, after).map(NameRef::as_bytes));
-        items.map(|(name, held)| (name.as_name(), held)).take_while(move |(name, _)| name.starts_with(prefix))
+    /// The nodes with a valid lease, ordered by id.
+    pub fn live_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.table.iter().map(|(_, node)| node).filter(|node| node.expires > self.time)
     }
 
     /// The copies of an immutable name.
@@ -295,25 +229,13 @@ impl Catalog {
     fn len_of(&self, table: Chunk) -> usize {
         match table {
             Chunk::Nodes => self.nodes.table.len(),
-            Chunk::Authorities => self.authorities.len(),
-            Chunk::Pools => self.table(RecordKind::Pool).len(),
-            Chunk::Routes => self.table(RecordKind::Route).len(),
-            Chunk::Programs => self.table(RecordKind::Program).len(),
-            Chunk::Limits => self.table(RecordKind::Limits).len(),
+            Chunk::Authorities | Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => 0,
             Chunk::Holders => self.copies.holders.nodes.len(),
             Chunk::Slots => self.copies.holders.slots.len(),
             Chunk::Copies => self.copies.len(),
             Chunk::Sessions => self.sessions.table.len(),
             Chunk::Header | Chunk::End => 1,
         }
-    }
-
-    fn table(&self, kind: RecordKind) -> &Table<Name, Record> {
-        &self.records[kind as usize]
-    }
-
-    fn table_mut(&mut self, kind: RecordKind) -> &mut Table<Name, Record> {
-        &mut self.records[kind as usize]
     }
 }
 

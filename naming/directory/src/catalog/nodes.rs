@@ -6,19 +6,47 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use naming::{Location, Name, NodeId, Rack, space};
+use naming::{Location, Name, NodeId, space};
 use prost::Message;
 use prost::bytes::Bytes;
 
-use super::changes::{Change, Event};
+use super::ReplicatedTime;
+use super::capacity::MAX_ADDRESSES;
 use super::chunk::Chunk;
-use super::command::RegisterNode;
+use super::command;
+use super::event::{Change, Event};
 use super::refusal::{self, Reason};
 use super::table::{Table, Value};
-use super::{ReplicatedTime, capacity};
 use crate::proto;
 use crate::proto::reply::Outcome;
 use crate::proto::state;
+
+/// A checked registration. Fields that need no conversion stay in the message.
+pub(super) struct Register<'a> {
+    pub(super) location: Location,
+    message: &'a proto::RegisterNode,
+}
+
+impl<'a> Register<'a> {
+    pub(super) fn parse(message: &'a proto::RegisterNode) -> Result<Self, Reason> {
+        let location = location(message.node, &message.rack, &message.addresses)?;
+        command::lease(message.lease_ms)?;
+        Ok(Self { location, message })
+    }
+}
+
+/// Checks the location of a node in a command, a snapshot or an event. A node without addresses is alone.
+pub(super) fn location(node: u64, rack: &str, addresses: &[String]) -> Result<Location, Reason> {
+    if addresses.len() > MAX_ADDRESSES {
+        return Err(refusal::malformed(format!("the node has more than {MAX_ADDRESSES} addresses")));
+    }
+    let addresses: Result<_, _> = addresses.iter().map(|text| text.parse()).collect();
+    Ok(Location {
+        addresses: addresses.map_err(|_| refusal::malformed("an address is not `address:port`"))?,
+        node: command::node(node)?,
+        rack: rack.parse().map_err(|error| refusal::malformed(format!("{error}")))?,
+    })
+}
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +61,14 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the event that announces the node.
+    pub fn up(&self) -> Event {
+        Event {
+            name: self.name(),
+            change: Change::NodeUp { location: self.location.clone(), epoch: self.epoch },
+        }
+    }
+
     pub(super) fn name(&self) -> Name {
         name_of(self.location.node)
     }
@@ -54,14 +90,8 @@ impl Value for Node {
 
     fn from_bytes(bytes: Bytes) -> Option<Self> {
         let message = state::Node::decode(bytes).ok()?;
-        let addresses: Vec<SocketAddr> =
-            message.addresses.iter().map(|text| text.parse().ok()).collect::<Option<_>>()?;
-        if addresses.len() > capacity::MAX_ADDRESSES {
-            return None;
-        }
-        let rack: Rack = message.rack.parse().ok()?;
         Some(Self {
-            location: Location { node: NodeId::new(message.node)?, rack, addresses },
+            location: location(message.node, &message.rack, &message.addresses).ok()?,
             epoch: message.epoch,
             expires: ReplicatedTime(message.expires_ms),
             incarnation: message.incarnation,
@@ -92,7 +122,7 @@ impl Nodes {
     pub(super) fn register(
         &mut self,
         name: Name,
-        request: RegisterNode,
+        Register { location, message }: Register<'_>,
         now: ReplicatedTime,
         index: u64,
         events: &mut Vec<Event>,
@@ -100,20 +130,16 @@ impl Nodes {
         self.table.admit(&name)?;
         let old = self.table.get(&name);
         let epoch = match old {
-            Some(old) if old.incarnation == request.incarnation => old.epoch,
+            Some(old) if old.incarnation == message.incarnation => old.epoch,
             Some(old) => index.max(old.epoch + 1),
             None => index,
         };
-        let node = Node {
-            location: Location { node: request.node, rack: request.rack, addresses: request.addresses },
-            epoch,
-            expires: now.after(request.lease_ms),
-            incarnation: request.incarnation,
-        };
+        let node =
+            Node { location, epoch, expires: now.after(message.lease_ms), incarnation: message.incarnation };
         let news =
             old.is_none_or(|old| old.location != node.location || old.epoch != epoch || old.expires <= now);
         if news {
-            events.push(Event::new(&name, Change::NodeUp { location: node.location.clone(), epoch }));
+            events.push(node.up());
         }
         self.put(name, node, now);
         Ok(Outcome::Registered(proto::Registered { epoch }))
@@ -135,7 +161,7 @@ impl Nodes {
             };
             let node = Node { expires: now.after(lease_ms), ..node.clone() };
             if !self.lives(id, now) {
-                events.push(Event::new(&name, Change::NodeUp { location: node.location.clone(), epoch }));
+                events.push(node.up());
             }
             self.put(name, node, now);
         }

@@ -21,10 +21,6 @@ pub(super) fn wrong_shard(range: &NameRange) -> Reason {
     })
 }
 
-pub(super) fn conflict(revision: u64) -> Reason {
-    Reason::Conflict(proto::Conflict { revision })
-}
-
 pub(super) fn not_found() -> Reason {
     Reason::NotFound(proto::NotFound {})
 }

@@ -12,7 +12,6 @@ use prost::Message;
 use prost::bytes::Bytes;
 
 use super::chunk::Chunk;
-use super::command;
 use super::refusal::Reason;
 use super::table::{Table, Value};
 use super::{ReplicatedTime, capacity};
@@ -91,7 +90,7 @@ impl Sessions {
         }
     }
 
-    pub(super) fn admit(&self, command: command::Session) -> Admission {
+    pub(super) fn admit(&self, command: proto::Session) -> Admission {
         let Some(session) = self.table.get(&command.client) else {
             return Admission::Refuse(Reason::SessionUnknown(proto::SessionUnknown {}));
         };
@@ -107,7 +106,7 @@ impl Sessions {
         Admission::Refuse(Reason::SequencePassed(proto::SequencePassed { last: session.sequence }))
     }
 
-    pub(super) fn record(&mut self, command: command::Session, reply: &proto::Reply, now: ReplicatedTime) {
+    pub(super) fn record(&mut self, command: proto::Session, reply: &proto::Reply, now: ReplicatedTime) {
         if let Some(Session { listed, .. }) = self.table.get(&command.client) {
             let (sequence, listed, reply) = (command.sequence, *listed, Bytes::from(reply.encode_to_vec()));
             self.table.put(command.client, Session { sequence, seen: now, listed, reply });
@@ -176,7 +175,7 @@ mod tests {
                 if closes {
                     sessions.close(client);
                 } else {
-                    sessions.record(command::Session { client, sequence }, &proto::Reply::default(), now);
+                    sessions.record(proto::Session { client, sequence }, &proto::Reply::default(), now);
                 }
                 prop_assert_eq!(sessions.by_silence.len(), sessions.table.len());
             }

@@ -2,10 +2,10 @@
 
 use naming::NameRef;
 
+use super::Catalog;
 use super::changes::History;
 use super::nodes::Nodes;
 use super::refusal::{self, Reason};
-use super::{Catalog, Counters};
 
 impl Catalog {
     /// Keeps the names before `at` and returns a state with the others. Both halves keep all sessions, so
@@ -20,13 +20,10 @@ impl Catalog {
             position: self.position,
             time: self.time,
             nodes: Nodes::of(nodes, self.time),
-            authorities: self.authorities.split_off(&name),
-            records: self.records.each_mut().map(|table| table.split_off(&name)),
             copies: self.copies.split_off(at),
             sessions: self.sessions.clone(),
             history: History::new(self.history_bytes, self.position),
             history_bytes: self.history_bytes,
-            counters: Counters::default(),
         };
         self.nodes = Nodes::of(self.nodes.table.clone(), self.time);
         self.range = left;

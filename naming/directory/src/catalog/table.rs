@@ -74,10 +74,6 @@ impl<K: Key, V: Value> Table<K, V> {
         Self { chunk, items: BTreeMap::new(), sum: Checksum::default(), unsummed: BTreeSet::new() }
     }
 
-    pub(super) fn chunk(&self) -> Chunk {
-        self.chunk
-    }
-
     pub(super) fn len(&self) -> usize {
         self.items.len()
     }

@@ -1,6 +1,6 @@
 //! What each command does, and what it must not.
 
-use naming::Name;
+use naming::{Name, NodeId};
 use prost::Message;
 
 use super::capacity::{MAX_BATCH, SESSION_MS};
@@ -87,20 +87,6 @@ pub(super) fn register(node: u64, incarnation: u64) -> Action {
     })
 }
 
-pub(super) fn put(at: &str, value: &str, expected_revision: Option<u64>) -> Action {
-    let (kind, value) = (proto::RecordKind::Route.into(), Bytes::from(value.to_owned()));
-    Action::PutRecord(proto::PutRecord { kind, name: bytes(at), value, expected_revision })
-}
-
-fn remove(at: &str, expected_revision: Option<u64>) -> Action {
-    let kind = proto::RecordKind::Route.into();
-    Action::RemoveRecord(proto::RemoveRecord { kind, name: bytes(at), expected_revision })
-}
-
-pub(super) fn acquire(at: &str, node: u64, epoch: u64) -> Action {
-    Action::AcquireAuthority(proto::AcquireAuthority { prefix: bytes(at), node, epoch, lease_ms: 1000 })
-}
-
 pub(super) fn publish(node: u64, epoch: u64, names: &[&str]) -> Action {
     let copy = |text: &&str| proto::Copy { name: bytes(text), digest: vec![7; 32].into(), length: 5 };
     Action::Publish(proto::Publish { node, epoch, copies: names.iter().map(copy).collect() })
@@ -118,20 +104,6 @@ pub(super) fn split(at: &str) -> Action {
     Action::Split(proto::Split { at: bytes(at) })
 }
 
-fn stored(outcome: &Outcome) -> u64 {
-    match outcome {
-        Outcome::Stored(stored) => stored.revision,
-        outcome => panic!("{outcome:?}"),
-    }
-}
-
-fn granted(outcome: &Outcome) -> (u64, u64) {
-    match outcome {
-        Outcome::Granted(granted) => (granted.term, granted.expires_ms),
-        outcome => panic!("{outcome:?}"),
-    }
-}
-
 const DONE: Outcome = Outcome::Done(proto::Done {});
 
 #[test]
@@ -141,9 +113,9 @@ fn a_node_has_an_epoch_for_each_start() {
     // Once more, in the same life.
     assert_eq!(shard.run(register(7, 1)), Outcome::Registered(proto::Registered { epoch: 1 }));
     assert_eq!(shard.run(register(7, 2)), Outcome::Registered(proto::Registered { epoch: 3 }));
-    assert_eq!(shard.state.node(id(7)).unwrap().location.rack.as_str(), "r1");
+    assert_eq!(shard.state.live_nodes().next().unwrap().location.rack.as_str(), "r1");
     assert_eq!(shard.run(Action::RemoveNode(proto::RemoveNode { node: 7 })), DONE);
-    assert_eq!(shard.state.node(id(7)), None);
+    assert_eq!(shard.state.names(), 0);
     assert_eq!(shard.run(register(7, 3)), Outcome::Registered(proto::Registered { epoch: 5 }));
 }
 
@@ -171,76 +143,7 @@ fn a_node_that_does_not_renew_is_down() {
     // It was only slow.
     assert_eq!(shard.run(renew(7, 1)), Outcome::Renewed(proto::Renewed { stale: vec![9] }));
     assert!(matches!(shard.events.last().unwrap().change, Change::NodeUp { epoch: 1, .. }));
-    assert_eq!(shard.state.nodes(None).count(), 2);
-    assert_eq!(shard.state.nodes(Some(id(7))).map(|node| node.location.node).collect::<Vec<_>>(), [id(8)]);
-}
-
-#[test]
-fn an_authority_has_one_holder_at_a_time() {
-    let mut shard = Shard::new();
-    assert_eq!(granted(&shard.run(acquire("/mc/web", 1, 5))), (1, 1000));
-    shard.pass(400);
-    assert_eq!(granted(&shard.run(acquire("/mc/web", 1, 5))), (1, 1400));
-    let held = proto::Held { node: 1, epoch: 5, term: 1, remaining_ms: 1000 };
-    assert_eq!(shard.refused(acquire("/mc/web", 2, 9)), Reason::Held(held));
-    // An earlier life of the holder, and a later one.
-    assert_eq!(shard.refused(acquire("/mc/web", 1, 4)), Reason::StaleEpoch(proto::StaleEpoch { epoch: 5 }));
-    assert_eq!(granted(&shard.run(acquire("/mc/web", 1, 6))), (2, 1400));
-    shard.pass(999);
-    assert!(matches!(shard.refused(acquire("/mc/web", 2, 9)), Reason::Held(_)));
-    shard.pass(1);
-    assert_eq!(granted(&shard.run(acquire("/mc/web", 2, 9))), (3, 2400));
-    let key = name("/mc/web/user:42");
-    let (prefix, authority) = shard.state.authority(key.as_name()).unwrap();
-    assert_eq!((prefix.to_name(), authority.node, authority.term), (name("/mc/web"), Some(id(2)), 3));
-    let release = |node, epoch| {
-        Action::ReleaseAuthority(proto::ReleaseAuthority { prefix: bytes("/mc/web"), node, epoch })
-    };
-    assert_eq!(shard.refused(release(1, 6)), Reason::NotFound(proto::NotFound {}));
-    assert_eq!(shard.run(release(2, 9)), DONE);
-    assert_eq!(granted(&shard.run(acquire("/mc/web", 1, 6))), (4, 2400));
-    assert_eq!(shard.state.authorities(name("/mc").as_name(), None).count(), 1);
-}
-
-#[test]
-fn a_record_is_changed_if_it_is_the_one_expected() {
-    let mut shard = Shard::new();
-    let first = stored(&shard.run(put("/a", "1", Some(0))));
-    assert_eq!(shard.refused(put("/a", "2", Some(0))), Reason::Conflict(proto::Conflict { revision: first }));
-    let second = stored(&shard.run(put("/a", "2", Some(first))));
-    assert!(second > first);
-    let third = stored(&shard.run(put("/a", "3", None)));
-    assert_eq!(
-        shard.refused(remove("/a", Some(second))),
-        Reason::Conflict(proto::Conflict { revision: third })
-    );
-    assert_eq!(shard.run(remove("/a", Some(third))), DONE);
-    assert_eq!(shard.refused(remove("/a", None)), Reason::NotFound(proto::NotFound {}));
-}
-
-#[test]
-fn records_are_found_by_prefix() {
-    let mut shard = Shard::new();
-    for at in ["/a", "/a/b/c", "/ab", "/b"] {
-        shard.run(put(at, at, None));
-    }
-    let longest = |text: &str| {
-        let name = name(text);
-        shard.state.longest_record(RecordKind::Route, name.as_name()).map(|(prefix, _)| prefix.to_string())
-    };
-    assert_eq!(longest("/a/b/c/d").as_deref(), Some("/a/b/c"));
-    assert_eq!(longest("/a/b").as_deref(), Some("/a"));
-    assert_eq!(longest("/c"), None);
-    let listed = |prefix: &str, after: Option<&str>| -> Vec<String> {
-        let (prefix, after) = (name(prefix), after.map(name));
-        let records =
-            shard.state.records(RecordKind::Route, prefix.as_name(), after.as_ref().map(Name::as_name));
-        records.map(|(name, _)| name.to_string()).collect()
-    };
-    assert_eq!(listed("/", None), ["/a", "/a/b/c", "/b", "/ab"]);
-    assert_eq!(listed("/a", None), ["/a", "/a/b/c"]);
-    assert_eq!(listed("/a", Some("/a")), ["/a/b/c"]);
-    assert_eq!(shard.state.records(RecordKind::Pool, NameRef::default(), None).count(), 0);
+    assert_eq!(shard.state.live_nodes().map(|node| node.location.node).collect::<Vec<_>>(), [id(7)]);
 }
 
 #[test]
@@ -275,7 +178,6 @@ fn a_name_stands_for_one_content() {
     let Outcome::Published(published) = shard.run(Action::Publish(other)) else { unreachable!() };
     let refusal = proto::RefusedCopy { place: 1, reason: proto::CopyRefusal::OtherContent.into() };
     assert_eq!((published.added, published.refused, published.refusals), (2, 1, vec![refusal]));
-    assert_eq!(shard.state.counters().copies_refused, 1);
     let many: Vec<Outcome> = (2..70).map(|node| shard.run(publish(node, 1, &["/y"]))).collect();
     let Some(Outcome::Published(last)) = many.last() else { unreachable!() };
     assert_eq!(last.refusals[0].reason(), proto::CopyRefusal::EnoughCopies);
@@ -307,24 +209,22 @@ fn a_retired_holder_is_gone_at_once_and_stays_away() {
 fn a_retry_is_answered_and_not_executed() {
     let mut shard = Shard::new();
     let client = shard.open();
-    let first = shard.in_session(client, 1, put("/a", "1", None));
-    let other = shard.run(put("/a", "2", None));
-    assert_eq!(shard.in_session(client, 1, put("/a", "1", None)), first);
-    let record = shard.state.record(RecordKind::Route, name("/a").as_name()).unwrap();
-    assert_eq!((record.revision, &record.value[..]), (stored(&other), &b"2"[..]));
-    assert_eq!(shard.state.counters().repeated, 1);
-    shard.in_session(client, 3, put("/a", "3", None));
+    let first = shard.in_session(client, 1, publish(1, 1, &["/a"]));
+    shard.run(withdraw(1, &["/a"]));
+    assert_eq!(shard.in_session(client, 1, publish(1, 1, &["/a"])), first);
+    assert_eq!(shard.state.copies(name("/a").as_name()), None);
+    shard.in_session(client, 3, publish(1, 1, &["/a"]));
     let refused = |reply: proto::Reply| match reply.outcome {
         Some(Outcome::Refused(refused)) => refused.reason.unwrap(),
         outcome => panic!("{outcome:?}"),
     };
     let passed = Reason::SequencePassed(proto::SequencePassed { last: 3 });
-    assert_eq!(refused(shard.in_session(client, 1, put("/a", "1", None))), passed);
-    assert_eq!(refused(shard.in_session(client, 0, put("/a", "1", None))), passed);
+    assert_eq!(refused(shard.in_session(client, 1, publish(1, 1, &["/a"]))), passed);
+    assert_eq!(refused(shard.in_session(client, 0, publish(1, 1, &["/a"]))), passed);
     let close = Action::CloseSession(proto::CloseSession {});
     assert_eq!(shard.in_session(client, 4, close).outcome, Some(DONE));
     let unknown = Reason::SessionUnknown(proto::SessionUnknown {});
-    assert_eq!(refused(shard.in_session(client, 5, put("/a", "5", None))), unknown);
+    assert_eq!(refused(shard.in_session(client, 5, publish(1, 1, &["/a"]))), unknown);
 }
 
 #[test]
@@ -332,14 +232,13 @@ fn a_silent_session_expires_and_its_commands_are_not_executed() {
     let mut shard = Shard::new();
     let (silent, busy) = (shard.open(), shard.open());
     assert_ne!(silent, busy);
-    shard.in_session(silent, 1, put("/a", "1", None));
+    shard.in_session(silent, 1, publish(1, 1, &["/a"]));
     shard.pass(SESSION_MS);
-    shard.in_session(busy, 1, put("/b", "1", None));
+    shard.in_session(busy, 1, publish(1, 1, &["/b"]));
     assert_eq!(shard.state.sessions.table.len(), 2);
     shard.pass(1);
     assert_eq!(shard.state.sessions.table.len(), 1);
-    assert!(matches!(shard.in_session(silent, 1, put("/a", "1", None)).outcome, Some(Outcome::Refused(_))));
-    assert_eq!(shard.state.counters().sessions_expired, 1);
+    assert!(matches!(shard.in_session(silent, 1, publish(1, 1, &["/a"])).outcome, Some(Outcome::Refused(_))));
 }
 
 #[test]
@@ -375,23 +274,24 @@ fn what_is_not_understood_has_a_reply_and_changes_nothing() {
     assert!(matches!(action(&mut shard, &vec![0; capacity::MAX_COMMAND_LEN + 1]), Reason::Malformed(_)));
     // The session still expects its first command.
     assert_eq!(shard.state.sessions.table.checksum(), before);
-    assert!(matches!(shard.in_session(client, 1, put("/a", "1", None)).outcome, Some(Outcome::Stored(_))));
+    assert!(matches!(
+        shard.in_session(client, 1, publish(1, 1, &["/a"])).outcome,
+        Some(Outcome::Published(_))
+    ));
 }
 
 #[test]
 fn malformed_commands() {
     let mut shard = Shard::new();
-    let bad_name = |at: &mut Bytes| *at = Bytes::from_static(b"\x00");
     let mut cases = vec![
         register(0, 1),
-        acquire("/a", 0, 1),
         publish(1, 1, &[]),
         publish(1, 1, &["/b", "/a"]),
         publish(1, 1, &["/a", "/a"]),
         withdraw(1, &["/b", "/a"]),
         Action::Publish(proto::Publish { node: 1, epoch: 1, copies: vec![proto::Copy::default(); 1] }),
         Action::Withdraw(proto::Withdraw { node: 1, names: vec![bytes("/a"); MAX_BATCH + 1] }),
-        put("/a", &"x".repeat(capacity::MAX_RECORD_LEN + 1), None),
+        Action::Split(proto::Split { at: Bytes::from_static(b"\x00") }),
         Action::CloseSession(proto::CloseSession {}),
     ];
     for (rack, address, lease_ms) in [("", "1.1.1.1:1", 1), ("r", "1.1.1.1", 1), ("r", "1.1.1.1:1", 0)] {
@@ -404,18 +304,12 @@ fn malformed_commands() {
             lease_ms,
         }));
     }
-    if let Action::PutRecord(mut request) = put("/a", "1", None) {
-        bad_name(&mut request.name);
-        cases.push(Action::PutRecord(request));
-    }
     let before = shard.state.nodes.table.checksum();
     for case in cases {
         let shown = format!("{case:?}");
         assert!(matches!(shard.refused(case), Reason::Malformed(_)), "{shown}");
     }
     assert_eq!(shard.state.nodes.table.checksum(), before);
-    let unknown = proto::PutRecord { kind: 99, name: bytes("/a"), ..Default::default() };
-    assert!(matches!(shard.refused(Action::PutRecord(unknown)), Reason::Unsupported(_)));
 }
 
 #[test]
@@ -436,23 +330,12 @@ fn a_later_version_stops_an_earlier_release() {
 #[test]
 fn a_full_table_refuses_what_is_new() {
     let mut shard = Shard::new();
-    for pool in 0..capacity::POOLS {
-        let kind = proto::RecordKind::Pool.into();
-        let name = bytes(&format!("/mc/{pool}"));
-        let put = proto::PutRecord { kind, name, ..Default::default() };
-        assert!(matches!(shard.run(Action::PutRecord(put)), Outcome::Stored(_)));
+    for _ in 0..capacity::SESSIONS {
+        shard.state.sessions.open(ReplicatedTime(0)).unwrap();
     }
-    let put = |at: &str| {
-        Action::PutRecord(proto::PutRecord {
-            kind: proto::RecordKind::Pool.into(),
-            name: bytes(at),
-            ..Default::default()
-        })
-    };
-    let full = Reason::Full(proto::Full { table: "pools".to_owned(), capacity: capacity::POOLS as u64 });
-    assert_eq!(shard.refused(put("/mc/one-more")), full);
-    assert!(matches!(shard.run(put("/mc/0")), Outcome::Stored(_)));
-    assert_eq!(shard.state.counters().table_full, 1);
+    let full = proto::Full { table: "sessions".to_owned(), capacity: capacity::SESSIONS as u64 };
+    assert_eq!(shard.refused(Action::OpenSession(proto::OpenSession {})), Reason::Full(full));
+    assert_eq!(shard.state.sessions.table.admit(&1), Ok(()), "an item that is there may change");
 }
 
 #[test]
@@ -460,12 +343,10 @@ fn a_split_divides_everything_and_each_half_refuses_the_other() {
     let mut shard = Shard::new();
     let client = shard.open();
     for (at, node) in [("/a", 1), ("/m", 2), ("/z", 3)] {
-        shard.run(put(at, at, None));
-        shard.run(acquire(at, node, 1));
         shard.run(publish(node, 1, &[&format!("{at}/1"), &format!("{at}/2")]));
     }
     shard.run(register(9, 1));
-    let executed = shard.in_session(client, 1, put("/z", "once", None));
+    let executed = shard.in_session(client, 1, publish(1, 1, &["/z"]));
     assert!(matches!(shard.refused(split("/")), Reason::WrongShard(_)));
     let command = proto::Command { action: Some(split("/m")), ..Default::default() };
     let applied = shard.apply(&command);
@@ -474,25 +355,18 @@ fn a_split_divides_everything_and_each_half_refuses_the_other() {
         (shard.state.range().to_string(), right.range().to_string()),
         ("[/, /m)".into(), "[/m, end)".into())
     );
-    let count = |state: &Catalog| {
-        let (all, route) = (NameRef::default(), RecordKind::Route);
-        (
-            state.records(route, all, None).count(),
-            state.authorities(all, None).count(),
-            state.names_with_copies(all, None).count(),
-        )
-    };
-    assert_eq!((count(&shard.state), count(&right)), ((1, 1, 2), (2, 2, 4)));
+    let count = |state: &Catalog| state.names_with_copies(NameRef::default(), None).count();
+    assert_eq!((count(&shard.state), count(&right)), (2, 5));
     // Components of four bytes stand behind those of one.
-    assert!(shard.state.node(id(9)).is_none() && right.node(id(9)).is_some());
+    assert_eq!((shard.state.live_nodes().count(), right.live_nodes().count()), (0, 1));
     assert_eq!(shard.events.last().unwrap().change, Change::Split);
     let wrong = Reason::WrongShard(proto::WrongShard { from: Bytes::new(), until: Some(bytes("/m")) });
-    assert_eq!(shard.refused(put("/z", "2", None)), wrong);
+    assert_eq!(shard.refused(publish(1, 1, &["/z"])), wrong);
     assert_eq!(shard.refused(publish(1, 1, &["/a/3", "/m/3"])), wrong);
     let mut right = Shard::of(right);
-    assert!(matches!(right.refused(put("/a", "2", None)), Reason::WrongShard(_)));
+    assert!(matches!(right.refused(publish(1, 1, &["/a"])), Reason::WrongShard(_)));
     // What was executed before the split is known to both.
-    assert_eq!(right.in_session(client, 1, put("/z", "once", None)), executed);
+    assert_eq!(right.in_session(client, 1, publish(1, 1, &["/z"])), executed);
     assert_eq!(right.state.copies(name("/m/1").as_name()).unwrap().holders, [id(2)]);
 }
 
@@ -509,8 +383,8 @@ fn a_shard_is_divided_in_its_middle_and_no_block_of_it() {
     let mut shard = Shard::new();
     assert_eq!(divided(&shard), None);
     shard.run(publish(1, 1, &["/a/1"]));
-    shard.run(put("/a/1", "", None));
-    assert_eq!((divided(&shard), shard.state.names()), (None, 2), "one name, twice");
+    assert_eq!((divided(&shard), shard.state.names()), (None, 1));
+    shard.run(publish(1, 1, &["/a/2"]));
     for block in 10..22 {
         let chunks: Vec<String> = (0..5).map(|chunk| format!("/h/{block}/v=1/seg={chunk}")).collect();
         shard.run(publish(1, 1, &chunks.iter().map(String::as_str).collect::<Vec<_>>()));
@@ -536,9 +410,9 @@ fn nodes_are_not_divided() {
     let mut shard = Shard::new();
     (1..=20).for_each(|node| drop(shard.run(register(node, 1))));
     assert_eq!(divided(&shard), None);
-    shard.run(put("/stream/clicks", "", None));
+    shard.run(publish(1, 1, &["/stream/clicks"]));
     assert_eq!(divided(&shard), Some(("/stream".to_owned(), 20)));
-    (10..20).for_each(|number| drop(shard.run(put(&format!("/b/{number}"), "", None))));
+    (10..20).for_each(|number| drop(shard.run(publish(1, 1, &[&format!("/b/{number}")]))));
     assert_eq!(divided(&shard), Some(("/node".to_owned(), 10)));
 }
 

@@ -62,7 +62,7 @@ pub use error::{ChangeError, Keeps, OpenError, ProposeError, StepError, TooManyR
 pub use message::{Incoming, MAX_MESSAGE_LEN, MessageError, Outgoing};
 pub use reads::ReadId;
 pub use ready::{Actions, Persisted, Unsynced};
-pub use status::{Counters, Progress, Role, Status};
+pub use status::{Progress, Role, Status};
 
 use reads::Reads;
 use store::{Snapshot, Store};
@@ -94,7 +94,6 @@ pub struct Group {
     snapshot_asked: bool,
     /// The number of names in the state.
     names: u64,
-    counters: Counters,
 }
 
 impl Group {
@@ -134,7 +133,6 @@ impl Group {
             installing: 0,
             snapshot_asked: false,
             names: 0,
-            counters: Counters::default(),
             config,
         };
         group.note_restored();
@@ -160,7 +158,7 @@ impl Group {
         self.check(&message)?;
         match message.kind() {
             MessageType::MsgReadIndex if self.raw.raft.pending_read_count() >= self.config.max_reads => {
-                self.counters.reads_dropped += 1;
+                // The peer repeats the read.
                 return Ok(());
             }
             // A member that cannot lead refuses the leadership. The leader will notice.
@@ -198,7 +196,6 @@ impl Group {
             proposed.is_err().then_some(ProposeError::Overloaded)
         });
         if let Some(error) = refused {
-            self.counters.proposals_refused += u64::from(!matches!(error, ProposeError::NotLeader { .. }));
             return Err(error);
         }
         Ok(self.last_position())
@@ -228,11 +225,6 @@ impl Group {
         self.raw.transfer_leader(to.get());
         self.settle();
         Ok(())
-    }
-
-    /// Notes that the last message to a peer was lost.
-    pub fn report_unreachable(&mut self, peer: NodeId) {
-        self.raw.report_unreachable(peer.get());
     }
 
     /// Notes whether the snapshot of [`Outgoing::snapshot`] has arrived at its peer.

@@ -52,7 +52,6 @@ pub(super) struct Reads {
     /// Confirmed reads with the index that the state must reach.
     confirmed: Vec<(u64, Read)>,
     failed: Vec<ReadId>,
-    retried: u64,
 }
 
 impl Reads {
@@ -69,7 +68,6 @@ impl Reads {
             rounds: VecDeque::new(),
             confirmed: Vec::new(),
             failed: Vec::new(),
-            retried: 0,
         }
     }
 
@@ -80,11 +78,6 @@ impl Reads {
         }
         self.waiting.push(Read { id, asked: self.now });
         Ok(())
-    }
-
-    /// The number of repeated rounds.
-    pub(super) fn retried(&self) -> u64 {
-        self.retried
     }
 
     pub(super) fn tick(&mut self) {
@@ -105,7 +98,6 @@ impl Reads {
     }
 
     fn give_up(&mut self, rounds: usize) {
-        self.retried += rounds as u64;
         for round in self.rounds.drain(..rounds) {
             self.waiting.extend(round.reads);
         }

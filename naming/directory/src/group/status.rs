@@ -55,17 +55,6 @@ pub struct Progress {
     pub snapshot: bool,
 }
 
-/// Counters of a member since its start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
-    /// Proposals refused because of a limit.
-    pub proposals_refused: u64,
-    /// Reads of peers dropped because there were too many. The peers repeat them.
-    pub reads_dropped: u64,
-    /// Rounds of reads repeated because there was no answer.
-    pub reads_retried: u64,
-}
-
 impl Group {
     /// The status of this member.
     pub fn status(&self) -> Status {
@@ -88,11 +77,6 @@ impl Group {
             members: self.members().clone(),
             progress: self.progress(),
         }
-    }
-
-    /// The counters of this member.
-    pub fn counters(&self) -> Counters {
-        Counters { reads_retried: self.reads.retried(), ..self.counters }
     }
 
     fn progress(&self) -> Vec<Progress> {

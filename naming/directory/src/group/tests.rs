@@ -294,7 +294,6 @@ fn proposals_are_refused_with_a_reason() {
     assert_eq!(group.propose(&large), Err(ProposeError::TooLarge { len: 11, limit: 10 }));
     group.propose(&command("0123456789")).unwrap();
     assert_eq!(group.propose(&command("0123456789")), Err(ProposeError::Overloaded));
-    assert_eq!(group.counters().proposals_refused, 2);
     let unsynced = group.ready().persist.unwrap();
     let _ = group.persisted(unsynced);
     assert!(!group.ready().committed.is_empty());
@@ -443,7 +442,6 @@ fn reads_are_confirmed_or_fail_but_never_hang() {
     assert_eq!(cluster.reads.len(), 2);
     cluster.cut.clear();
     cluster.until(|cluster| cluster.reads.contains(&(follower, ReadId(2))));
-    assert!(cluster.groups[&follower].counters().reads_retried > 0);
     // A leader without a majority confirms nothing.
     cluster.cut = cluster.groups.keys().copied().filter(|node| *node != leader).collect();
     cluster.groups.get_mut(&leader).unwrap().read_index(ReadId(3)).unwrap();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::catalog::snapshot::Restore;
-use crate::catalog::{NameRange, RecordKind, ReplicatedTime};
+use crate::catalog::{NameRange, ReplicatedTime};
 use crate::log::{Members, Record};
 use crate::proto::command::Action;
 use crate::proto::reply::Outcome;
@@ -32,9 +32,9 @@ fn bytes(text: &str) -> Bytes {
     name(text).as_bytes().to_vec().into()
 }
 
-fn put(at: &str) -> proto::Command {
-    let kind = proto::RecordKind::Route.into();
-    command(Action::PutRecord(proto::PutRecord { kind, name: bytes(at), ..Default::default() }))
+fn publish(at: &str) -> proto::Command {
+    let copy = proto::Copy { name: bytes(at), digest: vec![7; 32].into(), length: 1 };
+    command(Action::Publish(proto::Publish { node: 1, epoch: 1, copies: vec![copy] }))
 }
 
 /// Does what there is to do, with a disk that is at once durable; all of it together, and what was sent.
@@ -74,16 +74,16 @@ fn leading() -> Replica {
 #[test]
 fn a_command_is_stamped_executed_and_answered() {
     let mut replica = leading();
-    replica.propose(RequestId(7), put("/a"), at(1_000)).unwrap();
-    replica.propose(RequestId(8), put("/b"), at(1_250)).unwrap();
+    replica.propose(RequestId(7), publish("/a"), at(1_000)).unwrap();
+    replica.propose(RequestId(8), publish("/b"), at(1_250)).unwrap();
     let output = settle(&mut replica);
     let answered: Vec<RequestId> = output.replies.iter().map(|(id, _)| *id).collect();
     assert_eq!(answered, [RequestId(7), RequestId(8)]);
-    assert!(output.replies.iter().all(|(_, reply)| matches!(reply.outcome, Some(Outcome::Stored(_)))));
+    assert!(output.replies.iter().all(|(_, reply)| matches!(reply.outcome, Some(Outcome::Published(_)))));
     assert_eq!((output.changes.len(), replica.state().time()), (2, ReplicatedTime(250)));
     replica.read(ReadId(1)).unwrap();
     assert_eq!(settle(&mut replica).reads, [ReadId(1)]);
-    assert!(replica.state().record(RecordKind::Route, name("/b").as_name()).is_some());
+    assert!(replica.state().copies(name("/b").as_name()).is_some());
 }
 
 #[test]
@@ -115,24 +115,27 @@ fn proposals_of_a_leader_that_is_none_any_more_are_abandoned() {
     // Nobody hears of it, and in an election timeout it hears of nobody.
     let replica = &mut replicas[leader];
     let _ = settle(replica);
-    replica.propose(RequestId(1), put("/a"), at(0)).unwrap();
+    replica.propose(RequestId(1), publish("/a"), at(0)).unwrap();
     let mut abandoned = Vec::new();
     while replica.group().term_led().is_some() {
         replica.tick(at(0));
         abandoned.extend(settle(replica).abandoned);
     }
     assert_eq!(abandoned, [RequestId(1)]);
-    assert!(matches!(replica.propose(RequestId(2), put("/a"), at(0)), Err(ProposeError::NotLeader { .. })));
+    assert!(matches!(
+        replica.propose(RequestId(2), publish("/a"), at(0)),
+        Err(ProposeError::NotLeader { .. })
+    ));
 }
 
 #[test]
 fn a_restarted_replica_goes_on_from_its_snapshot_and_its_log() {
     let mut replica = leading();
-    replica.propose(RequestId(1), put("/a"), at(0)).unwrap();
+    replica.propose(RequestId(1), publish("/a"), at(0)).unwrap();
     let _ = settle(&mut replica);
     let chunks: Vec<Vec<u8>> = SnapshotWriter::new(replica.state()).collect();
     replica.snapshot_taken(replica.state().position());
-    replica.propose(RequestId(2), put("/b"), at(0)).unwrap();
+    replica.propose(RequestId(2), publish("/b"), at(0)).unwrap();
     let _ = settle(&mut replica);
     let mut restore = Restore::new(HISTORY_BYTES);
     chunks.iter().for_each(|chunk| restore.push(chunk).unwrap());
@@ -143,13 +146,13 @@ fn a_restarted_replica_goes_on_from_its_snapshot_and_its_log() {
         again.tick(at(0));
         let _ = settle(&mut again);
     }
-    assert!(again.state().record(RecordKind::Route, name("/b").as_name()).is_some());
+    assert!(again.state().copies(name("/b").as_name()).is_some());
 }
 
 #[test]
 fn a_shard_that_is_split_off_begins_where_it_was_split() {
     let mut replica = leading();
-    replica.propose(RequestId(1), put("/z"), at(0)).unwrap();
+    replica.propose(RequestId(1), publish("/z"), at(0)).unwrap();
     let split = command(Action::Split(proto::Split { at: bytes("/m") }));
     replica.propose(RequestId(2), split, at(0)).unwrap();
     let output = settle(&mut replica);
@@ -158,20 +161,20 @@ fn a_shard_that_is_split_off_begins_where_it_was_split() {
         (state.position(), &log.base().members),
         (replica.state().position(), replica.group().members())
     );
-    assert!(state.record(RecordKind::Route, name("/z").as_name()).is_some());
+    assert!(state.copies(name("/z").as_name()).is_some());
     let mut right = Replica::open(Config::new(id(1), 8), log, state).unwrap();
     while right.group().term_led().is_none() {
         right.tick(at(0));
         let _ = settle(&mut right);
     }
-    right.propose(RequestId(1), put("/zz"), at(0)).unwrap();
-    assert!(matches!(settle(&mut right).replies[0].1.outcome, Some(Outcome::Stored(_))));
+    right.propose(RequestId(1), publish("/zz"), at(0)).unwrap();
+    assert!(matches!(settle(&mut right).replies[0].1.outcome, Some(Outcome::Published(_))));
 }
 
 #[test]
 fn a_snapshot_is_announced_and_comes_first() {
     let mut leader = leading();
-    leader.propose(RequestId(1), put("/a"), at(0)).unwrap();
+    leader.propose(RequestId(1), publish("/a"), at(0)).unwrap();
     leader.change_members(&[MemberChange::AddLearner(id(2))]).unwrap();
     let empty = Catalog::new(NameRange::all(), Position::default(), HISTORY_BYTES);
     let mut joins = Replica::open(Config::new(id(2), 7), Log::default(), empty).unwrap();

@@ -14,9 +14,6 @@ use fabric_quic::{
 use naming::NodeId;
 use naming_directory::Bytes;
 
-/// The longest pause between two attempts to reach a peer.
-const BACKOFF_MAX_MS: u64 = 500;
-
 /// The numbers are part of the protocol between nodes.
 const RAFT: Messages = Messages::new(1, "directory-raft").max_bytes(Channel::Raft.max_bytes());
 const REQUEST: Messages = Messages::new(3, "directory-request").max_bytes(Channel::Request.max_bytes());
@@ -126,8 +123,7 @@ pub fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
 }
 
 fn bind(identity: Identity, place: &Place, here: &Here, others: &[Serve]) -> Result<Endpoint, LinkError> {
-    let config = Config { backoff_max_ms: BACKOFF_MAX_MS, ..Config::default() };
-    let mut builder = Builder::new(identity, config);
+    let mut builder = Builder::new(identity, Config::default());
     for channel in Channel::ALL {
         let here = Arc::clone(here);
         builder.messages_to(messages(channel), move |message| {

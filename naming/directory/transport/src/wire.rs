@@ -1,13 +1,12 @@
 //! Requests and responses, as `proto/client.proto` defines them, and their conversion to valid values.
 
-mod events;
 mod proto {
     #![allow(missing_docs, reason = "the definitions are the documentation")]
     #![allow(clippy::doc_markdown, clippy::large_enum_variant, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/smartswitch.directory.client.v1.rs"));
 }
 
-pub use events::{digest_of, event_of, event_to, kind_to};
+pub use naming_directory::catalog::event::{Malformed, digest_of, event_of, event_to};
 pub use proto::*;
 
 use std::time::Duration;
@@ -18,11 +17,6 @@ use naming_directory::{Position, proto as log};
 /// The longest time between two messages from a server to a watcher. After three times as long the watcher tries another
 /// server.
 pub const PROGRESS: Duration = Duration::from_secs(1);
-
-/// An error in the content of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid directory message: {0}")]
-pub struct Malformed(pub &'static str);
 
 impl Failure {
     /// A failure of this kind with an explanation.

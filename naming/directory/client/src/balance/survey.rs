@@ -1,16 +1,12 @@
 //! Asks all nodes for the status of their replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use naming::{NodeId, Rack};
 use naming_directory::catalog::Change;
-use naming_directory_transport::wire::{self, request, response};
-use tokio::task::JoinSet;
+use naming_directory_transport::wire;
 
-use crate::{Client, Error, ShardId};
-
-/// The number of nodes that are asked at the same time.
-const AT_ONCE: usize = 64;
+use crate::{Client, Error};
 
 /// The answers of all nodes.
 #[derive(Debug, Default)]
@@ -29,41 +25,8 @@ pub(super) async fn survey(client: &Client) -> Result<Survey, Error> {
             survey.registered.insert(location.node, location.rack);
         }
     }
-    let mut asked = BTreeSet::new();
-    let mut ask: BTreeSet<NodeId> =
-        survey.registered.keys().copied().chain(client.shards().contacts()).collect();
-    while !ask.is_empty() {
-        asked.extend(ask.iter().copied());
-        let mut found = BTreeSet::new();
-        for (node, description) in describe_all(client, ask).await {
-            found.extend(description.shards.iter().flat_map(wire::Shard::members));
-            description.shards.iter().for_each(|shard| client.shards().learn(shard));
-            survey.answers.insert(node, description);
-        }
-        ask = found.difference(&asked).copied().collect();
-    }
+    let nodes = survey.registered.keys().copied().chain(client.shards().contacts()).collect();
+    (survey.answers, _) = client.describe_with_members(nodes).await;
+    survey.answers.values().flat_map(|answer| &answer.shards).for_each(|shard| client.shards().learn(shard));
     Ok(survey)
-}
-
-/// Asks nodes and collects the answers.
-async fn describe_all(client: &Client, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
-    let (mut nodes, mut tasks, mut answers) = (nodes.into_iter(), JoinSet::new(), Vec::new());
-    loop {
-        while tasks.len() < AT_ONCE
-            && let Some(node) = nodes.next()
-        {
-            let client = client.clone();
-            tasks.spawn(async move {
-                let body = request::Body::Describe(wire::Describe::default());
-                match client.call(node, ShardId(0), body).await {
-                    Some(response::Body::Description(description)) => Some((node, description)),
-                    _ => None,
-                }
-            });
-        }
-        match tasks.join_next().await {
-            None => return answers,
-            Some(answer) => answers.extend(answer.ok().flatten()),
-        }
-    }
 }

@@ -145,10 +145,7 @@ impl Part {
             Change::HolderRetired { node } => self.copies.retire(node),
             // The owner of the part handles splits.
             Change::Split => {}
-            Change::NodeUp { .. }
-            | Change::NodeDown { .. }
-            | Change::Record { .. }
-            | Change::Authority { .. } => {}
+            Change::NodeUp { .. } | Change::NodeDown { .. } => {}
         }
     }
 

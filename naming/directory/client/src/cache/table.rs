@@ -176,8 +176,7 @@ impl Table {
     pub(super) fn resolve(&self, name: NameRef<'_>, age: Age) -> Result<Option<Copies>, Unknown> {
         let part = self.part_of(name)?;
         age.check(part.heard)?;
-        let found = part.copies(name)?;
-        Ok(found.map(|found| Copies { digest: found.digest, length: found.length, holders: found.holders }))
+        part.copies(name)
     }
 
     /// Lists the names under `prefix`, as events.

@@ -78,16 +78,11 @@ impl Liveness {
         self.epoch
     }
 
-    /// The end of the lease.
-    pub fn until(&self) -> Instant {
-        self.until
-    }
-
     /// Renews the lease, even after its end. Returns `false` if the node was removed or has a new epoch: then
     /// it must register again.
     ///
     /// # Errors
-    /// If the directory refuses the command or does not answer. The caller may retry until [`Self::until`].
+    /// If the directory refuses the command or does not answer. The caller may retry until the lease ends.
     pub async fn renew(&mut self, client: &Client) -> Result<bool, Error> {
         let asked = Instant::now();
         let renew = proto::RenewNodes {

@@ -1,11 +1,10 @@
 //! Resolves and lists names.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use naming::{Digest, Name, NameRef, NodeId};
+use naming::{Name, NameRef, NodeId};
 use naming_directory::Position;
-use naming_directory::catalog::{Event, Record};
+use naming_directory::catalog::{Copies, Event};
 use naming_directory_transport::wire::{
     self, Cursor, FailureKind, Freshness, Malformed, digest_of, event_of, position_of, request, response,
 };
@@ -24,50 +23,10 @@ pub(crate) const PAGE: u32 = 4096;
 pub struct Resolution {
     /// The copies of an immutable name.
     pub copies: Option<Copies>,
-    /// The authority of the longest prefix that has one.
-    pub authority: Option<Held>,
-    /// The route of the longest prefix that has one.
-    pub route: Option<Routed>,
-}
-
-/// Copies of an immutable name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copies {
-    /// The digest of the content.
-    pub digest: Digest,
-    /// The length of the content in bytes.
-    pub length: u64,
-    /// The nodes with a copy.
-    pub holders: Vec<NodeId>,
-}
-
-/// The authority of a prefix.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
-    /// The prefix.
-    pub prefix: Name,
-    /// The holder. `None` if it has released the authority.
-    pub node: Option<NodeId>,
-    /// The holder's epoch.
-    pub epoch: u64,
-    /// Rises with each new holder.
-    pub term: u64,
-    /// The remaining time of the lease by the directory's clock.
-    pub remaining: Duration,
-}
-
-/// The route of a prefix.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Routed {
-    /// The prefix.
-    pub prefix: Name,
-    /// The content of the route.
-    pub record: Record,
 }
 
 impl Client {
-    /// Resolves names, in their order. If a name's own shard has no authority or route for it, the client
-    /// also asks the shards of its prefixes.
+    /// Resolves names, in their order.
     ///
     /// # Errors
     /// If the directory does not answer.
@@ -77,47 +36,14 @@ impl Client {
         freshness: Freshness,
     ) -> Result<Vec<Resolution>, Error> {
         let deadline = Instant::now() + self.0.settings.timeout;
-        let own = self.resolve_own(names, freshness, deadline).await?;
-        let before = |name: NameRef<'_>, own: &Own| Some(prefix_before(name, own)?.to_name());
-        let sought = names.iter().zip(&own).enumerate();
-        let mut sought: Vec<(usize, Name)> =
-            sought.filter_map(|(place, (name, own))| Some((place, before(*name, own)?))).collect();
-        let mut all: Vec<Resolution> = own.into_iter().map(|own| own.resolution).collect();
-        while !sought.is_empty() {
-            let prefixes: BTreeSet<Name> = sought.iter().map(|(_, prefix)| prefix.clone()).collect();
-            let prefixes: Vec<NameRef<'_>> = prefixes.iter().map(Name::as_name).collect();
-            let found = self.resolve_own(&prefixes, freshness, deadline).await?;
-            let mut further = Vec::new();
-            for (place, prefix) in sought {
-                let Ok(at) = prefixes.binary_search(&prefix.as_name()) else { continue };
-                let (known, inherited) = (&mut all[place], &found[at]);
-                known.authority = known.authority.take().or_else(|| inherited.resolution.authority.clone());
-                known.route = known.route.take().or_else(|| inherited.resolution.route.clone());
-                if !is_complete(known) {
-                    further.extend(before(prefix.as_name(), inherited).map(|prefix| (place, prefix)));
-                }
-            }
-            sought = further;
-        }
-        Ok(all)
-    }
-
-    /// Resolves names in their own shards only.
-    async fn resolve_own(
-        &self,
-        names: &[NameRef<'_>],
-        freshness: Freshness,
-        deadline: Instant,
-    ) -> Result<Vec<Own>, Error> {
-        let mut all = vec![Own::default(); names.len()];
+        let mut all = vec![Resolution::default(); names.len()];
         let mut left: Vec<usize> = (0..names.len()).collect();
         while let Some(first) = left.first() {
             let places = self.of_one_shard(names, &left, names[*first], deadline).await?;
             let resolved = self.resolve_at(names, &places, freshness, deadline).await?;
-            if let Some((from, resolved)) = resolved {
+            if let Some(resolved) = resolved {
                 for (place, resolution) in places.iter().zip(resolved) {
-                    let resolution = resolution_of(names[*place], resolution)?;
-                    all[*place] = Own { resolution, from: from.clone() };
+                    all[*place] = resolution_of(resolution)?;
                 }
                 left.retain(|place| places.binary_search(place).is_err());
             }
@@ -139,15 +65,14 @@ impl Client {
         Ok(left.iter().filter(same).take(MAX_NAMES).copied().collect())
     }
 
-    /// Resolves names of one shard. Also returns the first name of the shard. Returns `None` if the shard was
-    /// split.
+    /// Resolves names of one shard. Returns `None` if the shard was split.
     async fn resolve_at(
         &self,
         names: &[NameRef<'_>],
         places: &[usize],
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Option<(Name, Vec<wire::Resolution>)>, Error> {
+    ) -> Result<Option<Vec<wire::Resolution>>, Error> {
         let resolve = wire::Resolve {
             names: places.iter().map(|place| bytes_of(names[*place])).collect(),
             freshness: freshness.into(),
@@ -157,9 +82,7 @@ impl Client {
         let asked = self.ask(Target::Name(names[*first]), Role::Any, body).await?;
         match asked.body {
             response::Body::Resolved(resolved) if resolved.resolutions.len() == places.len() => {
-                // The first name of a shard never changes.
-                let from = self.shard(Target::Shard(asked.shard), deadline).await?.from.clone();
-                Ok(Some((from, resolved.resolutions)))
+                Ok(Some(resolved.resolutions))
             }
             response::Body::Failure(failure)
                 if failure.kind() == FailureKind::WrongShard && Instant::now() < deadline =>
@@ -259,26 +182,6 @@ impl Client {
     }
 }
 
-/// The resolution from a name's own shard, and the first name of the shard.
-#[derive(Clone, Debug, Default)]
-struct Own {
-    resolution: Resolution,
-    from: Name,
-}
-
-fn is_complete(resolution: &Resolution) -> bool {
-    resolution.authority.is_some() && resolution.route.is_some()
-}
-
-/// The longest prefix of a name that is in another shard. `None` if nothing is missing.
-fn prefix_before<'a>(name: NameRef<'a>, own: &Own) -> Option<NameRef<'a>> {
-    // Most directories have one shard, which begins with the root.
-    if own.from.as_name().is_empty() || is_complete(&own.resolution) {
-        return None;
-    }
-    name.prefixes().find(|prefix| *prefix < own.from.as_name())
-}
-
 /// The listing of one shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListedShard {
@@ -310,24 +213,10 @@ fn name_of(bytes: &[u8]) -> Result<Name, Error> {
     Ok(name.to_name())
 }
 
-fn resolution_of(name: NameRef<'_>, message: wire::Resolution) -> Result<Resolution, Error> {
-    let prefix = |len: u32| name.prefix(len as usize).to_name();
+fn resolution_of(message: wire::Resolution) -> Result<Resolution, Error> {
     let copies = message.copies.map(|copies| {
         let holders = copies.holders.iter().filter_map(|node| NodeId::new(*node)).collect();
         digest_of(&copies.digest).map(|digest| Copies { digest, length: copies.length, holders })
     });
-    Ok(Resolution {
-        copies: copies.transpose()?,
-        authority: message.authority.map(|held| Held {
-            prefix: prefix(held.prefix_len),
-            node: NodeId::new(held.node),
-            epoch: held.epoch,
-            term: held.term,
-            remaining: Duration::from_millis(held.remaining_ms),
-        }),
-        route: message.route.map(|route| Routed {
-            prefix: prefix(route.prefix_len),
-            record: Record { revision: route.revision, value: route.value },
-        }),
-    })
+    Ok(Resolution { copies: copies.transpose()? })
 }

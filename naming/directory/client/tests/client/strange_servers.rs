@@ -2,7 +2,7 @@
 
 use cluster_tests::directory::strange::{Said, survive};
 use naming_directory::frame;
-use naming_directory::proto::{self, RecordKind, refused::Reason, reply::Outcome};
+use naming_directory::proto::{self, event, refused::Reason, reply::Outcome};
 use naming_directory_transport::wire::{self, FailureKind, Table, response::Body};
 use proptest::prelude::*;
 use prost::bytes::Bytes;
@@ -29,29 +29,24 @@ fn position() -> impl Strategy<Value = Option<proto::Position>> {
     prop::option::of((number(), number()).prop_map(|(term, index)| proto::Position { term, index }))
 }
 
-fn change() -> impl Strategy<Value = wire::event::Change> {
-    use wire::event::Change;
+fn change() -> impl Strategy<Value = event::Change> {
+    use event::Change;
     prop_oneof![
         (number(), "[/a-z]{0,3}", prop::option::of("[0-9:.]{0,9}")).prop_map(|(node, rack, address)| {
             let addresses = address.into_iter().collect();
-            Change::NodeUp(wire::NodeUp { node, rack, addresses, epoch: 1 })
+            Change::NodeUp(event::NodeUp { node, rack, addresses, epoch: 1 })
         }),
-        number().prop_map(|node| Change::NodeDown(wire::NodeDown { node, epoch: 1 })),
-        (0..6, prop::option::of(number())).prop_map(|(kind, revision)| {
-            let document =
-                revision.map(|revision| wire::Document { revision, value: Bytes::from_static(b"x") });
-            Change::Record(wire::Record { kind, document })
-        }),
+        number().prop_map(|node| Change::NodeDown(event::NodeDown { node, epoch: 1 })),
         (number(), 30..34_usize).prop_map(|(node, len)| {
-            Change::Copy(wire::Copy { node, digest: vec![7; len].into(), length: 1 })
+            Change::Copy(event::Copy { node, digest: vec![7; len].into(), length: 1 })
         }),
-        Just(Change::Split(wire::Split {})),
+        Just(Change::Split(event::Split {})),
     ]
 }
 
-fn events() -> impl Strategy<Value = Vec<wire::Event>> {
+fn events() -> impl Strategy<Value = Vec<proto::Event>> {
     let event = (name(), prop::option::weighted(0.9, change()));
-    prop::collection::vec(event.prop_map(|(name, change)| wire::Event { name, change }), 0..3)
+    prop::collection::vec(event.prop_map(|(name, change)| proto::Event { name, change }), 0..3)
 }
 
 fn shard() -> impl Strategy<Value = wire::Shard> {
@@ -85,7 +80,6 @@ fn reason() -> impl Strategy<Value = Reason> {
             .prop_map(|(from, until)| Reason::WrongShard(proto::WrongShard { from, until })),
         Just(Reason::SessionUnknown(proto::SessionUnknown {})),
         number().prop_map(|last| Reason::SequencePassed(proto::SequencePassed { last })),
-        number().prop_map(|node| Reason::Held(proto::Held { node, ..Default::default() })),
         number().prop_map(|epoch| Reason::StaleEpoch(proto::StaleEpoch { epoch })),
     ]
 }
@@ -109,15 +103,7 @@ fn resolution() -> impl Strategy<Value = wire::Resolution> {
         length: 1,
         holders: vec![holder],
     });
-    let authority = (number(), any::<u64>()).prop_map(|(node, remaining_ms)| wire::Authority {
-        prefix_len: u32::MAX,
-        node,
-        remaining_ms,
-        ..Default::default()
-    });
-    let route = number().prop_map(|len| wire::Route { prefix_len: len as u32, ..Default::default() });
-    (prop::option::of(copies), prop::option::of(authority), prop::option::of(route))
-        .prop_map(|(copies, authority, route)| wire::Resolution { copies, authority, route })
+    prop::option::of(copies).prop_map(|copies| wire::Resolution { copies })
 }
 
 /// Some with a checksum that is right, by whoever wrote nonsense.
@@ -194,16 +180,7 @@ fn whoever_says_the_same_for_ever_is_given_up() {
         refused(Reason::WrongShard(proto::WrongShard::default())),
         Body::Listing(wire::Listing { next: Some(cursor), ..Default::default() }),
         Body::Listing(elsewhere),
-        Body::Changed(wire::Changed {
-            events: vec![wire::Event {
-                name: Bytes::new(),
-                change: Some(wire::event::Change::Record(wire::Record {
-                    kind: RecordKind::Unspecified.into(),
-                    document: None,
-                })),
-            }],
-            ..Default::default()
-        }),
+        Body::Changed(wire::Changed { events: vec![proto::Event::default()], ..Default::default() }),
         Body::Failure(wire::Failure { kind: FailureKind::Gap.into(), ..Default::default() }),
         Body::Failure(wire::Failure { kind: FailureKind::WrongShard.into(), ..Default::default() }),
         Body::Failure(wire::Failure { kind: FailureKind::NotLeader.into(), leader: 2, ..Default::default() }),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use naming::{Name, NodeId};
 use naming_directory::proto;
+use naming_directory::proto::{Event, event};
 use naming_directory_client::Client;
 use naming_directory_client::cache::Size;
 use naming_directory_client::client::Settings;
@@ -111,9 +112,9 @@ async fn a_cache_ends_with_its_last_handle() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_asks_no_more_than_ten_times_a_second_whatever_it_is_told() {
     let position = |index| Some(proto::Position { term: 1, index });
-    let event = |change| vec![wire::Event { name: Bytes::new(), change: Some(change) }];
-    let split = event(wire::event::Change::Split(wire::Split {}));
-    let nonsense = event(wire::event::Change::NodeDown(wire::NodeDown::default()));
+    let event = |change| vec![Event { name: Bytes::new(), change: Some(change) }];
+    let split = event(event::Change::Split(event::Split {}));
+    let nonsense = event(event::Change::NodeDown(event::NodeDown::default()));
     for tells in [
         // A message before it was lost.
         wire::Changed { after: position(1), ..Default::default() },

@@ -98,21 +98,6 @@ pub(super) fn resolved(resolved: &Resolved) {
         }
         None => say(format_args!("  copies     none")),
     }
-    match &resolved.authority {
-        Some(held) => {
-            let node = held.node.as_deref().unwrap_or("nobody");
-            let left = match held.remaining_ms {
-                0 => "its lease has ended".to_owned(),
-                left => format!("{left} ms of its lease are left"),
-            };
-            say(format_args!("  authority  {node} for {}, term {}, {left}", held.prefix, held.term));
-        }
-        None => say(format_args!("  authority  none")),
-    }
-    match &resolved.route {
-        Some(route) => say(format_args!("  route      of {}: {}", route.prefix, route.value)),
-        None => say(format_args!("  route      none")),
-    }
 }
 
 /// One line, with `mark` before it.
@@ -120,10 +105,6 @@ pub(super) fn entry(mark: &str, entry: &Entry) {
     let what = match &entry.what {
         What::Node(node) => format!("node, rack {}, {}, epoch {}", node.rack, addresses(node), node.epoch),
         What::NodeDown { epoch, .. } => format!("node down, epoch {epoch}"),
-        What::Record { record, revision, value } => format!("{record}, revision {revision}: {value}"),
-        What::RecordGone { record } => format!("no {record} any more"),
-        What::Authority { node: Some(node), term } => format!("authority {node}, term {term}"),
-        What::Authority { node: None, term } => format!("nobody's authority, term {term}"),
         What::Copy { node, digest, length } => format!("copy at {node}, {length} bytes, BLAKE3 {digest}"),
         What::CopyGone { node } => format!("no copy any more at {node}"),
         What::HolderRetired { node } => format!("no copies at all any more at {node}"),

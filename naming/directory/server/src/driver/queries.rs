@@ -1,7 +1,7 @@
 //! Answers queries from the state of a shard.
 
-use naming::{Name, NameRef, NodeId};
-use naming_directory::catalog::{Catalog, Change, Event, RecordKind};
+use naming::{Name, NameRef};
+use naming_directory::catalog::{Catalog, Change, Event};
 use naming_directory_transport::wire::{
     self, Cursor, Failure, FailureKind, Table, event_to, position_to, request, response,
 };
@@ -35,24 +35,11 @@ fn resolve(state: &Catalog, resolve: &wire::Resolve) -> Result<response::Body, F
 }
 
 fn resolution(state: &Catalog, name: NameRef<'_>) -> wire::Resolution {
-    let len = |prefix: NameRef<'_>| prefix.len() as u32;
     wire::Resolution {
         copies: state.copies(name).map(|copies| wire::Copies {
             digest: copies.digest.as_bytes().to_vec().into(),
             length: copies.length,
             holders: copies.holders.iter().map(|node| node.get()).collect(),
-        }),
-        authority: state.authority(name).map(|(prefix, held)| wire::Authority {
-            prefix_len: len(prefix),
-            node: held.node.map_or(0, NodeId::get),
-            epoch: held.epoch,
-            term: held.term,
-            remaining_ms: held.expires.0.saturating_sub(state.time().0),
-        }),
-        route: state.longest_record(RecordKind::Route, name).map(|(prefix, record)| wire::Route {
-            prefix_len: len(prefix),
-            revision: record.revision,
-            value: record.value.clone(),
         }),
     }
 }
@@ -64,7 +51,7 @@ fn list(state: &Catalog, list: &wire::List) -> Result<response::Body, Failure> {
         None => (Table::Nodes, None),
     };
     let mut page = Page { events: Vec::new(), bytes: 0, limit: (list.limit as usize).clamp(1, MAX_ITEMS) };
-    let tables = TABLES.into_iter().skip_while(|table| *table != first);
+    let tables = [Table::Nodes, Table::Copies].into_iter().skip_while(|table| *table != first);
     let next = tables.into_iter().find_map(|table| {
         let full = page.fill(state, table, prefix, after.filter(|_| table == first));
         full.map(|name| Cursor { table: table.into(), name: name.as_bytes().to_vec().into() })
@@ -79,18 +66,8 @@ fn list(state: &Catalog, list: &wire::List) -> Result<response::Body, Failure> {
     }))
 }
 
-const TABLES: [Table; 7] = [
-    Table::Nodes,
-    Table::Pools,
-    Table::Routes,
-    Table::Programs,
-    Table::Limits,
-    Table::Authorities,
-    Table::Copies,
-];
-
 struct Page {
-    events: Vec<wire::Event>,
+    events: Vec<naming_directory::proto::Event>,
     bytes: usize,
     limit: usize,
 }
@@ -105,33 +82,13 @@ impl Page {
         prefix: NameRef<'_>,
         after: Option<NameRef<'_>>,
     ) -> Option<Name> {
-        let records = |kind: RecordKind| {
-            state.records(kind, prefix, after).map(move |(name, record)| {
-                (name.to_name(), vec![Change::Record { kind, record: Some(record.clone()) }])
-            })
-        };
         match table {
             Table::Nodes => {
-                let live = state.nodes(None).filter(|node| node.expires > state.time());
-                let items = live.filter_map(|node| {
-                    let name = naming::space::node(node.location.node).ok()?;
-                    let up = Change::NodeUp { location: node.location.clone(), epoch: node.epoch };
-                    Some((name, vec![up]))
-                });
+                let items = state.live_nodes().map(|node| node.up()).map(|up| (up.name, vec![up.change]));
                 let behind = |(name, _): &(Name, Vec<Change>)| {
                     name.as_name().starts_with(prefix) && after.is_none_or(|after| after < name.as_name())
                 };
                 self.take(items.filter(behind))
-            }
-            Table::Pools => self.take(records(RecordKind::Pool)),
-            Table::Routes => self.take(records(RecordKind::Route)),
-            Table::Programs => self.take(records(RecordKind::Program)),
-            Table::Limits => self.take(records(RecordKind::Limits)),
-            Table::Authorities => {
-                let held = state.authorities(prefix, after);
-                self.take(held.map(|(name, held)| {
-                    (name.to_name(), vec![Change::Authority { node: held.node, term: held.term }])
-                }))
             }
             Table::Copies => self.take(state.names_with_copies(prefix, after).map(|(name, copies)| {
                 let (digest, length) = (copies.digest, copies.length);

@@ -248,15 +248,13 @@ fn not_leader(leader: Option<NodeId>, error: impl ToString) -> Failure {
     Failure { leader: leader.map_or(0, NodeId::get), ..Failure::new(FailureKind::NotLeader, error) }
 }
 
-/// Returns the node whose registration, copies or authority a command changes. `None` if it changes something else.
+/// Returns the node whose registration or copies a command changes. `None` if it changes something else.
 fn subject(command: &Command) -> Option<u64> {
     match command.action.as_ref()? {
         Action::RegisterNode(register) => Some(register.node),
         Action::Publish(publish) => Some(publish.node),
         Action::Withdraw(withdraw) => Some(withdraw.node),
         Action::RetireHolder(retire) => Some(retire.node),
-        Action::AcquireAuthority(acquire) => Some(acquire.node),
-        Action::ReleaseAuthority(release) => Some(release.node),
         _ => None,
     }
 }

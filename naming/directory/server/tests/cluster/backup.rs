@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{Cluster, PATIENCE, name, node, until};
+use crate::support::{Cluster, PATIENCE, connect, name, node, publish, until};
 use naming::{Digest, Name, NodeId};
 use naming_directory::Bytes;
-use naming_directory::catalog::{Event, RecordKind};
+use naming_directory::catalog::Event;
 use naming_directory_client::client::{Backup, Copy};
 use naming_directory_client::{Client, Error, ShardId, client};
 use naming_directory_server::backup::{BackupError, check, restore};
@@ -28,13 +28,13 @@ fn copy(number: u32) -> Copy {
     Copy { digest: Digest::of(name.as_name().as_bytes()), name, length: number.into() }
 }
 
-async fn put(client: &Client, at: &str, value: String) {
-    client.put_record(RecordKind::Route, name(at).as_name(), value, None).await.unwrap();
+async fn put(client: &Client, at: &str, number: u64) {
+    publish(client, &format!("{at}/count/{number}")).await.unwrap();
 }
 
-async fn value(client: &Client, at: &str) -> u64 {
-    let found = client.resolve(&[name(at).as_name()], Freshness::Linearizable).await.unwrap();
-    String::from_utf8(found[0].route.as_ref().unwrap().record.value.to_vec()).unwrap().parse().unwrap()
+/// Returns how many numbers were put.
+async fn count(client: &Client, at: &str) -> usize {
+    client.list(name(&format!("{at}/count")).as_name(), Freshness::Linearizable).await.unwrap().0.len()
 }
 
 /// The names before /m on nodes 1 and 2, the others on 3 and 4, nothing on 5. Of the clients of nodes the first one's, which saw to
@@ -43,7 +43,7 @@ async fn spread() -> (Cluster, Client) {
     let mut cluster = Cluster::found(&[1, 2]);
     [3, 4, 5].iter().for_each(|number| cluster.start(*number));
     let client = cluster.client_of(1);
-    put(&client, "/a", "0".to_owned()).await;
+    put(&client, "/a", 0).await;
     client.publish(node(7), 1, (0..NAMES).map(copy).collect()).await.unwrap();
     client.split(name("/m").as_name()).await.unwrap();
     for number in [1, 2] {
@@ -54,7 +54,7 @@ async fn spread() -> (Cluster, Client) {
         client.members(second).replace(Some(node(old)), node(new), PATIENCE).await.unwrap();
     }
     // What is written behind the moves has their end on the disks, too: whoever starts anew needs nobody who left.
-    put(&client, "/z", "0".to_owned()).await;
+    put(&client, "/z", 0).await;
     for number in 1..=4 {
         until("each node has one shard", || cluster.server(number).status().len() == 1).await;
     }
@@ -64,9 +64,7 @@ async fn spread() -> (Cluster, Client) {
 /// A client that finds each shard whoever has forgotten where it is.
 fn client_that_knows_all(cluster: &Cluster, number: u64) -> Client {
     let settings = client::Settings::new((1..=5).map(node));
-    let client = Client::new(node(number), cluster.network.transport(node(number)), settings);
-    cluster.network.attach(node(number), Arc::new(client.clone()));
-    client
+    connect(&cluster.network, number, settings)
 }
 
 /// The file, and how it ended.
@@ -130,16 +128,16 @@ async fn what_was_acknowledged_before_is_there_while_more_is_written() {
     let writer = cluster.client(101);
     let writes = tokio::spawn(async move {
         for number in 1_u64.. {
-            put(&writer, "/a", number.to_string()).await;
-            put(&writer, "/z", number.to_string()).await;
+            put(&writer, "/a", number).await;
+            put(&writer, "/z", number).await;
         }
     });
-    while value(&client, "/z").await == 0 {}
+    while count(&client, "/z").await == 1 {}
     for number in 20..23 {
-        let before = (value(&client, "/a").await, value(&client, "/z").await);
+        let before = (count(&client, "/a").await, count(&client, "/z").await);
         let file = whole(&client).await;
         let restored = restored(&mut cluster, number, &file);
-        let kept = (value(&restored, "/a").await, value(&restored, "/z").await);
+        let kept = (count(&restored, "/a").await, count(&restored, "/z").await);
         assert!(kept.0 >= before.0 && kept.1 >= before.1, "{kept:?} of {before:?}");
     }
     writes.abort();
@@ -150,18 +148,18 @@ async fn a_member_that_is_behind_sends_nothing() {
     let mut cluster = Cluster::found(&[1, 2, 3]);
     let leader = cluster.leader().await;
     let writer = cluster.client(100);
-    put(&writer, "/a", "1".to_owned()).await;
+    put(&writer, "/a", 1).await;
     cluster.agree(ShardId::FIRST).await;
     let behind = (1..=3).find(|number| *number != leader).unwrap();
     for other in (1..=3).filter(|other| *other != behind) {
         cluster.network.cut(node(other), node(behind));
         cluster.network.cut(node(behind), node(other));
     }
-    put(&writer, "/a", "2".to_owned()).await;
+    put(&writer, "/a", 2).await;
     // Whoever has this number asks that one first.
     let client = cluster.client(99 + behind - 1);
     let file = whole(&client).await;
-    assert_eq!(value(&restored(&mut cluster, 20, &file), "/a").await, 2);
+    assert_eq!(count(&restored(&mut cluster, 20, &file), "/a").await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -307,8 +305,7 @@ async fn a_node_lends_so_many_snapshots_and_no_more() {
     cluster.leader().await;
     let timeout = Duration::from_millis(300);
     let settings = client::Settings { timeout, ..client::Settings::new([node(1)]) };
-    let client = Client::new(node(100), cluster.network.transport(node(100)), settings);
-    cluster.network.attach(node(100), Arc::new(client.clone()));
+    let client = connect(&cluster.network, 100, settings);
     let root = Name::root();
     let mut lent = Vec::new();
     for _ in 0..16 {

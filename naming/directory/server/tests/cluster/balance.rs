@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, PATIENCE, name, node, until};
+use crate::support::{Cluster, PATIENCE, connect, name, node, until};
 use naming::{Digest, Location, Name};
-use naming_directory::catalog::RecordKind;
 use naming_directory_client::balance::{Balancer, Counters, Settings};
 use naming_directory_client::client::Copy;
 use naming_directory_client::{Client, ShardId};
@@ -96,9 +95,6 @@ async fn shards_split_and_spread_and_a_dead_node_is_replaced() {
     for (number, client) in &clients {
         leases.insert(*number, register(client, *number).await);
     }
-    // It stands before all names that are published: their shards have to look for it elsewhere.
-    let route = name("/hdfs");
-    clients[&1].put_record(RecordKind::Route, route.as_name(), "origin", None).await.unwrap();
 
     let leader = cluster.leader().await;
     let settings = Settings { replicas: 3, replace_after: Some(Duration::from_secs(3)) };
@@ -128,8 +124,7 @@ async fn shards_split_and_spread_and_a_dead_node_is_replaced() {
     // A node without replicas of most shards, asked by somebody who knows nobody else.
     let mut settings = naming_directory_client::client::Settings::new([node(5)]);
     settings.try_timeout = Duration::from_millis(500);
-    let stranger = Client::new(node(101), cluster.network.transport(node(101)), settings);
-    cluster.network.attach(node(101), Arc::new(stranger.clone()));
+    let stranger = connect(&cluster.network, 101, settings);
     everything_is_there(&stranger).await;
 
     // One that does not lead the first shard: whoever does, counts how long it is silent.
@@ -157,10 +152,9 @@ async fn everything_is_there(client: &Client) {
     for (copy, found) in copies.iter().zip(&resolved) {
         let digest = found.copies.as_ref().map(|copies| copies.digest);
         assert_eq!(digest, Some(copy.digest), "{}", copy.name);
-        assert_eq!(found.route.as_ref().map(|routed| routed.prefix.to_string()), Some("/hdfs".to_owned()));
     }
     let (events, _) = client.list(name("/hdfs").as_name(), Freshness::Linearizable).await.unwrap();
-    assert_eq!(events.len(), NAMES + 1);
+    assert_eq!(events.len(), NAMES);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,8 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::support::{Cluster, PATIENCE, name, node, until};
-use naming_directory::catalog::RecordKind;
+use crate::support::{Cluster, PATIENCE, node, publish, until};
 use naming_directory::log::{HardState, Record};
 use naming_directory_client::{Client, ShardId};
 use naming_directory_server::store::Store;
@@ -20,17 +19,12 @@ fn wait_to_be_added(settings: &mut Settings) {
 
 /// A round of questions of a node; what it waits for after that.
 async fn ask(cluster: &Cluster, client: &Client, number: u64) -> Option<Waiting> {
-    let mut answers = Vec::new();
-    for other in cluster.server(number).take_answers(Vec::new())?.ask {
-        if let Ok(description) = client.description(other).await {
-            answers.push((other, description));
-        }
-    }
+    let answers = client.describe_all(cluster.server(number).take_answers(Vec::new())?.ask).await;
     cluster.server(number).take_answers(answers)
 }
 
 async fn put(client: &Client, text: &'static str) {
-    client.put_record(RecordKind::Route, name("/p").as_name(), text, None).await.unwrap();
+    assert!(publish(client, &format!("/{}", text.replace(' ', "-"))).await.unwrap());
 }
 
 async fn refused(cluster: &Cluster, number: u64) -> Refused {

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, name, node, until};
-use naming::{Digest, Name, NodeId};
+use crate::support::{Cluster, copy, name, node, until};
+use naming::{Name, NodeId};
 use naming_directory_client::cache::{Size, Unknown};
-use naming_directory_client::client::Copy;
 use naming_directory_client::{Cache, Client};
 use naming_directory_transport::wire::Freshness;
 
@@ -15,10 +14,6 @@ const AMPLE: Size = Size { names: 100_000, bytes: 16 << 20 };
 const ANY: Duration = Duration::MAX;
 /// What a cache that hears something every second may be asked for.
 const FRESH: Duration = Duration::from_secs(3);
-
-fn copy(text: &str) -> Copy {
-    Copy { name: name(text), digest: Digest::of(text.as_bytes()), length: text.len() as u64 }
-}
 
 fn holders(cache: &Cache, name: &Name, max_age: Duration) -> Result<Vec<NodeId>, Unknown> {
     let known = cache.resolve(name.as_name(), max_age)?;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, PATIENCE, name, node, until};
-use naming_directory::catalog::RecordKind;
+use crate::support::{Cluster, PATIENCE, connect, copy, has, name, node, publish, until};
 use naming_directory_client::{Client, Error, ShardId};
 use naming_directory_server::{Begin, Settings};
 use naming_directory_transport::wire::Freshness;
@@ -18,28 +17,32 @@ fn frequent_snapshots(settings: &mut Settings) {
     settings.group.retained_entries = 10;
 }
 
-/// Writes numbers that rise to a record of its own, each where the one before must still be; how many it wrote.
+/// Publishes one number after the other, and withdraws the number before. Returns the last one.
 async fn count_up(client: Client, writer: u64, stop: Arc<AtomicBool>) -> u64 {
-    let own = name(&format!("/count/{writer}"));
-    let (mut count, mut revision) = (0, 0);
-    while !stop.load(Ordering::Relaxed) {
-        let value = (count + 1).to_string();
-        match client.put_record(RecordKind::Route, own.as_name(), value, Some(revision)).await {
-            Ok(now) => (count, revision) = (count + 1, now),
-            Err(Error::NoQuorum { .. } | Error::NoServer { .. }) => {
-                // Done or not: looked at.
-                if let Ok(found) = client.resolve(&[own.as_name()], Freshness::Linearizable).await
-                    && let Some(route) = &found[0].route
-                    && route.record.revision != revision
-                {
-                    assert_eq!(route.record.value, (count + 1).to_string().as_bytes());
-                    (count, revision) = (count + 1, route.record.revision);
-                }
+    let text = |count| format!("/count/{writer}/{count}");
+    let (mut count, mut is_retry) = (0, false);
+    while is_retry || !stop.load(Ordering::Relaxed) {
+        let step = async {
+            let added = publish(&client, &text(count + 1)).await?;
+            Ok((added, client.withdraw(node(100), vec![name(&text(count))]).await?))
+        };
+        match step.await {
+            Ok(changes) => {
+                // A command that is executed twice changes nothing the second time. A lost number cannot be withdrawn.
+                assert!(is_retry || changes == (true, count.min(1)), "writer {writer}: {changes:?}");
+                (count, is_retry) = (count + 1, false);
             }
+            Err(Error::NoQuorum { .. } | Error::NoServer { .. }) => is_retry = true,
             Err(error) => panic!("writer {writer}: {error}"),
         }
     }
     count
+}
+
+/// Publishes 100 names that take 20 kB together.
+async fn publish_batch(client: &Client, batch: u32) -> Result<(), Error> {
+    let copies = (0..100).map(|number| copy(&format!("/b/{batch}/{number}/{}", "x".repeat(160))));
+    client.publish(node(100), 1, copies.collect()).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,12 +75,12 @@ async fn nothing_that_was_acknowledged_is_lost_and_nothing_is_done_twice() {
     for (writer, task) in writers.into_iter().enumerate() {
         let count = task.await.unwrap();
         let own = name(&format!("/count/{writer}"));
-        let found = client.resolve(&[own.as_name()], Freshness::Linearizable).await.unwrap();
-        let value = found[0].route.as_ref().map_or("0".into(), |route| route.record.value.clone());
-        assert_eq!(value, count.to_string().as_bytes(), "writer {writer}");
+        let (found, _) = client.list(own.as_name(), Freshness::Linearizable).await.unwrap();
+        let found: Vec<_> = found.iter().map(|event| event.name.to_string()).collect();
+        assert_eq!(found, [format!("{own}/{count}")]);
         total += count;
     }
-    assert!(total > 100, "{total} writes");
+    assert!(total > 50, "{total} numbers");
     cluster.agree(ShardId::FIRST).await;
     assert!(written().await.is_ok());
 }
@@ -87,14 +90,13 @@ async fn without_a_majority_it_is_said_who_is_missing() {
     let mut cluster = Cluster::found(&[1, 2, 3]);
     let prefix = name("/p");
     let client = cluster.client(100);
-    client.put_record(RecordKind::Route, prefix.as_name(), "x", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
     cluster.kill(2);
     cluster.kill(3);
     let mut settings = naming_directory_client::client::Settings::new([node(1)]);
     (settings.timeout, settings.try_timeout) = (Duration::from_secs(2), Duration::from_millis(300));
-    let hasty = Client::new(node(101), cluster.network.transport(node(101)), settings);
-    cluster.network.attach(node(101), Arc::new(hasty.clone()));
-    let error = hasty.put_record(RecordKind::Route, prefix.as_name(), "y", None).await.unwrap_err();
+    let hasty = connect(&cluster.network, 101, settings);
+    let error = publish(&hasty, "/p").await.unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, Error::NoQuorum { .. }), "{text}");
     assert!(text.contains("0000000000000003") && text.contains("majority"), "{text}");
@@ -102,9 +104,9 @@ async fn without_a_majority_it_is_said_who_is_missing() {
     assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
     // What it has it tells, to whom that will do.
     let local = hasty.resolve(&[prefix.as_name()], Freshness::Local).await.unwrap();
-    assert_eq!(local[0].route.as_ref().unwrap().record.value, "x");
+    assert!(local[0].copies.is_some());
     cluster.start(2);
-    client.put_record(RecordKind::Route, prefix.as_name(), "z", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,8 +117,7 @@ async fn a_node_that_was_away_for_long_gets_a_snapshot() {
     cluster.kill(3);
     for number in 0..300 {
         // Few names: the more a state has, the less often it is written.
-        let prefix = name(&format!("/p/{}", number % 40));
-        client.put_record(RecordKind::Route, prefix.as_name(), vec![b'x'; 4096], None).await.unwrap();
+        publish(&client, &format!("/p/{}", number % 40)).await.unwrap();
     }
     let leader = cluster.leader().await;
     until("the log is compacted", || {
@@ -142,9 +143,12 @@ async fn a_snapshot_is_sent_again_after_the_connection_was_lost() {
     let client = cluster.client(100);
     cluster.leader().await;
     cluster.kill(3);
+    // The log is cut while the state is small.
+    for _ in 0..100 {
+        publish(&client, "/p").await.unwrap();
+    }
     for number in 0..150 {
-        let prefix = name(&format!("/p/{number}"));
-        client.put_record(RecordKind::Route, prefix.as_name(), vec![b'x'; 20_000], None).await.unwrap();
+        publish_batch(&client, number).await.unwrap();
     }
     cluster.start(3);
     let leader = cluster.leader().await;
@@ -161,7 +165,6 @@ async fn a_snapshot_is_sent_again_after_the_connection_was_lost() {
 async fn one_node_grows_to_three_and_the_first_one_goes() {
     let mut cluster = Cluster::adjusted(&[1], frequent_snapshots);
     let client = cluster.client(100);
-    let prefix = name("/p");
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(count_up(client.clone(), 0, Arc::clone(&stop)));
     for number in [2, 3] {
@@ -180,7 +183,7 @@ async fn one_node_grows_to_three_and_the_first_one_goes() {
     cluster.kill(1);
     stop.store(true, Ordering::Relaxed);
     assert!(writer.await.unwrap() > 0);
-    client.put_record(RecordKind::Route, prefix.as_name(), "still there", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
     assert_eq!(client.members(ShardId::FIRST).status().await.unwrap().voters, [2, 3]);
     cluster.agree(ShardId::FIRST).await;
 }
@@ -190,8 +193,7 @@ async fn a_dead_node_is_replaced() {
     let mut cluster = Cluster::adjusted(&[1, 2, 3], frequent_snapshots);
     let client = cluster.client(100);
     for number in 0..100 {
-        let prefix = name(&format!("/p/{number}"));
-        client.put_record(RecordKind::Route, prefix.as_name(), "x", None).await.unwrap();
+        publish(&client, &format!("/p/{number}")).await.unwrap();
     }
     let dead = cluster.leader().await;
     cluster.kill(dead);
@@ -208,15 +210,14 @@ async fn a_node_with_a_directory_of_its_own_is_not_added_to_another_one() {
     let (cluster, disk) = (Cluster::found(&[1]), TempDir::new().unwrap());
     let network = &cluster.network;
     let settings = Settings::new(node(2), disk.path().join("directory"), Begin::Found(vec![node(2)]));
-    let other = Arc::new(crate::support::serve(settings, network.transport(node(2))).unwrap());
+    let other = Arc::new(
+        crate::support::serve(Settings { trusts_clients: true, ..settings }, network.transport(node(2)))
+            .unwrap(),
+    );
     network.attach(node(2), other);
     let settings = naming_directory_client::client::Settings::new([node(2)]);
-    let (ours, theirs) =
-        (cluster.client(100), Client::new(node(101), network.transport(node(101)), settings));
-    network.attach(node(101), Arc::new(theirs.clone()));
-    let put = async |client: &Client| {
-        client.put_record(RecordKind::Route, name("/p").as_name(), "x", None).await.map(drop)
-    };
+    let (ours, theirs) = (cluster.client(100), connect(network, 101, settings));
+    let put = async |client: &Client| publish(client, "/p").await;
     put(&ours).await.unwrap();
     put(&theirs).await.unwrap();
     let error = ours.members(ShardId::FIRST).add(node(2), PATIENCE).await.unwrap_err().to_string();
@@ -231,7 +232,7 @@ async fn a_drained_node_leads_nothing() {
     let cluster = Cluster::found(&[1, 2, 3]);
     let client = cluster.client(100);
     let leader = cluster.leader().await;
-    client.put_record(RecordKind::Route, name("/p").as_name(), "x", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
     assert!(cluster.server(leader).drain(PATIENCE));
     assert_ne!(cluster.leader().await, leader);
 }
@@ -240,7 +241,7 @@ async fn a_drained_node_leads_nothing() {
 async fn a_node_that_lost_its_disk_says_so_and_has_no_say() {
     let mut cluster = Cluster::found(&[1, 2, 3]);
     let client = cluster.client(100);
-    client.put_record(RecordKind::Route, name("/p").as_name(), "x", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
     cluster.agree(ShardId::FIRST).await;
     let lost = cluster.leader().await % 3 + 1;
     cluster.kill(lost);
@@ -248,7 +249,7 @@ async fn a_node_that_lost_its_disk_says_so_and_has_no_say() {
     cluster.start(lost);
     let failure = || cluster.shard(lost, ShardId::FIRST).map(|shard| shard.failure).unwrap_or_default();
     until("it says so", || failure().contains("add it anew")).await;
-    client.put_record(RecordKind::Route, name("/p").as_name(), "y", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
 }
 
 #[test]
@@ -292,26 +293,16 @@ async fn root_a_full_disk_stops_a_node_until_there_is_room_again() {
     settings.group.snapshot_bytes = 4 << 20;
     let server = Arc::new(crate::support::serve(settings, network.transport(node(1))).unwrap());
     network.attach(node(1), server.clone());
-    let client = Client::new(
-        node(100),
-        network.transport(node(100)),
-        naming_directory_client::client::Settings::new([node(1)]),
-    );
-    network.attach(node(100), Arc::new(client.clone()));
-    let put = async |number: u64| {
-        let prefix = name(&format!("/p/{number}"));
-        client.put_record(RecordKind::Route, prefix.as_name(), number.to_string(), None).await
-    };
+    let client = connect(&network, 100, naming_directory_client::client::Settings::new([node(1)]));
+    let put = async |number: u64| publish(&client, &format!("/p/{number}")).await;
     put(1).await.unwrap();
     // Somebody else fills the disk.
     let ballast = disk.0.path().join("ballast");
     let mut file = std::fs::File::create(&ballast).unwrap();
     let _ = std::io::copy(&mut std::io::repeat(1), &mut file);
     drop(file);
-    let filler = vec![b'x'; 60_000];
     for _ in 0..2000 {
-        let name = name("/filler");
-        let put = client.put_record(RecordKind::Route, name.as_name(), filler.clone(), None);
+        let put = publish_batch(&client, 0);
         if tokio::time::timeout(Duration::from_secs(2), put).await.is_err() {
             break;
         }
@@ -321,6 +312,5 @@ async fn root_a_full_disk_stops_a_node_until_there_is_room_again() {
     std::fs::remove_file(&ballast).unwrap();
     until("the node recovers", || !server.status().is_empty()).await;
     put(2).await.unwrap();
-    let found = client.resolve(&[name("/p/1").as_name()], Freshness::Linearizable).await.unwrap();
-    assert_eq!(found[0].route.as_ref().unwrap().record.value, "1");
+    assert!(has(&client, "/p/1").await);
 }

@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, PATIENCE, name, node};
+use crate::support::{Cluster, PATIENCE, connect, has, node, publish};
 use naming::NodeId;
 use naming_directory::Bytes;
-use naming_directory::catalog::RecordKind;
 use naming_directory_client::{Client, Error, ShardId, client};
 use naming_directory_server::{Begin, Ended, Panicked, Server, Settings};
-use naming_directory_transport::wire::Freshness;
 use naming_directory_transport::{Channel, Network, Opening, Transport};
 use tempfile::TempDir;
 
@@ -63,9 +61,7 @@ fn start(path: &Path, transport: Arc<dyn Transport>) -> Arc<Server> {
 fn client(network: &Network) -> Client {
     let timeout = Duration::from_secs(1);
     let settings = client::Settings { timeout, ..client::Settings::new([node(1)]) };
-    let client = Client::new(node(100), network.transport(node(100)), settings);
-    network.attach(node(100), Arc::new(client.clone()));
-    client
+    connect(network, 100, settings)
 }
 
 async fn panicked(server: &Server) -> Panicked {
@@ -82,12 +78,9 @@ async fn the_driver() {
     let server = start(disk.path(), Arc::clone(&mined) as Arc<dyn Transport>);
     network.attach(node(1), server.clone());
     let client = client(&network);
-    let put = async |text: &'static str| {
-        client.put_record(RecordKind::Route, name("/p").as_name(), text, None).await
-    };
-    put("acknowledged").await.unwrap();
+    publish(&client, "/acknowledged").await.unwrap();
     mined.arm();
-    let error = put("nobody hears of it").await.unwrap_err();
+    let error = publish(&client, "/unanswered").await.unwrap_err();
     assert!(matches!(&error, Error::NoQuorum { last, .. } if last.contains("no answer")), "{error}");
     let told = panicked(&server).await;
     assert_eq!((told.thread, told.message.as_str()), ("directory", "a mine was stepped on"));
@@ -97,10 +90,7 @@ async fn the_driver() {
     server.stop();
     let server = start(disk.path(), network.transport(node(1)));
     network.attach(node(1), server.clone());
-    let found = client.resolve(&[name("/p").as_name()], Freshness::Linearizable).await.unwrap();
-    let value = &found[0].route.as_ref().unwrap().record.value[..];
-    // The second one was executed, or not.
-    assert!([&b"acknowledged"[..], b"nobody hears of it"].contains(&value), "{value:?}");
+    assert!(has(&client, "/acknowledged").await);
     server.stop();
 }
 
@@ -111,7 +101,7 @@ async fn the_thread_of_snapshots() {
     let server = start(disk.path(), Arc::clone(&mined) as Arc<dyn Transport>);
     network.attach(node(1), server.clone());
     let client = client(&network);
-    client.put_record(RecordKind::Route, name("/p").as_name(), "x", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
     // Node 2 has nothing, and needs a snapshot.
     let mut other = Cluster::found(&[]);
     other.network = network.clone();

@@ -5,30 +5,19 @@ use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{Cluster, name, node, until};
+use crate::support::{Cluster, copy, has, name, node, publish, until};
 use naming::{Digest, Location, Name};
-use naming_directory::catalog::{Change, Event, RecordKind};
-use naming_directory::proto::refused::Reason;
+use naming_directory::catalog::{Change, Event};
 use naming_directory_client::client::{Backup, Copy};
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Client, Error, ShardId};
 use naming_directory_server::backup::{BackupError, restore};
 use naming_directory_transport::wire::Freshness;
 
-fn copy(text: &str) -> Copy {
-    Copy { name: name(text), digest: Digest::of(text.as_bytes()), length: text.len() as u64 }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_one_node_keeps_what_it_is_told() {
     let mut cluster = Cluster::found(&[1]);
     let client = cluster.client_of(1);
-    let route = name("/hdfs/c1");
-    let revision = client.put_record(RecordKind::Route, route.as_name(), "origin", Some(0)).await.unwrap();
-    let again = client.put_record(RecordKind::Route, route.as_name(), "other", Some(0)).await;
-    assert!(
-        matches!(again, Err(Error::Refused(Reason::Conflict(conflict))) if conflict.revision == revision)
-    );
     let chunks = ["/hdfs/c1/b/1/v=3/seg=0", "/hdfs/c1/b/1/v=3/seg=1"];
     let published = client.publish(node(7), 1, chunks.map(copy).to_vec()).await.unwrap();
     assert_eq!((published.added, published.refused), (2, 0));
@@ -41,11 +30,6 @@ async fn a_directory_of_one_node_keeps_what_it_is_told() {
     let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
     let copies = resolved[1].copies.as_ref().unwrap();
     assert_eq!((copies.digest, &copies.holders[..]), (Digest::of(chunks[1].as_bytes()), &[node(7)][..]));
-    let routed = resolved[0].route.as_ref().unwrap();
-    assert_eq!(
-        (&routed.prefix, &routed.record.value[..], routed.record.revision),
-        (&route, &b"origin"[..], revision)
-    );
     assert_eq!(client.withdraw(node(7), names.to_vec()).await.unwrap(), 2);
     assert_eq!(client.resolve(&refs, Freshness::Local).await.unwrap()[0].copies, None);
 }
@@ -55,13 +39,11 @@ async fn reads_at_any_replica_see_what_was_acknowledged_before() {
     let cluster = Cluster::found(&[1, 2, 3]);
     let writer = cluster.client(100);
     let readers = [1, 2, 3].map(|number| cluster.client_of(number));
-    let prefix = name("/p");
     for round in 0..60_u32 {
-        let revision =
-            writer.put_record(RecordKind::Route, prefix.as_name(), round.to_string(), None).await.unwrap();
+        let text = format!("/p/{round}");
+        publish(&writer, &text).await.unwrap();
         for reader in &readers {
-            let seen = reader.resolve(&[prefix.as_name()], Freshness::Linearizable).await.unwrap();
-            assert_eq!(seen[0].route.as_ref().unwrap().record.revision, revision, "round {round}");
+            assert!(has(reader, &text).await, "round {round}");
         }
     }
 }
@@ -104,8 +86,8 @@ async fn leases_end_unless_they_are_renewed() {
     assert!(!liveness.renew(&client).await.unwrap());
 }
 
-/// What a watcher knows: of each name its route.
-type Known = Arc<Mutex<BTreeMap<Name, Option<Vec<u8>>>>>;
+/// What a watcher knows: of each name its newest holder.
+type Known = Arc<Mutex<BTreeMap<Name, u64>>>;
 
 async fn watch(client: &Client, prefix: &str) -> Known {
     let known = Known::default();
@@ -120,8 +102,8 @@ async fn watch(client: &Client, prefix: &str) -> Known {
             Seen::Changes { events, .. } => events,
         };
         for event in events {
-            if let Change::Record { record, .. } = event.change {
-                known.insert(event.name, record.map(|record| record.value.to_vec()));
+            if let Change::Copy { node, .. } = event.change {
+                known.insert(event.name, node.get());
             }
         }
         true
@@ -134,32 +116,29 @@ async fn watch(client: &Client, prefix: &str) -> Known {
 async fn a_watch_sees_all_that_is_and_all_that_changes() {
     let mut cluster = Cluster::found(&[1, 2, 3]);
     let client = cluster.client(100);
-    let put = async |number: u32, value: &'static str| {
-        let prefix = name(&format!("/w/{number}"));
-        client.put_record(RecordKind::Route, prefix.as_name(), value, None).await.unwrap();
+    let put = async |number: u32, holder| {
+        client.publish(node(holder), 1, vec![copy(&format!("/w/{number}"))]).await.unwrap();
     };
-    put(1, "before").await;
+    put(1, 7).await;
     let known = watch(&cluster.client(101), "/w").await;
-    let is = |number: u32, value: &str| {
-        known.lock().unwrap().get(&name(&format!("/w/{number}"))) == Some(&Some(value.as_bytes().to_vec()))
-    };
-    assert!(is(1, "before"));
-    put(2, "after").await;
-    until("the change is seen", || is(2, "after")).await;
+    let is = |number: u32, holder| known.lock().unwrap().get(&name(&format!("/w/{number}"))) == Some(&holder);
+    assert!(is(1, 7));
+    put(2, 8).await;
+    until("the change is seen", || is(2, 8)).await;
     // Whoever tells is gone, each in turn; so is the watcher for a while.
     for gone in [1, 2, 3] {
         cluster.kill(gone);
-        put(10 + gone as u32, "meanwhile").await;
-        until("the change is seen", || is(10 + gone as u32, "meanwhile")).await;
+        put(10 + gone as u32, 8).await;
+        until("the change is seen", || is(10 + gone as u32, 8)).await;
         cluster.start(gone);
     }
     for number in [1, 2, 3] {
         cluster.network.cut(node(number), node(101));
     }
-    put(1, "unheard").await;
-    put(2, "unheard").await;
+    put(1, 9).await;
+    put(2, 9).await;
     cluster.network.heal();
-    until("what was unheard is seen", || is(1, "unheard") && is(2, "unheard")).await;
+    until("what was unheard is seen", || is(1, 9) && is(2, 9)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,8 +148,7 @@ async fn a_gap_in_the_history_is_listed() {
     let client = cluster.client(100);
     let known = watch(&cluster.client(101), "/w").await;
     for number in 0..50 {
-        let prefix = name(&format!("/w/{number}"));
-        client.put_record(RecordKind::Route, prefix.as_name(), "x", None).await.unwrap();
+        publish(&client, &format!("/w/{number}")).await.unwrap();
     }
     until("everything is seen", || known.lock().unwrap().len() == 50).await;
 }
@@ -180,23 +158,23 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
     let mut cluster = Cluster::found(&[1, 2, 3]);
     let client = cluster.client(100);
     let names: Vec<Name> = ["/a/1", "/m/1", "/z/1"].map(name).to_vec();
-    let put = async |round: &'static str| {
+    let put = async |holder| {
         for name in &names {
-            client.put_record(RecordKind::Route, name.as_name(), round, None).await.unwrap();
+            client.publish(node(holder), 1, vec![copy(&name.to_string())]).await.unwrap();
         }
     };
-    put("before").await;
+    put(7).await;
     let known = watch(&cluster.client(101), "/").await;
     let refs: Vec<_> = names.iter().map(Name::as_name).collect();
     let unaware = cluster.client(103);
     unaware.resolve(&refs, Freshness::Linearizable).await.unwrap();
     client.split(name("/m").as_name()).await.unwrap();
-    put("after").await;
-    let all = |value: &str| {
+    put(8).await;
+    let all = |holder| {
         let known = known.lock().unwrap();
-        names.iter().all(|name| known.get(name) == Some(&Some(value.as_bytes().to_vec())))
+        names.iter().all(|name| known.get(name) == Some(&holder))
     };
-    until("changes of both shards are seen", || all("after")).await;
+    until("changes of both shards are seen", || all(8)).await;
     let shards = |cluster: &Cluster| {
         cluster.server(1).status().into_iter().map(|shard| ShardId(shard.shard)).collect::<Vec<_>>()
     };
@@ -205,20 +183,20 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
     let stranger = cluster.client(102);
     for client in [&unaware, &stranger] {
         let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
-        assert!(resolved.iter().all(|one| one.route.as_ref().unwrap().record.value == "after"));
+        assert!(resolved.iter().all(|one| one.copies.as_ref().unwrap().holders == [node(7), node(8)]));
     }
     let published = client.publish(node(7), 1, ["/a/c/v=1", "/z/c/v=1"].map(copy).to_vec()).await.unwrap();
     assert_eq!(published.added, 2);
     let (events, places) = stranger.list(name("/").as_name(), Freshness::Linearizable).await.unwrap();
-    assert_eq!((events.len(), places.len()), (5, 2));
+    assert_eq!((events.len(), places.len()), (8, 2));
     for number in [1, 2, 3] {
         cluster.kill(number);
     }
     for number in [1, 2, 3] {
         cluster.start(number);
     }
-    put("restarted").await;
-    until("changes of both shards are seen", || all("restarted")).await;
+    put(9).await;
+    until("changes of both shards are seen", || all(9)).await;
     for shard in shards(&cluster) {
         cluster.agree(shard).await;
     }
@@ -228,16 +206,13 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
 async fn a_backup_is_a_directory_again() {
     let mut cluster = Cluster::found(&[1, 2, 3]);
     let client = cluster.client(100);
-    let names: Vec<Name> = ["/a/1", "/z/1"].map(name).to_vec();
-    for name in &names {
-        client.put_record(RecordKind::Route, name.as_name(), "kept", None).await.unwrap();
-    }
+    publish(&client, "/a/1").await.unwrap();
     client
         .publish(node(7), 1, (0..5000).map(|number| copy(&format!("/b/{number}/v=1"))).collect())
         .await
         .unwrap();
     client.split(name("/m").as_name()).await.unwrap();
-    client.put_record(RecordKind::Route, names[1].as_name(), "kept", None).await.unwrap();
+    publish(&client, "/z/1").await.unwrap();
     let mut file = Vec::new();
     let mut backup = Backup::begin(client.clone()).await.unwrap();
     while let Some(part) = backup.next().await {

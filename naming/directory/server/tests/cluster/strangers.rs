@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{name, node};
+use crate::support::{connect, has, name, node, publish};
+use fastrand::Rng;
 use naming::{NameRef, NodeId};
 use naming_directory::Bytes;
-use naming_directory::catalog::RecordKind;
-use naming_directory_client::{Client, client};
+use naming_directory_client::client;
 use naming_directory_server::{Begin, Server, Settings};
 use naming_directory_transport::wire::Freshness;
 use naming_directory_transport::{Channel, Network, Receive, Stream};
@@ -34,36 +34,19 @@ impl Receive for Tapped {
     }
 }
 
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, end: usize) -> usize {
-        (self.next() % end as u64) as usize
-    }
-
-    /// Changes, adds or removes a few bytes.
-    fn changes(&mut self, message: &Bytes) -> Bytes {
-        let mut bytes = message.to_vec();
-        for _ in 0..=self.below(4) {
-            let at = self.below(bytes.len().max(1));
-            match self.below(3) {
-                0 => bytes.truncate(at),
-                1 => bytes.insert(at.min(bytes.len()), self.next() as u8),
-                _ if at < bytes.len() => bytes[at] = self.next() as u8,
-                _ => {}
-            }
+/// Changes, adds or removes a few bytes.
+fn changes(random: &mut Rng, message: &Bytes) -> Bytes {
+    let mut bytes = message.to_vec();
+    for _ in 0..=random.usize(..4) {
+        let at = random.usize(..bytes.len().max(1));
+        match random.usize(..3) {
+            0 => bytes.truncate(at),
+            1 => bytes.insert(at.min(bytes.len()), random.u8(..)),
+            _ if at < bytes.len() => bytes[at] = random.u8(..),
+            _ => {}
         }
-        bytes.into()
     }
+    bytes.into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,13 +67,10 @@ async fn messages_with_any_bytes_changed_are_survived() {
             tapped
         })
         .collect();
-    let client = Client::new(node(100), network.transport(node(100)), client::Settings::new(founders));
-    network.attach(node(100), Arc::new(client.clone()));
+    let client = connect(&network, 100, client::Settings::new(founders));
     client.watch(name("/"), |_| true).await.unwrap();
     // The first that this one asks is node 3.
-    let fetcher =
-        Client::new(node(101), network.transport(node(101)), client::Settings::new([1, 2, 3].map(node)));
-    network.attach(node(101), Arc::new(fetcher.clone()));
+    let fetcher = connect(&network, 101, client::Settings::new([1, 2, 3].map(node)));
     let mut snapshot = fetcher.snapshot(NameRef::default()).await.unwrap();
     while snapshot.next().await.unwrap().is_some() {}
     assert_eq!(snapshot.node(), node(3));
@@ -98,9 +78,9 @@ async fn messages_with_any_bytes_changed_are_survived() {
     // Something of each kind, a snapshot among them.
     network.detach(node(3));
     for number in 0..100 {
-        let prefix = name(&format!("/p/{number}"));
-        client.put_record(RecordKind::Route, prefix.as_name(), "x", None).await.unwrap();
-        client.resolve(&[prefix.as_name()], Freshness::Linearizable).await.unwrap();
+        let text = format!("/p/{number}");
+        publish(&client, &text).await.unwrap();
+        assert!(has(&client, &text).await);
     }
     network.attach(node(3), servers[2].clone());
     client.list(NameRef::default(), Freshness::Linearizable).await.unwrap();
@@ -108,7 +88,7 @@ async fn messages_with_any_bytes_changed_are_survived() {
         servers[2].server.counters().snapshots_received.load(Ordering::Relaxed) > 0
     })
     .await;
-    let mut random = Random(seed);
+    let mut random = Rng::with_seed(seed);
     // To a server that has no part in it: what changed could be a message that makes sense.
     let aside = TempDir::new().unwrap();
     let begin = Begin::Found([1, 2, 3].map(node).to_vec());
@@ -120,21 +100,21 @@ async fn messages_with_any_bytes_changed_are_survived() {
         let of_kind: Vec<_> = messages.iter().filter(|(_, channel, _)| *channel == kind).collect();
         assert!(!of_kind.is_empty(), "{kind:?}");
         for _ in 0..3000 {
-            let (from, channel, message) = of_kind[random.below(of_kind.len())];
-            lone.receive(*from, *channel, random.changes(message));
+            let (from, channel, message) = of_kind[random.usize(..of_kind.len())];
+            lone.receive(*from, *channel, changes(&mut random, message));
         }
     }
     let openings = std::mem::take(&mut *servers[2].openings.lock().unwrap());
     for _ in 0..300 {
-        let (from, opening) = &openings[random.below(openings.len())];
+        let (from, opening) = &openings[random.usize(..openings.len())];
         let (mut near, far) = Stream::pair(|| false);
-        lone.accept(*from, random.changes(opening), far);
+        lone.accept(*from, changes(&mut random, opening), far);
         // Refused, or broken already.
-        _ = near.send(random.changes(opening)).await;
+        _ = near.send(changes(&mut random, opening)).await;
     }
     crate::support::until("the server goes on", || !lone.status().is_empty()).await;
     let forgotten = || lone.counters().replicas_forgotten.load(Ordering::Relaxed);
     crate::support::until("shards that never were are forgotten", || forgotten() > 0).await;
     lone.stop();
-    client.put_record(RecordKind::Route, name("/p").as_name(), "x", None).await.unwrap();
+    publish(&client, "/p").await.unwrap();
 }

@@ -4,8 +4,8 @@ use std::ops::Bound;
 
 use naming::{Digest, Name, NameRef, NodeId};
 
-use super::{Copies, CopyTable};
-use crate::catalog::command::{Claim, Copy};
+use super::{Copies, Copy, CopyTable};
+use crate::catalog::command::Claim;
 use crate::proto::CopyRefusal;
 
 /// The copies that a watcher knows of, as compact as in a replica. Each event describes the current state, so

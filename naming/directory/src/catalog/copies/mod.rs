@@ -10,11 +10,11 @@ use std::ops::Bound;
 use naming::{Digest, Name, NameRef, NodeId};
 
 use super::capacity::{COPIES_OF_A_NAME, MAX_REFUSALS_LISTED, PURGED_AT_ONCE};
-use super::changes::{Change, Event};
 use super::checksum::Checksum;
 use super::chunk::Chunk;
 use super::command::{self, Claim};
-use super::refusal::Reason;
+use super::event::{Change, Event, digest_of};
+use super::refusal::{self, Reason};
 use super::table::Table;
 use crate::proto;
 use crate::proto::CopyRefusal;
@@ -45,6 +45,33 @@ pub struct Copies {
     pub length: u64,
     /// The nodes with a copy, ordered by id. Never empty.
     pub holders: Vec<NodeId>,
+}
+
+/// A checked publication. Its copies are in canonical order.
+pub(super) struct Publish<'a> {
+    claim: Claim,
+    pub(super) copies: Vec<Copy<'a>>,
+}
+
+/// A copy of immutable content.
+#[derive(Clone)]
+pub(super) struct Copy<'a> {
+    pub(super) name: NameRef<'a>,
+    digest: Digest,
+    length: u64,
+}
+
+impl<'a> Publish<'a> {
+    pub(super) fn parse(message: &'a proto::Publish) -> Result<Self, Reason> {
+        command::check_batch(message.copies.len())?;
+        let parse = |copy: &'a proto::Copy| {
+            let digest = digest_of(&copy.digest).map_err(|error| refusal::malformed(error.0))?;
+            Ok(Copy { name: command::name(&copy.name)?, digest, length: copy.length })
+        };
+        let copies: Vec<_> = message.copies.iter().map(parse).collect::<Result<_, _>>()?;
+        command::check_order(copies.iter().map(|copy| copy.name))?;
+        Ok(Self { claim: command::claim(message.node, message.epoch)?, copies })
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -123,11 +150,10 @@ impl CopyTable {
     /// Adds copies of a node.
     pub(super) fn publish(
         &mut self,
-        claim: Claim,
-        copies: &[command::Copy<'_>],
+        Publish { claim, copies }: &Publish<'_>,
         events: &mut Vec<Event>,
     ) -> Result<proto::Published, Reason> {
-        let slot = self.holders.claim(claim)?;
+        let slot = self.holders.claim(*claim)?;
         let mut published = proto::Published::default();
         for (place, copy) in copies.iter().enumerate() {
             match self.add(slot, copy) {
@@ -216,7 +242,7 @@ impl CopyTable {
     }
 
     /// Adds a copy to a name. Returns whether it is new.
-    fn add(&mut self, slot: u32, copy: &command::Copy<'_>) -> Result<bool, CopyRefusal> {
+    fn add(&mut self, slot: u32, copy: &Copy<'_>) -> Result<bool, CopyRefusal> {
         let (full, holders) = (self.names.len() >= Chunk::Copies.capacity(), &self.holders);
         let added = self.names.edit(copy.name, |old| {
             if old.is_none() && full {

@@ -53,8 +53,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-fn copy<'a>(name: &'a Name, content: u8) -> command::Copy<'a> {
-    command::Copy { name: name.as_name(), digest: Digest::of(&[content]), length: content.into() }
+fn copy<'a>(name: &'a Name, content: u8) -> Copy<'a> {
+    Copy { name: name.as_name(), digest: Digest::of(&[content]), length: content.into() }
 }
 
 impl Plain {
@@ -115,7 +115,7 @@ fn take(table: &mut CopyTable, plain: &Plain, step: &Step) -> u32 {
             let names = names(first, count);
             let copies: Vec<_> = names.iter().map(|name| copy(name, content)).collect();
             let claim = Claim { node: id(node), epoch: plain.epoch(node) };
-            let published = table.publish(claim, &copies, &mut events).unwrap();
+            let published = table.publish(&Publish { claim, copies }, &mut events).unwrap();
             assert_eq!(events.len(), published.added as usize);
             published.added
         }
@@ -127,7 +127,7 @@ fn take(table: &mut CopyTable, plain: &Plain, step: &Step) -> u32 {
         Step::Retire { node } => {
             let claim = Claim { node: id(node), epoch: plain.epoch(node) };
             table.retire(claim, NameRef::default(), &mut events).unwrap();
-            let late = table.publish(claim, &[copy(&name_of(0), 0)], &mut events);
+            let late = table.publish(&Publish { claim, copies: vec![copy(&name_of(0), 0)] }, &mut events);
             assert!(late.is_err(), "a retired epoch published");
             0
         }
@@ -289,7 +289,12 @@ fn a_name_takes_about_fifty_bytes() {
     for node in 1..=3 {
         for batch in names.chunks(MAX_BATCH) {
             let copies: Vec<_> = batch.iter().map(|name| copy(name, 1)).collect();
-            table.publish(Claim { node: id(node), epoch: 1 }, &copies, &mut Vec::new()).unwrap();
+            table
+                .publish(
+                    &Publish { claim: Claim { node: id(node), epoch: 1 }, copies: copies.clone() },
+                    &mut Vec::new(),
+                )
+                .unwrap();
         }
     }
     assert_eq!(table.len(), names.len());

@@ -12,7 +12,7 @@ use crate::catalog::copies::{CopyTable, Holder, NamesBuilder, Slot};
 use crate::catalog::nodes::Nodes;
 use crate::catalog::sessions::{Session, Sessions};
 use crate::catalog::table::{Key, Table, Value};
-use crate::catalog::{Authority, Catalog, Counters, Node, Record, RecordKind};
+use crate::catalog::{Catalog, Checksum, Node};
 
 /// Restores a state, chunk by chunk. The state is available after the last check.
 #[derive(Debug)]
@@ -23,8 +23,8 @@ pub struct Restore {
     /// The table of the last chunk and the last key in it.
     last: (Chunk, Bytes),
     nodes: Table<Name, Node>,
-    authorities: Table<Name, Authority>,
-    records: [Table<Name, Record>; RecordKind::ALL.len()],
+    /// The checksum of the items in tables that the state does not keep.
+    skipped: Checksum,
     holders: Table<NodeId, Holder>,
     slots: Table<u64, Slot>,
     copies: NamesBuilder,
@@ -40,8 +40,7 @@ impl Restore {
             items: 0,
             last: (Chunk::Header, Bytes::new()),
             nodes: Table::new(Chunk::Nodes),
-            authorities: Table::new(Chunk::Authorities),
-            records: RecordKind::ALL.map(|kind| Table::new(kind.chunk())),
+            skipped: Checksum::default(),
             holders: Table::new(Chunk::Holders),
             slots: Table::new(Chunk::Slots),
             copies: NamesBuilder::default(),
@@ -60,11 +59,6 @@ impl Restore {
         }
     }
 
-    /// Whether the last chunk was read.
-    pub fn is_complete(&self) -> bool {
-        self.sequence.is_complete()
-    }
-
     /// The restored state.
     ///
     /// # Errors
@@ -80,16 +74,15 @@ impl Restore {
             position: header.position,
             time: header.time,
             nodes: Nodes::of(self.nodes, header.time),
-            authorities: self.authorities,
-            records: self.records,
             copies: copies.ok_or(SnapshotError::Mismatch("copies without holders"))?,
             sessions: Sessions::of(self.sessions, header.next_client),
             history: History::new(self.history_bytes, header.position),
             history_bytes: self.history_bytes,
-            counters: Counters::default(),
             range: header.range,
         };
-        if end.checksum != state.checksum().to_bytes() {
+        let mut checksum = state.checksum();
+        checksum += self.skipped;
+        if end.checksum != checksum.to_bytes() {
             return Err(SnapshotError::Mismatch("wrong checksum"));
         }
         Ok(state)
@@ -126,11 +119,8 @@ impl Restore {
                 (name == node.name()).then_some(())?;
                 self.nodes.put(name, node);
             }
-            Chunk::Authorities => self.authorities.put(self.own_name(key)?, Authority::from_bytes(value)?),
-            Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => {
-                let name = self.own_name(key)?;
-                let table = self.records.iter_mut().find(|records| records.chunk() == table)?;
-                table.put(name, Record::from_bytes(value)?);
+            Chunk::Authorities | Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => {
+                self.skipped += Checksum::of_item(table, self.own_name(key)?.as_bytes(), &value);
             }
             Chunk::Holders => self.holders.put(NodeId::from_bytes(key)?, Holder::from_bytes(value)?),
             Chunk::Slots => self.slots.put(<u64 as Key>::from_bytes(key)?, Slot::from_bytes(value)?),
@@ -151,10 +141,7 @@ impl Restore {
     fn len(&self, table: Chunk) -> usize {
         match table {
             Chunk::Nodes => self.nodes.len(),
-            Chunk::Authorities => self.authorities.len(),
-            Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => {
-                self.records.iter().find(|records| records.chunk() == table).map_or(0, Table::len)
-            }
+            Chunk::Authorities | Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => 0,
             Chunk::Holders => self.holders.len(),
             Chunk::Slots => self.slots.len(),
             Chunk::Copies => self.copies.len(),

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
-use crate::catalog::tests::{Shard, acquire, bytes, name, publish, put, register, retire, split};
-use crate::catalog::{Catalog, NameRange, RecordKind, VERSION};
+use crate::catalog::tests::{Shard, bytes, name, publish, register, retire, split, withdraw};
+use crate::catalog::{Catalog, NameRange, VERSION};
 use crate::frame;
 use crate::proto::command::Action;
 use crate::proto::{self, state};
@@ -39,15 +39,27 @@ fn full_shard() -> Shard {
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     shard.run(Action::OpenSession(proto::OpenSession {}));
     let session = Some(proto::Session { client: 1, sequence: 1 });
-    shard.apply(&proto::Command { session, time_ms: 5, action: Some(put("/a", "1", None)) });
+    shard.apply(&proto::Command { session, time_ms: 5, action: Some(publish(1, 1, &["/a"])) });
     shard.run(register(1, 1));
-    shard.run(acquire("/mc/web", 1, 1));
     for node in 1..4 {
         shard.run(publish(node, 1, &many));
     }
-    shard.run(put("/", "root", None));
+    shard.run(publish(1, 1, &["/"]));
     shard.run(retire(2, 1));
     shard
+}
+
+/// Replicas of different releases compare their checksums. These are the checksums of release 0.1.0.
+#[test]
+fn a_log_makes_the_same_state_in_every_release() {
+    let mut shard = full_shard();
+    shard.run(withdraw(3, &["/x/00007"]));
+    shard.pass(400);
+    let nodes = vec![proto::NodeEpoch { node: 1, epoch: 3 }];
+    shard.run(Action::RenewNodes(proto::RenewNodes { nodes, lease_ms: 1000 }));
+    let command = proto::Command { action: Some(split("/x/01500")), ..Default::default() };
+    let right = shard.apply(&command).split.unwrap();
+    assert_eq!([&shard.state, &right].map(|half| half.checksum().to_string()), ["GOLD1", "GOLD2"]);
 }
 
 #[test]
@@ -61,7 +73,8 @@ fn a_state_comes_back() {
     for shard in [&mut shard, &mut restored] {
         shard.run(publish(2, 2, &["/x/00001", "/y"]));
         let session = Some(proto::Session { client: 1, sequence: 1 });
-        let again = shard.apply(&proto::Command { session, time_ms: 9, action: Some(put("/a", "2", None)) });
+        let again =
+            shard.apply(&proto::Command { session, time_ms: 9, action: Some(publish(1, 1, &["/a"])) });
         assert_eq!(again.reply.position.unwrap().index, 2);
         for _ in 0..40 {
             shard.pass(100);
@@ -79,7 +92,7 @@ fn the_state_changes_while_a_snapshot_is_written() {
     let mut writer = SnapshotWriter::new(&shard.state);
     let mut chunks: Vec<Vec<u8>> = writer.by_ref().take(2).collect();
     shard.run(publish(9, 1, &["/x/00002", "/zzz"]));
-    shard.run(put("/a", "changed", None));
+    shard.run(publish(1, 1, &["/a"]));
     chunks.extend(writer);
     assert_eq!(chunks, expected);
 }
@@ -94,7 +107,7 @@ fn one_half_of_a_split_comes_back() {
         assert_eq!((restored.checksum(), restored.range()), (half.checksum(), half.range()));
         assert_eq!(pass(&chunks_of(half)).as_ref(), Ok(half.range()));
     }
-    assert!(right.record(RecordKind::Route, name("/a").as_name()).is_none());
+    assert!(right.copies(name("/a").as_name()).is_none());
 }
 
 #[test]
@@ -200,7 +213,7 @@ proptest! {
     fn a_flipped_bit_is_noticed(chunk: prop::sample::Index, at: prop::sample::Index, bit in 0..8_u8) {
         let mut chunks = chunks_of(&{
             let mut shard = Shard::new();
-            shard.run(put("/a", "1", None));
+            shard.run(publish(1, 1, &["/a"]));
             shard.run(publish(1, 1, &["/x/1", "/x/2"]));
             shard.state
         });

@@ -110,11 +110,7 @@ impl Catalog {
         let items = Items::default();
         match table {
             Chunk::Nodes => items.of_table(&self.nodes.table, last),
-            Chunk::Authorities => items.of_table(&self.authorities, last),
-            Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => {
-                let table = self.records.iter().find(|records| records.chunk() == table);
-                table.map_or_else(Items::default, |table| items.of_table(table, last))
-            }
+            Chunk::Authorities | Chunk::Pools | Chunk::Routes | Chunk::Programs | Chunk::Limits => items,
             Chunk::Holders => items.of_table(&self.copies.holders.nodes, last),
             Chunk::Slots => items.of_table(&self.copies.holders.slots, last),
             Chunk::Copies => items.of_copies(self, last),

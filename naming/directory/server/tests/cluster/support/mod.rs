@@ -9,11 +9,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use naming::{Name, NodeId};
-use naming_directory_client::{Client, ShardId, client};
+use naming::{Digest, Name, NodeId};
+use naming_directory_client::client::Copy;
+use naming_directory_client::{Client, Error, ShardId, client};
 use naming_directory_server::store::StoreError;
 use naming_directory_server::{Begin, Server, Settings};
-use naming_directory_transport::wire::Shard;
+use naming_directory_transport::wire::{Freshness, Shard};
 use naming_directory_transport::{Both, Network, Transport};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -49,6 +50,27 @@ pub fn node(number: u64) -> NodeId {
 
 pub fn name(text: &str) -> Name {
     text.parse().unwrap()
+}
+
+pub fn copy(text: &str) -> Copy {
+    Copy { name: name(text), digest: Digest::of(text.as_bytes()), length: text.len() as u64 }
+}
+
+/// Publishes a copy at node 100. Returns whether it is new.
+pub async fn publish(client: &Client, text: &str) -> Result<bool, Error> {
+    Ok(client.publish(node(100), 1, vec![copy(text)]).await?.added == 1)
+}
+
+/// Returns whether a name has a copy.
+pub async fn has(client: &Client, text: &str) -> bool {
+    client.resolve(&[name(text).as_name()], Freshness::Linearizable).await.unwrap()[0].copies.is_some()
+}
+
+/// Returns the client of a node that has no server.
+pub fn connect(network: &Network, number: u64, settings: client::Settings) -> Client {
+    let client = Client::new(node(number), network.transport(node(number)), settings);
+    network.attach(node(number), Arc::new(client.clone()));
+    client
 }
 
 impl Cluster {

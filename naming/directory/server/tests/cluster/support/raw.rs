@@ -2,13 +2,10 @@
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
 
 use naming::NodeId;
 use naming_directory::Bytes;
-use naming_directory::proto::{Command, Reply, Session, command::Action};
-use naming_directory_client::ShardId;
-use naming_directory_transport::wire::{Request, Response, request, response::Body};
+use naming_directory_transport::wire::{Response, response::Body};
 use naming_directory_transport::{Channel, Network, Receive};
 use prost::Message;
 
@@ -43,20 +40,5 @@ impl Raw {
         assert!(self.network.transport(self.own).send(self.server, Channel::Request, message.into()));
         let answer = self.answers.recv_timeout(PATIENCE).unwrap();
         Response::decode(answer).unwrap().body.unwrap()
-    }
-
-    /// What becomes of a command, once somebody leads the shard.
-    pub fn execute(&self, shard: ShardId, session: Option<Session>, action: Action) -> Reply {
-        let command = Command { session, action: Some(action), ..Default::default() };
-        let body = Some(request::Body::Command(command));
-        let request = Request { id: 1, shard: shard.0, body }.encode_to_vec();
-        for _ in 0..PATIENCE.as_millis() {
-            match self.ask(request.clone()) {
-                Body::Reply(reply) => return reply,
-                Body::Failure(_) => std::thread::sleep(Duration::from_millis(1)),
-                other => panic!("{other:?}"),
-            }
-        }
-        panic!("nobody leads shard {shard}")
     }
 }

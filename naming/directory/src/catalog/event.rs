@@ -2,17 +2,71 @@
 
 use std::net::SocketAddr;
 
-use naming::{Digest, Location, NameRef, NodeId};
-use naming_directory::catalog::{Change, Event, Record, RecordKind};
-use naming_directory::proto as log;
+use naming::{Digest, Location, Name, NameRef, NodeId};
 
-use super::Malformed;
-use super::proto as wire;
-use super::proto::event::Change as Wire;
+use super::nodes;
+use crate::proto;
+use crate::proto::event::{self as wire, Change as Wire};
+
+/// The new state of a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The name.
+    pub name: Name,
+    /// The new state.
+    pub change: Change,
+}
+
+/// The kinds of changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants' docs say it")]
+pub enum Change {
+    /// A node is alive, with this location and epoch. The event has the node's name.
+    NodeUp { location: Location, epoch: u64 },
+    /// A node's lease has ended, or the node was removed. The event has the node's name.
+    NodeDown { node: NodeId, epoch: u64 },
+    /// A node has a copy.
+    Copy { node: NodeId, digest: Digest, length: u64 },
+    /// A node has no copy any more.
+    CopyGone { node: NodeId },
+    /// A node has no copies any more in the whole shard. The event has the first name of the shard.
+    HolderRetired { node: NodeId },
+    /// The names from this one on are in another shard now.
+    Split,
+}
+
+impl Event {
+    pub(super) fn new(name: &Name, change: Change) -> Self {
+        Self { name: name.clone(), change }
+    }
+
+    /// Whether a watcher of `prefix` needs the event.
+    pub fn concerns(&self, prefix: NameRef<'_>) -> bool {
+        match self.change {
+            Change::HolderRetired { .. } => true,
+            // Some names under the prefix may be behind the split.
+            Change::Split => {
+                prefix.starts_with(self.name.as_name()) || self.name.as_name() <= prefix || {
+                    self.name.as_name().starts_with(prefix)
+                }
+            }
+            _ => self.name.as_name().starts_with(prefix),
+        }
+    }
+
+    /// The approximate memory in bytes.
+    pub(super) fn weight(&self) -> usize {
+        size_of::<Self>() + self.name.as_bytes().len()
+    }
+}
+
+/// An error in the content of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid directory message: {0}")]
+pub struct Malformed(pub &'static str);
 
 /// Converts an event to a message.
-pub fn event_to(event: &Event) -> wire::Event {
-    let number = |node: Option<NodeId>| node.map_or(0, NodeId::get);
+pub fn event_to(event: &Event) -> proto::Event {
     let change = match &event.change {
         Change::NodeUp { location, epoch } => Wire::NodeUp(wire::NodeUp {
             node: location.node.get(),
@@ -23,15 +77,6 @@ pub fn event_to(event: &Event) -> wire::Event {
         Change::NodeDown { node, epoch } => {
             Wire::NodeDown(wire::NodeDown { node: node.get(), epoch: *epoch })
         }
-        Change::Record { kind, record } => Wire::Record(wire::Record {
-            kind: kind_to(*kind).into(),
-            document: record
-                .as_ref()
-                .map(|record| wire::Document { revision: record.revision, value: record.value.clone() }),
-        }),
-        Change::Authority { node, term } => {
-            Wire::Authority(wire::Holder { node: number(*node), term: *term })
-        }
         Change::Copy { node, digest, length } => Wire::Copy(wire::Copy {
             node: node.get(),
             digest: digest.as_bytes().to_vec().into(),
@@ -41,26 +86,23 @@ pub fn event_to(event: &Event) -> wire::Event {
         Change::HolderRetired { node } => Wire::HolderRetired(wire::HolderRetired { node: node.get() }),
         Change::Split => Wire::Split(wire::Split {}),
     };
-    wire::Event { name: event.name.as_bytes().to_vec().into(), change: Some(change) }
+    proto::Event { name: event.name.as_bytes().to_vec().into(), change: Some(change) }
 }
 
 /// Converts a message to an event.
 ///
 /// # Errors
 /// If a part of the message is missing or invalid.
-pub fn event_of(message: wire::Event) -> Result<Event, Malformed> {
+pub fn event_of(message: proto::Event) -> Result<Event, Malformed> {
     let node = |number| NodeId::new(number).ok_or(Malformed("event without a node"));
     let name = NameRef::from_bytes(&message.name).map_err(|_| Malformed("event without a name"))?.to_name();
     let change = match message.change.ok_or(Malformed("unknown kind of event"))? {
-        Wire::NodeUp(up) => Change::NodeUp { epoch: up.epoch, location: location_of(up)? },
-        Wire::NodeDown(down) => Change::NodeDown { node: node(down.node)?, epoch: down.epoch },
-        Wire::Record(record) => Change::Record {
-            kind: kind_of(record.kind())?,
-            record: record
-                .document
-                .map(|document| Record { revision: document.revision, value: document.value }),
+        Wire::NodeUp(up) => Change::NodeUp {
+            epoch: up.epoch,
+            location: nodes::location(up.node, &up.rack, &up.addresses)
+                .map_err(|_| Malformed("invalid location of a node"))?,
         },
-        Wire::Authority(held) => Change::Authority { node: NodeId::new(held.node), term: held.term },
+        Wire::NodeDown(down) => Change::NodeDown { node: node(down.node)?, epoch: down.epoch },
         Wire::Copy(copy) => {
             Change::Copy { node: node(copy.node)?, digest: digest_of(&copy.digest)?, length: copy.length }
         }
@@ -80,33 +122,6 @@ pub fn digest_of(bytes: &[u8]) -> Result<Digest, Malformed> {
     Ok(Digest::from_bytes(bytes))
 }
 
-fn location_of(up: wire::NodeUp) -> Result<Location, Malformed> {
-    let node = NodeId::new(up.node).ok_or(Malformed("node without an id"))?;
-    let rack = up.rack.parse().map_err(|_| Malformed("invalid rack of a node"))?;
-    let addresses: Result<_, _> = up.addresses.iter().map(|text| text.parse()).collect();
-    Ok(Location { node, rack, addresses: addresses.map_err(|_| Malformed("invalid address of a node"))? })
-}
-
-/// Converts a kind of record to a message.
-pub fn kind_to(kind: RecordKind) -> log::RecordKind {
-    match kind {
-        RecordKind::Pool => log::RecordKind::Pool,
-        RecordKind::Route => log::RecordKind::Route,
-        RecordKind::Program => log::RecordKind::Program,
-        RecordKind::Limits => log::RecordKind::Limits,
-    }
-}
-
-fn kind_of(kind: log::RecordKind) -> Result<RecordKind, Malformed> {
-    match kind {
-        log::RecordKind::Unspecified => Err(Malformed("unknown kind of record")),
-        log::RecordKind::Pool => Ok(RecordKind::Pool),
-        log::RecordKind::Route => Ok(RecordKind::Route),
-        log::RecordKind::Program => Ok(RecordKind::Program),
-        log::RecordKind::Limits => Ok(RecordKind::Limits),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,15 +139,9 @@ mod tests {
                 Location { node, rack: "/row1/r2".parse().unwrap(), addresses }
             },
         );
-        let record = prop::option::of((any::<u64>(), prop::collection::vec(any::<u8>(), 0..9)))
-            .prop_map(|record| record.map(|(revision, value)| Record { revision, value: value.into() }));
         prop_oneof![
             (location, any::<u64>()).prop_map(|(location, epoch)| Change::NodeUp { location, epoch }),
             (node(), any::<u64>()).prop_map(|(node, epoch)| Change::NodeDown { node, epoch }),
-            (prop::sample::select(RecordKind::ALL.to_vec()), record)
-                .prop_map(|(kind, record)| Change::Record { kind, record }),
-            (prop::option::of(node()), any::<u64>())
-                .prop_map(|(node, term)| Change::Authority { node, term }),
             (node(), any::<[u8; 32]>(), any::<u64>()).prop_map(|(node, digest, length)| Change::Copy {
                 node,
                 digest: Digest::from_bytes(digest),
@@ -149,12 +158,12 @@ mod tests {
         fn events_come_back(change in change()) {
             let event = Event { name: "/a/b".parse().unwrap(), change };
             let bytes = event_to(&event).encode_to_vec();
-            prop_assert_eq!(event_of(wire::Event::decode(&bytes[..]).unwrap()), Ok(event));
+            prop_assert_eq!(event_of(proto::Event::decode(&bytes[..]).unwrap()), Ok(event));
         }
 
         #[test]
         fn any_bytes_are_an_event_or_not(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            if let Ok(message) = wire::Event::decode(&bytes[..]) {
+            if let Ok(message) = proto::Event::decode(&bytes[..]) {
                 let _ = event_of(message);
             }
         }
