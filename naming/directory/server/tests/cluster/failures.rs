@@ -137,16 +137,13 @@ async fn a_node_that_was_away_for_long_gets_a_snapshot() {
 async fn a_snapshot_is_sent_again_after_the_connection_was_lost() {
     let mut cluster = Cluster::adjusted(&[1, 2, 3], |settings| {
         frequent_snapshots(settings);
+        settings.group.snapshot_bytes = 1 << 20;
         // Slow enough to be interrupted.
         settings.snapshot_bytes_per_second = 2 << 20;
     });
     let client = cluster.client(100);
     cluster.leader().await;
     cluster.kill(3);
-    // The log is cut while the state is small.
-    for _ in 0..100 {
-        publish(&client, "/p").await.unwrap();
-    }
     for number in 0..150 {
         publish_batch(&client, number).await.unwrap();
     }

@@ -59,7 +59,10 @@ fn a_log_makes_the_same_state_in_every_release() {
     shard.run(Action::RenewNodes(proto::RenewNodes { nodes, lease_ms: 1000 }));
     let command = proto::Command { action: Some(split("/x/01500")), ..Default::default() };
     let right = shard.apply(&command).split.unwrap();
-    assert_eq!([&shard.state, &right].map(|half| half.checksum().to_string()), ["GOLD1", "GOLD2"]);
+    assert_eq!(
+        [&shard.state, &right].map(|half| half.checksum().to_string()),
+        ["ca481efe57678408fcc6a7abb373eb12", "801c7fc9e69526e303a2dcb6070259c7"]
+    );
 }
 
 #[test]
