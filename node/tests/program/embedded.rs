@@ -1,10 +1,11 @@
 //! memcached over kernel sockets, end to end: the built program, real sockets.
 
 use std::io::{Read, Write};
-use std::net::{TcpStream, UdpSocket};
+use std::net::UdpSocket;
 use std::process::Command;
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, wait};
+use crate::support::binary::{ask_binary, binary};
+use crate::support::{DEADLINE, Node, SMARTSWITCH, resident_bytes, wait};
 use nix::sys::signal::Signal;
 
 /// One request over UDP, and the datagrams of the reply: sequence, total, payload.
@@ -176,12 +177,6 @@ fn clients_that_never_pause_leave_others_their_turn() {
     }
 }
 
-fn resident_bytes(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
-}
-
 #[test]
 fn one_connection_too_many_is_told_so() {
     let node = Node::start_configured("connections", "", "max_connections = 2");
@@ -252,31 +247,19 @@ fn memcached_tool_shows_and_dumps_the_items() {
     assert_eq!(tool("dump"), "add a%:b 7 0 5\r\nhello\r\n");
 }
 
-fn ask_binary(stream: &mut TcpStream, opcode: u8, key: &[u8], value: &[u8]) -> (u16, Vec<u8>) {
-    let (key_len, body_len) = (key.len() as u8, (key.len() + value.len()) as u8);
-    let mut request = vec![0x80, opcode, 0, key_len, 0, 0, 0, 0, 0, 0, 0, body_len];
-    request.resize(24, 0);
-    stream.write_all(&[&request, key, value].concat()).unwrap();
-    let mut header = [0; 24];
-    stream.read_exact(&mut header).unwrap();
-    let mut body = vec![0; usize::from(header[11])];
-    stream.read_exact(&mut body).unwrap();
-    (u16::from_be_bytes([header[6], header[7]]), body)
-}
-
 #[test]
 fn with_a_password_file_strangers_are_not_served() {
     let users = crate::support::write_config("users", "alice:wonderland\n");
     let node = Node::start_configured("passwords", "", &format!("password_file = {users:?}"));
     assert!(node.ready.contains(" (tcp), "), "{}: a datagram cannot authenticate", node.ready);
     let mut stranger = node.connect();
-    assert_eq!(ask_binary(&mut stranger, 0x00, b"k", b""), (0x20, b"Auth failure.".to_vec()));
+    assert_eq!(ask_binary(&stranger, &binary(0x00, b"k", b"")), (0x20, b"Auth failure.".to_vec()));
     assert_eq!(stranger.read(&mut [0; 1]).unwrap_or(0), 0, "a stranger may go on");
-    let mut alice = node.connect();
+    let alice = node.connect();
     let (plain, message) = (b"PLAIN", b"\0alice\0wonderland");
-    assert_eq!(ask_binary(&mut alice, 0x21, plain, b"\0alice\0wonder").0, 0x20);
-    assert_eq!(ask_binary(&mut alice, 0x21, plain, message), (0, b"Authenticated".to_vec()));
-    assert_eq!(ask_binary(&mut alice, 0x00, b"k", b""), (0x01, b"Not found".to_vec()));
+    assert_eq!(ask_binary(&alice, &binary(0x21, plain, b"\0alice\0wonder")).0, 0x20);
+    assert_eq!(ask_binary(&alice, &binary(0x21, plain, message)), (0, b"Authenticated".to_vec()));
+    assert_eq!(ask_binary(&alice, &binary(0x00, b"k", b"")), (0x01, b"Not found".to_vec()));
     node.wait_metric("smartswitch_embedded_auth_cmds_total", 2.0);
     assert_eq!(node.metric("smartswitch_embedded_auth_errors_total"), 1.0);
     let mut text = node.connect();

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 
+use crate::support::binary::{ask_binary, binary};
 use crate::support::{DEADLINE, Node, ask, connect, wait, write_config};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -103,34 +104,18 @@ fn who_does_not_read_is_cut() {
     }
 }
 
-fn binary(opcode: u8, key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut head =
-        vec![0x80, opcode, 0, key.len() as u8, 0, 0, 0, 0, 0, 0, 0, (key.len() + value.len()) as u8];
-    head.resize(24, 0);
-    [&head, key, value].concat()
-}
-
-/// The status of the reply.
-fn ask_binary(mut stream: &TcpStream, request: &[u8]) -> u8 {
-    stream.write_all(request).unwrap();
-    let mut header = [0; 24];
-    stream.read_exact(&mut header).unwrap();
-    stream.read_exact(&mut vec![0; usize::from(header[11])]).unwrap();
-    header[7]
-}
-
 #[test]
 fn a_pool_with_a_password_file_serves_who_authenticates() {
     let server = Node::start();
     let users = write_config("pool-users", "alice:wonderland\n");
     let node = behind(&server, "pool-passwords", &format!("password_file = {users:?}"));
     let stranger = connect(node.pool("web"));
-    assert_eq!(ask_binary(&stranger, &binary(0x00, b"k", b"")), 0x20);
+    assert_eq!(ask_binary(&stranger, &binary(0x00, b"k", b"")).0, 0x20);
     assert!(is_closed(&stranger), "a stranger may go on");
     let alice = connect(node.pool("web"));
-    assert_eq!(ask_binary(&alice, &binary(0x21, b"PLAIN", b"\0alice\0wrong")), 0x20);
-    assert_eq!(ask_binary(&alice, &binary(0x21, b"PLAIN", b"\0alice\0wonderland")), 0);
-    assert_eq!(ask_binary(&alice, &binary(0x00, b"k", b"")), 1);
+    assert_eq!(ask_binary(&alice, &binary(0x21, b"PLAIN", b"\0alice\0wrong")).0, 0x20);
+    assert_eq!(ask_binary(&alice, &binary(0x21, b"PLAIN", b"\0alice\0wonderland")).0, 0);
+    assert_eq!(ask_binary(&alice, &binary(0x00, b"k", b"")).0, 1);
     assert_eq!(node.metric("smartswitch_proxy_auth_cmds_total"), 2.0);
     assert_eq!(node.metric("smartswitch_proxy_auth_errors_total"), 1.0);
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::support::binary::{ask_binary, binary, packet};
 use crate::support::daemon::Daemon;
 use crate::support::{Node, ask, fresh_directory, wait, write_config};
 use serde_json::Value;
@@ -39,32 +40,10 @@ fn wait_down(node: &Node, why: &str) {
     wait(why, || server(node)["down"].as_str().filter(|down| down.contains(why)).map(drop));
 }
 
-/// A request of the binary protocol.
-fn packet(opcode: u8, extras: &[u8], key: &str, value: &str) -> Vec<u8> {
-    let mut request = vec![0; 24];
-    (request[0], request[1], request[3], request[4]) = (0x80, opcode, key.len() as u8, extras.len() as u8);
-    request[11] = (extras.len() + key.len() + value.len()) as u8;
-    [&request, extras, key.as_bytes(), value.as_bytes()].concat()
-}
-
-fn binary(opcode: u8, key: &str, value: &str) -> Vec<u8> {
-    packet(opcode, b"", key, value)
-}
-
 /// The status of the reply to the last of `requests`.
 fn binary_status(to: SocketAddr, requests: &[Vec<u8>]) -> u16 {
-    use std::io::{Read, Write};
-    let mut connection = crate::support::connect(to);
-    let mut status = 0;
-    for request in requests {
-        connection.write_all(request).unwrap();
-        let mut head = [0; 24];
-        connection.read_exact(&mut head).unwrap();
-        status = u16::from_be_bytes([head[6], head[7]]);
-        let mut body = vec![0; u32::from_be_bytes([head[8], head[9], head[10], head[11]]) as usize];
-        connection.read_exact(&mut body).unwrap();
-    }
-    status
+    let connection = crate::support::connect(to);
+    requests.iter().fold(0, |_, request| ask_binary(&connection, request).0)
 }
 
 #[test]
@@ -74,7 +53,7 @@ fn the_node_logs_in_by_the_text_protocol() {
     let node = start("login-text", address, "alice:secret\n", "");
     assert_eq!(node.ask("set a 0 0 1\r\nx\r\nget a b\r\n"), "STORED\r\nVALUE a 0 1\r\nx\r\nEND\r\n");
     // Such a memcached never answers a binary client. Others do not suffer.
-    assert_eq!(binary_status(node.memcached, &[binary(0, "a", "")]), 0x86);
+    assert_eq!(binary_status(node.memcached, &[binary(0, b"a", b"")]), 0x86);
     assert_eq!(node.ask("get b\r\n"), "END\r\n");
     assert_eq!(server(&node)["alive"], true);
     let stranger = start("login-wrong", address, "alice:wrong\n", "");
@@ -111,16 +90,16 @@ fn the_node_logs_in_by_sasl() {
     wait("memcached", || std::net::TcpStream::connect(address).ok());
 
     // The node finds the protocol without taking the server for dead, which would empty it.
-    let sasl = binary(0x21, "PLAIN", "\0alice\0secret");
-    assert_eq!(binary_status(address, &[sasl, packet(1, &[0; 8], "kept", "value")]), 0);
+    let sasl = binary(0x21, b"PLAIN", b"\0alice\0secret");
+    assert_eq!(binary_status(address, &[sasl, packet(1, &[0; 8], b"kept", b"value")]), 0);
     let node = start("login-sasl", address, "alice:secret\n", "flush_on_return = true");
-    assert_eq!(binary_status(node.memcached, &[binary(0, "a", "")]), 1, "there is no such key");
+    assert_eq!(binary_status(node.memcached, &[binary(0, b"a", b"")]), 1, "there is no such key");
     node.wait_metric("smartswitch_proxy_probes_sent_total", 5.0);
     assert_eq!(server(&node)["alive"], true);
-    assert_eq!(binary_status(node.memcached, &[binary(0, "kept", "")]), 0);
+    assert_eq!(binary_status(node.memcached, &[binary(0, b"kept", b"")]), 0);
     // Such a memcached closes the connection of a text client. Others do not suffer.
     assert!(node.ask("get a\r\n").starts_with("SERVER_ERROR "));
-    assert_eq!(binary_status(node.memcached, &[binary(0, "a", "")]), 1);
+    assert_eq!(binary_status(node.memcached, &[binary(0, b"a", b"")]), 1);
     let stranger = start("login-sasl-wrong", address, "alice:wrong\n", "");
     wait_down(&stranger, "refuses the user name or password");
 }
@@ -150,7 +129,7 @@ fn clients_log_in_by_both_protocols() {
         let mut reply = vec![0; expected.len()];
         std::io::Read::read_exact(&mut connection, &mut reply).unwrap();
         assert_eq!(String::from_utf8(reply).unwrap(), expected, "{owner}");
-        let sasl = binary(0x21, "PLAIN", "\0alice\0secret");
-        assert_eq!(binary_status(place, &[sasl, binary(0, "a", "")]), 1, "{owner}");
+        let sasl = binary(0x21, b"PLAIN", b"\0alice\0secret");
+        assert_eq!(binary_status(place, &[sasl, binary(0, b"a", b"")]), 1, "{owner}");
     }
 }

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::support::fleet::Fleet;
+use crate::support::resident_bytes;
 use crate::support::wait;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
@@ -85,12 +86,6 @@ fn clients_that_read_nothing_hold_up_nobody() {
         stream.read_to_end(&mut reply).unwrap();
         assert_eq!(reply.len(), 50 * "VALUE big 0 1000000\r\n\r\nEND\r\n".len() + 50_000_000);
     }
-}
-
-fn resident_bytes(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
 #[test]

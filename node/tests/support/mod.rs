@@ -2,6 +2,7 @@
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part")]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+pub mod binary;
 pub mod daemon;
 pub mod fleet;
 pub mod pair;
@@ -185,6 +186,12 @@ pub fn wait<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         std::thread::sleep(pause);
     }
     panic!("waited in vain for {what}");
+}
+
+pub fn resident_bytes(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
 pub fn write_config(name: &str, text: &str) -> PathBuf {
