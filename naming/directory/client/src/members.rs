@@ -19,6 +19,8 @@ use crate::{Client, Error, ShardId};
 const AT_ONCE: usize = 64;
 /// The pause between two checks of a change's progress.
 const LOOK: Duration = Duration::from_millis(50);
+/// How long a removed node gets to see its removal. After that it keeps its replica, which does no harm.
+const RETIRING: Duration = Duration::from_secs(2);
 
 /// The members of a shard.
 pub struct Members<'a> {
@@ -281,9 +283,10 @@ impl Members<'_> {
     /// Tells a node that was just removed to delete its replica. The node refuses if it has not seen the
     /// removal yet.
     async fn retire_removed(&self, node: Option<NodeId>) {
-        if let Some(node) = node {
-            // A leftover replica does no harm.
-            let _ = self.retire(node, 0).await;
+        let Some(node) = node else { return };
+        let deadline = Instant::now() + RETIRING;
+        while self.retire(node, 0).await.is_err() && Instant::now() < deadline {
+            sleep(LOOK).await;
         }
     }
 }
