@@ -20,6 +20,7 @@
 //! | [`wire`] | frames made by hand, injected and captured |
 //! | [`linearizability`] | histories of concurrent commands and the check that one register per key explains them |
 //! | [`kafka`] | a Kafka broker, its tools, and clients in several languages |
+//! | `linked` | a node and its clients on two hosts, with a link that may be faulty (feature `directory`) |
 //! | [`load`] | load generators: open and closed loop, UDP and TCP |
 //! | [`loopback`] | programs that serve on the loopback interface |
 //! | [`nginx`] | nginx, as an origin and to compare with |
@@ -44,6 +45,8 @@ pub mod fleet;
 pub mod hadoop;
 pub mod kafka;
 pub mod linearizability;
+#[cfg(feature = "directory")]
+pub mod linked;
 pub mod load;
 pub mod loopback;
 pub mod memcached;

@@ -9,6 +9,7 @@
 //! | [`hashing`] | from a key to a server, byte for byte as twemproxy and libmemcached do it |
 //! | [`hot`] | on a worker: which keys are hot, and the table they are answered from |
 //! | [`coherence`] | across workers: which cached values may still be answered |
+//! | [`offers`] | replies that the kernel may send on TCP connections |
 //! | [`cluster`] | the list of servers that managed services give out |
 //! | [`login`] | user names and passwords of clients, and the node's own at servers |
 //! | [`members`] | which servers of a pool are alive, and the ring over them |
@@ -20,5 +21,6 @@ pub mod hashing;
 pub mod hot;
 pub mod login;
 pub mod members;
+pub mod offers;
 pub mod protocol;
 pub mod random;

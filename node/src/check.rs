@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 use node_part::admin::say;
 use node_part::config::{File, Severity};
 
-use crate::{config, service};
+use crate::{config, parts, service};
 
 const EXAMPLES: &str = "\
 A configuration that serves memcached over kernel sockets:
@@ -60,7 +60,7 @@ pub struct CheckOptions {
     /// Try files and folders as this user, which needs root. Default for root: `smartswitch` if the configuration is in /etc/smartswitch.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}]}.
+    /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}], "notes": [...]}.
     #[arg(long)]
     pub json: bool,
 }
@@ -75,12 +75,16 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     let user = options.user.clone().or_else(|| Some(service::user_of(path)?.name));
     user.as_deref().map(service::become_user).transpose()?;
     let as_user = user.map(|user| format!(" (as the user {user})")).unwrap_or_default();
-    let problems = config::check(&File::open(path).map_err(|error| format!("{error}{as_user}"))?);
+    let file = File::open(path).map_err(|error| format!("{error}{as_user}"))?;
+    let problems = config::check(&file);
     let ok = !config::has_errors(&problems);
+    let notes: Vec<String> =
+        parts::all().iter().filter(|_| ok).flat_map(|kind| kind.notes(&file.document())).collect();
     if options.json {
-        say(format_args!("{}", serde_json::json!({ "ok": ok, "problems": problems })));
+        say(format_args!("{}", serde_json::json!({ "ok": ok, "problems": problems, "notes": notes })));
     } else {
         problems.iter().for_each(|problem| say(format_args!("{problem}")));
+        notes.iter().for_each(|note| say(format_args!("note: {note}")));
         let count = |severity| problems.iter().filter(|problem| problem.severity == severity).count();
         let file = path.display();
         match (count(Severity::Error), count(Severity::Warning)) {

@@ -53,6 +53,11 @@ pub(crate) trait Kind: Send {
     /// Reads the part's sections, so that the document knows their problems. Returns the settings, for people to look at.
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug>;
 
+    /// Returns what `smartswitch check` says about the part on this machine, beside its problems.
+    fn notes(&self, _document: &Document<'_>) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Adds what cannot be added to a running node: packet functions and channels to other nodes. Called once, before there is a
     /// runtime. An error ends the node.
     fn prepare(&mut self, _document: &Document<'_>, _wiring: &mut Wiring) -> Result<(), BoxError> {

@@ -2,7 +2,7 @@
 
 mod capture;
 mod frame;
-mod sender;
+pub(crate) mod sender;
 
 pub use capture::{Capture, Direction};
 pub use frame::{Datagram, Ethernet, Ipv4Packet, Mac, UdpView, checksum, ethertype};

@@ -39,11 +39,17 @@ impl FrameSender {
 }
 
 fn open() -> std::io::Result<Socket> {
-    let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(ALL_PROTOCOLS)))?;
+    let socket = packet_socket(LINK)?;
     // It only sends: what it would receive needs no room.
     socket.set_recv_buffer_size(0)?;
+    Ok(socket)
+}
+
+/// Opens a socket for all frames of an interface.
+pub(crate) fn packet_socket(name: &str) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(ALL_PROTOCOLS)))?;
     let link = getifaddrs()?
-        .filter(|interface| interface.interface_name == LINK)
+        .filter(|interface| interface.interface_name == name)
         .find_map(|interface| interface.address?.as_link_addr().copied())
         .ok_or(std::io::ErrorKind::NotFound)?;
     nix::sys::socket::bind(socket.as_raw_fd(), &link)?;

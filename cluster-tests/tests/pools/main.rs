@@ -7,6 +7,7 @@ mod clients;
 mod differential;
 mod failures;
 mod idle;
+mod in_kernel;
 mod keys_on_disk;
 mod linearizable;
 mod memccapable;

@@ -6,6 +6,7 @@
 //! | [`proxy`] | pools of servers over TCP, and routes over them |
 //! | [`embedded`] | the embedded memcached over TCP and UDP |
 //! | [`path`] | pools on the packet path |
+//! | `kernel` | hot keys over TCP in the kernel |
 //! | `discovery` | lists of servers from DNS and managed services |
 //! | `neighbours` | other nodes that serve the same pools |
 //! | [`passwords`] | files with the passwords of clients |
@@ -15,6 +16,7 @@ pub mod config;
 mod discovery;
 pub mod embedded;
 mod exchange;
+mod kernel;
 mod neighbours;
 pub mod passwords;
 pub mod path;
@@ -33,6 +35,7 @@ use axum::routing::get;
 use fabric_switch::Clock;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use memcached_kernel::KernelPath;
 use naming::Name;
 use naming_directory_part::Directory;
 use node_part::config::Document;
@@ -62,6 +65,7 @@ pub struct Memcached {
     path: Option<Arc<PathPools>>,
     neighbours: Arc<Neighbours>,
     discovery: Discovery,
+    kernel: Arc<KernelPath>,
 }
 
 impl Memcached {
@@ -81,9 +85,12 @@ impl Memcached {
     ) -> Result<Self, BoxError> {
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
         let neighbours = Arc::new(Neighbours::new(clock));
-        let shared = Shared { clock, tracking: &tracking, returned: &neighbours.returned() };
+        let kernel = KernelPath::new();
+        let shared = Shared { clock, kernel: &kernel, tracking: &tracking, returned: &neighbours.returned() };
         let opened = match config.embedded.clone().zip(embedded) {
-            Some((embedded, backing)) => Some(Opened::open(embedded, backing, clock, sampling).await?),
+            Some((embedded, backing)) => {
+                Some(Opened::open(embedded, backing, clock, sampling, Arc::clone(&kernel)).await?)
+            }
             None => None,
         };
         // The last step that can fail, because its threads serve at once.
@@ -92,8 +99,9 @@ impl Memcached {
         let embedded = opened.as_ref().map(Opened::shared);
         let discovery = Discovery::new();
         discovery.follow(&config);
+        kernel.start(config.kernel_settings());
         let (config, opened) = (Mutex::new(config), Mutex::new(opened));
-        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery })
+        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery, kernel })
     }
 
     /// Returns the state of each pool, however it is served.
@@ -146,12 +154,14 @@ impl Part for Memcached {
 
     fn status(&self, status: &mut Status) {
         status.set("pools", &self.pools());
+        kernel::describe(&self.kernel, status);
         status.set("routes", &self.proxies.as_ref().map(|proxies| proxies.routes()).unwrap_or_default());
         status.set("embedded", &self.embedded.as_ref().map(|embedded| embedded.describe()));
     }
 
     fn metrics(&self, metrics: &mut Metrics) {
         self.pools().iter().for_each(|pool| pool.collect_servers(metrics));
+        kernel::collect(&self.kernel, metrics);
         if let Some(embedded) = &self.embedded {
             embedded.collect(metrics);
         }
@@ -211,6 +221,7 @@ impl Part for Memcached {
                 tasks.spawn_blocking(move || proxies.join());
             }
             tasks.join_all().await;
+            tokio::task::spawn_blocking(move || self.kernel.stop()).await?;
             Ok(())
         }
         .boxed()

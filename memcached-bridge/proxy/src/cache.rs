@@ -38,6 +38,8 @@ pub(crate) struct Caches {
     /// Keys of the current request that are worth a fill.
     wanted: Vec<Wanted>,
     spares: Spares,
+    /// Keys that were answered, in all pools.
+    pub(crate) hits: u64,
 }
 
 /// A read of one key.
@@ -138,7 +140,7 @@ impl Cache {
 impl Caches {
     pub(crate) fn new(pools: &[PoolPart]) -> Self {
         let by_pool = pools.iter().map(|pool| pool.cache.as_ref().map(Cache::new)).collect();
-        Self { by_pool, wanted: Vec::new(), spares: Spares::default() }
+        Self { by_pool, wanted: Vec::new(), spares: Spares::default(), hits: 0 }
     }
 
     /// Ages the counts of a pool's keys and its writes in flight, and publishes its hottest keys.
@@ -147,6 +149,10 @@ impl Caches {
         cache.sketch.tick(now);
         part.view.status.publish_cache(&cache.table, &mut cache.hottest);
         part.shared.coherence().sweep(now, SWEPT_WRITES);
+    }
+
+    pub(crate) fn table(&mut self, home: Home) -> Option<&mut HotTable> {
+        self.by_pool[home.index()].as_mut().map(|cache| &mut cache.table)
     }
 
     /// Returns the values in `items`.
@@ -209,6 +215,7 @@ impl Caches {
             want(&mut self.wanted, home, key, hash);
         }
         part.counters.hits += 1;
+        self.hits += 1;
         part.view.requests.count(verb, Outcome::Cached);
         Some((hit, place, &mut cache.scratch))
     }
@@ -310,34 +317,10 @@ fn rendered<'b>(hit: &Hit<'b>, form: Form<'_>, scratch: &'b mut Vec<u8>) -> &'b 
             render::value(scratch, hit.key(), hit.flags(), hit.value(), Some(hit.cas()));
             render::end(scratch);
         }
-        Form::Meta(flags) => push_meta(scratch, hit, flags),
+        Form::Meta(flags) => render::meta_hit(scratch, hit.stored(), flags),
         Form::Binary { tag, key } => push_binary(scratch, hit, tag, key),
     }
     scratch
-}
-
-fn push_meta(out: &mut Vec<u8>, hit: &Hit<'_>, flags: MetaFlags<'_>) {
-    let with_value = flags.has(b'v');
-    out.extend_from_slice(if with_value { b"VA" } else { b"HD" });
-    if with_value {
-        out.push(b' ');
-        render::decimal(out, hit.value().len() as u64);
-    }
-    for (flag, argument) in flags.iter().filter(|(flag, _)| b"fcskO".contains(flag)) {
-        out.extend_from_slice(&[b' ', flag]);
-        match flag {
-            b'f' => render::decimal(out, hit.flags().into()),
-            b'c' => render::decimal(out, hit.cas()),
-            b's' => render::decimal(out, hit.value().len() as u64),
-            b'k' => out.extend_from_slice(hit.key()),
-            _ => out.extend_from_slice(argument),
-        }
-    }
-    out.extend_from_slice(b"\r\n");
-    if with_value {
-        out.extend_from_slice(hit.value());
-        out.extend_from_slice(b"\r\n");
-    }
 }
 
 fn push_binary(out: &mut Vec<u8>, hit: &Hit<'_>, tag: Tag, with_key: bool) {

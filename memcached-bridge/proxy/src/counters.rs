@@ -156,10 +156,15 @@ impl RequestCounts {
         .filter(|(_, _, count)| *count > 0)
     }
 
-    /// One thread alone counts here, so a load and a store do.
     #[inline]
     pub(crate) fn count(&self, verb: Verb, outcome: Outcome) {
+        self.add(verb, outcome, 1);
+    }
+
+    /// One thread alone counts here, so a load and a store do.
+    #[inline]
+    pub(crate) fn add(&self, verb: Verb, outcome: Outcome, requests: u64) {
         let count = &self.counts[verb as usize][outcome as usize];
-        count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        count.store(count.load(Ordering::Relaxed) + requests, Ordering::Relaxed);
     }
 }

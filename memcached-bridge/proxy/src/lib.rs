@@ -99,6 +99,7 @@ pub mod handover;
 mod in_flight;
 mod latency;
 pub mod limits;
+mod offers;
 pub mod pool;
 mod quiet;
 mod reply;

@@ -449,7 +449,7 @@ impl Agreement {
             None => self.rounds.clear(),
         }
         self.leases().give_up(target);
-        self.coherence.epochs.word(target).bump();
+        self.coherence.epochs.bump(target);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Words of epoch and pending writes: one per bucket, one for the pool. They may be in memory that the kernel reads, too.
 
 use std::ops::Deref;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_dataplane::time::Nanos;
@@ -8,6 +9,7 @@ use fabric_dataplane::time::Nanos;
 use super::InFlightFull;
 use super::cells::{MAX_BUCKETS, Target};
 use super::ticks::ClosedInterval;
+use crate::offers::Guards;
 
 const PENDING_BITS: u32 = 16;
 const MAX_PENDING: u64 = (1 << PENDING_BITS) - 1;
@@ -67,6 +69,8 @@ impl EpochWord<'_> {
 #[derive(Debug)]
 pub(super) struct Epochs {
     words: Words,
+    /// Follow each change of an epoch, from the first offer to the kernel on.
+    pub(super) guards: OnceLock<Guards>,
 }
 
 #[derive(Debug)]
@@ -97,13 +101,16 @@ pub(super) fn words(buckets: usize) -> usize {
 
 impl Epochs {
     pub(super) fn new(buckets: usize) -> Self {
-        Self { words: Words::Own((0..words(buckets)).map(|_| AtomicU64::new(0)).collect()) }
+        Self {
+            words: Words::Own((0..words(buckets)).map(|_| AtomicU64::new(0)).collect()),
+            guards: OnceLock::new(),
+        }
     }
 
     /// The words of a pool in memory that it shares, all of which are 0.
     pub(super) fn shared(words: &'static [AtomicU64]) -> Self {
         debug_assert!((words.len() - BUCKETS).is_power_of_two());
-        Self { words: Words::Shared(words) }
+        Self { words: Words::Shared(words), guards: OnceLock::new() }
     }
 
     pub(super) fn buckets(&self) -> usize {
@@ -151,15 +158,21 @@ impl Epochs {
     }
 
     pub(super) fn raise(&self, target: Target) -> Result<(), InFlightFull> {
-        self.word(target).raise()
+        self.word(target).raise().inspect(|()| self.void_offers(target))
     }
 
     pub(super) fn lower(&self, target: Target) {
         self.word(target).lower();
+        self.void_offers(target);
     }
 
     pub(super) fn bump(&self, target: Target) {
         self.word(target).bump();
+        self.void_offers(target);
+    }
+
+    pub(super) fn void_offers(&self, target: Target) {
+        self.guards.get().inspect(|guards| guards.void(target.index()));
     }
 
     pub(super) fn word(&self, target: Target) -> EpochWord<'_> {

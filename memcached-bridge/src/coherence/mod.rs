@@ -15,6 +15,7 @@
 //! |---|---|---|
 //! | a burst was received | [`snapshot`](Coherence::snapshot) once | deciding on its packets |
 //! | a value is found in a hot table | [`is_current`](Coherence::is_current) | answering with it |
+//! | a value is offered to the kernel | [`guard`](Coherence::guard) | the offer |
 //! | a value is to be fetched | [`may_fill`](Coherence::may_fill); keep the [`Stamp`] with the value | the request leaves |
 //! | a write-class command passes | [`begin_write`](Coherence::begin_write) or a sibling | it is forwarded |
 //! | the reply to one passes | [`end_write`](Coherence::end_write); [`bump_pool`](Coherence::bump_pool) if [`Ended::Unknown`] | it is forwarded |
@@ -110,6 +111,7 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 
 use crate::hot::KeyHasher;
+use crate::offers::{Guards, Marks, Offers};
 pub use agreement::Agreement;
 use cells::Target;
 pub use doubts::Doubts;
@@ -326,6 +328,21 @@ impl Coherence {
             && stamp.bucket_epoch == self.epochs.of_key(key_hash).epoch
     }
 
+    /// Prepares a value with this stamp for an offer to the kernel. Returns marks that hold only as long as the stamp does, and the time at which
+    /// the cache closes. `None` if the value is not current.
+    pub fn guard(
+        &self,
+        offers: &Arc<Offers>,
+        key_hash: u64,
+        stamp: Stamp,
+        now: Nanos,
+    ) -> Option<(Marks, Nanos)> {
+        let marks =
+            self.epochs.guards.get_or_init(|| Guards::new(offers)).marks(self.epochs.bucket_of(key_hash));
+        let closes = self.epochs.closed().beginning().min(self.epochs.flushes().beginning());
+        self.is_current(&self.snapshot(now), key_hash, stamp).then_some((marks, closes))
+    }
+
     /// The stamp for a value whose request leaves after this call; `None` while a write is pending or the pool is
     /// closed.
     pub fn may_fill(&self, view: &PoolView, key_hash: u64) -> Option<Stamp> {
@@ -466,12 +483,14 @@ impl Coherence {
     /// after. Two intervals make one that covers both. Rounded outward to 67 ms.
     pub fn close(&self, from: Nanos, until: Nanos) {
         self.epochs.closed().close(from, until);
+        self.epochs.void_offers(Target::GATE);
     }
 
     /// Like [`close`](Coherence::close), for the time around a delayed `flush_all`; beside
     /// [`begin_write_all`](Coherence::begin_write_all) for the command itself.
     pub fn close_for_flush(&self, from: Nanos, until: Nanos) {
         self.epochs.flushes().close(from, until);
+        self.epochs.void_offers(Target::GATE);
     }
 
     /// Whether the cache is open at `now`.

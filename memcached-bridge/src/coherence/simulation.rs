@@ -3,6 +3,7 @@
 //! fail: that is tested, too.
 
 mod in_kernel;
+mod offered;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -56,6 +57,10 @@ enum Broken {
     KernelReadsWhileWritten,
     /// The kernel does not look at the version again after it has read a value.
     KernelLooksOnce,
+    /// The kernel answers over TCP without a look at the guards.
+    OffersIgnoreGuards,
+    /// An offer lasts into a time in which the cache is closed.
+    OffersIgnoreClosing,
 }
 
 /// How clients number their requests.
@@ -144,6 +149,7 @@ struct Violation {
 struct Tally {
     hits: u64,
     kernel_hits: u64,
+    offer_hits: u64,
     fills: u64,
     unknown: u64,
     doubtful: u64,
@@ -161,6 +167,7 @@ struct Simulation {
     coherence: Arc<Coherence>,
     tables: Vec<HotTable>,
     shared: Vec<in_kernel::Shared>,
+    offered: offered::Offered,
     old_view: PoolView,
     /// The server: each key's version; a write or flush makes the next one.
     versions: Floors,
@@ -198,6 +205,7 @@ impl Simulation {
             coherence,
             tables: (0..WORKERS).map(|_| HotTable::new(100_000)).collect(),
             shared: (0..WORKERS).map(|_| in_kernel::Shared::new()).collect(),
+            offered: offered::Offered::new(),
             versions: [0; KEYS],
             last_version: 0,
             floors: [0; KEYS],
@@ -264,6 +272,7 @@ impl Simulation {
             Event::ClientRead => {
                 let key = self.random.below(KEYS as u64) as usize;
                 let worker = self.random.below(WORKERS as u64) as usize;
+                self.read_offer(key)?;
                 if self.random.chance(50) || !self.look_in_kernel(worker, key) {
                     self.after(Duration::ZERO, Event::Arrive { worker, packet: Packet::Read { key } });
                 }
@@ -371,6 +380,8 @@ impl Simulation {
         {
             let version = u64::from_le_bytes(hit.value().try_into().unwrap());
             self.tally.hits += 1;
+            let stamp = hit.stamp();
+            self.offer(key, version, stamp);
             let floor = floors[key];
             return if version < floor {
                 Err(Violation { at: self.now, key, version, floor })
@@ -511,6 +522,7 @@ fn holds_for_all_seeds(ids: Ids) {
             Ok(tally) => {
                 total.hits += tally.hits;
                 total.kernel_hits += tally.kernel_hits;
+                total.offer_hits += tally.offer_hits;
                 total.fills += tally.fills;
                 total.unknown += tally.unknown;
                 total.doubtful += tally.doubtful;
@@ -523,6 +535,7 @@ fn holds_for_all_seeds(ids: Ids) {
     assert!(
         total.hits > 300 * SEEDS
             && total.kernel_hits > 100 * SEEDS
+            && total.offer_hits > 100 * SEEDS
             && total.fills > 300 * SEEDS
             && total.doubtful > 5 * SEEDS
     );
@@ -557,6 +570,8 @@ fn every_broken_rule_is_found() {
         Broken::KernelIgnoresClosing,
         Broken::KernelReadsWhileWritten,
         Broken::KernelLooksOnce,
+        Broken::OffersIgnoreGuards,
+        Broken::OffersIgnoreClosing,
     ] {
         let tried = 20;
         let found: Vec<_> = (0..tried).filter_map(|seed| run(seed, Ids::Unique, broken).err()).collect();

@@ -59,6 +59,14 @@ impl ClosedInterval<'_> {
         let _ = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, union);
     }
 
+    /// Returns the beginning of the interval, or the end of time if there is none.
+    pub(super) fn beginning(self) -> Nanos {
+        match self.0.load(Ordering::Acquire) {
+            0 => Nanos(u64::MAX),
+            word => Nanos(word >> 32 << UNIT_SHIFT),
+        }
+    }
+
     /// Whether `now` is outside the interval. The first to find it past calls `reopen`, which must void what was
     /// cached before; only then is the interval cleared.
     #[inline]

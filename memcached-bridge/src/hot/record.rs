@@ -4,6 +4,7 @@ use fabric_dataplane::packet::checksum::Sum;
 use fabric_dataplane::time::Nanos;
 
 use crate::coherence::Stamp;
+use crate::protocol::render::Stored;
 
 /// Records begin and end at multiples of this.
 pub(super) const UNIT: usize = 16;
@@ -383,6 +384,11 @@ impl<'a> Hit<'a> {
     /// Its CAS unique.
     pub fn cas(&self) -> u64 {
         Header::read(self.header).cas
+    }
+
+    /// The item.
+    pub fn stored(&self) -> Stored<'a> {
+        Stored { key: self.key(), flags: self.flags(), cas: self.cas(), value: self.value() }
     }
 
     /// Hits of the key since it was first installed, this one included.

@@ -160,6 +160,13 @@ impl HotTable {
         Some((self.hit(position)?, ItemPlace(position as u32)))
     }
 
+    /// Like [`find`](Self::find), but counts no hit.
+    pub fn peek(&self, hash: u64, key: &[u8]) -> Option<Hit<'_>> {
+        let (_, position) = self.locate(hash, key)?;
+        let (header, body) = self.arena[position * UNIT..].split_first_chunk()?;
+        Some(Hit::new(header, &body[..Header::read(header).reply_len as usize]))
+    }
+
     /// One value of a reply to several keys, as [`Hit::get_entry`].
     pub fn item(&self, ItemPlace(position): ItemPlace) -> &[u8] {
         let record = &self.arena[position as usize * UNIT..];

@@ -1,6 +1,6 @@
 //! Requests and replies to bytes, into memory that the caller has.
 
-use super::{Dialect, ProtocolError, Request, Verb, base64};
+use super::{Dialect, MetaFlags, ProtocolError, Request, Verb, base64};
 
 /// Where bytes go.
 pub trait Sink {
@@ -79,6 +79,41 @@ pub fn value(out: &mut impl Sink, key: &[u8], flags: u32, data: &[u8], cas: Opti
     value_header(out, key, flags, data.len(), cas);
     out.put(data);
     out.put(b"\r\n");
+}
+
+/// An item, as replies show it.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct Stored<'a> {
+    pub key: &'a [u8],
+    pub flags: u32,
+    pub cas: u64,
+    pub value: &'a [u8],
+}
+
+/// The reply to an `mg` that has found `item`, for the flags `v`, `f`, `c`, `s`, `k` and `O`.
+pub fn meta_hit(out: &mut Vec<u8>, item: Stored<'_>, flags: MetaFlags<'_>) {
+    let with_value = flags.has(b'v');
+    out.extend_from_slice(if with_value { b"VA" } else { b"HD" });
+    if with_value {
+        out.push(b' ');
+        decimal(out, item.value.len() as u64);
+    }
+    for (flag, argument) in flags.iter().filter(|(flag, _)| b"fcskO".contains(flag)) {
+        out.extend_from_slice(&[b' ', flag]);
+        match flag {
+            b'f' => decimal(out, item.flags.into()),
+            b'c' => decimal(out, item.cas),
+            b's' => decimal(out, item.value.len() as u64),
+            b'k' => out.extend_from_slice(item.key),
+            _ => out.extend_from_slice(argument),
+        }
+    }
+    out.extend_from_slice(b"\r\n");
+    if with_value {
+        out.extend_from_slice(item.value);
+        out.extend_from_slice(b"\r\n");
+    }
 }
 
 /// The last line of a reply to `get` or `gets`.

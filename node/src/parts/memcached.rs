@@ -13,7 +13,7 @@ use node_part::BoxError;
 use node_part::config::Document;
 use tokio::runtime::Handle;
 
-use super::{Kind, Opening, Wiring};
+use super::{Kind, Opening, Unit, Wiring};
 
 #[derive(Default)]
 pub(super) struct Memcached {
@@ -37,6 +37,17 @@ impl Kind for Memcached {
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
         Box::new(config(document))
+    }
+
+    fn notes(&self, document: &Document<'_>) -> Vec<String> {
+        config(document).kernel_settings().forecast()
+    }
+
+    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
+        &[
+            ("clients in kernel", Unit::Count, "/kernel_path/connections"),
+            ("answered in kernel", Unit::Count, "/kernel_path/answered"),
+        ]
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {

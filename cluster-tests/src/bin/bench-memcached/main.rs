@@ -1,7 +1,7 @@
 //! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch with
 //! and without its cache, in front of two memcached servers; no middle box at all; and a server in its place that does
 //! nothing but use its sockets. Besides: the node's own store beside memcached's, when there is more data than memory; a pool that
-//! three racks share; and reads of keys with copies of different strength.
+//! three racks share; reads of keys with copies of different strength; and hot keys that the kernel answers.
 //!
 //! Load comes over the loopback interface. Middle boxes share one core, everything else the others. Rounds run through
 //! all points, and at each point through all arms, so that what disturbs the machine disturbs all alike.
@@ -13,6 +13,7 @@ mod copies;
 mod cores;
 mod disk;
 mod ground;
+mod hot_tcp;
 mod measure;
 mod point;
 mod racks;
@@ -73,6 +74,8 @@ enum Part {
     Racks,
     /// Keys with three copies, one of them slow.
     Copies,
+    /// Hot keys that the kernel answers.
+    HotTcp,
 }
 
 /// How much is measured.
@@ -124,6 +127,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if wanted(Part::Copies) {
         report.results.copies = cores.on_all(|| copies::measure(&plan))??;
+    }
+    if wanted(Part::HotTcp) {
+        report.results.hot_tcp = Some(hot_tcp::measure(&plan, &cores)?);
     }
     arguments.output.publish(&report, if arguments.full { "memcached-full" } else { "memcached" })?;
     Ok(())

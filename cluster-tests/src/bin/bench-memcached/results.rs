@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::arms::Arm;
 use crate::measure::Sample;
 use crate::point::{Point, bytes};
-use crate::{copies, disk, racks};
+use crate::{copies, disk, hot_tcp, racks};
 
 /// All rounds of everything.
 #[derive(Debug, Default)]
@@ -33,6 +33,8 @@ pub(crate) struct Results {
     pub(crate) racks: Vec<racks::Row>,
     /// Keys with copies, one of them slow.
     pub(crate) copies: Vec<copies::Row>,
+    /// Hot keys that the kernel answers.
+    pub(crate) hot_tcp: Option<hot_tcp::Results>,
     /// What could not be measured, and why.
     pub(crate) failures: Vec<String>,
 }
@@ -145,6 +147,7 @@ impl Results {
         tables.extend(disk::table(&self.disk));
         tables.extend(racks::table(&self.racks));
         tables.extend(copies::table(&self.copies));
+        tables.extend(self.hot_tcp.as_ref().map(hot_tcp::table));
         tables
     }
 

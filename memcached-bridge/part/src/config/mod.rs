@@ -22,6 +22,7 @@ mod types;
 
 use std::time::Duration;
 
+use memcached_kernel::Mode;
 use memcached_server::store::MIN_MEMORY_BYTES;
 use memcached_server::store::disk::MIN_DISK_BYTES;
 use node_part::config::values::{disk, integer, networks, size};
@@ -57,8 +58,15 @@ impl Config {
         let mut places = Places::default();
         let embedded = document.table("embedded").map(|table| embedded(document, table, &mut places));
         let proxy = document.table("proxy").map(proxy).unwrap_or_default();
-        let mut config =
-            Self { embedded, proxy, pools: Vec::new(), embedded_pools: Vec::new(), routes: Vec::new() };
+        let path_interfaces = switch.map(crate::kernel::interfaces_of).unwrap_or_default();
+        let mut config = Self {
+            embedded,
+            proxy,
+            path_interfaces,
+            pools: Vec::new(),
+            embedded_pools: Vec::new(),
+            routes: Vec::new(),
+        };
         for mut table in document.tables("pool", "[[pool]]") {
             if table.word("store", &[("embedded", ())]).is_some() {
                 if let Some((pool, spans)) = embedded_pool::read(table) {
@@ -133,6 +141,8 @@ fn embedded(document: &Document<'_>, mut table: Reader<'_, '_>, places: &mut Pla
 fn proxy(mut table: Reader<'_, '_>) -> Proxy {
     let threads = integer(&mut table, "threads", 1..=64, default_threads() as u64) as usize;
     let coalesce = Duration::from_micros(integer(&mut table, "coalesce_us", 0..=1000, Proxy::COALESCE_US));
+    let modes = [("auto", Mode::Auto), ("xdp", Mode::Xdp), ("never", Mode::Never)];
+    let kernel_path = table.word("kernel_path", &modes).map(|word| word.value).unwrap_or_default();
     table.finish();
-    Proxy { threads, coalesce }
+    Proxy { threads, coalesce, kernel_path }
 }

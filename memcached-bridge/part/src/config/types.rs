@@ -7,6 +7,7 @@ use std::time::Duration;
 use fabric_dataplane::packet::MacAddr;
 use ipnet::IpNet;
 use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash};
+use memcached_kernel::Mode;
 use memcached_proxy::MAX_STALL;
 use memcached_proxy::limits::MaxTtl;
 use memcached_proxy::route::Reads;
@@ -25,6 +26,8 @@ pub struct Config {
     pub embedded: Option<Embedded>,
     /// How pools are served over TCP.
     pub proxy: Proxy,
+    /// The interfaces that the packet path uses.
+    pub path_interfaces: Vec<String>,
     /// Pools of servers.
     pub pools: Vec<Pool>,
     /// Pools on the packet path that the node answers from its own store.
@@ -54,6 +57,7 @@ impl Config {
         Self {
             embedded: self.embedded.clone(),
             proxy: self.proxy,
+            path_interfaces: self.path_interfaces.clone(),
             pools: kept.chain(others).collect(),
             embedded_pools: self.embedded_pools.clone(),
             routes: new.routes,
@@ -68,6 +72,8 @@ pub struct Proxy {
     pub threads: usize,
     /// How long a busy thread waits before it looks for more to do.
     pub coalesce: Duration,
+    /// Whether the kernel answers hot keys, also those of the built-in server.
+    pub kernel_path: Mode,
 }
 
 impl Proxy {
@@ -77,7 +83,11 @@ impl Proxy {
 
 impl Default for Proxy {
     fn default() -> Self {
-        Self { threads: default_threads(), coalesce: Duration::from_micros(Self::COALESCE_US) }
+        Self {
+            threads: default_threads(),
+            coalesce: Duration::from_micros(Self::COALESCE_US),
+            kernel_path: Mode::Auto,
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fabric_switch::Clock;
+use memcached_kernel::KernelPath;
 use memcached_server::session::Server;
 use memcached_server::session::stats::{Listen, ServerFacts};
 use memcached_server::store::disk::{Stretch, Wanted};
@@ -89,6 +90,7 @@ pub(crate) struct Shared {
     acceptor: Option<Acceptor>,
     clock: StoreClock,
     sampling: Sampling,
+    kernel: Arc<KernelPath>,
 }
 
 /// The time that the store goes by: the node's, and the calendar's.
@@ -178,6 +180,7 @@ impl Opened {
         Backing { server, disk }: Backing,
         clock: Clock,
         sampling: Sampling,
+        kernel: Arc<KernelPath>,
     ) -> Result<Self, OpenError> {
         let tls = config.tls.as_ref();
         let acceptor = tls.map(|tls| Acceptor::open(tls, "[embedded.tls]")).transpose()?;
@@ -193,8 +196,18 @@ impl Opened {
         server.facts.listen.get_or_init(|| Listen { address: listen, udp: udp.is_some() });
         let clients = Clients::new(PerClient { connections: config.max_connections_per_client, rate: None });
         let (counters, clock) = (Counters::default(), StoreClock(clock));
-        let shared =
-            Arc::new(Shared { config, listen, server, disk, counters, clients, acceptor, clock, sampling });
+        let shared = Arc::new(Shared {
+            config,
+            listen,
+            server,
+            disk,
+            counters,
+            clients,
+            acceptor,
+            clock,
+            sampling,
+            kernel,
+        });
         Ok(Self { shared, tcp, udp })
     }
 

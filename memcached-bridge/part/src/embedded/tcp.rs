@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use memcached_bridge::offers::{Get, Scope};
+use memcached_kernel::Shortcut;
 use memcached_proxy::limits::{FIRST_REQUEST, Progress};
 use memcached_server::session::stats::connections::Listed;
 use memcached_server::session::{Needs, Session};
@@ -150,6 +152,7 @@ struct Scratch {
 
 struct Connection {
     stream: Stream,
+    shortcut: Shortcut,
     listed: Listed,
     shared: Arc<Shared>,
     session: Session,
@@ -179,6 +182,7 @@ impl Connection {
         let shared = Arc::clone(&seat.shared);
         let now = shared.clock.now();
         Self {
+            shortcut: Shortcut::new(&shared.kernel, shared.acceptor.is_some()),
             stream,
             listed: shared.server.facts.connections.enter(seat.client, now),
             shared,
@@ -195,7 +199,9 @@ impl Connection {
     }
 
     async fn run(mut self, draining: watch::Receiver<bool>) {
-        if self.answer_requests(draining).await.is_ok() {
+        let ended = self.answer_requests(draining).await;
+        self.shortcut.close(self.stream.tcp());
+        if ended.is_ok() {
             self.stream.close().await;
         }
     }
@@ -287,6 +293,7 @@ impl Connection {
             sent => sent?,
         };
         add(&self.shared.server.facts.bytes_written, sent as u64);
+        self.shortcut.sent(sent);
         self.unsent.drain(..sent);
         if self.unsent.is_empty() {
             self.unsent = Vec::new();
@@ -310,6 +317,7 @@ impl Connection {
             return Ok(());
         }
         add(&self.shared.server.facts.bytes_read, input.len() as u64);
+        self.shortcut.received(input.len());
         let _span = self.shared.sampling.picks().then(|| self.span(input.len()));
         let is_new = self.is_idle();
         if !is_new {
@@ -372,8 +380,25 @@ impl Connection {
             Needs::Output => self.turn.end(),
             _ => self.turn.count(progress.consumed + out.len()),
         }
+        if self.shortcut.is_possible() && progress.consumed == input.len() && progress.needs == Needs::Input {
+            self.leave_to_kernel(input, out.len());
+        }
         self.send(out)?;
         Ok(progress.consumed)
+    }
+
+    /// Lets the kernel answer next. All input is done with: `input` was its end, and has a reply of `reply_len` bytes.
+    fn leave_to_kernel(&mut self, input: &[u8], reply_len: usize) {
+        let server = &self.shared.server;
+        if !self.session.may_be_bypassed(server) {
+            return;
+        }
+        if let Some(get) = Get::parse(input).filter(|get| server.store.is_hot(get))
+            && let Some(shelf) = self.shortcut.hit(self.stream.tcp(), Scope::EMBEDDED)
+        {
+            server.store.offer(&get, shelf, self.shared.clock.now());
+        }
+        self.shortcut.will_send(self.unsent.len() + reply_len, Scope::EMBEDDED);
     }
 
     /// Sends `out` as far as it goes at once; the rest waits in `unsent`.
@@ -387,6 +412,7 @@ impl Connection {
             }
         }
         add(&self.shared.server.facts.bytes_written, sent as u64);
+        self.shortcut.sent(sent);
         self.unsent.extend_from_slice(&out[sent..]);
         Ok(())
     }

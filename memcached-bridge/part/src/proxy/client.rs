@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use fabric_dataplane::time::Nanos;
+use memcached_bridge::offers::Get;
 use memcached_proxy::ClientId;
 use node_part::limits::{Share, TokenBucket};
 use node_part::listen::Listener;
@@ -18,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_local;
 
 use super::OpenFrontend;
-use super::sockets::{Connection, Socket};
+use super::sockets::Connection;
 use super::thread::{Moved, Shell};
 
 /// Reads of one client before others have their turn.
@@ -96,7 +97,7 @@ fn enter(shell: &Rc<Shell>, index: u16, stream: Stream, seat: Seat) {
     let id = proxy.client_opened(shell.frontend(index).id, shell.now());
     proxy.limit_client(id, seat.bucket());
     let task = spawn_local(read(Rc::clone(shell), id)).abort_handle();
-    let connection = Connection::new(task, Some(Socket::new(stream)), Some(seat));
+    let connection = Connection::new(task, Some(shell.client_socket(index, stream)), Some(seat));
     shell.sockets.borrow_mut().clients.insert(id, connection);
 }
 
@@ -189,7 +190,16 @@ fn poll(
             *ended = true;
             proxy.client_ended(id, shell.now());
         } else {
+            let hits = proxy.cache_hits();
             proxy.client_received(id, bytes.filled(), shell.now(), &mut *sockets);
+            if proxy.cache_hits() != hits
+                && let Some(socket) = sockets.client(id).filter(|socket| socket.has_shortcut())
+                && proxy.may_be_bypassed(id)
+                && let Some(get) = Get::parse(bytes.filled())
+                && let Some(shelf) = socket.hit()
+            {
+                proxy.offer(id, &get, shelf, shell.now());
+            }
         }
         shell.schedule_flush();
     }

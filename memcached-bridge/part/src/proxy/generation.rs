@@ -46,7 +46,7 @@ pub(super) fn next(
     now: Nanos,
 ) -> Result<(Arc<Serving>, Vec<Generation>), StartError> {
     let mut listeners: Vec<Vec<Listener>> = (0..threads).map(|_| Vec::new()).collect();
-    let mut serving = Serving::nothing();
+    let mut serving = Serving::nothing(before.generation + 1, &before.kernel);
     for pool in &config.pools {
         let Some(tcp) = &pool.tcp else { continue };
         let id = FrontendId::Pool(serving.pools.len() as u16);

@@ -36,6 +36,7 @@ use ipnet::IpNet;
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
 use memcached_bridge::login::Login;
+use memcached_kernel::KernelPath;
 use memcached_proxy::{FrontendId, SharedPool, SharedRoute};
 use node_part::limits::{Clients, is_allowed};
 use node_part::listen::{Address, ListenError};
@@ -70,6 +71,9 @@ pub enum StartError {
 
 /// What is served until the next reload.
 struct Serving {
+    /// Grows with each reload.
+    generation: u32,
+    kernel: Arc<KernelPath>,
     /// As a proxy's pools: in this order.
     pools: Vec<Arc<OpenPool>>,
     /// As a proxy's routes: in this order.
@@ -125,8 +129,14 @@ impl OpenFrontend {
 struct Served(RwLock<Arc<Serving>>);
 
 impl Serving {
-    fn nothing() -> Self {
-        Self { pools: Vec::new(), routes: Vec::new(), frontends: Vec::new() }
+    fn nothing(generation: u32, kernel: &Arc<KernelPath>) -> Self {
+        Self {
+            generation,
+            kernel: Arc::clone(kernel),
+            pools: Vec::new(),
+            routes: Vec::new(),
+            frontends: Vec::new(),
+        }
     }
 
     /// The index of a frontend.
@@ -151,6 +161,8 @@ impl Served {
 pub struct Shared<'a> {
     /// The time.
     pub clock: Clock,
+    /// The kernel's part in serving clients.
+    pub kernel: &'a Arc<KernelPath>,
     /// By name of the pool: the writes that either sees.
     pub tracking: &'a HashMap<String, Tracking>,
     /// Changes when other nodes have given keys up.
@@ -177,10 +189,10 @@ impl Proxies {
         spans: Option<&Spans>,
         draining: &watch::Receiver<bool>,
     ) -> Result<Option<Self>, StartError> {
-        let config::Proxy { threads, coalesce } = config.proxy;
-        let Shared { clock, tracking, returned } = shared;
+        let config::Proxy { threads, coalesce, .. } = config.proxy;
+        let Shared { clock, kernel, tracking, returned } = shared;
         let (serving, generations) =
-            generation::next(config, &Serving::nothing(), tracking, threads, clock.now())?;
+            generation::next(config, &Serving::nothing(0, kernel), tracking, threads, clock.now())?;
         if serving.frontends.is_empty() {
             return Ok(None);
         }
@@ -214,6 +226,7 @@ impl Proxies {
         let (before, tracking) = (self.served.now(), HashMap::new());
         let (serving, generations) =
             generation::next(config, &before, &tracking, self.reloads.len(), self.clock.now())?;
+        serving.kernel.begin_generation(serving.generation);
         for (reload, next) in self.reloads.iter().zip(generations) {
             // A thread that is gone has panicked, or the node drains.
             _ = reload.send(next);

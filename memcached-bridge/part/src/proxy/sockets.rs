@@ -3,6 +3,8 @@
 use std::io;
 use std::task::{Context, Poll, Waker};
 
+use memcached_bridge::offers::{Scope, Shelf};
+use memcached_kernel::Shortcut;
 use memcached_proxy::{BackendId, ClientId, Transmit};
 use node_part::tls::Stream;
 use slotmap::SecondaryMap;
@@ -28,12 +30,15 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.task.abort();
+        self.socket.iter().for_each(Socket::prepare_close);
     }
 }
 
 /// The socket of a connection.
 pub(super) struct Socket {
     stream: Stream,
+    /// A client's way through the kernel, and the offers that it may read there.
+    shortcut: Option<(Shortcut, Scope)>,
     /// It took no more: its task waits until it does.
     blocked: bool,
     /// Wakes the task.
@@ -50,7 +55,39 @@ pub(super) enum Sent {
 
 impl Socket {
     pub(super) fn new(stream: Stream) -> Self {
-        Self { stream, blocked: false, waker: None }
+        Self { stream, shortcut: None, blocked: false, waker: None }
+    }
+
+    pub(super) fn of_client(stream: Stream, shortcut: Shortcut, scope: Scope) -> Self {
+        Self { shortcut: Some((shortcut, scope)), ..Self::new(stream) }
+    }
+
+    pub(super) fn set_scope(&mut self, new: Scope) {
+        self.shortcut.iter_mut().for_each(|(_, scope)| *scope = new);
+    }
+
+    /// Whether the kernel may come to answer on this connection.
+    pub(super) fn has_shortcut(&self) -> bool {
+        self.shortcut.as_ref().is_some_and(|(shortcut, _)| shortcut.is_possible())
+    }
+
+    /// See [`Shortcut::hit`].
+    pub(super) fn hit(&mut self) -> Option<Shelf<'_>> {
+        let (shortcut, scope) = self.shortcut.as_mut()?;
+        shortcut.hit(self.stream.tcp(), *scope)
+    }
+
+    /// See [`Shortcut::will_send`].
+    pub(super) fn will_send(&self, unsent: usize) {
+        self.shortcut.iter().for_each(|(shortcut, scope)| shortcut.will_send(unsent, *scope));
+    }
+
+    fn count_sent(&mut self, len: usize) {
+        self.shortcut.iter_mut().for_each(|(shortcut, _)| shortcut.sent(len));
+    }
+
+    fn prepare_close(&self) {
+        self.shortcut.iter().for_each(|(shortcut, _)| shortcut.close(self.stream.tcp()));
     }
 
     /// Reads what there is.
@@ -59,7 +96,10 @@ impl Socket {
         context: &mut Context<'_>,
         bytes: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.stream.poll_read(context, bytes)
+        let before = bytes.filled().len();
+        let read = self.stream.poll_read(context, bytes);
+        self.shortcut.iter_mut().for_each(|(shortcut, _)| shortcut.received(bytes.filled().len() - before));
+        read
     }
 
     /// Sends what goes at once.
@@ -69,6 +109,7 @@ impl Socket {
         }
         match self.stream.try_write(bytes) {
             Ok(len) => {
+                self.count_sent(len);
                 if len < bytes.len() || self.stream.has_unsent() {
                     self.block();
                 }
@@ -116,11 +157,12 @@ impl Socket {
             self.block();
         }
         // Whoever sends the rest finds out what is wrong.
-        sent.unwrap_or(0)
+        sent.inspect(|len| self.count_sent(*len)).unwrap_or(0)
     }
 
     /// The stream, if its end takes more than closing the socket.
     pub(super) fn into_farewell(self) -> Option<Stream> {
+        self.prepare_close();
         match self.stream {
             Stream::Plain(_) => None,
             tls @ Stream::Tls(_) => Some(tls),

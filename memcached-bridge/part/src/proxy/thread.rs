@@ -15,10 +15,13 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use fabric_switch::Clock;
 use memcached_bridge::members::Change;
+use memcached_bridge::offers::Scope;
+use memcached_kernel::Shortcut;
 use memcached_proxy::trace::Share;
 use memcached_proxy::{Action, BackendId, ClientId, Proxy, ServerId};
 use node_part::GRACE;
 use node_part::listen::Listener;
+use node_part::tls::Stream;
 use slotmap::SecondaryMap;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -250,6 +253,11 @@ impl Shell {
         &self.serving.frontends[usize::from(index)]
     }
 
+    pub(super) fn client_socket(&self, frontend: u16, stream: Stream) -> Socket {
+        let shortcut = Shortcut::new(&self.serving.kernel, matches!(stream, Stream::Tls(_)));
+        Socket::of_client(stream, shortcut, Scope::of_frontend(self.serving.generation, frontend))
+    }
+
     /// Takes no more clients, and leaves those there are to a successor.
     fn retire(&self, succession: Succession) {
         self.stop_accepting();
@@ -324,7 +332,9 @@ impl Shell {
         let Some(handover) = self.proxy.borrow_mut().hand_over(id, self.now()) else { return };
         let Some(mut connection) = self.sockets.borrow_mut().clients.remove(id) else { return };
         let successor = self.serving.frontend(handover.frontend()).and_then(|old| {
-            let frontend = next.frontend(frontends[usize::from(old)]?);
+            let index = frontends[usize::from(old)]?;
+            let frontend = next.frontend(index);
+            connection.socket.as_mut()?.set_scope(Scope::of_frontend(next.serving.generation, index));
             let seat = connection.seat.take()?.keep(frontend, next.now())?;
             Some((frontend.id, seat))
         });
@@ -408,6 +418,9 @@ impl Shell {
             let (mut proxy, mut sockets) = (self.proxy.borrow_mut(), self.sockets.borrow_mut());
             let bytes = proxy.client_output(id);
             let Some(socket) = sockets.client(id).filter(|_| !bytes.is_empty()) else { return };
+            if socket.has_shortcut() && proxy.may_be_bypassed(id) {
+                socket.will_send(bytes.len());
+            }
             match socket.send(bytes) {
                 Sent::Some(0) => return,
                 Sent::Some(len) => proxy.client_sent(id, len, self.now(), &mut *sockets),
@@ -524,6 +537,9 @@ async fn tick(shell: Rc<Shell>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
+        if let Some(offers) = shell.serving.kernel.offers() {
+            shell.proxy.borrow_mut().count_kernel_hits(offers);
+        }
         shell.proxy.borrow_mut().tick(shell.now(), &mut *shell.sockets.borrow_mut());
         shell.schedule_flush();
     }

@@ -274,10 +274,12 @@ impl Client {
 
     /// Nothing of it is under way in either direction.
     pub(crate) fn is_idle(&self) -> bool {
-        self.queue.is_empty()
-            && self.out.is_empty()
-            && self.input.is_empty()
-            && self.reading == Reading::Requests
+        self.is_answered() && self.out.is_empty()
+    }
+
+    /// All that it has sent has a reply, which may still be unsent.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.queue.is_empty() && self.input.is_empty() && self.reading == Reading::Requests
     }
 
     /// Returns whether a node that stops may disconnect the client. A new client first gets some time for its first request.

@@ -146,6 +146,12 @@ impl Session {
         self.swallow == 0 && self.unanswered.is_none() && self.dump.is_none()
     }
 
+    /// Whether a text get would be answered without any check, if it were the next input.
+    pub fn may_be_bypassed(&self, server: &Server) -> bool {
+        let is_admitted = server.credentials.is_none() || self.sasl.is_authenticated();
+        self.protocol == Some(Protocol::Text) && is_admitted && self.is_between_requests()
+    }
+
     /// Bytes that the unconsumed input must have before it can be a whole request, 0 if unknown.
     pub fn awaited_input(&self) -> usize {
         self.await_len

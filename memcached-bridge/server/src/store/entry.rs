@@ -104,9 +104,10 @@ impl Entry<'_> {
         self.shard.table.remove(slot)
     }
 
-    /// Says that the key's item is another one now, or will be: what the disk has is void. Has to be called before an item changes in
+    /// Says that the key's item is another one now, or will be: what the disk and the kernel have is void. Has to be called before an item changes in
     /// anything but what reads leave on it.
     pub(super) fn changed(&mut self) {
+        self.store.offered.void(|| self.hash);
         self.shard.places.remove(KeyId::of(self.hash));
     }
 }

@@ -20,6 +20,7 @@
 //! | [`remove`] | delete, touch and flush_all |
 //! | [`counters`] | what is counted |
 //! | [`prefixes`] | what is counted by the prefix of a key |
+//! | `offers` | items that the kernel answers |
 //! | [`disk`] | items that have left memory |
 //! | [`walk`](mod@walk) | lists all items, some at a time |
 
@@ -29,6 +30,7 @@ pub mod counters;
 pub mod disk;
 pub mod entry;
 pub mod item;
+mod offers;
 pub mod prefixes;
 pub mod read;
 pub mod remove;
@@ -51,6 +53,7 @@ use disk::{Disk, KeyId, Places, Wanted};
 pub use entry::{Busy, Entry, NotNow, Patience};
 use entry::{hold, lock};
 pub use item::{Item, Metadata};
+use offers::Offered;
 use prefixes::Prefixes;
 use table::{Slot, Table};
 
@@ -116,6 +119,7 @@ pub struct Store {
     /// Requests to flush.
     flushes: AtomicU64,
     prefixes: Prefixes,
+    offered: Offered,
     evicted_idle_seconds: AtomicU32,
     next_sweep: AtomicUsize,
 }
@@ -152,6 +156,7 @@ impl Store {
             flush_at: AtomicU64::new(u64::MAX),
             flushes: AtomicU64::new(0),
             prefixes: Prefixes::default(),
+            offered: Offered::new(),
             evicted_idle_seconds: AtomicU32::new(0),
             next_sweep: AtomicUsize::new(0),
         }
@@ -219,6 +224,7 @@ impl Store {
     /// [`Busy`] if it may not wait.
     pub fn usage_if(&self, patience: Patience) -> Result<Usage, Busy> {
         let mut usage = Usage { limit_bytes: self.limits.memory_bytes, ..Usage::default() };
+        self.offered.count_hits(&mut hold(&self.shards[0], patience)?.counters);
         usage.counters.cmd_flush = self.flushes.load(Ordering::Relaxed);
         usage.evicted_idle_seconds = self.evicted_idle_seconds.load(Ordering::Relaxed);
         for shard in &self.shards {
@@ -272,6 +278,7 @@ impl Store {
         self.flushes.store(0, Ordering::Relaxed);
         self.evicted_idle_seconds.store(0, Ordering::Relaxed);
         self.prefixes.reset(patience)?;
+        self.offered.count_hits(&mut hold(&self.shards[0], patience)?.counters);
         for shard in &self.shards {
             hold(shard, patience)?.counters = StoreCounters::default();
         }
@@ -302,6 +309,7 @@ impl Store {
         let Shard { table, places, counters } = shard;
         let flushed_below = self.flushed_below(now);
         let evicted = |item: Item| {
+            self.offered.void(|| self.hasher.hash(0, item.key()));
             let is_kept = self.disk.as_ref().is_some_and(|disk| {
                 let hash = self.hasher.hash(0, item.key());
                 if item.is_dead(flushed_below, now) {

@@ -92,15 +92,17 @@ impl Store {
         }
         self.flushes.fetch_add(1, Ordering::Relaxed);
         let due = Expiry::from_wire(seconds.max(0), now);
-        let at = match due.remaining(now) {
-            Some(remaining) if remaining > 0 => u64::from(now.seconds()) + u64::from(remaining),
-            _ => {
-                let version = self.next_version();
-                self.flushed_below.fetch_max(version, Ordering::Relaxed);
-                u64::MAX
-            }
-        };
-        self.flush_at.store(at, Ordering::Relaxed);
+        self.offered.void_all(|| {
+            let at = match due.remaining(now) {
+                Some(remaining) if remaining > 0 => u64::from(now.seconds()) + u64::from(remaining),
+                _ => {
+                    let version = self.next_version();
+                    self.flushed_below.fetch_max(version, Ordering::Relaxed);
+                    u64::MAX
+                }
+            };
+            self.flush_at.store(at, Ordering::Relaxed);
+        });
         Ok(())
     }
 }

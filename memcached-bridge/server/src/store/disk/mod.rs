@@ -376,7 +376,7 @@ impl Store {
     /// Answers no more requests, and appends all items in memory to the log, as many as the disk takes until `deadline`. When the last
     /// [job](Self::next_job) is done, [`save`](Self::save) tells what the next start has to know.
     pub fn close(&self, now: Now, deadline: Instant) {
-        self.is_closed.store(true, Ordering::SeqCst);
+        self.offered.void_all(|| self.is_closed.store(true, Ordering::SeqCst));
         let Some(disk) = &self.disk else { return };
         disk.reader.get().into_iter().for_each(Thread::unpark);
         loop {

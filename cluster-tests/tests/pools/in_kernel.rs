@@ -1,0 +1,327 @@
+//! Hot keys that the kernel answers, with Linux's own TCP at both ends. `SEEDS=100` runs more seeds.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddrV4, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use cluster_tests::linearizability::{Route, Workload, check};
+use cluster_tests::linked::{Linked, NETWORK};
+use cluster_tests::memcached::Encoding;
+use cluster_tests::rack::{Host, Process, smartswitch_binary};
+use cluster_tests::random::Random;
+use cluster_tests::wait;
+use nix::sys::signal::Signal;
+
+use crate::support::seeds;
+
+const POOL: u16 = 11_211;
+const EMBEDDED: u16 = 11_212;
+const SERVER: u16 = 11_213;
+const OTHER: u16 = 11_214;
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn pool(port: u16, server: u16, mode: &str, more: &str) -> String {
+    format!(
+        "[proxy]\nthreads = 2\nkernel_path = \"{mode}\"\n[[pool]]\nname = \"web\"\nlisten = \"0.0.0.0:{port}\"\nclients = [\"{NETWORK}\"]\n\
+         hot_threshold = 2\nreply_timeout_ms = 30000\nserver = [{{ name = \"127.0.0.1:{server}\" }}]\n{more}\n"
+    )
+}
+
+/// The section of a built-in server, on a socket for both versions of IP.
+fn embedded() -> String {
+    format!("[embedded]\nlisten = \"[::]:{EMBEDDED}\"\nclients = [\"{NETWORK}\"]\nmemory = \"1MiB\"\n")
+}
+
+/// A node with a pool and the built-in server.
+struct Setup {
+    node: Process,
+    _server: Process,
+    hosts: Linked,
+}
+
+impl Setup {
+    fn start(mode: &str, faults: Option<u64>) -> Self {
+        Self::with(&pool(POOL, SERVER, mode, &embedded()), faults)
+    }
+
+    fn with(sections: &str, faults: Option<u64>) -> Self {
+        let hosts = Linked::build(faults).unwrap();
+        let server = hosts.memcached(&hosts.nodes, SERVER).unwrap();
+        Self { node: hosts.node(POOL, sections).unwrap(), _server: server, hosts }
+    }
+
+    fn connect_from(&self, host: &Host, port: u16) -> Client {
+        let stream = host.run(|| TcpStream::connect((self.hosts.nodes.address, port))).unwrap();
+        stream.set_nodelay(true).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        Client(stream)
+    }
+
+    fn connect(&self, port: u16) -> Client {
+        self.connect_from(&self.hosts.clients, port)
+    }
+
+    fn answered(&self, node: u16) -> u64 {
+        self.hosts.kernel_path(node).unwrap()["answered"].as_u64().unwrap()
+    }
+
+    /// Repeats a request until the kernel answers it.
+    fn heat(&self, node: u16, client: &mut Client, request: &str, reply: &str) {
+        let before = self.answered(node);
+        let heated = wait::until_true(request, DEADLINE, || {
+            (0..30).for_each(|_| client.expect(request, reply));
+            self.answered(node) > before
+        });
+        heated.unwrap_or_else(|error| panic!("{error}: {:?}", self.hosts.kernel_path(node)));
+    }
+
+    /// Returns a connection on which the kernel answers [`GET`].
+    fn hot_client(&self, node: u16, port: u16) -> Client {
+        let mut client = self.connect(port);
+        client.set("a", "1");
+        self.heat(node, &mut client, GET, VALUE);
+        client
+    }
+}
+
+const GET: &str = "get a\r\n";
+const VALUE: &str = "VALUE a 0 1\r\n1\r\nEND\r\n";
+
+struct Client(TcpStream);
+
+impl Client {
+    fn send(&mut self, request: &str) {
+        self.0.write_all(request.as_bytes()).unwrap();
+    }
+
+    fn expect(&mut self, request: &str, expected: &str) {
+        self.send(request);
+        let mut rest = expected.as_bytes();
+        while !rest.is_empty() {
+            let mut piece = vec![0; rest.len()];
+            let len = self.0.read(&mut piece).unwrap();
+            assert!(
+                len > 0 && piece[..len] == rest[..len],
+                "{request:?}: \"{}\" is not in {expected:?}",
+                piece[..len].escape_ascii()
+            );
+            rest = &rest[len..];
+        }
+    }
+
+    fn ask(&mut self, request: &str, end: &str) -> String {
+        self.send(request);
+        let (mut reply, mut buffer) = (String::new(), [0; 4096]);
+        while !reply.ends_with(end) {
+            let len = self.0.read(&mut buffer).unwrap();
+            assert_ne!(len, 0, "{reply}");
+            reply += str::from_utf8(&buffer[..len]).unwrap();
+        }
+        reply
+    }
+
+    fn set(&mut self, key: &str, value: &str) {
+        self.expect(&format!("set {key} 0 0 {}\r\n{value}\r\n", value.len()), "STORED\r\n");
+    }
+
+    fn rest(self) -> Result<String, ErrorKind> {
+        std::io::read_to_string(self.0).map_err(|error| error.kind())
+    }
+}
+
+#[test]
+fn each_kind_of_get_is_answered_until_its_value_changes() {
+    let setup = Setup::start("auto", None);
+    for port in [POOL, EMBEDDED] {
+        let (mut client, mut writer) = (setup.hot_client(POOL, port), setup.connect(port));
+        writer.set("b", "22");
+        for (request, end) in
+            [("gets a\r\n", "END\r\n"), ("get a b a\r\n", "END\r\n"), ("mg b s v f c k\r\n", "\n22\r\n")]
+        {
+            setup.heat(POOL, &mut client, request, &writer.ask(request, end));
+        }
+        for (write, then) in [
+            ("incr a 1\r\n", "VALUE a 0 1\r\n2\r\nEND\r\n"),
+            ("delete a\r\n", "END\r\n"),
+            ("touch a -1\r\n", "END\r\n"),
+            ("flush_all\r\n", "END\r\n"),
+        ] {
+            writer.set("a", "1");
+            setup.heat(POOL, &mut client, GET, VALUE);
+            writer.ask(write, "\r\n");
+            client.expect(GET, then);
+        }
+    }
+    let mut client = setup.hot_client(POOL, EMBEDDED);
+    client.expect("stats reset\r\n", "RESET\r\n");
+    (0..100).for_each(|_| client.expect(GET, VALUE));
+    assert!(client.ask("stats\r\n", "END\r\n").contains("STAT get_hits 100\r\n"));
+    // The item is evicted, so that a delete would not find it.
+    let mut writer = setup.connect(EMBEDDED);
+    for number in 0..8 {
+        writer.set(&number.to_string(), &"x".repeat(400_000));
+        writer.expect(&format!("mg {number}\r\n"), "HD\r\n");
+    }
+    writer.expect("delete a\r\n", "NOT_FOUND\r\n");
+    client.expect(GET, "END\r\n");
+
+    assert!(setup.node.log_tail().contains("the kernel answers hot keys over TCP"));
+    assert_eq!(setup.hosts.admin(POOL).metrics().unwrap().sum("kernel_tcp_attached"), 1.0);
+    let (program, file) = (smartswitch_binary().unwrap(), setup.hosts.configure(OTHER, &embedded()).unwrap());
+    let checked = setup.hosts.clients.exec("env", &[program.to_str().unwrap(), "check", &file]).unwrap();
+    assert!(checked.contains("note: eth0: the kernel answers"), "{checked}");
+}
+
+#[test]
+fn connections_go_on_or_end_with_their_node() {
+    let mut setup = Setup::start("xdp", None);
+    let mut client = setup.hot_client(POOL, POOL);
+    // A second node finds the driver's hook taken.
+    let _other_server = setup.hosts.memcached(&setup.hosts.nodes, SERVER + 10).unwrap();
+    let mut other = setup.hosts.node(OTHER, &pool(OTHER, SERVER + 10, "xdp", "")).unwrap();
+    let mut bystander = setup.hot_client(OTHER, OTHER);
+    let hooks = [POOL, OTHER]
+        .map(|node| setup.hosts.kernel_path(node).unwrap()["interfaces"]["eth0"]["hook"].clone());
+    assert_eq!(hooks, ["xdp", "tc"]);
+
+    let mut leaving = setup.hot_client(POOL, POOL);
+    leaving.send(GET);
+    leaving.0.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(leaving.rest().as_deref(), Ok(VALUE));
+    let is_forgotten = || setup.hosts.kernel_path(POOL).unwrap()["connections"] == 1;
+    wait::until_true("a closed connection to be forgotten", DEADLINE, is_forgotten).unwrap();
+
+    let reload = |setup: &Setup, node, sections: &str| {
+        setup.hosts.configure(node, sections).unwrap();
+        let (program, admin) = (smartswitch_binary().unwrap(), format!("http://127.0.0.1:{}", node + 1000));
+        setup.hosts.nodes.exec("env", &[program.to_str().unwrap(), "reload", "--admin", &admin]).unwrap();
+    };
+    reload(&setup, OTHER, &pool(OTHER, SERVER + 10, "xdp", "max_value = \"1KiB\""));
+    setup.heat(OTHER, &mut bystander, GET, VALUE);
+    setup.heat(POOL, &mut client, GET, VALUE);
+    // The new pool has no cache, so its writes change no guard.
+    reload(&setup, POOL, &pool(POOL, SERVER, "xdp", &format!("cache = \"0\"\n{}", embedded())));
+    setup.connect(POOL).expect("delete a\r\n", "DELETED\r\n");
+    client.expect(GET, "END\r\n");
+
+    let mut orphan = setup.hot_client(POOL, EMBEDDED);
+    setup.node.kill();
+    _ = orphan.0.write_all(GET.as_bytes());
+    assert!(matches!(orphan.rest().as_deref(), Ok("") | Err(ErrorKind::ConnectionReset)));
+    setup.node = setup.hosts.node(POOL, &pool(POOL, SERVER, "auto", "")).unwrap();
+    let client = setup.hot_client(POOL, POOL);
+    setup.heat(OTHER, &mut bystander, GET, VALUE);
+
+    for (node, client) in [(&mut other, bystander), (&mut setup.node, client)] {
+        node.signal(Signal::SIGTERM);
+        assert_eq!(client.rest().as_deref(), Ok(""));
+        assert!(node.wait_end(DEADLINE).unwrap().success());
+    }
+    assert_eq!(setup.hosts.nodes.exec("tc", &["filter", "show", "dev", "eth0", "ingress"]).unwrap(), "");
+}
+
+#[test]
+fn limited_and_local_clients_stay_with_the_node() {
+    let limited = pool(POOL, SERVER, "auto", &format!("requests_per_s = 1000000\n{}", embedded()));
+    let setup = Setup::with(&limited, None);
+    let _hot = setup.hot_client(POOL, EMBEDDED);
+    for mut client in [setup.connect(POOL), setup.connect_from(&setup.hosts.nodes, EMBEDDED)] {
+        client.set("a", "1");
+        (0..100).for_each(|_| client.expect(GET, VALUE));
+        assert_eq!(setup.hosts.kernel_path(POOL).unwrap()["connections"], 1);
+    }
+}
+
+/// Sends random requests over the link. Each reply must be that of a connection from the node's own host, which passes no program.
+fn compare(setup: &Setup, port: u16, seed: u64, requests: usize) {
+    let (mut client, mut local) = (setup.connect(port), setup.connect_from(&setup.hosts.nodes, port));
+    let (mut random, keys) = (Random::new(seed), [0, 1, 2].map(|key| format!("{seed}-{key}")));
+    let [a, b, c] = &keys;
+    let gets = [
+        format!("get {a}"),
+        format!("get {b}"),
+        format!("gets {c}"),
+        format!("get {c} {a}"),
+        format!("mg {b} v c f"),
+    ];
+    let gets = gets.map(|line| line + "\r\n");
+    for round in 0..requests / 100 {
+        for key in &keys[if round == 0 { 0 } else { random.below(3) }..] {
+            let len = random.choose(&[10, 10, 10, 100, 100, 400, 3000]);
+            let writer = if random.one_in(2) { &mut client } else { &mut local };
+            writer.set(key, &format!("{round:03}").repeat(random.below(len)));
+        }
+        let replies =
+            gets.each_ref().map(|get| local.ask(&format!("{get}mn\r\n"), "MN\r\n").replace("MN\r\n", ""));
+        for _ in 0..100 {
+            let [one, next] = [(); 2].map(|()| random.below(gets.len()));
+            let (head, tail) = gets[one].split_at(if random.one_in(30) { 5 } else { 0 });
+            client.send(head);
+            if random.one_in(20) {
+                client.send(tail);
+                client.expect(&gets[next], &format!("{}{}", replies[one], replies[next]));
+            } else {
+                client.expect(tail, &replies[one]);
+            }
+        }
+    }
+}
+
+fn compare_on_16_connections(setup: &Setup, requests_each: usize) {
+    setup.hot_client(POOL, POOL);
+    thread::scope(|scope| {
+        for (seed, port) in (0..16).zip([POOL, EMBEDDED].into_iter().cycle()) {
+            scope.spawn(move || compare(setup, port, seed, requests_each));
+        }
+    });
+    let status = setup.hosts.kernel_path(POOL).unwrap();
+    println!("{status}");
+    assert!(setup.answered(POOL) > 4 * requests_each as u64 && status["counters"]["drop_no_buffer"] == 0);
+}
+
+fn assert_linearizable(setup: &Setup, seed: u64) {
+    for port in [POOL, EMBEDDED] {
+        let workload = Workload {
+            seed,
+            clients: 8,
+            commands: 500,
+            keys: 2,
+            write_one_in: 30,
+            patience: Duration::ZERO,
+            rest: Duration::from_millis(1),
+            expiring_one_in: 8,
+            flush_one_in: 2000,
+            encodings: vec![Encoding::Text, Encoding::Meta],
+            routes: vec![Route::Tcp(SocketAddrV4::new(setup.hosts.nodes.address, port))],
+        };
+        let report = workload.run(std::slice::from_ref(&setup.hosts.clients), |_| ()).unwrap();
+        assert!(report.history.pending() < 10, "seed {seed}: {:?}", report.errors);
+        check(&report.history).unwrap_or_else(|violation| panic!("seed {seed}, port {port}: {violation}"));
+    }
+}
+
+#[test]
+fn a_faulty_link_changes_no_byte() {
+    let setup = Setup::start("xdp", Some(0));
+    compare_on_16_connections(&setup, 1000);
+    let counters = &setup.hosts.kernel_path(POOL).unwrap()["counters"];
+    assert!(["answered_xdp", "answered_tc", "repeated"].iter().all(|name| counters[name].as_u64() > Some(0)));
+}
+
+#[test]
+fn long_two_million_replies_have_the_same_bytes() {
+    compare_on_16_connections(&Setup::start("auto", None), 100_000);
+    compare_on_16_connections(&Setup::start("xdp", Some(1)), 25_000);
+}
+
+#[test]
+fn long_histories_over_a_faulty_link_are_linearizable() {
+    for mode in ["auto", "xdp", "never"] {
+        let setup = Setup::start(mode, Some(2));
+        seeds(5).for_each(|seed| assert_linearizable(&setup, seed));
+        let answered = setup.answered(POOL);
+        println!("{mode}: {answered} answered in the kernel");
+        assert!(if mode == "never" { answered == 0 } else { answered > 500 });
+    }
+}

@@ -1,0 +1,71 @@
+//! Gets of hot keys over TCP, answered in the kernel. The connections stay ordinary sockets. The README has the rules of the programs in
+//! `program/`.
+//!
+//! This crate does not decide which values may be answered: see [`memcached_bridge::offers`].
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `shortcut` | one connection, as the thread that serves it sees it |
+//! | `path` | the state of a node, and the thread that loads, attaches and cleans up |
+//! | `connections` | the table of tracked connections |
+//! | `program` | the loaded programs and their memory |
+//! | `hooks` | attaches the programs to an interface |
+//! | `machine` | interfaces, and what the process may do |
+//! | `socket` | asks the kernel about a socket |
+
+mod connections;
+mod hooks;
+mod machine;
+mod path;
+mod program;
+mod shortcut;
+mod socket;
+
+#[cfg(test)]
+mod tests;
+
+pub use path::{InterfaceStatus, KernelPath, Mode, Settings, Status};
+pub use program::EVENTS;
+pub use shortcut::Shortcut;
+
+/// The reason why the kernel does not answer.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("`kernel_path` is \"never\"")]
+    Off,
+    #[error("the process lacks {0}")]
+    Capabilities(String),
+    #[error("Linux is older than 6.1")]
+    OldKernel,
+    #[error("the process is in a time namespace")]
+    OtherClock,
+    #[error("it is no Ethernet interface")]
+    NotEthernet,
+    #[error("it belongs to the packet path")]
+    PacketPath,
+    #[error("it has the qdisc `ingress`, which leaves no room for `clsact`")]
+    IngressQdisc,
+    #[error("too many nodes run in this network namespace")]
+    TooManyNodes,
+    #[error("the kernel does not load the programs: {0}")]
+    Load(#[from] aya::EbpfError),
+    #[error("the kernel refuses a program: {0}")]
+    Program(String),
+    #[error("a map cannot be used: {0}")]
+    Map(#[from] aya::maps::MapError),
+    #[error("there is no map or program `{0}`")]
+    Missing(&'static str),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+impl From<aya::programs::ProgramError> for Error {
+    fn from(error: aya::programs::ProgramError) -> Self {
+        // The verifier's log can have megabytes. Its last lines have the reason.
+        let text = error.to_string();
+        let mut lines: Vec<String> = text.lines().rev().take(6).map(str::to_owned).collect();
+        lines.reverse();
+        lines.extend(std::error::Error::source(&error).map(ToString::to_string));
+        Self::Program(lines.join(": "))
+    }
+}

@@ -1,0 +1,70 @@
+//! The machine's interfaces and clock, and what the process may do.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use aya::util::KernelVersion;
+use fabric_dataplane::time::Nanos;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::libc::ARPHRD_ETHER;
+use nix::time::{ClockId, clock_gettime};
+
+use crate::Error;
+
+/// The capabilities that the programs need, with their bits.
+const CAPABILITIES: [(&str, u32); 3] = [("CAP_NET_ADMIN", 12), ("CAP_PERFMON", 38), ("CAP_BPF", 39)];
+
+#[derive(Clone, Debug)]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    pub(crate) index: u32,
+    pub(crate) is_ethernet: bool,
+    pub(crate) addresses: Vec<Ipv4Addr>,
+}
+
+/// Returns the interfaces with IPv4 addresses that other machines can reach.
+pub(crate) fn interfaces() -> Vec<Interface> {
+    let all: Vec<InterfaceAddress> = getifaddrs().into_iter().flatten().collect();
+    let interface = |found: &InterfaceAddress| {
+        let (name, link) = (found.interface_name.clone(), *found.address?.as_link_addr()?);
+        // An address may have a label, such as `eth0:1`.
+        let own = all.iter().filter(|other| other.interface_name.split(':').next() == Some(&name));
+        let addresses = own.filter_map(|own| Some(own.address?.as_sockaddr_in()?.ip()));
+        let addresses = addresses.filter(|address| !address.is_loopback()).collect();
+        Some(Interface {
+            name,
+            index: link.ifindex() as u32,
+            is_ethernet: link.hatype() == ARPHRD_ETHER,
+            addresses,
+        })
+    };
+    all.iter().filter_map(interface).filter(|interface| !interface.addresses.is_empty()).collect()
+}
+
+/// Returns the time by which the programs go.
+pub(crate) fn now() -> Nanos {
+    Nanos(0) + clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default()
+}
+
+pub(crate) fn is_linux(major: u8, minor: u8) -> bool {
+    KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(major, minor, 0))
+}
+
+pub(crate) fn check_kernel() -> Result<(), Error> {
+    if !is_linux(6, 1) {
+        return Err(Error::OldKernel);
+    }
+    // Values would expire at a wrong time.
+    let offsets = fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
+    if offsets.contains(|digit| matches!(digit, '1'..='9')) { Err(Error::OtherClock) } else { Ok(()) }
+}
+
+pub(crate) fn check_capabilities() -> Result<(), Error> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let effective =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let lacking = CAPABILITIES.iter().filter(|(_, bit)| effective.unwrap_or(0) >> bit & 1 == 0);
+    let lacking: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+    if lacking.is_empty() { Ok(()) } else { Err(Error::Capabilities(lacking.join(", "))) }
+}

@@ -1,0 +1,102 @@
+//! One connection, as the thread that serves it sees it.
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use memcached_bridge::offers::{Scope, Shelf};
+use socket2::{SockRef, Socket};
+
+use crate::connections::Ticket;
+use crate::machine;
+use crate::path::{KernelPath, Untracked};
+
+/// Gets of hot keys after which a connection is worth tracking.
+const FIRST_HITS: u8 = 16;
+
+/// Lets the kernel answer on a connection. It must be told of every byte that is read from the socket or written to it.
+pub struct Shortcut {
+    path: Arc<KernelPath>,
+    received: u32,
+    sent: u32,
+    phase: Phase,
+}
+
+enum Phase {
+    Counting { hits: u8 },
+    Tracked(Ticket),
+    Never,
+}
+
+impl Shortcut {
+    /// Begins with a connection that was just accepted. The kernel never answers on one that `is_encrypted`.
+    pub fn new(path: &Arc<KernelPath>, is_encrypted: bool) -> Self {
+        let phase = if is_encrypted { Phase::Never } else { Phase::Counting { hits: 0 } };
+        Self { path: Arc::clone(path), received: 0, sent: 0, phase }
+    }
+
+    /// Counts bytes that were read.
+    pub fn received(&mut self, len: usize) {
+        self.received = self.received.wrapping_add(len as u32);
+    }
+
+    /// Counts bytes that were written.
+    pub fn sent(&mut self, len: usize) {
+        self.sent = self.sent.wrapping_add(len as u32);
+    }
+
+    /// Whether the kernel may come to answer on this connection.
+    pub fn is_possible(&self) -> bool {
+        !matches!(self.phase, Phase::Never)
+    }
+
+    /// Notes a get of hot keys that the node has answered. Returns the place for their values, if the kernel answers on this connection.
+    pub fn hit(&mut self, socket: &impl AsFd, scope: Scope) -> Option<Shelf<'_>> {
+        match &mut self.phase {
+            Phase::Tracked(_) => {
+                return Some(Shelf { offers: &self.path.memory()?.offers, scope, now: machine::now() });
+            }
+            Phase::Counting { hits: FIRST_HITS } => self.phase = self.track(&SockRef::from(socket)),
+            Phase::Counting { hits } => *hits += 1,
+            Phase::Never => {}
+        }
+        None
+    }
+
+    fn track(&self, socket: &Socket) -> Phase {
+        match self.path.track(socket) {
+            Ok(ticket) => {
+                // After a crash the socket must be gone at once. Without translation it would ignore its client for minutes.
+                _ = socket.set_linger(Some(Duration::ZERO));
+                Phase::Tracked(ticket)
+            }
+            Err(Untracked::NotYet) => Phase::Counting { hits: 0 },
+            Err(Untracked::Never) => Phase::Never,
+        }
+    }
+
+    /// Lets the kernel answer the next request: the node owes nothing but `unsent` bytes. To be called before they are
+    /// written, because the next request may come before the write returns.
+    pub fn will_send(&self, unsent: usize, scope: Scope) {
+        if let Phase::Tracked(ticket) = &self.phase
+            && let Some(memory) = self.path.memory()
+        {
+            memory.set_idle(ticket.seat, self.received, self.sent.wrapping_add(unsent as u32), scope);
+        }
+    }
+
+    /// Prepares the socket for an orderly close. Without this it may be reset.
+    pub fn close(&self, socket: &impl AsFd) {
+        if let Phase::Tracked(_) = self.phase {
+            _ = SockRef::from(socket).set_linger(None);
+        }
+    }
+}
+
+impl Drop for Shortcut {
+    fn drop(&mut self) {
+        if let Phase::Tracked(ticket) = std::mem::replace(&mut self.phase, Phase::Never) {
+            self.path.close(ticket);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The filters of Linux before 6.6, which newer kernels have, too.
+
+use std::process::Command;
+
+use crate::Error;
+use crate::hooks::Hooks;
+use crate::program::Programs;
+
+fn run(script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn filters(interface: &str, name: &str) -> usize {
+    let shown =
+        run(&format!("tc filter show dev {interface} ingress; tc filter show dev {interface} egress"));
+    shown.lines().filter(|line| line.contains(name)).count()
+}
+
+#[test]
+fn root_the_kernel_keeps_the_filters_of_living_nodes_and_of_others() {
+    super::enter_new_network();
+    run(
+        "ip link add a0 type veth peer name b0; ip address add 10.0.0.1/24 dev a0; tc qdisc add dev b0 ingress",
+    );
+    let start = || {
+        let (hooks, (mut programs, ..)) = (Hooks::filters().unwrap(), Programs::load().unwrap());
+        hooks.attach(&mut programs, "a0").unwrap();
+        (programs, hooks)
+    };
+    let (mut living, (programs, hooks)) = (start(), start());
+    run("tc filter add dev a0 ingress bpf bytecode '1,6 0 0 0'");
+    // As after `kill -9`.
+    std::mem::forget(programs);
+    drop(hooks);
+    assert_eq!(filters("a0", "smartswitch"), 4);
+    Hooks::filters().unwrap();
+    assert_eq!(filters("a0", "smartswitch"), 2);
+
+    assert!(matches!(living.1.attach(&mut living.0, "b0"), Err(Error::IngressQdisc)));
+    assert_eq!(filters("b0", "smartswitch"), 0);
+    drop(living);
+    assert_eq!((filters("a0", "smartswitch"), filters("a0", "bytecode")), (0, 1));
+}

@@ -1,0 +1,72 @@
+//! Offers cached values to the kernel, and counts its hits. See [`memcached_bridge::offers`].
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::hot::refresh_window;
+use memcached_bridge::offers::{Account, Get, Offers, Shelf, Terms};
+use memcached_bridge::protocol::Protocol;
+
+use crate::route::Lead;
+use crate::{ClientId, Outcome, Proxy};
+
+impl Proxy {
+    /// Returns a number that changes whenever a cache answers for a key.
+    pub fn cache_hits(&self) -> u64 {
+        self.caches.hits
+    }
+
+    /// Whether the client's next get would be answered from the cache without any check, once [`client_output`](Self::client_output) is sent.
+    pub fn may_be_bypassed(&self, id: ClientId) -> bool {
+        self.clients.get(id).is_some_and(|client| {
+            let is_limited = client.bucket.is_some() || client.frontend.bucket.is_some();
+            let is_admitted = client.frontend.credentials.is_none() || client.sasl.is_authenticated();
+            client.protocol == Some(Protocol::Text)
+                && is_admitted
+                && !is_limited
+                && client.is_answered()
+                && !client.ending
+        })
+    }
+
+    /// Offers the cached values of a client's request to the kernel.
+    pub fn offer(&mut self, id: ClientId, get: &Get<'_>, shelf: Shelf<'_>, now: Nanos) {
+        for key in get.keys() {
+            self.offer_key(id, get, &key, shelf, now);
+        }
+    }
+
+    fn offer_key(
+        &mut self,
+        id: ClientId,
+        get: &Get<'_>,
+        key: &[u8],
+        shelf: Shelf<'_>,
+        now: Nanos,
+    ) -> Option<()> {
+        let Lead::One(home) = self.routes.lead_of(&self.servers, self.clients.get(id)?, key) else {
+            return None;
+        };
+        let pool = &self.servers.pools[home.index()];
+        let (table, hash) = (self.caches.table(home)?, pool.shared.hash(key));
+        let hit = table.peek(hash, key)?;
+        let (marks, open_until) = pool.shared.coherence().guard(shelf.offers, hash, hit.stamp(), now)?;
+        // The last gets of a value's life come to the node, which then fetches the value again.
+        let until = open_until.min(hit.expires() - refresh_window(pool.cache?.lease));
+        let terms = Terms { marks, life: until.since(now), account: Account::of_pool(home.index())? };
+        let hits = shelf.offer(get, hit.stored(), terms);
+        table.add_hits(hash, key, hits);
+        Some(())
+    }
+
+    /// Adds the kernel's hits to the counters of the pools. Only the first thread does.
+    pub fn count_kernel_hits(&mut self, offers: &Offers) {
+        if self.servers.thread != 0 || self.clients.commons.retired {
+            return;
+        }
+        for (account, pool) in (0..).map_while(Account::of_pool).zip(&mut self.servers.pools) {
+            for (verb, hits) in offers.take_hits(account) {
+                pool.counters.hits += hits;
+                pool.view.requests.add(verb, Outcome::Cached, hits);
+            }
+        }
+    }
+}
