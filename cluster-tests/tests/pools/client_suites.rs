@@ -56,10 +56,12 @@ fn has_the_same_outcomes(suite: &Suite) {
     assert!(passed >= suite.least, "only {passed} tests passed at memcached:\n{log}");
 
     let pool = Proxied::start(&format!("{}-pool", suite.name), 3, |_| ()).unwrap();
-    let (found, log) = suite.run(pool.address(), scratch.path());
-    let differs = |(test, outcome): &(&String, &String)| found.get(*test) != Some(*outcome);
-    let differences: Vec<_> = expected.iter().filter(differs).collect();
-    assert!(differences.is_empty(), "these had another outcome at memcached: {differences:#?}\n{log}");
+    let run = |address| suite.run(address, scratch.path());
+    for (found, log) in [run(pool.address()), crate::in_kernel::over_faulty_link(run)] {
+        let differs = |(test, outcome): &(&String, &String)| found.get(*test) != Some(*outcome);
+        let differences: Vec<_> = expected.iter().filter(differs).collect();
+        assert!(differences.is_empty(), "these had another outcome at memcached: {differences:#?}\n{log}");
+    }
 }
 
 impl Suite {

@@ -12,6 +12,7 @@ use cluster_tests::rack::{Host, Process, smartswitch_binary};
 use cluster_tests::random::Random;
 use cluster_tests::wait;
 use nix::sys::signal::Signal;
+use socket2::{Domain, Socket, Type};
 
 use crate::support::seeds;
 
@@ -157,6 +158,7 @@ fn each_kind_of_get_is_answered_until_its_value_changes() {
     client.expect("stats reset\r\n", "RESET\r\n");
     (0..100).for_each(|_| client.expect(GET, VALUE));
     assert!(client.ask("stats\r\n", "END\r\n").contains("STAT get_hits 100\r\n"));
+    setup.heat(POOL, &mut client, GET, VALUE);
     // The item is evicted, so that a delete would not find it.
     let mut writer = setup.connect(EMBEDDED);
     for number in 0..8 {
@@ -189,6 +191,15 @@ fn connections_go_on_or_end_with_their_node() {
     leaving.send(GET);
     leaving.0.shutdown(Shutdown::Write).unwrap();
     assert_eq!(leaving.rest().as_deref(), Ok(VALUE));
+    // The node closes first, so its socket remembers the time stamps when the same port comes again.
+    let mut leaving = setup.hot_client(POOL, POOL);
+    let (from, to) = (leaving.0.local_addr().unwrap(), leaving.0.peer_addr().unwrap());
+    leaving.send("quit\r\n");
+    assert_eq!(leaving.rest().as_deref(), Ok(""));
+    let again = setup.hosts.clients.run(|| Socket::new(Domain::IPV4, Type::STREAM, None)).unwrap();
+    wait::until_true("the port", DEADLINE, || again.bind(&from.into()).is_ok()).unwrap();
+    again.connect_timeout(&to.into(), DEADLINE / 3).unwrap();
+    Client(again.into()).expect(GET, VALUE);
     let is_forgotten = || setup.hosts.kernel_path(POOL).unwrap()["connections"] == 1;
     wait::until_true("a closed connection to be forgotten", DEADLINE, is_forgotten).unwrap();
 
@@ -225,8 +236,9 @@ fn connections_go_on_or_end_with_their_node() {
 fn limited_and_local_clients_stay_with_the_node() {
     let limited = pool(POOL, SERVER, "auto", &format!("requests_per_s = 1000000\n{}", embedded()));
     let setup = Setup::with(&limited, None);
+    let older = [setup.connect(POOL), setup.connect_from(&setup.hosts.nodes, EMBEDDED)];
     let _hot = setup.hot_client(POOL, EMBEDDED);
-    for mut client in [setup.connect(POOL), setup.connect_from(&setup.hosts.nodes, EMBEDDED)] {
+    for mut client in older {
         client.set("a", "1");
         (0..100).for_each(|_| client.expect(GET, VALUE));
         assert_eq!(setup.hosts.kernel_path(POOL).unwrap()["connections"], 1);
@@ -234,8 +246,7 @@ fn limited_and_local_clients_stay_with_the_node() {
 }
 
 /// Sends random requests over the link. Each reply must be that of a connection from the node's own host, which passes no program.
-fn compare(setup: &Setup, port: u16, seed: u64, requests: usize) {
-    let (mut client, mut local) = (setup.connect(port), setup.connect_from(&setup.hosts.nodes, port));
+fn compare([mut client, mut local]: [Client; 2], seed: u64, requests: usize) {
     let (mut random, keys) = (Random::new(seed), [0, 1, 2].map(|key| format!("{seed}-{key}")));
     let [a, b, c] = &keys;
     let gets = [
@@ -269,10 +280,13 @@ fn compare(setup: &Setup, port: u16, seed: u64, requests: usize) {
 }
 
 fn compare_on_16_connections(setup: &Setup, requests_each: usize) {
+    let pair = |port| [setup.connect(port), setup.connect_from(&setup.hosts.nodes, port)];
+    let pairs: Vec<_> = [POOL, EMBEDDED].repeat(8).into_iter().map(pair).collect();
+    // After this the programs are attached, and the pairs are old enough for them.
     setup.hot_client(POOL, POOL);
     thread::scope(|scope| {
-        for (seed, port) in (0..16).zip([POOL, EMBEDDED].into_iter().cycle()) {
-            scope.spawn(move || compare(setup, port, seed, requests_each));
+        for (seed, pair) in (0..).zip(pairs) {
+            scope.spawn(move || compare(pair, seed, requests_each));
         }
     });
     let status = setup.hosts.kernel_path(POOL).unwrap();
@@ -285,7 +299,7 @@ fn assert_linearizable(setup: &Setup, seed: u64) {
         let workload = Workload {
             seed,
             clients: 8,
-            commands: 500,
+            commands: 1000,
             keys: 2,
             write_one_in: 30,
             patience: Duration::ZERO,
@@ -299,6 +313,13 @@ fn assert_linearizable(setup: &Setup, seed: u64) {
         assert!(report.history.pending() < 10, "seed {seed}: {:?}", report.errors);
         check(&report.history).unwrap_or_else(|violation| panic!("seed {seed}, port {port}: {violation}"));
     }
+}
+
+/// Runs a client of a pool over a faulty link, with the programs attached.
+pub(super) fn over_faulty_link<T: Send>(client: impl FnOnce(SocketAddrV4) -> T + Send) -> T {
+    let setup = Setup::start("xdp", Some(3));
+    setup.hot_client(POOL, POOL).expect("flush_all\r\n", "OK\r\n");
+    setup.hosts.clients.run(|| client(SocketAddrV4::new(setup.hosts.nodes.address, POOL)))
 }
 
 #[test]

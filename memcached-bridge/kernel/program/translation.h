@@ -6,6 +6,8 @@
 // Time stamps of a translated connection jump ahead by this much, in both directions. A segment that misses the translation then looks days
 // old, and its receiver drops it (RFC 7323, section 5). So no bytes arrive at a wrong place if the programs are removed or bypassed.
 #define STAMP_JUMP (1u << 30)
+// A time stamp that is further behind the last one has wrapped around.
+#define MAX_OVERTAKEN (1u << 20)
 
 // A segment's new numbers, and what to add to its selective acknowledgements and to the time stamp that it echoes.
 struct numbers {
@@ -142,6 +144,9 @@ __noinline int note_sent(struct connection *c, struct headers *h, __u32 len)
 		c->sent = end;
 	c->state |= HAS_SENT;
 	if (!has_stamps_first(h))
+		return 0;
+	// The client would drop replies with the time stamp of a segment that was overtaken.
+	if (c->sent_time && c->stamp - stamp - 1 < MAX_OVERTAKEN)
 		return 0;
 	c->stamp = stamp;
 	c->sent_time = bpf_ktime_get_coarse_ns();

@@ -1,5 +1,6 @@
 //! The machine's interfaces and clock, and what the process may do.
 
+use std::collections::HashMap;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -26,12 +27,16 @@ pub(crate) struct Interface {
 /// Returns the interfaces with IPv4 addresses that other machines can reach.
 pub(crate) fn interfaces() -> Vec<Interface> {
     let all: Vec<InterfaceAddress> = getifaddrs().into_iter().flatten().collect();
+    let mut addresses: HashMap<&str, Vec<Ipv4Addr>> = HashMap::new();
+    for found in &all {
+        let address = found.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
+        // An address may have a label, such as `eth0:1`.
+        let name = found.interface_name.split(':').next().unwrap_or_default();
+        addresses.entry(name).or_default().extend(address.filter(|address| !address.is_loopback()));
+    }
     let interface = |found: &InterfaceAddress| {
         let (name, link) = (found.interface_name.clone(), *found.address?.as_link_addr()?);
-        // An address may have a label, such as `eth0:1`.
-        let own = all.iter().filter(|other| other.interface_name.split(':').next() == Some(&name));
-        let addresses = own.filter_map(|own| Some(own.address?.as_sockaddr_in()?.ip()));
-        let addresses = addresses.filter(|address| !address.is_loopback()).collect();
+        let addresses = addresses.remove(name.as_str())?;
         Some(Interface {
             name,
             index: link.ifindex() as u32,

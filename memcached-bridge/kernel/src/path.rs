@@ -268,9 +268,8 @@ impl KernelPath {
 struct Keeper<'a> {
     path: &'a KernelPath,
     settings: Settings,
-    /// Dropped before the hooks, which hold the number of the filters.
-    programs: Option<Programs>,
-    hooks: Hooks,
+    /// The programs are dropped before the hooks, which hold the number of their filters.
+    loaded: Option<(Programs, Hooks)>,
 }
 
 impl<'a> Keeper<'a> {
@@ -280,7 +279,9 @@ impl<'a> Keeper<'a> {
         mut addresses: HashSet<Ipv4Addr>,
         wanted: &Receiver<Ipv4Addr>,
     ) -> Result<(), Error> {
-        let mut keeper = Self { path, settings, programs: None, hooks: Hooks::of_this_kernel()? };
+        let mut keeper = Self { path, settings, loaded: None };
+        // Removes the filters that a crash has left.
+        drop(Hooks::of_this_kernel());
         loop {
             if !addresses.is_empty() {
                 keeper.serve(&addresses)?;
@@ -342,9 +343,9 @@ impl<'a> Keeper<'a> {
 
     /// Returns the best hook that the interface gave, and why it gave no better one. An error concerns all interfaces.
     fn attach(&mut self, interface: &str) -> Result<(Option<&'static str>, Option<Error>), Error> {
-        let programs = self.programs.take().map_or_else(|| self.load(), Ok)?;
-        let programs = self.programs.insert(programs);
-        Ok(match self.hooks.attach(programs, interface) {
+        let loaded = self.loaded.take().map_or_else(|| self.load(), Ok)?;
+        let (programs, hooks) = self.loaded.insert(loaded);
+        Ok(match hooks.attach(programs, interface) {
             Err(error) => (None, Some(error)),
             Ok(()) if self.settings.mode != Mode::Xdp => (Some("tc"), None),
             Ok(()) => match programs.xdp()?.attach(interface, XdpMode::Driver) {
@@ -354,12 +355,13 @@ impl<'a> Keeper<'a> {
         })
     }
 
-    fn load(&self) -> Result<Programs, Error> {
+    fn load(&self) -> Result<(Programs, Hooks), Error> {
+        let hooks = Hooks::of_this_kernel()?;
         let (programs, memory, table) = Programs::load()?;
         let mut state = self.path.state();
         state.connections = Some(Connections::new(table));
         memory.offers.begin_generation(state.generation);
         self.path.memory.get_or_init(|| memory);
-        Ok(programs)
+        Ok((programs, hooks))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use memcached_bridge::offers::{Scope, Shelf};
 use socket2::{SockRef, Socket};
@@ -13,10 +13,13 @@ use crate::path::{KernelPath, Untracked};
 
 /// Gets of hot keys after which a connection is worth tracking.
 const FIRST_HITS: u8 = 16;
+/// Younger connections are not tracked. Clients that connect for each job would gain little, and fill the table.
+const MIN_AGE: Duration = Duration::from_millis(200);
 
 /// Lets the kernel answer on a connection. It must be told of every byte that is read from the socket or written to it.
 pub struct Shortcut {
     path: Arc<KernelPath>,
+    accepted: Instant,
     received: u32,
     sent: u32,
     phase: Phase,
@@ -32,7 +35,7 @@ impl Shortcut {
     /// Begins with a connection that was just accepted. The kernel never answers on one that `is_encrypted`.
     pub fn new(path: &Arc<KernelPath>, is_encrypted: bool) -> Self {
         let phase = if is_encrypted { Phase::Never } else { Phase::Counting { hits: 0 } };
-        Self { path: Arc::clone(path), received: 0, sent: 0, phase }
+        Self { path: Arc::clone(path), accepted: Instant::now(), received: 0, sent: 0, phase }
     }
 
     /// Counts bytes that were read.
@@ -56,6 +59,7 @@ impl Shortcut {
             Phase::Tracked(_) => {
                 return Some(Shelf { offers: &self.path.memory()?.offers, scope, now: machine::now() });
             }
+            Phase::Counting { hits: FIRST_HITS } if self.accepted.elapsed() < MIN_AGE => {}
             Phase::Counting { hits: FIRST_HITS } => self.phase = self.track(&SockRef::from(socket)),
             Phase::Counting { hits } => *hits += 1,
             Phase::Never => {}

@@ -55,12 +55,15 @@ struct Row {
     cold_cpu_us: Option<Spread>,
     /// Processor time for cold keys, relative to a node without the programs.
     cold_of_never: Option<Spread>,
+    /// The same if some keys of each connection are hot (Zipf).
+    mixed_of_never: Option<Spread>,
 }
 
 struct Sample {
     hot_cpu_us: f64,
     light_p50_us: f64,
     cold_cpu_us: f64,
+    mixed_cpu_us: f64,
 }
 
 pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Error>> {
@@ -80,6 +83,7 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Err
         of_twemproxy: of_twemproxy(arm),
         light_p50_us: samples[arm].spread(|sample| sample.light_p50_us),
         cold_cpu_us: samples[arm].spread(|sample| sample.cold_cpu_us),
+        mixed_of_never: samples[arm].relative(&samples["never"], |sample| sample.mixed_cpu_us),
         cold_of_never: samples[arm].relative(&samples["never"], |sample| sample.cold_cpu_us),
     };
     let median = |arm| of_twemproxy(arm).map(|spread| spread.median);
@@ -94,7 +98,8 @@ fn sample(arm: &str, plan: &Plan, cores: &Cores) -> Result<Sample, Box<dyn Error
     store.run(|| {
         [HOT, COLD].into_iter().try_for_each(|keys| prefill(SocketAddrV4::new(store.address, PORT), keys))
     })?;
-    let (hot, cold) = (Order::zipf(HOT, 0.99, 1), Order::zipf(COLD, 0.0, 1));
+    let (mixed, hot, cold) =
+        (Order::zipf(COLD, 0.99, 1), Order::zipf(HOT, 0.99, 1), Order::zipf(COLD, 0.0, 1));
     let open = |order, sockets| -> std::io::Result<Closed<'_>> {
         let target = Target {
             transport: Transport::Tcp,
@@ -120,7 +125,12 @@ fn sample(arm: &str, plan: &Plan, cores: &Cores) -> Result<Sample, Box<dyn Error
         let replies = load.run(plan.measure)?.replies;
         Ok(spent().saturating_sub(before).as_secs_f64() * 1e6 / replies as f64)
     };
-    let sample = Sample { hot_cpu_us: cpu_us(&hot)?, light_p50_us, cold_cpu_us: cpu_us(&cold)? };
+    let sample = Sample {
+        hot_cpu_us: cpu_us(&hot)?,
+        light_p50_us,
+        cold_cpu_us: cpu_us(&cold)?,
+        mixed_cpu_us: cpu_us(&mixed)?,
+    };
     if matches!(arm, "auto" | "xdp") && hosts.kernel_path(PORT)?["answered"] == 0 {
         return Err(format!("the kernel has answered nothing:\n{}", middle_box.log_tail()).into());
     }
@@ -178,11 +188,18 @@ pub(crate) fn table(results: &Results) -> Table {
         "one connection, p50 us",
         "cold, CPU us",
         "cold, of never",
+        "mixed, of never",
     ];
     let mut table = Table::new(title, &heads);
     for row in &results.rows {
-        let figures =
-            [&row.hot_cpu_us, &row.of_twemproxy, &row.light_p50_us, &row.cold_cpu_us, &row.cold_of_never];
+        let figures = [
+            &row.hot_cpu_us,
+            &row.of_twemproxy,
+            &row.light_p50_us,
+            &row.cold_cpu_us,
+            &row.cold_of_never,
+            &row.mixed_of_never,
+        ];
         table.row([row.arm.to_owned()].into_iter().chain(figures.map(|figure| show(figure.as_ref(), 2))));
     }
     table

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use aya::programs::{TestRun as _, TestRunOptions};
+use fabric_dataplane::packet::checksum::Sum;
 use memcached_bridge::offers::{Guards, Scope, Shelf};
 use test_kit::random::Random;
 
@@ -24,6 +25,7 @@ const MSS: usize = 1200;
 /// The interface on which the kernel runs programs for tests.
 const LOOPBACK: u32 = 1;
 const MEASURED: u32 = 1;
+const ICMP: u8 = 1;
 const TC_DROP: u32 = 2;
 const XDP_PASS: u32 = 2;
 
@@ -51,6 +53,7 @@ impl Simulation<'_> {
         table.insert(flow(CLIENT, SERVER), entry, 0).unwrap();
         self.is_attached = true;
         (0..self.random.below(STEPS)).for_each(|_| self.step(true));
+        self.report_error();
         assert!(!self.client.is_confused && !self.socket.is_confused);
         match self.random.below(6) {
             0 => self.client.is_reset = true,
@@ -74,6 +77,19 @@ impl Simulation<'_> {
         panic!("the connection hangs");
     }
 
+    /// A router quotes a segment of the socket. The socket must find its own number in the quote.
+    fn report_error(&mut self) {
+        let segment = self.socket.retransmit(0);
+        let Some(sent) = self.run_programs(EGRESS, &segment.frame()) else { return };
+        let mut error = [&[3, 1, 0, 0, 0, 0, 0, 0], &sent[14..42]].concat();
+        let sum = Sum::of(&error).checksum();
+        error[2..4].copy_from_slice(&sum.to_be_bytes());
+        let mut frame = [&sent[..34], &error].concat();
+        frame[23] = ICMP;
+        let passed = self.run_programs(INGRESS, &frame).unwrap();
+        assert!(passed.ends_with(&segment.seq.to_be_bytes()) && Sum::of(&passed[34..]).checksum() == 0);
+    }
+
     fn is_fault(&mut self) -> bool {
         self.random.one_in(self.faults)
     }
@@ -88,6 +104,7 @@ impl Simulation<'_> {
             3..6 => self.transmit(),
             6..9 => self.cross_network(),
             9.. => match self.host.pop_front() {
+                Some(segment) if self.is_fault() => self.host.push_back(segment),
                 Some(segment) if segment.is_from_client => self.host.extend(self.socket.receive(segment)),
                 Some(segment) => self.cross_hook(EGRESS, &segment),
                 None => {}
