@@ -137,6 +137,21 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
         assert!(received < 9 * VALUE, "node {node}: {received} bytes, {fills} fills, {hits} hits");
         assert!(hits > 500, "node {node}: {hits} hits");
     }
+
+    // This thread is on the spine, so the kernel of the node's rack answers it. A recalled lease ends that.
+    let mut client = TcpClient::connect(at(3)).unwrap();
+    let in_kernel = || fleet.admin(3).status().unwrap()["memcached"]["kernel_path"]["answered"].as_u64();
+    for value in ["1", "2", "3", "4"] {
+        set(5, "small", value);
+        let before = in_kernel();
+        fleet.wait("an answer of the kernel", |_| {
+            for _ in 0..30 {
+                let reply = client.ask(b"get small\r\n", |reply| reply.ends_with(b"END\r\n")).unwrap();
+                assert_eq!(reply, format!("VALUE small 0 1\r\n{value}\r\nEND\r\n").as_bytes());
+            }
+            (in_kernel() > before).then_some(())
+        });
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use memcached_bridge::offers::Get;
 use memcached_bridge::protocol::{Protocol, Step};
 
 fn read(input: &[u8], piece: usize) -> Vec<String> {
@@ -39,4 +40,8 @@ fn read(input: &[u8], piece: usize) -> Vec<String> {
 fuzz_target!(|data: &[u8]| {
     let Some((&piece, input)) = data.split_first() else { return };
     assert_eq!(read(input, piece.max(1).into()), read(input, input.len().max(1)));
+    // The kernel is offered only replies to one read.
+    if Get::parse(input).is_some() {
+        assert!(matches!(&read(input, 1)[..], [request] if request.ends_with("Read")));
+    }
 });

@@ -118,7 +118,7 @@ struct connection {
 
 _Static_assert(sizeof(struct connection) == 592 * 4, "`ENTRY` in src/program.rs");
 
-enum event { ANSWERED_XDP, ANSWERED_TC, REPEATED, DROP_OLD_DATA, DROP_LOCKED, DROP_NO_BUFFER, EVENTS = 8 };
+enum event { ANSWERED_XDP, ANSWERED_TC, REPEATED, OLD_DATA, DROP_LOCKED, DROP_NO_BUFFER, EVENTS = 8 };
 
 // An array that the node has as memory. The node sets its size.
 #define SHARED(name, entry)                        \

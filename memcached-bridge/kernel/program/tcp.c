@@ -26,9 +26,7 @@ static __always_inline int no_buffer(int drop)
 
 static __always_inline int pass(struct __sk_buff *skb, enum verdict verdict, struct headers *h, struct numbers *to)
 {
-	if (verdict == TRANSLATE)
-		return translate(skb, h, to) ? NEXT : no_buffer(TC_ACT_SHOT);
-	return verdict == UNCHANGED ? NEXT : TC_ACT_SHOT;
+	return verdict == UNCHANGED || translate(skb, h, to) ? NEXT : no_buffer(TC_ACT_SHOT);
 }
 
 static __always_inline int answer_in_driver(struct xdp_md *frame, struct connection *c, struct headers *request)

@@ -14,7 +14,7 @@ struct numbers {
 	__u32 seq, ack, more_sack, more_echo;
 };
 
-enum verdict { UNCHANGED, TRANSLATE, DROP };
+enum verdict { UNCHANGED, TRANSLATE };
 
 // Translates the option at offset `at`. Returns its length, or 0 after an error.
 __noinline int translate_option(struct __sk_buff *skb, __u32 at, __u32 end, __u32 more_sack, __u32 check)
@@ -89,7 +89,7 @@ static __always_inline void note_acknowledgement(struct connection *c, const str
 __noinline int follow_client(struct connection *c, struct headers *h, __u32 len, struct numbers *to)
 {
 	if (!c || !h || !to)
-		return DROP;
+		return UNCHANGED;
 	__u32 seq = bpf_ntohl(h->tcp.seq), ack = bpf_ntohl(h->tcp.ack);
 	*to = (struct numbers){ seq - c->more_in, ack - c->more_out, -c->more_out, 0 };
 	if (c->state & TRANSLATED && echoes_jump(h, c->stamp)) {
@@ -189,10 +189,10 @@ static __always_inline enum verdict follow_socket(struct connection *c, struct h
 	if (len)
 		c->acknowledged = seq;
 	if (c->state & PENDING) {
-		// The client has these bytes already, and would take them for the reply.
+		// The client has these bytes already, and would take them for the reply. Before the reply they only make it acknowledge again.
 		if (len && before(to->seq, c->reply_at + c->reply_len)) {
-			count(DROP_OLD_DATA);
-			return DROP;
+			count(OLD_DATA);
+			to->seq = c->reply_at - len;
 		}
 		// A lost reply is sent again only if the client repeats its request. So only the reply may acknowledge the request.
 		to->ack = c->request_at;

@@ -31,7 +31,7 @@ pub const EVENTS: [(&str, &str); 6] = [
     ("answered_xdp", "Requests over TCP that the kernel answered in the driver."),
     ("answered_tc", "Requests over TCP that the kernel answered at the TC hook."),
     ("repeated", "Replies that the kernel sent again, because the client repeated its request."),
-    ("drop_old_data", "Retransmissions that were dropped, because the client had their bytes."),
+    ("old_data", "Needless retransmissions of a socket while a reply of the kernel was under way."),
     (
         "drop_locked",
         "Segments that were dropped, because another processor held their connection for too long.",

@@ -49,6 +49,15 @@ impl Peer {
         (new(true, client, server), new(false, server, client))
     }
 
+    pub(super) fn describe(&self) -> String {
+        let Self { sent, acknowledged, others_window, clock, recent, is_reset, .. } = self;
+        let (written, received) = (self.written.len(), self.received.len());
+        format!(
+            "written {written}, sent {sent}, acknowledged {acknowledged}, received {received}, window {others_window}, \
+             time stamps {clock} and {recent}, reset: {is_reset}"
+        )
+    }
+
     /// Sends up to `most` new bytes, or an acknowledgement that is due.
     pub(super) fn send(&mut self, most: usize) -> Option<Segment> {
         let room = (self.acknowledged + usize::from(self.others_window)).saturating_sub(self.sent);

@@ -74,7 +74,11 @@ impl Simulation<'_> {
             }
             self.step(false);
         }
-        panic!("the connection hangs");
+        panic!(
+            "the connection hangs:\nclient: {}\nsocket: {}",
+            self.client.describe(),
+            self.socket.describe()
+        );
     }
 
     /// A router quotes a segment of the socket. The socket must find its own number in the quote.
