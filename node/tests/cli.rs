@@ -166,7 +166,9 @@ fn top_shows_a_node_once_and_says_if_there_is_none() {
     assert_eq!(shown["status"]["embedded"]["listen"], node.memcached.to_string());
     assert!(shown["rates"]["seconds"].as_f64().unwrap() >= 0.1);
     let output = smartswitch(&["top", "--admin", &format!("http://{admin}/"), "--once", "--interval", "0.1"]);
-    assert!(stdout(&output).contains("embedded memcached"), "{}", stdout(&output));
+    for line in ["embedded memcached", "answered in kernel"] {
+        assert!(stdout(&output).contains(line), "{}", stdout(&output));
+    }
 
     drop(node);
     let output = smartswitch(&["top", "--admin", &admin, "--once"]);

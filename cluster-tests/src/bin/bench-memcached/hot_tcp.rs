@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fs;
 use std::net::SocketAddrV4;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::rounds::Rounds;
@@ -29,10 +29,12 @@ const HOT: Keys = Keys { count: 100, value_bytes: 32 };
 const COLD: Keys = Keys { count: 100_000, value_bytes: 33 };
 /// Connections of clients, with one request each.
 const CONNECTIONS: usize = 200;
-/// Time for a node to load its programs, and to track the connections.
+/// Time for a node to load its programs, and gets after which it tracks a connection.
 const HEATING: Duration = Duration::from_secs(1);
-/// How long a busy interface collects frames, as cards do before an interrupt.
-const MODERATION: Duration = Duration::from_micros(50);
+const HEATING_GETS: u64 = 100;
+/// How long an interface collects frames under load, in all arms. One core of clients cannot keep the programs busy. Without batches, the
+/// figure would be the cost of waking the thread.
+const MODERATION: Duration = Duration::from_micros(500);
 
 /// Who answers. The last three are the node, with this `kernel_path`.
 const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
@@ -107,7 +109,10 @@ fn sample(arm: &str, plan: &Plan, cores: &Cores) -> Result<Sample, Box<dyn Error
             sockets,
         };
         let mut load = hosts.clients.run(|| Closed::open(&target, order, sockets))?;
-        load.run(HEATING)?;
+        let (mut replies, begun) = (0, Instant::now());
+        while replies < HEATING_GETS * sockets as u64 && begun.elapsed() < 10 * HEATING {
+            replies += load.run(HEATING)?.replies;
+        }
         Ok(load)
     };
     receive_in_thread(&hosts.clients)?;
@@ -117,7 +122,7 @@ fn sample(arm: &str, plan: &Plan, cores: &Cores) -> Result<Sample, Box<dyn Error
 
     for host in [&hosts.clients, &hosts.nodes] {
         set(host, "gro_flush_timeout", MODERATION.as_nanos())?;
-        set(host, "napi_defer_hard_irqs", 1)?;
+        set(host, "napi_defer_hard_irqs", 4)?;
     }
     let cpu_us = |order| -> std::io::Result<f64> {
         let spent = || processes.iter().filter_map(|process| cpu_time::of(*process)).sum::<Duration>();
