@@ -291,7 +291,7 @@ fn compare_on_16_connections(setup: &Setup, requests_each: usize) {
     });
     let status = setup.hosts.kernel_path(POOL).unwrap();
     println!("{status}");
-    assert!(setup.answered(POOL) > requests_each as u64 / 10 && status["counters"]["drop_no_buffer"] == 0);
+    assert!(setup.answered(POOL) > 4 * requests_each as u64 && status["counters"]["drop_no_buffer"] == 0);
 }
 
 fn assert_linearizable(setup: &Setup, seed: u64) {
