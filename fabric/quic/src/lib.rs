@@ -31,11 +31,12 @@
 //! | `ask`, `serve`, `incoming`, `chunks` | calls and streams, of this node and of peers |
 //! | `thread` | [`Thread`]: a runtime for endpoints |
 //! | `housekeeping` | closes connections that are unused or whose certificates have ended |
-//! | `transport`, `socket` | QUIC's settings, and the UDP socket |
-//! | [`counters`], [`status`], [`error`] | what can be observed, and what can go wrong |
+//! | `transport`, `socket`, `burst` | QUIC's settings, the UDP socket, and its joined sends |
+//! | [`counters`], [`error`] | what can be observed, and what can go wrong |
 
 mod accept;
 mod ask;
+mod burst;
 pub mod channel;
 mod chunks;
 pub mod config;
@@ -58,7 +59,6 @@ pub mod pki;
 mod serve;
 mod shared;
 mod socket;
-pub mod status;
 mod thread;
 mod transport;
 
@@ -70,7 +70,5 @@ pub use error::{CallError, CallFailure, Refusal, SendError, StreamError, Unreach
 pub use identity::{Files, Identity, IdentityError};
 pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
-pub use link::Origin;
 pub use shared::MAX_PEERS;
 pub use thread::Thread;
-pub use transport::SocketBuffers;

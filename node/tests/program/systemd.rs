@@ -1,0 +1,72 @@
+//! The node as a service of systemd.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::os::linux::fs::MetadataExt as _;
+use std::os::unix::net::UnixDatagram;
+use std::process::{Command, Stdio};
+
+use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, write_config};
+use nix::sys::signal::Signal;
+
+#[test]
+fn systemd_learns_when_the_node_serves_and_when_it_stops() {
+    let folder = fresh_directory();
+    let socket = UnixDatagram::bind(folder.join("notify")).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    // Copies of sockets come as well.
+    let receive = || loop {
+        let mut message = [0; 1024];
+        let length = socket.recv(&mut message).unwrap();
+        let message = String::from_utf8_lossy(&message[..length]).into_owned();
+        if !message.starts_with("FDSTORE") {
+            break message;
+        }
+    };
+    let path = folder.join("log");
+    let log = File::create(&path).unwrap();
+    let stream = log.metadata().map(|file| format!("{}:{}", file.st_dev(), file.st_ino())).unwrap();
+
+    let environment = format!("export NOTIFY_SOCKET={}/notify JOURNAL_STREAM={stream}", folder.display());
+    let options = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
+    let mut node = Node::start_after(&environment, &options, log.into());
+    assert_eq!(receive(), "READY=1");
+    assert!(node.stop(Signal::SIGTERM).success());
+    assert_eq!(receive(), "STOPPING=1");
+
+    // Lines for the journal have a priority and no time.
+    let log = std::fs::read_to_string(path).unwrap();
+    assert!(log.lines().any(|line| line.starts_with("<6> INFO node::run: stopped")), "{log}");
+}
+
+#[test]
+fn a_start_that_fails_has_systemd_close_the_sockets() {
+    let notify = fresh_directory().join("notify");
+    let systemd = UnixDatagram::bind(&notify).unwrap();
+    let kept = File::from(OwnedFd::from(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let name = kept.metadata().unwrap().st_ino();
+    let mut start = Command::new("sh");
+    start.args([
+        "-c",
+        "export LISTEN_PID=$$ LISTEN_FDS=1; exec \"$0\" --config /nonexistent 3<&0",
+        SMARTSWITCH,
+    ]);
+    said(start.env("NOTIFY_SOCKET", notify).stdin(kept), 1);
+    systemd.set_nonblocking(true).unwrap();
+    let mut message = [0; 1024];
+    let length = systemd.recv(&mut message).unwrap();
+    assert_eq!(String::from_utf8_lossy(&message[..length]), format!("FDSTOREREMOVE=1\nFDNAME={name}"));
+}
+
+#[test]
+fn a_reload_of_the_service_tells_its_outcome_without_the_admin_server() {
+    let text = "[admin]\nlisten = \"127.0.0.1:0\"\nallow = []\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
+    let (folder, file) = (fresh_directory(), write_config("service", text));
+    let environment = format!("export RUNTIME_DIRECTORY={}", folder.display());
+    let node = Node::start_after(&environment, &["--config", file.to_str().unwrap()], Stdio::inherit());
+    let reload = |code| said(node.command("reload").arg("--socket").arg(folder.join("reload.sock")), code);
+    reload(0);
+    std::fs::write(&file, format!("{text}memroy = 1\n")).unwrap();
+    assert!(reload(1).contains("did you mean `memory`?"));
+}
