@@ -13,6 +13,8 @@ const FUNCTIONS: &[&str] = &[
     "rte_dev_remove",
     "rte_eal_init",
     "rte_eth_dev_(adjust_nb_rx_tx_desc|close|configure|get_mtu|get_port_by_name|info_get|set_mtu|socket_id)",
+    "rte_eth_dev_callback_register",
+    "rte_eth_dev_rx_intr_(ctl_q_get_fd|disable|enable)",
     "rte_eth_dev_(start|stop)",
     "rte_eth_macaddr_get",
     "rte_eth_promiscuous_(enable|get)",
@@ -23,8 +25,13 @@ const FUNCTIONS: &[&str] = &[
     "rte_thread_(register|unregister)",
 ];
 const TYPES: &[&str] = &["rte_eth_(conf|dev_info|stats)", "rte_ether_addr"];
-const CONSTANTS: &[&str] =
-    &["FABRIC_.*", "RTE_ETHER_(CRC|HDR)_LEN", "RTE_ETH_NAME_MAX_LEN", "RTE_PKTMBUF_HEADROOM"];
+const CONSTANTS: &[&str] = &[
+    "FABRIC_.*",
+    "RTE_ETHER_(CRC|HDR)_LEN",
+    "RTE_ETH_NAME_MAX_LEN",
+    "RTE_MAX_ETHPORTS",
+    "RTE_PKTMBUF_HEADROOM",
+];
 /// Known by name only: they are used through pointers, and their definitions would pull in more.
 const INCOMPLETE: &[&str] = &["rte_device", "rte_mbuf", "rte_mempool"];
 /// Parts of the port configuration that stay zero.

@@ -41,6 +41,11 @@ uint16_t fabric_transmit(uint16_t port, uint16_t queue, struct rte_mbuf **packet
 	return count - sent;
 }
 
+uint16_t fabric_offer(uint16_t port, uint16_t queue, struct rte_mbuf **packets, uint16_t count)
+{
+	return rte_eth_tx_burst(port, queue, packets, count);
+}
+
 uint16_t fabric_partition_by_pool(const struct rte_mempool *pool, struct rte_mbuf **packets, uint16_t count)
 {
 	uint16_t own = 0;

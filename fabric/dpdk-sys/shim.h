@@ -42,6 +42,9 @@ uint16_t fabric_receive(uint16_t port, uint16_t queue, uint16_t ingress, struct 
 /* Sends `count` packets and frees what the port does not take; returns how many those were. */
 uint16_t fabric_transmit(uint16_t port, uint16_t queue, struct rte_mbuf **packets, uint16_t count);
 
+/* Sends as many of `count` packets as the port takes, and returns their number. The others stay the caller's. */
+uint16_t fabric_offer(uint16_t port, uint16_t queue, struct rte_mbuf **packets, uint16_t count);
+
 /* Moves the packets that are not of `pool` to the end, the others keep their order; returns how many are of `pool`. */
 uint16_t fabric_partition_by_pool(const struct rte_mempool *pool, struct rte_mbuf **packets, uint16_t count);
 

@@ -3,6 +3,7 @@
 mod content;
 mod directory;
 mod filters;
+mod functions;
 mod hdfs;
 mod kafka;
 mod memcached;
@@ -34,6 +35,7 @@ pub(crate) fn all() -> Vec<Box<dyn Kind>> {
         Box::<content::Content>::default(),
         Box::new(hdfs::Hdfs),
         Box::<switch::Switch>::default(),
+        Box::<functions::Functions>::default(),
     ]
 }
 
@@ -114,6 +116,8 @@ pub(crate) struct Shared {
     functions: Vec<Arc<dyn Functions>>,
     /// The clock of the packet path.
     clock: Option<Clock>,
+    /// The packet path, if it has external functions.
+    workers: Option<fabric_switch::external::Workers>,
     /// The channels for the endpoint that other nodes talk to.
     channels: Vec<Serve>,
     directory: watch::Sender<Option<Arc<Directory>>>,

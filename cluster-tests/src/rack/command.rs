@@ -24,6 +24,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("tcpdump", "tcpdump"),
     ("ping", "iputils-ping"),
     ("dpdk-testpmd", "dpdk-dev"),
+    ("qemu-system-x86_64", "qemu-system-x86"),
     ("go", "golang-go"),
     ("java", "default-jdk-headless"),
     ("/usr/bin/perl", "perl"),

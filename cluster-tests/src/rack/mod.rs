@@ -11,6 +11,7 @@
 
 mod build;
 mod command;
+pub mod guest;
 mod host;
 mod janitor;
 mod process;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
 mod ejection;
+mod guests;
 mod host_path;
 mod hostile;
 mod hot_keys;

@@ -41,6 +41,15 @@ pub trait PacketBuf: Send {
     fn set_ingress(&mut self, port: PortId);
     /// Hints the processor to load the first bytes of the frame.
     fn prefetch(&self) {}
+    /// Returns the packet with a copy of `frame` in it, or `None` if the buffer is too small.
+    fn filled(mut self, frame: &[u8]) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        self.set_len(frame.len()).ok()?;
+        self.bytes_mut().copy_from_slice(frame);
+        Some(self)
+    }
 }
 
 /// Where the memory of packets comes from.
@@ -66,6 +75,11 @@ pub trait PacketIo {
     /// How many ports there are; their ids are `0..ports`.
     fn ports(&self) -> u16;
 
+    /// Returns false while `port` is known to have nobody at its other end, such as a virtual machine that is off.
+    fn is_connected(&self, _port: PortId) -> bool {
+        true
+    }
+
     /// Appends packets that have arrived at this worker's queue of `port`, as many as `into` has room for.
     fn receive(&mut self, port: PortId, into: &mut Packets<Self::Packet>);
 
@@ -78,9 +92,7 @@ pub trait PacketIo {
 
     /// A copy of `packet`, ingress included, or `None` if the pool is empty.
     fn duplicate(&mut self, packet: &Self::Packet) -> Option<Self::Packet> {
-        let mut copy = self.allocate()?;
-        copy.set_len(packet.bytes().len()).ok()?;
-        copy.bytes_mut().copy_from_slice(packet.bytes());
+        let mut copy = self.allocate()?.filled(packet.bytes())?;
         copy.set_ingress(packet.ingress());
         Some(copy)
     }

@@ -10,6 +10,7 @@
 //! | [`fragments`] | IPv4 fragments held until their datagram is whole |
 //! | [`io`] | the seam to the shell: owned packets, ports, bursts |
 //! | [`function`] | the seam to the functions: verdicts and what a function may do |
+//! | [`visit`] | visits of packets to functions in other programs |
 //! | [`allowlist`] | the clients that a function serves |
 //! | [`stations`] | the learning switch's table of stations, shared by the workers |
 //! | [`worker`] | receive, decide, deliver, transmit; idle back-off |
@@ -26,4 +27,5 @@ pub mod memory;
 pub mod packet;
 pub mod stations;
 pub mod time;
+pub mod visit;
 pub mod worker;

@@ -44,10 +44,7 @@ impl MemoryPool {
 
     /// A packet that holds `frame`; `None` if the pool is empty or its buffers are too small.
     pub fn packet(&self, frame: &[u8]) -> Option<MemoryPacket> {
-        let mut packet = self.allocate()?;
-        packet.set_len(frame.len()).ok()?;
-        packet.bytes_mut().copy_from_slice(frame);
-        Some(packet)
+        self.allocate()?.filled(frame)
     }
 
     fn make(&self) -> Option<Box<[u8]>> {

@@ -2,6 +2,7 @@
 
 use crate::errno::Errno;
 use crate::events::packet_files;
+use crate::guest::{self, Guest};
 use crate::mempool::Mempool;
 use crate::port::{PortInfo, PortProblem};
 use crate::ports::PortsConfig;
@@ -26,6 +27,7 @@ const QUEUE_HINTS: &[(&str, &str)] = &[
         "net_af_xdp",
         "set queue_count= to the number of workers, and the interface's channels too (ethtool -L)",
     ),
+    ("net_vhost", "set queues= to the number of workers"),
     ("net_virtio_user", "set queues= to the number of workers"),
     ("net_pcap", "give one rx_pcap= and tx_pcap= for each worker"),
 ];
@@ -46,6 +48,8 @@ pub(crate) struct Device {
     info: PortInfo,
     /// The open files that tell of packets, by queue. Empty for network cards.
     files: Vec<Vec<RawFd>>,
+    /// The other end of a `net_vhost` port.
+    pub(crate) guest: Option<&'static Guest>,
     /// DPDK wants one control call on a port at a time.
     control: Mutex<()>,
 }
@@ -63,7 +67,7 @@ impl Device {
         let info = PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() };
         // From here on, dropping it undoes what was done.
         let files = vec![Vec::new(); usize::from(config.workers)];
-        let mut device = Self { port, bus: spec.bus(), info, files, control: Mutex::new(()) };
+        let mut device = Self { port, bus: spec.bus(), info, files, guest: None, control: Mutex::new(()) };
         // `net_af_packet` opens the sockets of all queues at once, in their order.
         for (index, file) in packet_files(spec).difference(&earlier).enumerate() {
             device.files[index % usize::from(config.workers)].push(*file);
@@ -114,7 +118,12 @@ impl Device {
         let device = self.describe()?;
         self.check(spec, &device, config)?;
         let mtu = config.mtu.filter(|mtu| !leaves_mtu_to_kernel(spec, &device, *mtu));
-        let ethernet = ethernet_config(&device, config.workers, mtu);
+        let mut ethernet = ethernet_config(&device, config.workers, mtu);
+        if spec.is_vhost() {
+            spec.listens_at().into_iter().for_each(guest::remove_stale_socket);
+            self.guest = Some(Guest::follow(self.port)?);
+            ethernet.intr_conf.set_rxq(1);
+        }
         // SAFETY: the port is ours and stopped; DPDK copies the configuration, whose pointers are null.
         let returned =
             unsafe { sys::rte_eth_dev_configure(self.port, config.workers, config.workers, &ethernet) };
@@ -126,6 +135,13 @@ impl Device {
         unless_unsupported("receive frames to any address (promiscuous)", promiscuous)?;
         // SAFETY: the port is ours, configured, and all its queues are set up.
         step("start it", unsafe { sys::rte_eth_dev_start(self.port) })?;
+        if spec.is_vhost() {
+            for (queue, files) in (0..).zip(&mut self.files) {
+                // SAFETY: the port is ours and started. The file stays the same while guests come and go.
+                let file = unsafe { sys::rte_eth_dev_rx_intr_ctl_q_get_fd(self.port, queue) };
+                files.extend((file >= 0).then_some(file));
+            }
+        }
         self.fill_info()
     }
 
@@ -282,7 +298,7 @@ fn ethernet_config(device: &sys::rte_eth_dev_info, workers: u16, mtu: Option<u16
     ethernet
 }
 
-fn step(step: &'static str, returned: i32) -> Result<(), PortProblem> {
+pub(crate) fn step(step: &'static str, returned: i32) -> Result<(), PortProblem> {
     Errno::check(returned).map(mem::drop).map_err(|errno| PortProblem::Step { step, errno })
 }
 

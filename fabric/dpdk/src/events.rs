@@ -1,6 +1,7 @@
-//! Sleep until a packet comes. Works for ports on kernel interfaces: the sockets of `net_af_xdp` and `net_af_packet`, and TAPs.
+//! Sleep until a packet comes. Works for ports on kernel interfaces: the sockets of `net_af_xdp` and `net_af_packet`, and TAPs. Also for
+//! `net_vhost`, while its guest is [asked to notify](crate::WorkerIo::ask_guests_to_notify).
 //!
-//! DPDK does not show these sockets. So they are found among the open files of the process, as those that came while a port was opened.
+//! DPDK does not show the sockets. So they are found among the open files of the process, as those that came while a port was opened.
 
 use std::collections::BTreeSet;
 use std::os::fd::{BorrowedFd, RawFd};

@@ -11,6 +11,7 @@
 //! | `ports` | interface | number of the port, its first socket, number of its sockets, whether it takes redirected frames |
 //! | `pinned` | station: MAC address and VLAN | the only interface that it may be heard on |
 //! | `stations` | station | where the program has heard of it |
+//! | `rules` | number | a rule of an external function, whose packets the program leaves to the workers |
 //! | `traffic` | processor and port | packets and bytes that the program has handled |
 //!
 //! The node reads and writes some arrays as memory, without system calls.

@@ -57,6 +57,7 @@ impl Ports {
         let worker_io = |queue: u16| {
             let lane = |(device, drops): (&Device, &Vec<Arc<Drops>>)| Lane {
                 device: device.number(),
+                guest: device.guest,
                 drops: Arc::clone(&drops[usize::from(queue)]),
             };
             let lanes = devices.iter().zip(&drops).map(lane).collect();

@@ -8,7 +8,21 @@ use std::str::FromStr;
 const NAME_BYTES: usize = sys::RTE_ETH_NAME_MAX_LEN as usize - 1;
 
 /// Arguments without which a driver is of no use.
-const NEEDED: &[(&str, &str)] = &[("net_af_packet", "iface"), ("net_af_xdp", "iface")];
+const NEEDED: &[(&str, &str)] =
+    &[("net_af_packet", "iface"), ("net_af_xdp", "iface"), ("net_vhost", "iface")];
+
+/// The arguments of `net_vhost` in DPDK 22.11. It refuses others without naming them.
+const VHOST_ARGUMENTS: [&str; 9] = [
+    "iface",
+    "queues",
+    "client",
+    "iommu-support",
+    "postcopy-support",
+    "tso",
+    "linear-buffer",
+    "ext-buffer",
+    "legacy-ol-flags",
+];
 
 /// How a device comes to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -63,6 +77,17 @@ impl PortSpec {
         self.argument("iface")
     }
 
+    /// Whether the device shares memory with a guest by vhost-user.
+    pub fn is_vhost(&self) -> bool {
+        self.name().starts_with("net_vhost")
+    }
+
+    /// The socket that a vhost-user device makes, unless its guest makes it.
+    pub fn listens_at(&self) -> Option<&str> {
+        self.interface()
+            .filter(|_| self.is_vhost() && self.argument("client").is_none_or(|client| client == "0"))
+    }
+
     /// The value of an argument.
     pub fn argument(&self, key: &str) -> Option<&str> {
         let mut arguments =
@@ -113,6 +138,12 @@ pub enum SpecProblem {
     /// A control character, or a NUL.
     #[error("it holds a control character")]
     ControlCharacter,
+    /// `net_vhost` does not know an argument.
+    #[error("net_vhost has no argument {0:?}")]
+    UnknownArgument(String),
+    /// `tso=1` of `net_vhost`.
+    #[error("with tso=1 the guest sends frames that are longer than the MTU, and the switch would drop them")]
+    Segmentation,
     /// The driver needs an argument that is not there.
     #[error("{driver} needs the argument {argument}=...")]
     Needs {
@@ -155,6 +186,14 @@ fn parse(text: &str) -> Result<PortSpec, SpecProblem> {
     for &(driver, argument) in NEEDED {
         if spec.vdev_driver() == Some(driver) && !keys.contains(&argument) {
             return Err(SpecProblem::Needs { driver, argument });
+        }
+    }
+    if spec.is_vhost() {
+        if let Some(unknown) = keys.iter().find(|key| !VHOST_ARGUMENTS.contains(key)) {
+            return Err(SpecProblem::UnknownArgument((*unknown).to_owned()));
+        }
+        if spec.argument("tso").is_some_and(|tso| tso != "0") {
+            return Err(SpecProblem::Segmentation);
         }
     }
     Ok(spec)

@@ -2,12 +2,13 @@
 
 use crate::device::Device;
 use crate::events::Events;
+use crate::guest::Guest;
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 use fabric_dataplane::io::{PacketIo, Packets, PortId};
 use fabric_dpdk_sys as sys;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::{io, mem};
 
 /// A counter with one writer, which anyone may read.
@@ -38,6 +39,7 @@ pub(crate) struct Drops {
 pub(crate) struct Lane {
     /// DPDK's number of the port.
     pub(crate) device: u16,
+    pub(crate) guest: Option<&'static Guest>,
     pub(crate) drops: Arc<Drops>,
 }
 
@@ -71,6 +73,21 @@ impl WorkerIo {
         Events::new(files().flatten().copied()).map(Some)
     }
 
+    /// Tells the guests of `net_vhost` ports whether to wake this worker, which costs them time. Returns whether there are such ports.
+    /// Packets that came earlier wake nobody, so the worker has to look once more before it sleeps.
+    pub fn ask_guests_to_notify(&mut self, wanted: bool) -> bool {
+        let mut has_guests = false;
+        for lane in &self.lanes {
+            let Some(guest) = lane.guest else { continue };
+            // SAFETY: the port is open as long as `self` is.
+            unsafe { guest.notify(lane.device, self.queue, wanted) };
+            // Either the guest sees the request, or the next look sees its packet.
+            fence(Ordering::SeqCst);
+            has_guests = true;
+        }
+        has_guests
+    }
+
     /// Frees the packets that are of another pool: the port returns what it has sent to its own without a look.
     #[cold]
     fn drop_foreign(&self, lane: &Lane, packets: &mut Packets<Mbuf>) {
@@ -94,6 +111,10 @@ impl PacketIo for WorkerIo {
     #[inline]
     fn ports(&self) -> u16 {
         self.lanes.len() as u16
+    }
+
+    fn is_connected(&self, port: PortId) -> bool {
+        self.lanes.get(usize::from(port.0)).is_some_and(|lane| lane.guest.is_none_or(Guest::is_connected))
     }
 
     #[inline]
@@ -135,7 +156,11 @@ impl PacketIo for WorkerIo {
         // are DPDK's, which sends or frees every one.
         let refused = unsafe {
             packets.set_len(0);
-            sys::fabric_transmit(lane.device, self.queue, packets.as_mut_ptr().cast(), own as u16)
+            let packets = packets.as_mut_ptr().cast();
+            match lane.guest {
+                Some(guest) => guest.transmit(lane.device, self.queue, packets, own as u16),
+                None => sys::fabric_transmit(lane.device, self.queue, packets, own as u16),
+            }
         };
         if refused > 0 {
             lane.drops.refused.add(u64::from(refused));

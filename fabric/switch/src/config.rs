@@ -11,6 +11,9 @@ use ipnet::Ipv4Net;
 use node_part::config::values::{integer, name};
 use node_part::config::{Document, Located, Reader, Span};
 
+use crate::external::{self, FunctionConfig};
+use crate::socket;
+
 const DEVICE: &str = "give a PCI address such as \"0000:03:00.0\"; a kernel interface such as eth1 is \
                       \"net_af_xdp0,iface=eth1\"";
 /// Packets in a worker's queues of one port at most. `net_af_xdp` has the most: 2048 to be filled, and about as many on their way
@@ -46,6 +49,8 @@ pub struct Config {
     pub host_interface: Option<String>,
     /// The ports, in the order of their ids. At least one.
     pub ports: Vec<Port>,
+    /// The external functions, in the order in which packets visit them.
+    pub functions: Vec<FunctionConfig>,
     /// Where the keys stand in the file, for checks by other parts.
     pub places: Places,
 }
@@ -92,7 +97,11 @@ impl fmt::Debug for Places {
 impl Config {
     /// Reads the packet path; `None` without `[dataplane]`.
     pub fn read(document: &Document<'_>) -> Option<Self> {
-        let mut table = document.table("dataplane")?;
+        let Some(mut table) = document.table("dataplane") else {
+            // Reports functions that lack the packet path.
+            external::config::read(document, Vec::new());
+            return None;
+        };
         let (address, mac) = own_address(document);
         let cores = table.integer_list("cores", 0..=1023);
         let cores = table.required("cores", "[1]", cores);
@@ -119,14 +128,26 @@ impl Config {
             kernel_path: kernel_path.unwrap_or_default(),
             host_interface: interface(&mut table),
             ports: Vec::new(),
+            functions: Vec::new(),
             places: Places {
                 section: table.span.clone(),
                 mtu: mtu.map(|mtu| mtu.span),
                 packet_buffers: packet_buffers.map(|count| count.span),
             },
         };
+        let mut sockets = Vec::new();
         for port in table.tables("port", "[[dataplane.port]]") {
-            config.ports.extend(self::port(port, &config.ports));
+            config.ports.extend(self::port(port, &config, &mut sockets));
+        }
+        config.functions = external::config::read(document, sockets);
+        #[cfg(feature = "dpdk")]
+        if config.port_count() > fabric_dpdk::MAX_PORTS {
+            let message = format!("DPDK opens at most {} ports", fabric_dpdk::MAX_PORTS);
+            table.error(
+                &table.span,
+                message,
+                "remove some; `host_interface` and each function with a `socket` count too",
+            );
         }
         if config.ports.is_empty() {
             let remedy = "add [[dataplane.port]] with `name` and `device`";
@@ -149,9 +170,16 @@ impl Config {
     pub fn needed_buffers(&self, held_packets: usize) -> u32 {
         // Emitted packets, and as many in the worker's mailbox and its thread's cache.
         let of_worker = 2 * MAX_EMITTED;
-        let ports = self.ports.len() + usize::from(self.host_interface.is_some());
+        // The queues to and from other nodes are as long as those of a port.
+        let ports = self.port_count() + usize::from(!self.functions.is_empty());
         let of_each = of_worker + ports * QUEUED_PACKETS + held_packets;
         u32::try_from(self.cores.len() * of_each).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the number of all ports, with those of the host and of external functions.
+    fn port_count(&self) -> usize {
+        let functions = self.functions.iter().filter(|function| function.socket.is_some());
+        self.ports.len() + usize::from(self.host_interface.is_some()) + functions.count()
     }
 }
 
@@ -212,14 +240,20 @@ fn interface(table: &mut Reader<'_, '_>) -> Option<String> {
     Some(name.value)
 }
 
-fn port(mut table: Reader<'_, '_>, others: &[Port]) -> Option<Port> {
+fn port(mut table: Reader<'_, '_>, config: &Config, sockets: &mut Vec<String>) -> Option<Port> {
+    let (others, workers) = (&config.ports, config.cores.len());
     let name = name(&mut table);
     let name = table.required("name", "\"sw1\"", name);
     let device = table.text("device");
-    let device = table.required("device", "\"net_af_xdp0,iface=sw1\"", device);
     if let Some(device) = &device {
-        check_device(&table, device);
+        sockets.extend(check_device(&table, device, workers));
     }
+    let vm = socket::read(&mut table, "vm", sockets);
+    if let (Some(_), Some(vm)) = (&device, &vm) {
+        table.error(&vm.span, "the port has both `device` and `vm`", "remove one of them");
+    }
+    let vm = vm.map(|vm| Located { value: socket::device("vm", others.len(), &vm.value, workers), ..vm });
+    let device = table.required("device", "\"net_af_xdp0,iface=sw1\"", device.or(vm));
     table.finish_with(|table| {
         let (name, device) = (name?, device?);
         for other in others {
@@ -236,16 +270,35 @@ fn port(mut table: Reader<'_, '_>, others: &[Port]) -> Option<Port> {
     })
 }
 
+/// Reports the problems of a device. Returns its socket if it is of `net_vhost`.
 #[cfg(feature = "dpdk")]
-fn check_device(table: &Reader<'_, '_>, device: &Located<String>) {
-    if let Err(error) = device.value.parse::<fabric_dpdk::PortSpec>() {
-        table.error(&device.span, format!("`device` in [[dataplane.port]]: {}", error.reason), DEVICE);
+fn check_device(table: &Reader<'_, '_>, device: &Located<String>, workers: usize) -> Option<String> {
+    use nix::unistd::AccessFlags;
+
+    let is_vhost = device.value.trim_start().starts_with("net_vhost");
+    let remedy = if is_vhost { "write `vm = \"/path/of/the/socket\"` in place of `device`" } else { DEVICE };
+    let refuse = |reason: &dyn fmt::Display| {
+        table.error(&device.span, format!("`device` in [[dataplane.port]]: {reason}"), remedy)
+    };
+    let spec = device
+        .value
+        .parse::<fabric_dpdk::PortSpec>()
+        .inspect_err(|error| refuse(&error.reason))
+        .ok()
+        .filter(|_| is_vhost)?;
+    if !spec.argument("queues").unwrap_or("1").parse().is_ok_and(|queues: usize| queues >= workers) {
+        refuse(&format_args!("it needs queues={workers}, one for each worker"));
     }
+    if let Some(path) = spec.listens_at() {
+        socket::probe_folder(table, "device", path, AccessFlags::W_OK | AccessFlags::X_OK);
+    }
+    spec.interface().map(str::to_owned)
 }
 
 #[cfg(not(feature = "dpdk"))]
-fn check_device(table: &Reader<'_, '_>, device: &Located<String>) {
+fn check_device(table: &Reader<'_, '_>, device: &Located<String>, _workers: usize) -> Option<String> {
     if device.value.trim().is_empty() {
         table.error(&device.span, "`device` in [[dataplane.port]]: the name is missing", DEVICE);
     }
+    None
 }

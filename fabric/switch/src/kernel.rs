@@ -1,12 +1,14 @@
 //! The program that the kernel runs on ports of `net_af_xdp`.
 
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dpdk::{KernelError, KernelProgram, PortSpec, Ports, TrafficCounters};
 
-use crate::config::KernelPath;
+use crate::config::{Config, KernelPath};
+use crate::external;
 use crate::path::StartError;
 
 /// Time between two checks of what the interfaces can do.
@@ -16,6 +18,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Kernel {
     program: KernelProgram,
     pub(crate) traffic: TrafficCounters,
+    /// The rules of external functions.
+    pub(crate) rules: &'static [AtomicU64],
     /// Interfaces that took no redirected frames when they were last checked.
     refused: Vec<String>,
     checked_at: Instant,
@@ -27,14 +31,17 @@ pub(crate) fn attach(
     ports: &Ports,
     names: &[(String, PortSpec)],
     pins: &[(u16, MacAddr, PortId)],
-    wanted: KernelPath,
+    config: &Config,
 ) -> Result<Kernel, StartError> {
     let traffic = program.traffic()?;
+    let rules = program.memory("rules")?;
+    external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
     let mut runs_on = Vec::new();
     for (id, (name, device)) in ports.ids().zip(names) {
+        let is_local = device.vdev_driver() == Some("net_tap") || device.is_vhost();
         match program.attach(ports, id, device)? {
             true => runs_on.push(name.as_str()),
-            false if wanted == KernelPath::Require && device.vdev_driver() != Some("net_tap") => {
+            false if config.kernel_path == KernelPath::Require && !is_local => {
                 return Err(StartError::NotInKernel(name.clone()));
             }
             false => {}
@@ -44,7 +51,7 @@ pub(crate) fn attach(
         let device = names.get(usize::from(port.0)).map(|(_, device)| device);
         program.pin(*vlan, *mac, device)?;
     }
-    let mut kernel = Kernel { program, traffic, refused: Vec::new(), checked_at: Instant::now() };
+    let mut kernel = Kernel { program, traffic, rules, refused: Vec::new(), checked_at: Instant::now() };
     kernel.check_interfaces()?;
     if !runs_on.is_empty() {
         tracing::info!(ports = runs_on.join(" "), "the kernel handles gets itself");

@@ -7,17 +7,21 @@
 //! |---|---|
 //! | [`config`] | `[dataplane]`, and `address` and `mac` of `[node]` |
 //! | [`clock`] | the time that all parts share |
+//! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
+//! | `socket` | the sockets of virtual machines and external functions |
 //! | [`status`] | workers, ports and functions for the status |
 //! | `path`, `worker`, `kernel`, `host` | ports, workers, the program in the kernel, the interface to the host's kernel (feature `dpdk`) |
 
 pub mod clock;
 pub mod config;
+pub mod external;
 #[cfg(feature = "dpdk")]
 mod host;
 #[cfg(feature = "dpdk")]
 mod kernel;
 #[cfg(feature = "dpdk")]
 mod path;
+mod socket;
 pub mod status;
 #[cfg(feature = "dpdk")]
 mod worker;
@@ -181,6 +185,11 @@ impl Switch {
     /// Always.
     pub fn start(_config: Config, _functions: Vec<Arc<dyn Functions>>) -> Result<Self, StartError> {
         Err(StartError)
+    }
+
+    /// Returns the access for the part of the external functions.
+    pub fn external(&self) -> Option<external::Workers> {
+        match self.0 {}
     }
 
     /// Returns the clock of the workers.

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::stations::{NoRoomToPin, Stations, StationsConfig};
+use fabric_dataplane::visit::{Chain, Function};
 use fabric_dataplane::worker::{Idle, Mailboxes, Worker};
 use fabric_dpdk::spec::SpecError;
 use fabric_dpdk::{
@@ -27,7 +28,7 @@ use fabric_dpdk::{
 use crate::config::KernelPath;
 use crate::host::{self, HostError};
 use crate::worker::{self, Activity, Sleep, Wake};
-use crate::{Clock, Config, Functions, kernel};
+use crate::{Clock, Config, Functions, Packet, external, kernel, socket};
 
 /// Packets that wait for another worker at most. A full mailbox drops packets and counts them.
 const MAILBOX: usize = 1024;
@@ -68,11 +69,16 @@ pub struct Switch {
     pub(crate) ports: Ports,
     /// What the kernel handles itself.
     pub(crate) traffic: Option<TrafficCounters>,
-    /// Name and device of each port, by id. The host's port is the last.
+    /// Name and device of each port, by id.
     pub(crate) names: Vec<(String, PortSpec)>,
     pub(crate) stations: Arc<Stations>,
     pub(crate) workers: Vec<RunningWorker>,
     pub(crate) counters: Vec<CounterSet>,
+    chain: Option<Arc<Chain<Packet>>>,
+    kernel_rules: &'static [AtomicU64],
+    pool: Mempool,
+    /// Wakes the first worker, if it sleeps until a packet comes.
+    doorbell: Option<Doorbell>,
     stop: Arc<AtomicBool>,
     maintenance: Option<JoinHandle<()>>,
 }
@@ -111,8 +117,7 @@ impl Switch {
         let (mut ports, mut ios) = Ports::open(eal, &opening)?;
         let pins = pins(&config, &functions);
         let program = functions.iter().find_map(|functions| functions.kernel_program());
-        let kernel =
-            program.map(|program| kernel::attach(program, &ports, &names, &pins, config.kernel_path));
+        let kernel = program.map(|program| kernel::attach(program, &ports, &names, &pins, &config));
         let kernel = match kernel.transpose() {
             Err(error) if config.kernel_path != KernelPath::Require => {
                 tracing::warn!(%error, "workers handle all packets: the kernel does not run the program for them");
@@ -138,12 +143,24 @@ impl Switch {
             stations.pin(*vlan, *mac, *port).map_err(failed)?;
         }
         functions.iter().for_each(|functions| functions.maintain(clock.now()));
-        let stop = Arc::new(AtomicBool::new(false));
-        let traffic = kernel.as_ref().map(|kernel| kernel.traffic);
-        let workers = Vec::new();
-        let counters = functions.iter().flat_map(|functions| functions.counters()).collect();
-        let mut switch =
-            Self { clock, ports, traffic, names, stations, workers, counters, stop, maintenance: None };
+        let chain = chain(&config);
+        let external =
+            chain.iter().flat_map(|chain| &chain.functions).map(|function| function.counters.clone());
+        let mut switch = Self {
+            clock,
+            ports,
+            traffic: kernel.as_ref().map(|kernel| kernel.traffic),
+            names,
+            stations,
+            workers: Vec::new(),
+            counters: functions.iter().flat_map(|functions| functions.counters()).chain(external).collect(),
+            chain,
+            kernel_rules: kernel.as_ref().map_or(&[], |kernel| kernel.rules),
+            pool,
+            doorbell: None,
+            stop: Arc::default(),
+            maintenance: None,
+        };
         switch.start_workers(eal, ios, &config, &functions)?;
         let stop = Arc::clone(&switch.stop);
         switch.maintenance = Some(thread::spawn(move || {
@@ -167,6 +184,9 @@ impl Switch {
         let mailboxes = Mailboxes::new(ios.len() as u16, MAILBOX);
         let sleeps = ios.iter().map(|io| how_to_sleep(io, config.idle)).collect::<io::Result<Vec<Sleep>>>();
         let sleeps = sleeps.map_err(StartError::Events)?;
+        if let Some(Sleep::UntilPacket(events)) = sleeps.first() {
+            self.doorbell = Some(events.doorbell());
+        }
         let doorbell = |sleep: &Sleep| match sleep {
             Sleep::UntilPacket(events) if ios.len() > 1 => Some(events.doorbell()),
             _ => None,
@@ -177,7 +197,10 @@ impl Switch {
         {
             let id = WorkerId(index as u16);
             let functions = functions.iter().flat_map(|functions| functions.of_worker(id)).collect();
-            let worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), functions);
+            let mut worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), functions);
+            if let Some(chain) = &self.chain {
+                worker.visit(Arc::clone(chain));
+            }
             let published = worker.published();
             let activity = Arc::new(Activity::default());
             let wake = Wake { mailboxes: mailboxes.clone(), doorbells: Arc::clone(&doorbells) };
@@ -189,6 +212,17 @@ impl Switch {
             self.workers.push(RunningWorker { core, published, activity, thread: Some(thread) });
         }
         Ok(())
+    }
+
+    /// Returns the access for the part of the external functions; `None` without such functions.
+    pub fn external(&self) -> Option<external::Workers> {
+        let (pool, doorbell) = (self.pool, self.doorbell.clone());
+        Some(external::Workers {
+            chain: self.chain.clone()?,
+            kernel_rules: self.kernel_rules,
+            allocate: Box::new(move || pool.allocate()),
+            wake: Box::new(move || doorbell.iter().for_each(Doorbell::ring)),
+        })
     }
 
     /// Returns the clock of the workers.
@@ -229,12 +263,28 @@ fn how_to_sleep(io: &WorkerIo, idle: Idle) -> io::Result<Sleep> {
     Ok(events.map_or(Sleep::Timed(idle), Sleep::UntilPacket))
 }
 
-/// Returns name and device of each port. The TAP interface to the host's kernel is the last port.
+/// Returns name and device of each port: the configured ones, the TAP interface to the host's kernel, and those of external functions.
 fn port_names(config: &Config) -> Result<Vec<(String, PortSpec)>, SpecError> {
     let ports = config.ports.iter().map(|port| (port.name.clone(), port.device.clone()));
     let host = config.host_interface.as_ref().filter(|_| config.address.is_some());
     let host = host.map(|name| (name.clone(), format!("net_tap0,iface={name},mac={}", config.mac)));
-    ports.chain(host).map(|(name, device)| Ok((name, device.parse()?))).collect()
+    let functions = config.functions.iter().enumerate().filter_map(|(index, function)| {
+        let device = socket::device("function", index, function.socket.as_ref()?, config.cores.len());
+        Some((format!("function/{}", function.name), device))
+    });
+    ports.chain(host).chain(functions).map(|(name, device)| Ok((name, device.parse()?))).collect()
+}
+
+/// Returns the external functions, with the ports that [`port_names`] gives them.
+fn chain(config: &Config) -> Option<Arc<Chain<Packet>>> {
+    let mut ports = (config.ports.len() as u16 + u16::from(config.host_interface.is_some())..).map(PortId);
+    let functions = config.functions.iter().map(|function| {
+        let port = function.socket.as_ref().and_then(|_| ports.next());
+        (Function::new(&function.name, port, config.cores.len()), function.policy.clone())
+    });
+    let (address, issuer) = (config.address.map(|address| address.addr()), RandomState::new().hash_one(0));
+    (!config.functions.is_empty())
+        .then(|| Arc::new(Chain::new(functions.collect(), config.mac, address, issuer)))
 }
 
 /// Returns the stations that are always at one port: the node itself, and the servers whose port is configured.

@@ -54,6 +54,8 @@ mod of_switch {
     use fabric_dpdk::PortStatistics;
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
+    use nix::errno::Errno;
+    use nix::unistd::{AccessFlags, eaccess};
     use node_part::metrics::Metrics;
     use node_part::status::Status;
     use node_part::{BoxError, Draining, Part};
@@ -99,6 +101,23 @@ mod of_switch {
             self.counters.iter().for_each(|set| collect_function(set, metrics));
             let stations = self.stations.snapshot(self.clock.now()).count() as f64;
             metrics.gauge("smartswitch_stations", "Stations that the switch knows.", &[], stations);
+        }
+
+        fn troubles(&self) -> Vec<String> {
+            let sockets = self
+                .names
+                .iter()
+                .filter(|(_, device)| device.is_vhost())
+                .filter_map(|(_, device)| device.interface());
+            let forbidden =
+                sockets.filter(|socket| eaccess(*socket, AccessFlags::W_OK) == Err(Errno::EACCES));
+            forbidden
+                .map(|socket| {
+                    format!(
+                        "the node may not connect to {socket}; let a group of the node's user write to it"
+                    )
+                })
+                .collect()
         }
 
         /// The workers run until the switch is dropped, so that clients can finish.

@@ -6,10 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_dataplane::function::WorkerId;
-use fabric_dataplane::io::PacketIo;
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Backoff, Idle, Mailboxes, Patience, Rest, TICK, Worker};
-use fabric_dpdk::{Clock, Doorbell, Events};
+use fabric_dpdk::{Clock, Doorbell, Events, Mbuf, WorkerIo};
 use nix::sys::prctl;
 
 /// Rounds between two checks of the stop flag.
@@ -86,12 +85,12 @@ impl<P> Wake<P> {
 }
 
 /// Runs `worker` until `stop` is set.
-pub(crate) fn run<I: PacketIo>(
-    mut worker: Worker<I>,
+pub(crate) fn run(
+    mut worker: Worker<WorkerIo>,
     id: WorkerId,
     clock: Clock,
     sleep: Sleep,
-    wake: &Wake<I::Packet>,
+    wake: &Wake<Mbuf>,
     stop: &AtomicBool,
     activity: &Activity,
 ) {
@@ -103,6 +102,7 @@ pub(crate) fn run<I: PacketIo>(
     let mut patience = Patience::new(now);
     let mut backoff = Backoff::new(if let Sleep::Timed(idle) = sleep { idle } else { Idle::Poll });
     let mut load = Load { period_began: now, busy: Duration::ZERO };
+    let mut guests_notify = false;
     while !stop.load(Ordering::Acquire) {
         for _ in 0..ROUNDS {
             let worked = worker.step(now).found_any();
@@ -116,13 +116,22 @@ pub(crate) fn run<I: PacketIo>(
             }
             match &sleep {
                 Sleep::UntilPacket(events) => {
-                    if patience.is_over(worked, now) && wake.mailboxes.falls_asleep(id) {
+                    let is_tired = patience.is_over(worked, now);
+                    if is_tired && !guests_notify && worker.io().ask_guests_to_notify(true) {
+                        // One more round finds the packets that came before the request.
+                        guests_notify = true;
+                        continue;
+                    }
+                    if is_tired && wake.mailboxes.falls_asleep(id) {
                         let is_woken = events.wait(TICK);
                         wake.mailboxes.wakes_up(id);
                         now = clock.now();
                         if is_woken {
                             patience.poll_on(now);
                         }
+                    }
+                    if std::mem::take(&mut guests_notify) {
+                        worker.io().ask_guests_to_notify(false);
                     }
                 }
                 Sleep::Timed(_) => match backoff.after(worked) {

@@ -1,6 +1,7 @@
 mod complete;
 mod documentation;
 mod embedded_pools;
+mod guests;
 mod servers;
 mod typed;
 

@@ -1,4 +1,4 @@
-//! The packet path. It is the last in the list, because it runs the functions of all others.
+//! The packet path. In the list it follows all parts whose functions it runs.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ impl Kind for Switch {
         let Some(config) = Config::read(document) else { return Ok(()) };
         let switch = fabric_switch::Switch::start(config, std::mem::take(&mut wiring.shared.functions))?;
         wiring.shared.clock = Some(switch.clock());
+        wiring.shared.workers = switch.external();
         self.0 = Some(Arc::new(switch));
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `capacity` | packets each second of one core, beside testpmd's `macswap` on the same packets | "10 M requests/s" |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
+//! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
 //! | `rack` | throughput, latency and processor time in a rack of namespaces | Figures 3 and 4, Table 1 |
 //! | `memory` | memory of the node | |
 //!
@@ -11,6 +12,7 @@
 
 mod capacity;
 mod flood;
+mod guests;
 mod memory;
 mod rack;
 mod report;
@@ -69,6 +71,7 @@ enum Hidden {
 enum Section {
     Capacity,
     Flood,
+    Guests,
     Rack,
     Memory,
 }
@@ -114,6 +117,9 @@ fn bench(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     if wanted(Section::Flood) {
         let measured = flood::measure(&plan, &progress).map_err(|error| -> Box<dyn Error> { error });
         report.flood = keep(&mut failures, "flood", measured);
+    }
+    if wanted(Section::Guests) {
+        report.guests = keep(&mut failures, "guests", guests::measure(&plan, &progress));
     }
     if wanted(Section::Rack) {
         report.rack = keep(&mut failures, "rack", rack::measure(&plan, &progress));

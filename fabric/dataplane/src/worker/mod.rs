@@ -24,6 +24,7 @@ use crate::function::{Burst, NetworkFunction, Verdict, WorkerId};
 use crate::io::{BURST, PacketBuf, PacketIo, Packets, PortId};
 use crate::stations::Stations;
 use crate::time::Nanos;
+use crate::visit::{Chain, Leg, Visits};
 
 pub use counts::WorkerCounters;
 pub use idle::{Backoff, Idle, Patience, Rest};
@@ -42,7 +43,7 @@ pub const PUBLISH: Duration = Duration::from_millis(10);
 pub struct Work {
     /// Frames received from ports.
     pub received: usize,
-    /// Packets taken over from other workers.
+    /// Packets taken over from other workers and other nodes.
     pub taken_over: usize,
     /// Frames that ports took for sending.
     pub transmitted: usize,
@@ -59,6 +60,8 @@ impl Work {
 pub struct Worker<I: PacketIo> {
     switch: Switch<I>,
     functions: Vec<Box<dyn NetworkFunction<I::Packet>>>,
+    /// The ports of external functions, each with the index of its function.
+    function_ports: Vec<(usize, PortId)>,
     received: Packets<I::Packet>,
     burst: Burst<I::Packet>,
     published: Arc<Published>,
@@ -78,6 +81,7 @@ impl<I: PacketIo> Worker<I> {
         Self {
             switch: Switch::new(id, io, stations, mailboxes),
             functions,
+            function_ports: Vec::new(),
             received: Packets::new(),
             burst: Burst::new(),
             published: Published::new::<WorkerCounters>(),
@@ -86,19 +90,31 @@ impl<I: PacketIo> Worker<I> {
         }
     }
 
+    /// Lets packets visit the external functions of `chain`.
+    pub fn visit(&mut self, chain: Arc<Chain<I::Packet>>) {
+        let visits = Visits::new(chain, self.switch.id);
+        self.function_ports = visits.ports().collect();
+        self.switch.station_ports = self.switch.io.ports() - self.function_ports.len() as u16;
+        self.switch.visits = Some(visits);
+    }
+
     /// One round over all ports and the mailbox. `now` must not go back.
     pub fn step(&mut self, now: Nanos) -> Work {
         self.switch.begin(now);
         let mut work = Work::default();
-        for port in 0..self.switch.ports() {
+        for port in 0..self.switch.station_ports {
             work.received += self.serve_port(PortId(port));
         }
-        work.taken_over = self.serve_mailbox();
+        for index in 0..self.function_ports.len() {
+            work.received += self.serve_function(self.function_ports[index]);
+        }
+        work.taken_over = self.serve_mailbox() + self.serve_parcels();
         if now >= self.next_tick {
             self.next_tick = now + TICK;
-            self.tick();
+            self.tick(now);
         }
         work.transmitted = self.switch.transmit_all();
+        self.switch.visits.iter_mut().for_each(Visits::end_round);
         if now >= self.next_publish {
             self.next_publish = now + PUBLISH;
             self.publish();
@@ -124,6 +140,7 @@ impl<I: PacketIo> Worker<I> {
     /// Copies the counters of the worker and its functions to where they are read.
     pub fn publish(&mut self) {
         self.published.publish(&self.switch.counters);
+        self.switch.visits.iter().for_each(Visits::publish);
         for function in &mut self.functions {
             function.publish();
         }
@@ -137,8 +154,42 @@ impl<I: PacketIo> Worker<I> {
         }
         self.switch.counters.received += received as u64;
         self.admit(port);
+        if self.switch.visits.as_ref().is_some_and(|visits| visits.wants_any(&self.received)) {
+            self.switch.steer(&mut self.received, |visits, packet| visits.begin(Leg::Arriving, packet));
+        }
         self.serve_burst();
         received
+    }
+
+    /// Takes packets back from an external function. Nothing is learned from them: their stations are at other ports.
+    fn serve_function(&mut self, (function, port): (usize, PortId)) -> usize {
+        self.switch.io.receive(port, &mut self.received);
+        let received = self.received.len();
+        if received > 0
+            && let Some(visits) = &self.switch.visits
+        {
+            visits.hear(function, &self.received);
+            self.switch.counters.received += received as u64;
+            self.switch.counters.received_bytes +=
+                self.received.iter().map(|packet| packet.bytes().len() as u64).sum::<u64>();
+            self.switch.steer(&mut self.received, |visits, packet| visits.take_back(function, packet));
+            self.serve_burst();
+        }
+        received
+    }
+
+    fn serve_parcels(&mut self) -> usize {
+        let mut taken = 0;
+        while taken < BURST
+            && let Some(next) = self.switch.visits.as_mut().and_then(Visits::take_parcel)
+        {
+            self.received.extend(self.switch.follow(next));
+            taken += 1;
+        }
+        if taken > 0 {
+            self.serve_burst();
+        }
+        taken
     }
 
     /// Learns from the received packets, and drops those that must not come in.
@@ -176,7 +227,7 @@ impl<I: PacketIo> Worker<I> {
         }
         for (packet, verdict) in self.burst.drain() {
             match verdict {
-                Verdict::Reply => self.switch.reply(packet),
+                Verdict::Reply => self.switch.send_own(Leg::Reply, packet),
                 Verdict::Pass | Verdict::Deliver => self.switch.deliver(packet),
                 Verdict::Drop => self.switch.counters.ended_by_function += 1,
             }
@@ -184,7 +235,10 @@ impl<I: PacketIo> Worker<I> {
         self.switch.deliver_emitted();
     }
 
-    fn tick(&mut self) {
+    fn tick(&mut self, now: Nanos) {
+        if let Some(visits) = &mut self.switch.visits {
+            visits.tick(now, &mut self.switch.io);
+        }
         for function in &mut self.functions {
             function.tick(&mut self.switch);
         }

@@ -9,6 +9,7 @@ use crate::io::{PacketBuf, PacketIo, Packets, PortId};
 use crate::packet::{EtherType, MacAddr};
 use crate::stations::{Key, Learned, Second, Stations};
 use crate::time::Nanos;
+use crate::visit::{Leg, Next, Visits};
 
 /// Emitted packets that wait for the end of the burst. When as many wait, they are delivered ahead of it.
 pub const MAX_EMITTED: usize = 1024;
@@ -17,21 +18,19 @@ const ETHERNET: usize = crate::packet::ethernet::HEADER_LEN;
 const MAC: u64 = 0xffff_ffff_ffff;
 const GROUP: u64 = 1 << 40;
 
-enum Route {
-    Station,
-    Ingress,
-}
-
 /// Ports, stations and waiting packets of one worker.
 pub(super) struct Switch<I: PacketIo> {
     pub(super) io: I,
     pub(super) counters: WorkerCounters,
-    id: WorkerId,
+    pub(super) visits: Option<Visits<I::Packet>>,
+    /// The number of ports with stations. Those of external functions follow them.
+    pub(super) station_ports: u16,
+    pub(super) id: WorkerId,
     stations: Arc<Stations>,
     mailboxes: Mailboxes<I::Packet>,
     /// By port: what leaves it next.
     waiting: Box<[Packets<I::Packet>]>,
-    emitted: Vec<(I::Packet, Route)>,
+    emitted: Vec<(I::Packet, Leg)>,
     now: Nanos,
     second: Second,
     transmitted: usize,
@@ -69,6 +68,8 @@ impl<I: PacketIo> Switch<I> {
     pub(super) fn new(id: WorkerId, io: I, stations: Arc<Stations>, mailboxes: Mailboxes<I::Packet>) -> Self {
         let waiting = (0..io.ports()).map(|_| Packets::new()).collect();
         Self {
+            visits: None,
+            station_ports: io.ports(),
             io,
             counters: WorkerCounters::default(),
             id,
@@ -85,7 +86,7 @@ impl<I: PacketIo> Switch<I> {
         }
     }
 
-    pub(super) fn ports(&self) -> u16 {
+    fn ports(&self) -> u16 {
         self.waiting.len() as u16
     }
 
@@ -172,9 +173,50 @@ impl<I: PacketIo> Switch<I> {
 
     /// Sends `packet` out of the port it came in by.
     #[inline]
-    pub(super) fn reply(&mut self, packet: I::Packet) {
+    fn reply(&mut self, packet: I::Packet) {
         self.counters.replied += 1;
         self.send(packet.ingress(), packet);
+    }
+
+    /// Sends a packet of the node's own functions, by way of the external functions that want it.
+    #[inline]
+    pub(super) fn send_own(&mut self, leg: Leg, packet: I::Packet) {
+        match &mut self.visits {
+            Some(visits) => {
+                let next = visits.begin(leg, packet);
+                self.follow(next);
+            }
+            None => _ = self.follow(Next::Proceed(leg, packet)),
+        }
+    }
+
+    /// Lets `decide` choose the next step of each packet. Leaves those in `packets` that go to the node's own functions.
+    #[inline]
+    pub(super) fn steer(
+        &mut self,
+        packets: &mut Packets<I::Packet>,
+        decide: impl Fn(&mut Visits<I::Packet>, I::Packet) -> Next<I::Packet>,
+    ) {
+        for packet in packets.take() {
+            let Some(visits) = &mut self.visits else { return };
+            let next = decide(visits, packet);
+            if let Some(packet) = self.follow(next) {
+                packets.push(packet);
+            }
+        }
+    }
+
+    /// Takes the next step of a packet. Returns the packet if the node's own functions are next.
+    #[inline(always)]
+    pub(super) fn follow(&mut self, next: Next<I::Packet>) -> Option<I::Packet> {
+        match next {
+            Next::Proceed(Leg::Arriving, packet) => return Some(packet),
+            Next::Proceed(Leg::Reply, packet) => self.reply(packet),
+            Next::Proceed(_, packet) => self.deliver(packet),
+            Next::Visit(port, packet) => self.send(port, packet),
+            Next::Done => {}
+        }
+        None
     }
 
     /// Delivers what functions emitted.
@@ -184,11 +226,8 @@ impl<I: PacketIo> Switch<I> {
         }
         // An empty vector owns no memory: taking and putting back allocates nothing.
         let mut emitted = std::mem::take(&mut self.emitted);
-        for (packet, route) in emitted.drain(..) {
-            match route {
-                Route::Station => self.deliver(packet),
-                Route::Ingress => self.reply(packet),
-            }
+        for (packet, leg) in emitted.drain(..) {
+            self.send_own(leg, packet);
         }
         self.emitted = emitted;
     }
@@ -210,16 +249,19 @@ impl<I: PacketIo> Switch<I> {
         self.flood(packet);
     }
 
-    /// Sends a copy to every port but the one the packet came in by; the last one gets the packet itself.
+    /// Sends a copy to every connected port but the one the packet came in by; the last one gets the packet itself.
     fn flood(&mut self, packet: I::Packet) {
         let ingress = packet.ingress();
-        let others = (0..self.ports()).map(PortId).filter(|port| *port != ingress);
-        let Some(last) = others.clone().next_back() else {
+        let others = (0..self.station_ports).map(PortId).filter(|port| *port != ingress);
+        let Some(last) = others.clone().rfind(|port| self.io.is_connected(*port)) else {
             self.counters.no_other_port += 1;
             return;
         };
         self.counters.flooded += 1;
         for port in others.take_while(|port| *port != last) {
+            if !self.io.is_connected(port) {
+                continue;
+            }
             match self.io.duplicate(&packet) {
                 Some(copy) => self.send(port, copy),
                 None => self.counters.flood_no_packet += 1,
@@ -253,12 +295,12 @@ impl<I: PacketIo> Switch<I> {
         self.counters.port_refused += refused as u64;
     }
 
-    fn emit_by(&mut self, route: Route, packet: I::Packet) {
+    fn emit_by(&mut self, leg: Leg, packet: I::Packet) {
         if self.emitted.len() == MAX_EMITTED {
             self.deliver_emitted();
         }
         self.counters.emitted += 1;
-        self.emitted.push((packet, route));
+        self.emitted.push((packet, leg));
     }
 }
 
@@ -280,11 +322,11 @@ impl<I: PacketIo> Context<I::Packet> for Switch<I> {
     }
 
     fn emit(&mut self, packet: I::Packet) {
-        self.emit_by(Route::Station, packet);
+        self.emit_by(Leg::Emitted, packet);
     }
 
     fn emit_reply(&mut self, packet: I::Packet) {
-        self.emit_by(Route::Ingress, packet);
+        self.emit_by(Leg::Reply, packet);
     }
 
     fn hand_over(&mut self, to: WorkerId, packet: I::Packet) {

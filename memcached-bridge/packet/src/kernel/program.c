@@ -148,6 +148,17 @@ struct {
 	__type(value, __u32);
 } pinned SEC(".maps");
 
+// The rules of external functions, up to the first 0. Bits 0 to 31 have a network, 32 to 47 a port or 0, and 48 to 53 the number of the
+// network's host bits. See `fabric_switch::external`.
+#define MAX_RULES 64
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, MAX_RULES);
+	__type(key, __u32);
+	__type(value, __u64);
+} rules SEC(".maps");
+
 // The pools that a station is a server of, one bit for each.
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -322,6 +333,28 @@ static __always_inline bool is_in(__be32 address, __u64 network)
 }
 
 // The functions with loops are not inlined: so the kernel checks each by itself, and not once for each way to get there.
+
+static __always_inline __u64 rule_at(__u32 index)
+{
+	__u64 *found = bpf_map_lookup_elem(&rules, &index);
+	return found ? *(volatile __u64 *)found : 0;
+}
+
+// Whether a datagram has to visit an external function.
+__noinline int must_visit(__u32 from, __u32 to, __u32 from_port, __u32 to_port)
+{
+#pragma clang loop unroll(disable)
+	for (int index = 0; index < MAX_RULES; index++) {
+		__u64 rule = rule_at(index);
+		if (!rule)
+			break;
+		__u64 network = (__u32)rule, port = rule >> 32 & 0xffff, host_bits = rule >> 48 & 63;
+		bool has_port = !port || port == from_port || port == to_port;
+		if (has_port && (!((from ^ network) >> host_bits) || !((to ^ network) >> host_bits)))
+			return true;
+	}
+	return false;
+}
 
 // Whether a client is in one of the pool's networks.
 __noinline int may_use(__u32 networks, __be32 client)
@@ -567,6 +600,8 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 		is_reply = true;
 	}
 	if (!pool)
+		return to_worker(ctx, source);
+	if (rule_at(0) && must_visit(bpf_ntohl(ip->saddr), bpf_ntohl(ip->daddr), bpf_ntohs(udp->source), bpf_ntohs(udp->dest)))
 		return to_worker(ctx, source);
 
 	// Once a second the worker gets a frame of each station, so that it does not forget where the station is.

@@ -8,13 +8,14 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 9] = [
+const GUIDES: [(&str, &str); 10] = [
     ("docs/web.md", include_str!("../../../../docs/web.md")),
     ("README.md", include_str!("../../../../README.md")),
     ("docs/content.md", include_str!("../../../../docs/content.md")),
     ("docs/pools.md", include_str!("../../../../docs/pools.md")),
     ("docs/routes.md", include_str!("../../../../docs/routes.md")),
     ("docs/packet-path.md", include_str!("../../../../docs/packet-path.md")),
+    ("docs/functions.md", include_str!("../../../../docs/functions.md")),
     ("docs/directory.md", include_str!("../../../../docs/directory.md")),
     ("docs/hdfs.md", include_str!("../../../../docs/hdfs.md")),
     ("docs/kafka.md", include_str!("../../../../docs/kafka.md")),

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::capacity::Capacity;
 use crate::flood::Flood;
+use crate::guests::Guests;
 use crate::memory::Memory;
 use crate::rack::RackResults;
 
@@ -25,6 +26,9 @@ pub(crate) struct Report {
     /// Section `flood`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) flood: Option<Flood>,
+    /// Section `guests`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) guests: Option<Guests>,
     /// Section `rack`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rack: Option<RackResults>,
@@ -42,6 +46,7 @@ impl Report {
             run: Run::begin(rounds),
             capacity: None,
             flood: None,
+            guests: None,
             rack: None,
             memory: None,
             failures: Vec::new(),
@@ -59,6 +64,7 @@ impl report::Report for Report {
         tables.extend(self.capacity.as_ref().map(Capacity::table));
         let twemproxy = self.rack.as_ref().and_then(RackResults::twemproxy_capacity);
         tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));
+        tables.extend(self.guests.as_ref().map(Guests::table));
         tables.extend(self.rack.iter().flat_map(RackResults::tables));
         tables.extend(self.memory.as_ref().map(Memory::table));
         tables

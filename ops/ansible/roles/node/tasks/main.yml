@@ -7,7 +7,7 @@
   ansible.builtin.include_role:
     name: packet_path
   vars:
-    packet_path_devices: "{{ smartswitch_sections.dataplane.port | map(attribute='device') | list }}"
+    packet_path_devices: "{{ smartswitch_sections.dataplane.port | selectattr('device', 'defined') | map(attribute='device') | list }}"
     packet_path_workers: "{{ smartswitch_sections.dataplane.cores | length }}"
   when: smartswitch_sections.dataplane is defined
 - name: Start the node where it does not run

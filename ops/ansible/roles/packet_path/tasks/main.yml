@@ -19,3 +19,13 @@
     src: packet-path.conf.j2
     dest: /etc/systemd/system/smartswitch.service.d/packet-path.conf
     mode: "0644"
+- name: List the users of the host
+  ansible.builtin.getent:
+    database: passwd
+- name: Add the users of virtual machines and functions to the package's group for their sockets
+  ansible.builtin.user:
+    name: "{{ item }}"
+    groups: [smartswitch-vm]
+    append: true
+  loop: "{{ packet_path_vm_users | select('in', ansible_facts.getent_passwd) | list }}"
+  when: not ansible_check_mode

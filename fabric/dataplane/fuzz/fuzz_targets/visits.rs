@@ -1,0 +1,16 @@
+//! Any frame: the readers of rules and tickets do not panic, and a datagram matches the rule for its own port.
+#![no_main]
+
+use fabric_dataplane::packet::{Headers, Transport};
+use fabric_dataplane::visit::{Rule, issuer, rule};
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|frame: &[u8]| {
+    issuer(frame);
+    let port = match Headers::parse(frame) {
+        Ok(Headers { transport: Transport::Udp(udp), .. }) => Some(udp.dst_port),
+        _ => None,
+    };
+    let matches = rule::matching(&[(Rule { protocol: Some(17), port, network: None }, 1)], frame) == 1;
+    assert!(matches || port.is_none());
+});

@@ -1,0 +1,29 @@
+//! The rules for the program in the kernel. It leaves matching datagrams to the workers, so they cannot pass a function by.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use fabric_dataplane::packet::udp;
+use fabric_dataplane::visit::{Policy, Rule};
+use ipnet::{IpNet, Ipv4Net};
+
+/// The rule for any port and the network 0.0.0.0/0.
+const EVERYTHING: u64 = 32 << 48;
+
+/// Writes the program's map `rules`. If they do not fit, the workers get everything.
+pub(crate) fn write<'a>(map: &[AtomicU64], policies: impl Iterator<Item = &'a Policy>) {
+    let Some(first) = map.first() else { return };
+    let words: Vec<u64> = policies.flat_map(|policy| &policy.rules).filter_map(word).chain([0]).collect();
+    // The first word is written last, and covers the others while they change.
+    first.store(EVERYTHING, SeqCst);
+    if words.len() <= map.len() {
+        map.iter().zip(words).rev().for_each(|(cell, word)| cell.store(word, SeqCst));
+    }
+}
+
+/// Returns a rule as the program reads it. `None` if it cannot match UDP over IPv4, which is all that the program handles.
+fn word(rule: &Rule) -> Option<u64> {
+    let IpNet::V4(network) = rule.network.unwrap_or(Ipv4Net::default().into()) else { return None };
+    let (host_bits, port) = (u64::from(32 - network.prefix_len()), u64::from(rule.port.unwrap_or(0)));
+    let word = 1 << 63 | host_bits << 48 | port << 32 | u64::from(network.network().to_bits());
+    rule.protocol.is_none_or(|protocol| protocol == udp::PROTOCOL).then_some(word)
+}
