@@ -2,7 +2,7 @@
 #![no_main]
 
 use fabric_dataplane::packet::{Headers, Transport};
-use fabric_dataplane::visit::{Rule, issuer, rule};
+use fabric_dataplane::visit::{Rule, Rules, issuer};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|frame: &[u8]| {
@@ -11,6 +11,7 @@ fuzz_target!(|frame: &[u8]| {
         Ok(Headers { transport: Transport::Udp(udp), .. }) => Some(udp.dst_port),
         _ => None,
     };
-    let matches = rule::matching(&[(Rule { protocol: Some(17), port, network: None }, 1)], frame) == 1;
+    let matches =
+        Rules::new(vec![(Rule { protocol: Some(17), port, network: None }, 1)]).matching(frame) == 1;
     assert!(matches || port.is_none());
 });

@@ -24,7 +24,7 @@ use crate::packet::ethernet;
 use crate::time::Nanos;
 
 pub use chain::{Chain, Function, MAX_FUNCTIONS, MAX_MISSED, PROBE_INTERVAL, Parcel, Policy};
-pub use rule::Rule;
+pub use rule::{Rule, Rules};
 pub(crate) use ticket::Leg;
 use ticket::Ticket;
 pub use ticket::{TICKET_LEN, issuer};
@@ -68,8 +68,7 @@ pub(crate) struct Visits<P> {
     chain: Arc<Chain<P>>,
     worker: WorkerId,
     policies: Arc<[Policy]>,
-    /// The rules of all policies, each with the bit of its function.
-    rules: Vec<(Rule, u16)>,
+    rules: Rules,
     counters: Vec<VisitCounters>,
     next_probe: Nanos,
     has_posted: bool,
@@ -96,11 +95,11 @@ impl<P: PacketBuf> Visits<P> {
 
     /// Returns whether a rule matches one of `packets`.
     pub(crate) fn wants_any(&self, packets: &[P]) -> bool {
-        packets.iter().any(|packet| rule::matching(&self.rules, packet.bytes()) != 0)
+        packets.iter().any(|packet| self.rules.matching(packet.bytes()) != 0)
     }
 
     /// Decides about a packet at the beginning of a leg.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn begin(&mut self, leg: Leg, packet: P) -> Next<P> {
         // A station's packet that the node has only held back made its visits when it arrived.
         if leg == Leg::Emitted && ethernet::source(packet.bytes()) != Some(self.chain.mac) {
@@ -112,7 +111,7 @@ impl<P: PacketBuf> Visits<P> {
     /// Sends a packet to the first function that wants it and is not among `visited`.
     #[inline(always)]
     fn advance(&mut self, leg: Leg, mut visited: u16, packet: P) -> Next<P> {
-        let wanted = rule::matching(&self.rules, packet.bytes());
+        let wanted = self.rules.matching(packet.bytes());
         while wanted & !visited != 0 && !self.chain.is_fabric(packet.bytes()) {
             let index = (wanted & !visited).trailing_zeros() as usize;
             visited |= 1 << index;
@@ -130,7 +129,7 @@ impl<P: PacketBuf> Visits<P> {
         Next::Proceed(leg, packet)
     }
 
-    #[inline]
+    #[inline(always)]
     fn send(
         &mut self,
         function: usize,
@@ -164,7 +163,7 @@ impl<P: PacketBuf> Visits<P> {
     }
 
     /// Decides about a packet that comes back from a function.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_back(&mut self, function: usize, mut packet: P) -> Next<P> {
         let counters = &mut self.counters[function];
         let Some((frame, mut ticket)) = Ticket::split(packet.bytes()) else {
@@ -264,9 +263,10 @@ impl<P: PacketBuf> Visits<P> {
     }
 }
 
-fn rules_of(policies: &[Policy]) -> Vec<(Rule, u16)> {
+fn rules_of(policies: &[Policy]) -> Rules {
     let policies = policies.iter().enumerate();
-    policies.flat_map(|(index, policy)| policy.rules.iter().map(move |rule| (*rule, 1 << index))).collect()
+    let rules = policies.flat_map(|(index, policy)| policy.rules.iter().map(move |rule| (*rule, 1 << index)));
+    Rules::new(rules.collect())
 }
 
 #[inline]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 use crate::packet::{Headers, Network, Transport, tcp, udp};
 
@@ -31,7 +31,15 @@ pub struct Rule {
 }
 
 impl Rule {
-    #[inline(always)]
+    /// Returns the IPv4 addresses that the rule matches; `None` if it is for IPv6 only.
+    pub fn ipv4_network(&self) -> Option<Ipv4Net> {
+        match self.network {
+            None => Some(Ipv4Net::default()),
+            Some(IpNet::V4(network)) => Some(network),
+            Some(IpNet::V6(_)) => None,
+        }
+    }
+
     fn matches(&self, flow: &Flow) -> bool {
         self.port.zip(flow.ports).is_none_or(|(port, [from, to])| port == from || port == to)
             && self.protocol.zip(flow.protocol).is_none_or(|(wanted, protocol)| wanted == protocol)
@@ -49,13 +57,76 @@ impl fmt::Display for Rule {
     }
 }
 
-/// Returns the union of the bits of the rules that match `frame`.
-#[inline(always)]
-pub fn matching(rules: &[(Rule, u16)], frame: &[u8]) -> u16 {
-    match Flow::of_plain(frame) {
-        Some(flow) => flow.matching(rules),
-        None => Flow::of_any(frame).map_or(0, |flow| flow.matching(rules)),
+/// The rules of all functions, each with the bit of its function.
+pub struct Rules {
+    all: Vec<(Rule, u16)>,
+    /// Those that can match IPv4, in the form for the commonest frames: protocol and port, network, and the bit.
+    plain: Vec<(Masked, Masked, u16)>,
+}
+
+impl Rules {
+    /// Prepares rules for matching.
+    pub fn new(all: Vec<(Rule, u16)>) -> Self {
+        let plain = all.iter().filter_map(|(rule, bit)| {
+            let network = rule.ipv4_network()?;
+            let mask = service(rule.protocol.map_or(0, |_| u8::MAX), rule.port.map_or(0, |_| u16::MAX));
+            let value = service(rule.protocol.unwrap_or(0), rule.port.unwrap_or(0));
+            let network = Masked { mask: network.netmask().into(), value: network.network().into() };
+            Some((Masked { mask, value }, network, *bit))
+        });
+        Self { plain: plain.collect(), all }
     }
+
+    /// Returns the union of the bits of the rules that match `frame`.
+    #[inline(always)]
+    pub fn matching(&self, frame: &[u8]) -> u16 {
+        self.matching_plain(frame).unwrap_or_else(|| self.matching_any(frame))
+    }
+
+    /// Matches TCP and UDP over IPv4 without tag, options or fragmentation. `None` for other frames.
+    #[inline(always)]
+    fn matching_plain(&self, frame: &[u8]) -> Option<u16> {
+        let head = frame.first_chunk::<38>()?;
+        let word = |at: usize| u16::from_be_bytes([head[at], head[at + 1]]);
+        let address = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
+        let (is_plain, protocol) =
+            (word(12) == 0x0800 && head[14] == 0x45 && word(20) & 0x3fff == 0, head[23]);
+        if !is_plain || !matches!(protocol, tcp::PROTOCOL | udp::PROTOCOL) {
+            return None;
+        }
+        let mut bits = 0;
+        for (wanted, network, bit) in &self.plain {
+            if wanted.has_either(service(protocol, word(34)), service(protocol, word(36)))
+                && network.has_either(address(26), address(30))
+            {
+                bits |= bit;
+            }
+        }
+        Some(bits)
+    }
+
+    fn matching_any(&self, frame: &[u8]) -> u16 {
+        let Some(flow) = Flow::of(frame) else { return 0 };
+        self.all.iter().filter(|(rule, _)| rule.matches(&flow)).fold(0, |bits, (_, bit)| bits | bit)
+    }
+}
+
+/// The numbers that have `value` in the bits of `mask`.
+struct Masked {
+    mask: u32,
+    value: u32,
+}
+
+impl Masked {
+    #[inline]
+    fn has_either(&self, one: u32, other: u32) -> bool {
+        one & self.mask == self.value || other & self.mask == self.value
+    }
+}
+
+#[inline]
+fn service(protocol: u8, port: u16) -> u32 {
+    u32::from(protocol) << 16 | u32::from(port)
 }
 
 /// The fields that rules look at. `None` stands for a field that the packet hides.
@@ -68,33 +139,8 @@ struct Flow {
 }
 
 impl Flow {
-    #[inline(always)]
-    fn matching(&self, rules: &[(Rule, u16)]) -> u16 {
-        let mut bits = 0;
-        for (rule, bit) in rules {
-            if rule.matches(self) {
-                bits |= bit;
-            }
-        }
-        bits
-    }
-
-    /// Reads TCP and UDP over IPv4 without tag, options or fragmentation.
-    #[inline(always)]
-    fn of_plain(frame: &[u8]) -> Option<Self> {
-        let head = frame.first_chunk::<38>()?;
-        let word = |at: usize| u16::from_be_bytes([head[at], head[at + 1]]);
-        let address = |at: usize| IpAddr::from([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-        let is_plain = head[12..15] == [0x08, 0x00, 0x45] && word(20) & 0x3fff == 0;
-        (is_plain && matches!(head[23], tcp::PROTOCOL | udp::PROTOCOL)).then(|| Self {
-            protocol: Some(head[23]),
-            ports: Some([word(34), word(36)]),
-            addresses: Some([address(26), address(30)]),
-        })
-    }
-
     /// Reads any frame. `None` if it is not IP.
-    fn of_any(frame: &[u8]) -> Option<Self> {
+    fn of(frame: &[u8]) -> Option<Self> {
         let Ok(headers) = Headers::parse(frame) else { return Some(Self::default()) };
         let (protocol, addresses) = match headers.network {
             Network::Ipv4(ip) => (ip.protocol, [ip.src.into(), ip.dst.into()]),

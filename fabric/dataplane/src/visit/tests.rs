@@ -122,12 +122,13 @@ fn no_disguise_gets_past_a_rule() {
         ("ICMP", frame(&[&ipv4(1, 0, TO_DNS)]), false),
         ("LLDP", frame(&[&[0x88, 0xcc], &dns]), false),
     ] {
-        assert_eq!(rule::matching(&[(DNS, 1)], &frame) == 1, visits, "{name}");
+        assert_eq!(Rules::new(vec![(DNS, 1)]).matching(&frame) == 1, visits, "{name}");
     }
     let networks = [("10.0.0.0/24", 1), ("10.0.1.0/24", 2), ("10.0.2.0/24", 4), ("fd00::/8", 8)];
     let rules = networks.map(|(network, bit)| (Rule { network: network.parse().ok(), ..DNS }, bit));
-    assert_eq!(rule::matching(&rules, &query()), 1 | 2);
-    assert_eq!(rule::matching(&rules, &frame(&[&ipv6(17, TO_DNS)])), 8);
+    let rules = Rules::new(rules.into());
+    assert_eq!(rules.matching(&query()), 1 | 2);
+    assert_eq!(rules.matching(&frame(&[&ipv6(17, TO_DNS)])), 8);
 }
 
 #[test]

@@ -181,12 +181,17 @@ impl<I: PacketIo> Switch<I> {
     /// Sends a packet of the node's own functions, by way of the external functions that want it.
     #[inline]
     pub(super) fn send_own(&mut self, leg: Leg, packet: I::Packet) {
-        match &mut self.visits {
-            Some(visits) => {
-                let next = visits.begin(leg, packet);
-                self.follow(next);
-            }
-            None => _ = self.follow(Next::Proceed(leg, packet)),
+        match &self.visits {
+            Some(visits) if visits.wants_any(std::slice::from_ref(&packet)) => self.divert(leg, packet),
+            _ => _ = self.follow(Next::Proceed(leg, packet)),
+        }
+    }
+
+    /// Not inlined, which keeps the loop over a burst short.
+    #[inline(never)]
+    fn divert(&mut self, leg: Leg, packet: I::Packet) {
+        if let Some(next) = self.visits.as_mut().map(|visits| visits.begin(leg, packet)) {
+            self.follow(next);
         }
     }
 

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use fabric_dataplane::packet::udp;
 use fabric_dataplane::visit::{Policy, Rule};
-use ipnet::{IpNet, Ipv4Net};
 
 /// The rule for any port and the network 0.0.0.0/0.
 const EVERYTHING: u64 = 32 << 48;
@@ -22,7 +21,7 @@ pub(crate) fn write<'a>(map: &[AtomicU64], policies: impl Iterator<Item = &'a Po
 
 /// Returns a rule as the program reads it. `None` if it cannot match UDP over IPv4, which is all that the program handles.
 fn word(rule: &Rule) -> Option<u64> {
-    let IpNet::V4(network) = rule.network.unwrap_or(Ipv4Net::default().into()) else { return None };
+    let network = rule.ipv4_network()?;
     let (host_bits, port) = (u64::from(32 - network.prefix_len()), u64::from(rule.port.unwrap_or(0)));
     let word = 1 << 63 | host_bits << 48 | port << 32 | u64::from(network.network().to_bits());
     rule.protocol.is_none_or(|protocol| protocol == udp::PROTOCOL).then_some(word)

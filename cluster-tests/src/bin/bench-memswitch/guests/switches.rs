@@ -61,7 +61,7 @@ pub(super) fn open_vswitch<'a>(
     run(
         rack,
         "ovs-vsctl --retry --timeout=60 --no-wait init -- set Open_vSwitch . other_config:dpdk-init=true other_config:pmd-cpu-mask=2 \
-         other_config:dpdk-extra='--no-huge -m 1024 --no-pci --no-shconf --no-telemetry'",
+         other_config:dpdk-extra='--no-huge --legacy-mem -m 1024 --no-pci --no-shconf --no-telemetry'",
     )?;
     let process = Process::start("ovs", folder, &mut command(rack, VSWITCHD)?)?;
     run(rack, "ovs-vsctl --timeout=60 add-br br -- set bridge br datapath_type=netdev fail_mode=secure")?;
