@@ -75,7 +75,8 @@ fn packet_path(
         return;
     };
     let Some((pool, _)) = first else {
-        if !document.has("filter") {
+        let has_machines = switch.ports.iter().any(|port| port.device.starts_with("net_vhost"));
+        if !document.has("filter") && switch.functions.is_empty() && !has_machines {
             let remedy = "add [[pool]] with `vip`, if it is to know memcached, too";
             document.warn(&switch.places.section, "[dataplane] without a [[pool]] is a plain switch", remedy);
         }
