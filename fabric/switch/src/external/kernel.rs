@@ -26,3 +26,21 @@ fn word(rule: &Rule) -> Option<u64> {
     let word = 1 << 63 | host_bits << 48 | port << 32 | u64::from(network.network().to_bits());
     rule.protocol.is_none_or(|protocol| protocol == udp::PROTOCOL).then_some(word)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_that_do_not_fit_leave_everything_to_the_workers() {
+        let map = [0, 0].map(AtomicU64::new);
+        let written = |rules: &[Rule]| {
+            write(&map, [Policy { rules: rules.to_vec(), passes_if_gone: false }].iter());
+            map.each_ref().map(|word| word.load(SeqCst))
+        };
+        let dns = Rule { protocol: None, port: Some(53), network: "10.0.1.0/24".parse().ok() };
+        assert_eq!(written(&[Rule { protocol: Some(6), ..dns }, dns]), [0x8008_0035_0a00_0100, 0]);
+        assert_eq!(written(&[dns, dns])[0], EVERYTHING);
+        assert_eq!(written(&[])[0], 0);
+    }
+}
