@@ -159,7 +159,8 @@ impl<P> Chain<P> {
             return false;
         };
         let own = (port, u32::from(address), &self.mac.0[..]);
-        Udp4::parse(frame).is_some_and(|udp| {
+        // On other VLANs the node's MAC address is not pinned, so any station could use it.
+        Udp4::parse(frame).filter(|udp| udp.vlan == 0).is_some_and(|udp| {
             (udp.dst_port, udp.dst, &frame[..6]) == own || (udp.src_port, udp.src, &frame[6..12]) == own
         })
     }

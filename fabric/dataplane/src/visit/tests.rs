@@ -61,7 +61,12 @@ impl Rig {
         let function = |port| {
             (Function::new("f", Some(PortId(port)), 1), Policy { rules: vec![DNS], passes_if_gone: false })
         };
-        let chain = Arc::new(Chain::new(vec![function(FIRST), function(SECOND)], NODE, None, 77));
+        let chain = Arc::new(Chain::new(
+            vec![function(FIRST), function(SECOND)],
+            NODE,
+            Some([10, 0, 0, 1].into()),
+            77,
+        ));
         let echo = Box::new(EachPacket::new(Echo, Published::new::<VisitCounters>()));
         let stations = Arc::new(Stations::new(StationsConfig::default()));
         let mut worker =
@@ -163,6 +168,16 @@ fn only_own_tickets_from_a_function_count() {
     ticketed[query().len()] ^= 1;
     assert_eq!(rig.pass(SECOND, &ticketed), []);
     assert_eq!((rig.counted(0, "no_ticket"), rig.1.outbox.len()), (1, 1));
+}
+
+#[test]
+fn only_the_nodes_own_connections_skip_the_functions() {
+    let mut rig = Rig::new();
+    rig.1.fabric_port.store(99, Relaxed);
+    let from_node = |tag: &[u8]| [&query()[..6], &NODE.0, tag, &query()[12..]].concat();
+    rig.follow(&[0, 1], from_node(&[]));
+    rig.follow(&[0, FIRST], from_node(&[0x81, 0, 0, 5]));
+    rig.follow(&[0, FIRST], query());
 }
 
 proptest! {
