@@ -1,9 +1,15 @@
 //! Protobuf as values of CEL. A message is a map by the names of its fields, and an enum is its name.
 
+mod built_in;
+
 use std::collections::HashMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use cel::Value;
 use cel::objects::Key;
+use prost_reflect::prost::Message as _;
+use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{
     DynamicMessage, FileDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage as _, Value as Field,
 };
@@ -18,49 +24,51 @@ use crate::predicate::fields::unsigned;
 const MAIN: &str = "(schema)";
 /// Fields that a value may have besides one for each of its bytes. An empty message takes two bytes, and has all defaults.
 const MAX_DEFAULTS: usize = 1 << 20;
-/// The files that the schemas of Kafka Connect import. A registry has them built in, so no reference names them.
-const BUILT_IN: [(&str, &str); 4] = [
-    (
-        "confluent/meta.proto",
-        r#"package confluent; import "google/protobuf/descriptor.proto";
-           message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; }
-           extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
-           extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }
-           extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
-           extend google.protobuf.FileOptions { Meta file_meta = 1088; }
-           extend google.protobuf.MessageOptions { Meta message_meta = 1088; }"#,
-    ),
-    (
-        "confluent/type/decimal.proto",
-        "package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
-    ),
-    (
-        "google/type/date.proto",
-        "package google.type; message Date { int32 year = 1; int32 month = 2; int32 day = 3; }",
-    ),
-    (
-        "google/type/timeofday.proto",
-        "package google.type;
-         message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }",
-    ),
-];
 
 /// Reads the messages of one file.
-pub(super) struct Reader(FileDescriptor);
+pub(super) struct Reader {
+    file: FileDescriptor,
+    /// Whether the indexes of messages count those that the compiler adds for maps. A descriptor has them, and a text does not.
+    counts_maps: bool,
+}
 
-/// The files that a schema can import: its references, [`BUILT_IN`], and Google's well-known types. None is read from disk.
+/// The files that a schema can import: its references, those in [`built_in`], and Google's well-known types. None is read from disk.
 struct Files(Vec<Reference>);
 
 impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         if let Some(file) = self.0.iter().find(|file| file.name == name) {
-            return File::from_source(name, &file.text);
+            return parse(name, &file.text);
         }
-        match BUILT_IN.iter().find(|(known, _)| *known == name) {
-            Some((_, text)) => File::from_source(name, &format!(r#"syntax = "proto3"; {text}"#)),
+        match built_in::source(name) {
+            Some(text) => File::from_source(name, &text),
             None => GoogleFileResolver::new().open_file(name),
         }
     }
+}
+
+/// Reads a file from its text, or from its descriptor.
+fn parse(name: &str, text: &str) -> Result<File, protox::Error> {
+    let Some(file) = descriptor(text) else { return File::from_source(name, text) };
+    // The crate `prost-reflect` panics on another syntax.
+    if !matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
+        return Err(protox::Error::new(format!("its syntax is `{}`; use proto2 or proto3", file.syntax())));
+    }
+    Ok(File::from_file_descriptor_proto(FileDescriptorProto { name: Some(name.to_owned()), ..file }))
+}
+
+/// Decodes a descriptor in base64. Confluent's serializer for Python registers this form, and Apicurio Registry returns it unchanged.
+fn descriptor(text: &str) -> Option<FileDescriptorProto> {
+    FileDescriptorProto::decode(&*STANDARD.decode(text).ok()?).ok()
+}
+
+/// Returns whether an entry of a map has a key and a value. The crate `prost-reflect` relies on it, but does not check it.
+fn is_pair(entry: &MessageDescriptor) -> bool {
+    let [key, value] =
+        [1, 2].map(|number| entry.get_field(number).filter(|field| !field.is_list() && !field.is_map()));
+    let is_key =
+        |kind| !matches!(kind, Kind::Double | Kind::Float | Kind::Bytes | Kind::Message(_) | Kind::Enum(_));
+    key.is_some_and(|key| is_key(key.kind())) && value.is_some()
 }
 
 impl Reader {
@@ -68,7 +76,12 @@ impl Reader {
         let main = Reference { name: MAIN.to_owned(), text: text.to_owned() };
         let mut compiler = Compiler::with_file_resolver(Files([&[main], references].concat()));
         compiler.open_file(MAIN).map_err(|error| error.to_string())?;
-        Ok(Self(compiler.descriptor_pool().get_file_by_name(MAIN).ok_or("the schema is empty")?))
+        let pool = compiler.descriptor_pool();
+        if let Some(entry) = pool.all_messages().find(|entry| entry.is_map_entry() && !is_pair(entry)) {
+            return Err(format!("`{}` is no valid entry of a map", entry.full_name()));
+        }
+        let file = pool.get_file_by_name(MAIN).ok_or("the schema is empty")?;
+        Ok(Self { file, counts_maps: descriptor(text).is_some() })
     }
 
     pub(super) fn decode(&self, mut data: &[u8]) -> Option<Value> {
@@ -82,10 +95,12 @@ impl Reader {
     fn message_type(&self, data: &mut &[u8]) -> Option<MessageDescriptor> {
         let mut number = || usize::try_from(varint(data)?).ok();
         let depth = number()?;
-        let mut found = self.0.messages().nth(if depth == 0 { 0 } else { number()? })?;
+        let mut found = self.file.messages().nth(if depth == 0 { 0 } else { number()? })?;
         for _ in 1..depth {
-            // Indexes count the messages in the text, without those that the compiler adds for maps.
-            let inner = found.child_messages().filter(|inner| !inner.is_map_entry()).nth(number()?)?;
+            let inner = found
+                .child_messages()
+                .filter(|inner| self.counts_maps || !inner.is_map_entry())
+                .nth(number()?)?;
             found = inner;
         }
         Some(found)
