@@ -10,6 +10,7 @@ use cluster_tests::linked::{Linked, NETWORK};
 use cluster_tests::memcached::Encoding;
 use cluster_tests::rack::{Host, Process, smartswitch_binary};
 use cluster_tests::random::Random;
+use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
 use nix::sys::signal::Signal;
 use socket2::{Domain, Socket, Type};
@@ -20,6 +21,7 @@ const POOL: u16 = 11_211;
 const EMBEDDED: u16 = 11_212;
 const SERVER: u16 = 11_213;
 const OTHER: u16 = 11_214;
+const ROUTE: u16 = 11_215;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn pool(port: u16, server: u16, mode: &str, more: &str) -> String {
@@ -133,8 +135,11 @@ impl Client {
 
 #[test]
 fn each_kind_of_get_is_answered_until_its_value_changes() {
-    let setup = Setup::start("auto", None);
-    for port in [POOL, EMBEDDED] {
+    let route = format!(
+        "[[route]]\nname = \"front\"\nlisten = \"0.0.0.0:{ROUTE}\"\nclients = [\"{NETWORK}\"]\npool = \"web\"\n"
+    );
+    let setup = Setup::with(&pool(POOL, SERVER, "auto", &(route + &embedded())), None);
+    for port in [POOL, ROUTE, EMBEDDED] {
         let (mut client, mut writer) = (setup.hot_client(POOL, port), setup.connect(port));
         writer.set("b", "22");
         for (request, end) in
@@ -159,6 +164,12 @@ fn each_kind_of_get_is_answered_until_its_value_changes() {
     (0..100).for_each(|_| client.expect(GET, VALUE));
     assert!(client.ask("stats\r\n", "END\r\n").contains("STAT get_hits 100\r\n"));
     setup.heat(POOL, &mut client, GET, VALUE);
+    client.expect("stats detail on\r\n", "OK\r\n");
+    let before = setup.answered(POOL);
+    client.expect(GET, VALUE);
+    assert_eq!(setup.answered(POOL), before);
+    client.expect("stats detail off\r\n", "OK\r\n");
+    setup.heat(POOL, &mut client, GET, VALUE);
     // The item is evicted, so that a delete would not find it.
     let mut writer = setup.connect(EMBEDDED);
     for number in 0..8 {
@@ -171,8 +182,46 @@ fn each_kind_of_get_is_answered_until_its_value_changes() {
     assert!(setup.node.log_tail().contains("the kernel answers hot keys over TCP"));
     assert_eq!(setup.hosts.admin(POOL).metrics().unwrap().sum("kernel_tcp_attached"), 1.0);
     let (program, file) = (smartswitch_binary().unwrap(), setup.hosts.configure(OTHER, &embedded()).unwrap());
-    let checked = setup.hosts.clients.exec("env", &[program.to_str().unwrap(), "check", &file]).unwrap();
-    assert!(checked.contains("note: eth0: the kernel answers"), "{checked}");
+    let check = || setup.hosts.clients.exec("env", &[program.to_str().unwrap(), "check", &file]).unwrap();
+    assert!(check().contains("note: eth0: the kernel answers"), "{}", check());
+    setup.hosts.clients.run(|| std::fs::write("/proc/sys/net/ipv4/tcp_rfc1337", "1")).unwrap();
+    assert!(check().contains("does not answer hot keys over TCP: the sysctl"), "{}", check());
+}
+
+#[test]
+fn a_connection_follows_a_new_mac_address() {
+    let setup = Setup::start("auto", None);
+    let mut client = setup.hot_client(POOL, POOL);
+    // An offer may end during the change. Then the socket answers, and the test tries again.
+    let was_repeated = (10..99).any(|last| {
+        setup.heat(POOL, &mut client, GET, VALUE);
+        let address = format!("02:00:00:00:00:{last}");
+        setup.hosts.clients.exec("ip", &["link", "set", "eth0", "address", &address]).unwrap();
+        client.expect(GET, VALUE);
+        setup.hosts.kernel_path(POOL).unwrap()["counters"]["repeated"] != 0
+    });
+    assert!(was_repeated);
+}
+
+#[test]
+fn a_client_reads_only_its_own_listeners_values_and_only_after_its_login() {
+    let scratch = Scratch::new("kernel-logins").unwrap();
+    let users = scratch.path().join("users");
+    std::fs::write(&users, "ann:secret\n").unwrap();
+    let login = format!("password_file = \"{}\"\n", users.display());
+    let setup = Setup::with(&pool(POOL, SERVER, "auto", &format!("{login}{}{login}", embedded())), None);
+    let mut listeners = [POOL, EMBEDDED].map(|port| {
+        let (stranger, mut user) = (setup.connect(port), setup.connect(port));
+        user.set("auth", "ann secret");
+        user.set("a", &port.to_string());
+        (stranger, user, format!("VALUE a 0 5\r\n{port}\r\nEND\r\n"))
+    });
+    for _ in 0..3 {
+        for (stranger, user, value) in &mut listeners {
+            setup.heat(POOL, user, GET, value);
+            (0..30).for_each(|_| stranger.expect(GET, "CLIENT_ERROR unauthenticated\r\n"));
+        }
+    }
 }
 
 #[test]

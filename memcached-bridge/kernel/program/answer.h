@@ -61,7 +61,7 @@ static __always_inline void commit(struct connection *c, const struct headers *r
 	c->reply_at = bpf_ntohl(request->tcp.ack);
 	c->more_in += c->request_len;
 	c->more_out += c->reply_len;
-	c->state |= PENDING;
+	c->state = (c->state | PENDING) & ~PROBED;
 	count_hits(c);
 }
 
@@ -71,6 +71,16 @@ static __always_inline bool is_repeated(const struct connection *c, const struct
 	__u32 seq = bpf_ntohl(h->tcp.seq);
 	return c->state & PENDING && len && !(h->tcp.flags & RST) &&
 	       (seq - c->request_at < c->request_len || c->request_at - seq < len);
+}
+
+// Turns every other repetition of a request into a keep-alive for the socket, and returns whether it did. The reply may have gone to a MAC address
+// that has changed. The socket's acknowledgement has the new one.
+static __always_inline bool probe_socket(struct connection *c, const struct headers *request, struct numbers *to)
+{
+	c->state ^= PROBED;
+	to->seq = c->request_at + c->request_len - c->more_in - 1;
+	to->ack = c->reply_at + c->reply_len - c->more_out;
+	return c->state & PROBED && is_plain(request);
 }
 
 // Makes the headers of the last reply, without the checksum of TCP.

@@ -77,6 +77,8 @@ enum state {
 	GONE = 1 << 10,
 	// The client has echoed a time stamp from after the jump.
 	CLIENT_JUMPED = 1 << 11,
+	// The last repetition of the request went to the socket as a keep-alive.
+	PROBED = 1 << 12,
 };
 
 // "Socket's numbers" are the sequence numbers that the kernel's TCP knows. "Client's numbers" are those on the wire.

@@ -117,12 +117,13 @@ SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 		return TC_ACT_SHOT;
 	__u32 len = data_len(&h, skb->len);
 	struct numbers to = { c->received, c->sent, 0, -STAMP_JUMP };
-	bool socket_waits = false;
+	bool tells_socket = false;
 	note_acknowledgement(c, &h);
 	if (is_repeated(c, &h, len)) {
+		tells_socket = probe_socket(c, &h, &to);
 		count(REPEATED);
 	} else if (prepare(skb, false, c, &h, len)) {
-		socket_waits = socket_needs_segment(c);
+		tells_socket = socket_needs_segment(c);
 		c->acknowledged = c->sent;
 		commit(c, &h);
 		count(ANSWERED_TC);
@@ -135,7 +136,7 @@ SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 	unlock(c);
 	if (!is_reply)
 		return no_buffer(TC_ACT_SHOT);
-	return socket_waits ? send_and_acknowledge(skb, &h, &to) : bpf_redirect(skb->ifindex, 0);
+	return tells_socket ? send_and_acknowledge(skb, &h, &to) : bpf_redirect(skb->ifindex, 0);
 }
 
 SEC("classifier") int smartswitch_out(struct __sk_buff *skb)

@@ -83,6 +83,10 @@ impl Connections {
         self.seats.len()
     }
 
+    pub(crate) fn has_room(&self) -> bool {
+        !self.free.is_empty()
+    }
+
     /// Tracks a connection. `None` if there is no room.
     pub(crate) fn add(&mut self, flow: Flow, interface: u32, facts: Facts) -> Option<Ticket> {
         let seat = *self.free.last()?;

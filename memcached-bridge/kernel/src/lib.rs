@@ -39,6 +39,8 @@ enum Error {
     OldKernel,
     #[error("the process is in a time namespace")]
     OtherClock,
+    #[error("the sysctl net.ipv4.tcp_rfc1337 is set")]
+    Rfc1337,
     #[error("it is no Ethernet interface")]
     NotEthernet,
     #[error("it belongs to the packet path")]

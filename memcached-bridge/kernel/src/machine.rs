@@ -47,7 +47,7 @@ pub(crate) fn interfaces() -> Vec<Interface> {
     all.iter().filter_map(interface).filter(|interface| !interface.addresses.is_empty()).collect()
 }
 
-/// Returns the time by which the programs go.
+/// Reads the clock that the programs use.
 pub(crate) fn now() -> Nanos {
     Nanos(0) + clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default()
 }
@@ -60,7 +60,11 @@ pub(crate) fn check_kernel() -> Result<(), Error> {
     if !is_linux(6, 1) {
         return Err(Error::OldKernel);
     }
-    // Values would expire at a wrong time.
+    // A socket in TIME-WAIT remembers the jump of the time stamps, and refuses a new connection from the same port. The client's reset must end it.
+    if fs::read_to_string("/proc/sys/net/ipv4/tcp_rfc1337").is_ok_and(|value| value.trim() != "0") {
+        return Err(Error::Rfc1337);
+    }
+    // The programs go by the host's clock. With another clock in the node, offers would end at a wrong time.
     let offsets = fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
     if offsets.contains(|digit| matches!(digit, '1'..='9')) { Err(Error::OtherClock) } else { Ok(()) }
 }

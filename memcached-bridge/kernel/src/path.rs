@@ -189,7 +189,7 @@ impl KernelPath {
     pub fn stop(&self) {
         let Some((sender, thread)) = self.state().keeper.take() else { return };
         drop(sender);
-        // A panic has said why.
+        // A panic of the thread is in the log already.
         _ = thread.join();
     }
 
@@ -232,16 +232,12 @@ impl KernelPath {
             return Err(Untracked::NotYet);
         };
         let interface = interface.ok_or(Untracked::Never)?;
+        let table = state.connections.as_mut().filter(|table| table.has_room()).ok_or(Untracked::NotYet)?;
         let facts = socket::facts(socket, client, server).map_err(|reason| {
             self.first_refusal.call_once(|| tracing::info!(%client, %reason, "the kernel does not answer a connection; further ones are not logged"));
             Untracked::Never
         })?;
-        let flow = connections::flow(client, server);
-        state
-            .connections
-            .as_mut()
-            .and_then(|table| table.add(flow, interface, facts))
-            .ok_or(Untracked::NotYet)
+        table.add(connections::flow(client, server), interface, facts).ok_or(Untracked::NotYet)
     }
 
     pub(crate) fn close(&self, ticket: Ticket) {
@@ -254,7 +250,7 @@ impl KernelPath {
     /// Removes closed connections that are done. Returns whether some still have bytes to send.
     fn sweep(&self) -> bool {
         let closed = self.state().connections.as_mut().map(Connections::take_closed).unwrap_or_default();
-        // One lock for each, because threads that serve clients wait for it.
+        // The lock is released after each connection, because threads that serve clients wait for it.
         let sweep = |ticket| Some(self.state().connections.as_mut()?.sweep(ticket, machine::now()));
         closed.into_iter().filter_map(sweep).filter(|closing| *closing == Closing::Sending).count() > 0
     }

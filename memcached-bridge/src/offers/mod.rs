@@ -105,7 +105,7 @@ pub struct Offers {
     guarded: AtomicU32,
 }
 
-/// The offers as the clients of one scope have them at one moment.
+/// A handle for making offers to the clients of one scope.
 #[derive(Clone, Copy, Debug)]
 pub struct Shelf<'a> {
     /// All offers.

@@ -387,7 +387,7 @@ impl Connection {
         Ok(progress.consumed)
     }
 
-    /// Lets the kernel answer next. All input is done with: `input` was its end, and has a reply of `reply_len` bytes.
+    /// Lets the kernel answer the next request. `input` is the last input, wholly consumed. Its reply of `reply_len` bytes is not sent yet.
     fn leave_to_kernel(&mut self, input: &[u8], reply_len: usize) {
         let server = &self.shared.server;
         if !self.session.may_be_bypassed(server) {

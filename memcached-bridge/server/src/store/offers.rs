@@ -53,6 +53,11 @@ impl Offered {
 }
 
 impl Store {
+    /// Begins or ends counting by prefix (`stats detail`). Ends all offers, because the kernel does not count prefixes.
+    pub fn count_prefixes(&self, enabled: bool) {
+        self.offered.void_all(|| self.prefixes.enable(enabled));
+    }
+
     /// Notes a get. Returns whether all its keys were read shortly before, too.
     pub fn is_hot(&self, get: &Get<'_>) -> bool {
         let is_new = |key: &[u8]| {
@@ -79,7 +84,7 @@ impl Store {
             }
             let Some(slot) = entry.find() else { return };
             let item = entry.shard.table.item(slot);
-            // A read of any other item changes it, or has more to tell.
+            // The kernel cannot mark an item as fetched, and its replies to `mg` lack the flags `W`, `X`, `Z` and `b`.
             if item.fetched && !(item.stale || item.token_sent || item.binary_key) {
                 let stored = Stored { key: &key, flags: item.flags, cas: item.cas(), value: item.value() };
                 shelf.offer(get, stored, Terms { marks, life, account: Account::EMBEDDED });

@@ -40,7 +40,7 @@ impl Prefixes {
     }
 
     /// Begins or ends counting. What was counted stays.
-    pub fn enable(&self, enabled: bool) {
+    pub(super) fn enable(&self, enabled: bool) {
         self.enabled.store(enabled, Ordering::Relaxed);
     }
 

@@ -18,7 +18,7 @@ impl Call<'_> {
             }
             name if name.starts_with(b"settings") => Some(Group::Settings),
             name if name.starts_with(b"detail on") || name.starts_with(b"detail off") => {
-                self.scene.store().prefixes().enable(name.starts_with(b"detail on"));
+                self.scene.store().count_prefixes(name.starts_with(b"detail on"));
                 self.reply.render(out);
                 return Ok(());
             }

@@ -41,7 +41,7 @@ fn detail(mode: Option<&[u8]>, scene: Scene<'_>, out: &mut Vec<u8>) -> Result<()
     match mode {
         Some(b"dump") => return listings::prefixes(scene, out),
         Some(mode @ (b"on" | b"off")) => {
-            scene.store().prefixes().enable(mode == b"on");
+            scene.store().count_prefixes(mode == b"on");
             out.extend_from_slice(b"OK\r\n");
         }
         _ => out.extend_from_slice(b"CLIENT_ERROR usage: stats detail on|off|dump\r\n"),
