@@ -291,6 +291,12 @@ impl Endpoint {
         self.shared().identity().expires()
     }
 
+    /// Returns the smoothed round-trip time to a peer; `None` without a connection.
+    pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        let connection = self.shared().peer(node)?.link().current()?;
+        Some(connection.quic.rtt())
+    }
+
     /// Connections that live, those that are being retired among them.
     pub fn connections(&self) -> usize {
         self.shared().connections().len()

@@ -112,7 +112,6 @@ impl<C: Clone> Link<C> {
     }
 
     /// The connection in use.
-    #[cfg(test)]
     pub(crate) fn current(&self) -> Option<C> {
         self.held.last().map(|held| held.connection.clone())
     }

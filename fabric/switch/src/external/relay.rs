@@ -55,12 +55,7 @@ impl ExternalFunctions {
     fn probe(&self, endpoint: &Endpoint) {
         let chain = &self.workers.chain;
         chain.fabric_port.store(endpoint.local_address().port(), Relaxed);
-        let distance = |node| {
-            endpoint
-                .peer(node)
-                .and_then(|peer| peer.connection)
-                .map_or(Duration::MAX, |connection| connection.rtt)
-        };
+        let distance = |node| endpoint.round_trip(node).unwrap_or(Duration::MAX);
         for (index, function) in chain.functions.iter().enumerate() {
             let mut others = self.others();
             let in_rack = others
