@@ -205,6 +205,8 @@ impl Reloader {
             waiting.retain(|change| !is_in_section(change));
             waiting.extend(since(started, TakesEffect::Restart).filter(is_in_section));
         }
+        // Packets visit the functions in the order of the file.
+        waiting.extend(difference::reordering(&self.started.document(), new, "function"));
         since(file, TakesEffect::Reload).chain(waiting).collect()
     }
 

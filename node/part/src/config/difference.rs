@@ -74,11 +74,31 @@ pub fn between(
     Ok(changed.map(change).collect())
 }
 
+/// Returns a change that needs a restart if the tables of `list` have another order. Added and removed tables do not count.
+pub fn reordering(before: &Document<'_>, after: &Document<'_>, list: &str) -> Option<Change> {
+    let names = |document: &Document<'_>| -> Option<Vec<Value>> {
+        let tables = root(document).ok()?.remove(list)?;
+        tables.as_array()?.iter().map(|table| table.get("name").cloned()).collect()
+    };
+    let (before, after) = (names(before)?, names(after)?);
+    let is_in_order = after.iter().filter_map(|name| before.iter().position(|old| old == name)).is_sorted();
+    let [before, after] = [before, after].map(|names| Some(Value::Array(names).to_string()));
+    (!is_in_order).then(|| Change {
+        path: list.to_owned(),
+        before,
+        after,
+        takes_effect: TakesEffect::Restart,
+    })
+}
+
+fn root(document: &Document<'_>) -> Result<Table, toml::de::Error> {
+    Table::deserialize(toml::de::Deserializer::from(toml::Spanned::new(0..0, document.tables.clone())))
+}
+
 /// Returns every value that is no table, by its path.
 fn leaves(document: &Document<'_>) -> Result<BTreeMap<String, String>, toml::de::Error> {
-    let table = toml::de::Deserializer::from(toml::Spanned::new(0..0, document.tables.clone()));
     let mut leaves = BTreeMap::new();
-    collect("", &Table::deserialize(table)?, &mut leaves);
+    collect("", &root(document)?, &mut leaves);
     Ok(leaves)
 }
 
@@ -102,7 +122,8 @@ fn collect_entry(path: &str, index: usize, entry: &Table, leaves: &mut BTreeMap<
     let name = entry.get("name").and_then(Value::as_str);
     let path = name.map_or_else(|| format!("{path}[{index}]"), |name| join(path, name));
     let mut rest = entry.clone();
-    if rest.remove("name").is_some() && rest.is_empty() {
+    rest.remove("name");
+    if rest.is_empty() {
         leaves.insert(path.clone(), "{}".to_owned());
     }
     collect(&path, &rest, leaves);
@@ -206,6 +227,25 @@ mod tests {
     fn an_entry_of_nothing_but_a_name_is_seen() {
         let after = BEFORE.replace("mc2", "mc9");
         assert_eq!(shown(&after), ["- pool.web.server.mc2 = {}", "+ pool.web.server.mc9 = {}"]);
+    }
+
+    #[test]
+    fn an_empty_entry_is_seen() {
+        assert_eq!(shown(&format!("{BEFORE}[[pool.rule]]")), ["+ pool.web.rule[0] = {}"]);
+    }
+
+    #[test]
+    fn another_order_is_seen_where_it_matters() {
+        let list = |names: [&str; 2]| names.map(|name| format!("[[f]]\nname = {name:?}\n")).concat();
+        let change = |names| {
+            let (before, after) = (list(["a", "b"]), list(names));
+            reordering(&Document::parse("before", &before), &Document::parse("after", &after), "f")
+        };
+        assert_eq!(change(["b", "c"]), None);
+        assert_eq!(
+            change(["b", "a"]).unwrap().to_string(),
+            r#"~ f: ["a", "b"] -> ["b", "a"]   (needs a restart)"#
+        );
     }
 
     #[test]
