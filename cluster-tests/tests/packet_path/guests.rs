@@ -89,7 +89,8 @@ fn a_firewall_sees_the_gets_that_the_kernel_would_answer() {
     let mut wall = firewall(&socket, "23");
     let more = function(&socket)
         + "if_gone = \"drop\"\n[[function.match]]\nport = 11211\nnetwork = \"10.77.0.2/31\"\n";
-    let rack = smart(Driver::AfXdp, 1).configure(move |config| {
+    // With this MTU, buffers are no larger than they have to be.
+    let rack = smart(Driver::AfXdp, 1).mtu(2000).configure(move |config| {
         config.dataplane.kernel_path = "require";
         config.more = more.parse().unwrap();
     });
@@ -114,6 +115,7 @@ fn a_firewall_sees_the_gets_that_the_kernel_would_answer() {
         .unwrap();
         (0..200).for_each(|_| assert_eq!(get(&mut udp, "key").unwrap(), b"value"));
         wait_counted(&rack, "unchanged", 400);
+        use_memcached(&rack, SocketAddrV4::new(rack.server(0).host.address, 11211));
 
         udp.set_deadline(Duration::from_millis(200));
         wall.pause().unwrap();

@@ -32,6 +32,8 @@ use crate::{Clock, Config, Functions, Packet, external, kernel, socket};
 
 /// Packets that wait for another worker at most. A full mailbox drops packets and counts them.
 const MAILBOX: usize = 1024;
+/// Further room in each buffer of a node with external functions. On `net_af_xdp` a full frame would leave none for its ticket.
+const TICKET_ROOM_BYTES: u16 = 64;
 /// Time between two calls of [`Functions::maintain`]. Well below the time between two probes of a server.
 const MAINTENANCE: Duration = Duration::from_millis(10);
 
@@ -100,10 +102,11 @@ impl Switch {
         let sleeps = matches!(config.idle, Idle::Backoff { .. });
         let specs: Vec<PortSpec> = names.iter().map(|(_, device)| device_for(device, sleeps)).collect();
         let held_packets = functions.iter().map(|functions| functions.held_packets()).sum();
+        let ticket_room = if config.functions.is_empty() { 0 } else { TICKET_ROOM_BYTES };
         let buffers = PoolConfig {
             packets: config.packet_buffers(held_packets),
             // An Ethernet header, two tags, and what drivers add. Never less than a frame of 1500 bytes and its reply in place.
-            data_room_bytes: config.mtu.saturating_add(256).max(2048),
+            data_room_bytes: config.mtu.saturating_add(256 + ticket_room).max(2048),
         };
         let eal = Eal::init(&EalOptions {
             huge_pages: config.huge_pages,
