@@ -22,7 +22,7 @@ static GUESTS: [Guest; MAX_PORTS] = [const { Guest::new() }; MAX_PORTS];
 #[repr(align(128))]
 pub(crate) struct Guest {
     is_connected: AtomicBool,
-    /// Read-locked while a worker switches notifications. The driver waits for bursts before it frees a guest's rings, but not for that.
+    /// Read-locked while a worker switches notifications. Before the driver frees a guest's rings, it waits only for bursts.
     rings: RwLock<()>,
     /// Locked while a worker transmits by queue 0.
     first_queue: Mutex<()>,

@@ -4,9 +4,11 @@
 
 mod common;
 
+use std::time::{Duration, Instant};
+
 use common::{Bench, Scratch, frame, receive};
 use fabric_dataplane::io::{NoRoom, PacketBuf, PacketIo, Packets, PortId};
-use fabric_dpdk::{HugePages, Mbuf, Mempool, PoolConfig, PoolError, PortProblem, Ports};
+use fabric_dpdk::{HugePages, Mbuf, Mempool, PoolConfig, PoolError, PortProblem, Ports, WorkerIo};
 
 const FIRST: PortId = PortId(0);
 const SECOND: PortId = PortId(1);
@@ -51,6 +53,36 @@ fn frames_of_a_file_come_out_byte_for_byte() {
     drop((ports, io));
     assert_eq!(output.frames(), frames);
     bench.assert_all_returned();
+}
+
+#[test]
+fn guests_wake_a_worker_only_while_it_asks_for_that() {
+    const PATIENCE: Duration = Duration::from_secs(60);
+    let (bench, scratch) = (bench(), Scratch::new("guest.sock"));
+    let socket = scratch.path().display();
+    let (_ports, mut io) = bench.open_one(&[&format!("net_vhost0,iface={socket}")]);
+    let events = io.events().unwrap().expect("the worker can sleep without a guest");
+    let wait_connected = |io: &WorkerIo, wanted: bool| {
+        let began = Instant::now();
+        while io.is_connected(FIRST) != wanted {
+            assert!(began.elapsed() < PATIENCE);
+            std::thread::yield_now();
+        }
+    };
+    for _ in 0..2 {
+        let (guest_ports, mut guest) = bench.open_one(&[&format!("net_virtio_user0,path={socket}")]);
+        wait_connected(&io, true);
+        // Takes the signals of the guest's start.
+        events.wait(Duration::ZERO);
+        for asks in [true, true, false, true] {
+            io.ask_guests_to_notify(asks);
+            assert_eq!(guest.transmit(FIRST, &mut Packets::from_iter([bench.packet(&frame(0, 60))])), 0);
+            assert_eq!(events.wait(Duration::ZERO), asks);
+            assert_eq!(receive(&mut io, FIRST).len(), 1);
+        }
+        drop((guest_ports, guest));
+        wait_connected(&io, false);
+    }
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl<P: PacketBuf> Visits<P> {
     /// Decides about a packet at the beginning of a leg.
     #[inline(always)]
     pub(crate) fn begin(&mut self, leg: Leg, packet: P) -> Next<P> {
-        // A station's packet that the node has only held back made its visits when it arrived.
+        // The node also emits packets of stations, such as fragments that it has held back. Those have made their visits.
         if leg == Leg::Emitted && ethernet::source(packet.bytes()) != Some(self.chain.mac) {
             return Next::Proceed(leg, packet);
         }

@@ -60,7 +60,7 @@ impl fmt::Display for Rule {
 /// The rules of all functions, each with the bit of its function.
 pub struct Rules {
     all: Vec<(Rule, u16)>,
-    /// Those that can match IPv4, in the form for the commonest frames: protocol and port, network, and the bit.
+    /// The rules that can match IPv4, as masks: one for protocol and port, one for the network.
     plain: Vec<(Masked, Masked, u16)>,
 }
 

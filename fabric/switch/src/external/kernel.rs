@@ -1,4 +1,4 @@
-//! The rules for the program in the kernel. It leaves matching datagrams to the workers, so they cannot pass a function by.
+//! The rules for the program in the kernel. It leaves matching datagrams to the workers, so that none bypasses a function.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -12,7 +12,7 @@ const EVERYTHING: u64 = 32 << 48;
 pub(crate) fn write<'a>(map: &[AtomicU64], policies: impl Iterator<Item = &'a Policy>) {
     let Some(first) = map.first() else { return };
     let words: Vec<u64> = policies.flat_map(|policy| &policy.rules).filter_map(word).chain([0]).collect();
-    // The first word is written last, and covers the others while they change.
+    // The first rule matches everything while the others change, and is written last.
     first.store(EVERYTHING, SeqCst);
     if words.len() <= map.len() {
         map.iter().zip(words).rev().for_each(|(cell, word)| cell.store(word, SeqCst));
