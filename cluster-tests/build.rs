@@ -4,5 +4,6 @@
 mod bpf;
 
 fn main() {
+    bpf::compile("src/bin/bench-memcached/hot_tcp/rebound.c");
     bpf::compile("src/bin/bench-memswitch/flood/flood.c");
 }

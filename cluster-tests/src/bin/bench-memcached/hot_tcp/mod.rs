@@ -3,6 +3,8 @@
 //! Clients and servers are on one host, the middle box on another, with a veth between them. Each end receives in a kernel thread of its own. So the
 //! middle box's processor time is that of its process and of that thread, which runs the programs and the receiving half of TCP.
 
+mod rebound;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fs;
@@ -23,6 +25,7 @@ use serde::Serialize;
 
 use crate::Plan;
 use crate::cores::Cores;
+use rebound::Rebound;
 
 const PORT: u16 = 11_211;
 const HOT: Keys = Keys { count: 100, value_bytes: 32 };
@@ -41,7 +44,8 @@ const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Results {
-    /// Gets of hot keys for each processor second, relative to twemproxy: with `kernel_path = "xdp"`, and with the default.
+    /// Gets of hot keys for each processor second, relative to twemproxy: with `kernel_path = "xdp"`, and with the default. The clients
+    /// have no TCP stack.
     of_twemproxy: Option<f64>,
     auto_of_twemproxy: Option<f64>,
     rows: Vec<Row>,
@@ -52,6 +56,9 @@ struct Row {
     arm: &'static str,
     hot_cpu_us: Option<Spread>,
     of_twemproxy: Option<Spread>,
+    /// The same two figures with sockets as clients.
+    sockets_cpu_us: Option<Spread>,
+    sockets_of_twemproxy: Option<Spread>,
     /// The median latency of one connection.
     light_p50_us: Option<Spread>,
     cold_cpu_us: Option<Spread>,
@@ -63,6 +70,7 @@ struct Row {
 
 struct Sample {
     hot_cpu_us: f64,
+    sockets_cpu_us: f64,
     light_p50_us: f64,
     cold_cpu_us: f64,
     mixed_cpu_us: f64,
@@ -83,6 +91,8 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Err
         arm,
         hot_cpu_us: samples[arm].spread(|sample| sample.hot_cpu_us),
         of_twemproxy: of_twemproxy(arm),
+        sockets_cpu_us: samples[arm].spread(|sample| sample.sockets_cpu_us),
+        sockets_of_twemproxy: samples["twemproxy"].relative(&samples[arm], |sample| sample.sockets_cpu_us),
         light_p50_us: samples[arm].spread(|sample| sample.light_p50_us),
         cold_cpu_us: samples[arm].spread(|sample| sample.cold_cpu_us),
         mixed_of_never: samples[arm].relative(&samples["never"], |sample| sample.mixed_cpu_us),
@@ -124,22 +134,29 @@ fn sample(arm: &str, plan: &Plan, cores: &Cores) -> Result<Sample, Box<dyn Error
         set(host, "gro_flush_timeout", MODERATION.as_nanos())?;
         set(host, "napi_defer_hard_irqs", 4)?;
     }
-    let cpu_us = |order| -> std::io::Result<f64> {
-        let spent = || processes.iter().filter_map(|process| cpu_time::of(*process)).sum::<Duration>();
-        let (mut load, before) = (open(order, CONNECTIONS)?, spent());
-        let replies = load.run(plan.measure)?.replies;
-        Ok(spent().saturating_sub(before).as_secs_f64() * 1e6 / replies as f64)
+    let spent = || processes.iter().filter_map(|process| cpu_time::of(*process)).sum::<Duration>();
+    let each_us = |before, replies: u64| spent().saturating_sub(before).as_secs_f64() * 1e6 / replies as f64;
+    let cpu_us = |load: &mut Closed<'_>| -> std::io::Result<f64> {
+        Ok(each_us(spent(), load.run(plan.measure)?.replies))
     };
-    let sample = Sample {
-        hot_cpu_us: cpu_us(&hot)?,
-        light_p50_us,
-        cold_cpu_us: cpu_us(&cold)?,
-        mixed_cpu_us: cpu_us(&mixed)?,
-    };
+    let cold_cpu_us = cpu_us(&mut open(&cold, CONNECTIONS)?)?;
+    let mixed_cpu_us = cpu_us(&mut open(&mixed, CONNECTIONS)?)?;
+    let mut load = open(&hot, CONNECTIONS)?;
+    let sockets_cpu_us = cpu_us(&mut load)?;
+
+    let rebound = Rebound::attach(&hosts.clients)?;
+    load.run(plan.warm_up)?;
+    let (before, first) = (spent(), rebound.replies()?);
+    std::thread::sleep(plan.measure);
+    let replies = rebound.replies()? - first;
+    let hot_cpu_us = each_us(before, replies);
+    if replies == 0 {
+        return Err(format!("{arm} does not answer the clients without a TCP stack").into());
+    }
     if matches!(arm, "auto" | "xdp") && hosts.kernel_path(PORT)?["answered"] == 0 {
         return Err(format!("the kernel has answered nothing:\n{}", middle_box.log_tail()).into());
     }
-    Ok(sample)
+    Ok(Sample { hot_cpu_us, sockets_cpu_us, light_p50_us, cold_cpu_us, mixed_cpu_us })
 }
 
 fn start(arm: &str, hosts: &Linked) -> Result<Process, Box<dyn Error>> {
@@ -190,6 +207,8 @@ pub(crate) fn table(results: &Results) -> Table {
         "answered by",
         "hot, CPU us",
         "gets per CPU s, of twemproxy",
+        "hot from sockets, CPU us",
+        "the same, of twemproxy",
         "one connection, p50 us",
         "cold, CPU us",
         "cold, of never",
@@ -200,6 +219,8 @@ pub(crate) fn table(results: &Results) -> Table {
         let figures = [
             &row.hot_cpu_us,
             &row.of_twemproxy,
+            &row.sockets_cpu_us,
+            &row.sockets_of_twemproxy,
             &row.light_p50_us,
             &row.cold_cpu_us,
             &row.cold_of_never,
