@@ -423,14 +423,18 @@ fn long_groups_share_the_partitions_of_a_view() {
         !lines(&first).is_empty() && !lines(&second).is_empty()
     })
     .unwrap();
+    let wait_for_all = |first: &Process, end| {
+        let expected: BTreeSet<String> =
+            (1000..end).map(|status| format!("{{\"status\": {status}}}")).collect();
+        wait::until_true("all records", PATIENCE, || &lines(first) | &lines(&second) == expected).unwrap();
+    };
+    // kcat commits a record that arrives together with the signal, but does not print it. So no record may be under way.
+    wait_for_all(&first, next);
     // The second takes over the partitions of the first.
     first.signal(Signal::SIGTERM);
     first.wait_end(PATIENCE).unwrap();
     write(NODE, next..next + 40, &[]);
-    let expected: BTreeSet<String> =
-        (1000..next + 40).map(|status| format!("{{\"status\": {status}}}")).collect();
-    let all = || &lines(&first) | &lines(&second) == expected;
-    wait::until_true("all records", PATIENCE, all).unwrap();
+    wait_for_all(&first, next + 40);
 }
 
 /// Runs `kafka-topics.sh`.
