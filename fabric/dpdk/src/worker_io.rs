@@ -73,7 +73,8 @@ impl WorkerIo {
         Events::new(files().flatten().copied()).map(Some)
     }
 
-    /// Tells the guests of `net_vhost` ports whether to wake this worker, which costs them time. Returns whether there are such ports.
+    /// Turns on or off the signal with which guests of `net_vhost` ports wake this worker. Each signal costs the guest time.
+    /// Returns whether the worker has such ports.
     /// Packets that came earlier wake nobody, so the worker has to look once more before it sleeps.
     pub fn ask_guests_to_notify(&mut self, wanted: bool) -> bool {
         let mut has_guests = false;

@@ -187,7 +187,7 @@ impl Switch {
         Err(StartError)
     }
 
-    /// Returns the access for the part of the external functions.
+    /// Returns the handle by which external functions exchange packets and rules with the workers.
     pub fn external(&self) -> Option<external::Workers> {
         match self.0 {}
     }

@@ -217,7 +217,7 @@ impl Switch {
         Ok(())
     }
 
-    /// Returns the access for the part of the external functions; `None` without such functions.
+    /// Returns the handle by which external functions exchange packets and rules with the workers; `None` without such functions.
     pub fn external(&self) -> Option<external::Workers> {
         let (pool, doorbell) = (self.pool, self.doorbell.clone());
         Some(external::Workers {

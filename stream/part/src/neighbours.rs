@@ -103,7 +103,7 @@ impl Channels {
     }
 }
 
-/// Finds records for another node. Returns an encoded [`Answer`].
+/// Reads the Kafka records that another node has asked for. Returns an encoded [`Answer`].
 async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
     let mut question = Question::decode(question)?;
     if question.cluster != reads.fetches.cluster.id() {

@@ -220,7 +220,7 @@ impl<P: PacketBuf> Visits<P> {
         Next::Done
     }
 
-    /// Tells the shell of packets for other nodes.
+    /// Wakes the thread that sends packets to other nodes, if this round has queued any.
     pub(crate) fn end_round(&mut self) {
         if std::mem::take(&mut self.has_posted)
             && let Some(tell) = self.chain.on_parcels.get()

@@ -14,15 +14,15 @@ const MAGIC: u8 = b'S';
 /// The part of its way that a packet is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leg {
-    /// It came in by a port. The node's own functions are next.
+    /// A packet that came in by a port. The node's own functions are next.
     Arriving,
-    /// The node made it, for the station that it names.
+    /// A packet of the node, which is switched by its destination address.
     Emitted,
-    /// The node made it, for the port that the request came in by.
+    /// A reply of the node, which leaves by the port of its request.
     Reply,
-    /// An external function made it.
+    /// An external function's reply to the sender of a packet.
     Answer,
-    /// It only shows that the function works.
+    /// A frame with which the node checks that a function works.
     Probe,
 }
 

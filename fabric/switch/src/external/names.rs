@@ -18,7 +18,7 @@ const KNOWN: Size = Size { names: 1 << 16, bytes: 16 << 20 };
 /// The time between two comparisons of the directory with what runs here.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// A function on a node that lives.
+/// A node that runs a function, as the directory lists it.
 #[derive(Clone, PartialEq)]
 pub(super) struct Place {
     pub(super) function: String,

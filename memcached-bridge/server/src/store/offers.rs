@@ -13,7 +13,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 pub(super) struct Offered {
     guards: OnceLock<Guards>,
-    /// Changes of the whole store that are under way.
+    /// The number of running operations that affect all items. The kernel gets no new offers while there is one.
     changing: AtomicUsize,
     /// Fingerprints of the keys that were read last, by their hashes.
     recent: Box<[AtomicU32]>,

@@ -39,7 +39,7 @@ const HEATING_GETS: u64 = 100;
 /// figure would be the cost of waking the thread.
 const MODERATION: Duration = Duration::from_micros(500);
 
-/// Who answers. The last three are the node, with this `kernel_path`.
+/// The servers that are compared: memcached, twemproxy, and the node with each value of `kernel_path`.
 const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
 
 #[derive(Debug, Serialize)]

@@ -82,7 +82,7 @@ pub(super) async fn reply(
 
 /// Returns the part of a file that a request asks for.
 fn wanted(headers: &HeaderMap, length: u64, tag: &ETag, modified: Option<&LastModified>) -> Wanted {
-    // The date has to be equal (RFC 9110, section 13.1.5), because an older file may have replaced the client's version.
+    // A date in `If-Range` must equal the file's (RFC 9110, section 13.1.5), because a file can be replaced by an older one.
     let date = modified.map(|&modified| IfRange::date(modified.into()));
     let is_other = |known: IfRange| known.is_modified(Some(tag), None) && Some(known) != date;
     // A value that cannot be read is another version, too.
