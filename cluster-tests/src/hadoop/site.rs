@@ -102,6 +102,12 @@ impl Site {
         self.hadoop.configure("returning", "cluster", &returning_settings(&all));
     }
 
+    /// Takes the servers' address off the interface, so that new clients take it for another machine's. A route keeps it working.
+    pub fn make_servers_remote(&self) {
+        ip("route add local 10.88.0.0/24 dev lo");
+        ip(&format!("address delete {SERVERS}/32 dev lo"));
+    }
+
     /// Starts a client with a configuration.
     pub fn shell(&mut self, configuration: &str) -> Shell {
         self.shells += 1;

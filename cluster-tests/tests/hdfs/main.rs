@@ -31,6 +31,8 @@ fn check_web(site: &Site) {
 #[test]
 fn clients_get_the_same_bytes_from_the_bridge() {
     let mut site = Site::start("hdfs", MEMORY, &[]);
+    // Hadoop never refreshes the locations of an open file whose blocks are all on the client's machine.
+    site.make_servers_remote();
     let mut client = site.shell("client");
     let first = content(1);
     let copy = client.write("-put", &first, "/file");
@@ -104,7 +106,8 @@ fn clients_get_the_same_bytes_from_the_bridge() {
     assert!(client.read("/file") == first && older.read("/file") == first);
     older.run("held");
 
-    // With the recommended settings they come back, also for a file that stayed open.
+    // With the recommended settings they come back, also for an open file that has only the DataNode's locations.
+    older.run("hold /file");
     site.start_node(&[(SERVERS, 8020).into()]);
     site.wait_served(|| assert!(older.read("/file") == first));
     site.wait_served(|| _ = older.run("held"));
