@@ -6,6 +6,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `shortcut` | one connection, as the thread that serves it sees it |
+//! | `settings` | the configuration, and the interfaces that it allows |
 //! | `path` | the state of a node, and the thread that loads, attaches and cleans up |
 //! | `connections` | the table of tracked connections |
 //! | `program` | the loaded programs and their memory |
@@ -18,14 +19,16 @@ mod hooks;
 mod machine;
 mod path;
 mod program;
+mod settings;
 mod shortcut;
 mod socket;
 
 #[cfg(test)]
 mod tests;
 
-pub use path::{InterfaceStatus, KernelPath, Mode, Settings, Status};
+pub use path::{InterfaceStatus, KernelPath, Status};
 pub use program::EVENTS;
+pub use settings::{Mode, Settings};
 pub use shortcut::Shortcut;
 
 /// The reason why the kernel does not answer.

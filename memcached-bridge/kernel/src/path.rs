@@ -1,53 +1,21 @@
-//! The state of a node, and the thread that loads, attaches and cleans up.
-//!
-//! The programs are loaded and attached when the first client on another machine asks for hot keys. Only XDP is attached at the start, because
-//! that may reset the card.
+//! The state that the threads of a node share: interfaces, tracked connections and the programs' memory.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+mod keeper;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
 
-use aya::programs::XdpMode;
 use memcached_bridge::offers::Offers;
 use serde::Serialize;
 use socket2::Socket;
 
 use crate::connections::{self, Closing, Connections, Ticket};
-use crate::hooks::Hooks;
-use crate::machine::{self, Interface};
-use crate::program::{EVENTS, Memory, Programs};
-use crate::{Error, socket};
-
-/// Time between two looks at closed connections and at the interfaces.
-const SWEEP: Duration = Duration::from_secs(1);
-/// How long a node that stops waits until its clients have their last bytes.
-const FAREWELL: Duration = Duration::from_millis(900);
-
-/// `kernel_path` in `[proxy]`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// At the TC hook, where that is possible.
-    #[default]
-    Auto,
-    /// In the driver, too.
-    Xdp,
-    /// The node answers everything.
-    Never,
-}
-
-/// The part of a node's configuration that concerns the kernel.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The hooks that may be used.
-    pub mode: Mode,
-    /// The addresses of listeners at the start.
-    pub listens: Vec<IpAddr>,
-    /// The interfaces of the packet path, which are left alone.
-    pub reserved: Vec<String>,
-}
+use crate::program::{EVENTS, Memory};
+use crate::{Error, Mode, Settings, machine, socket};
+use keeper::Keeper;
 
 /// `memcached.kernel_path` in the status.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -97,49 +65,6 @@ struct State {
 pub(crate) enum Untracked {
     NotYet,
     Never,
-}
-
-impl Settings {
-    /// Says for each interface of the listeners whether the kernel can answer there. Changes nothing.
-    pub fn forecast(&self) -> Vec<String> {
-        let line = |interface: Interface| match self.check_kernel().and_then(|()| self.check(&interface)) {
-            Ok(()) => {
-                let condition = machine::check_capabilities()
-                    .err()
-                    .map(|error| format!(", unless {error}, as this one does"));
-                format!(
-                    "{}: the kernel answers hot keys over TCP{}",
-                    interface.name,
-                    condition.unwrap_or_default()
-                )
-            }
-            Err(error) => {
-                format!("{}: the kernel does not answer hot keys over TCP: {error}", interface.name)
-            }
-        };
-        self.interfaces().into_iter().map(line).collect()
-    }
-
-    fn interfaces(&self) -> Vec<Interface> {
-        let is_heard = |address: &Ipv4Addr| {
-            self.listens.iter().any(|listen| listen.is_unspecified() || listen == address)
-        };
-        machine::interfaces()
-            .into_iter()
-            .filter(|interface| interface.addresses.iter().any(is_heard))
-            .collect()
-    }
-
-    fn check_kernel(&self) -> Result<(), Error> {
-        if self.mode == Mode::Never { Err(Error::Off) } else { machine::check_kernel() }
-    }
-
-    fn check(&self, interface: &Interface) -> Result<(), Error> {
-        if self.reserved.contains(&interface.name) {
-            return Err(Error::PacketPath);
-        }
-        if interface.is_ethernet { Ok(()) } else { Err(Error::NotEthernet) }
-    }
 }
 
 impl KernelPath {
@@ -257,107 +182,5 @@ impl KernelPath {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The thread that owns the programs.
-struct Keeper<'a> {
-    path: &'a KernelPath,
-    settings: Settings,
-    /// The programs are dropped before the hooks, which hold the number of their filters.
-    loaded: Option<(Programs, Hooks)>,
-}
-
-impl<'a> Keeper<'a> {
-    fn run(
-        path: &'a KernelPath,
-        settings: Settings,
-        mut addresses: HashSet<Ipv4Addr>,
-        wanted: &Receiver<Ipv4Addr>,
-    ) -> Result<(), Error> {
-        let mut keeper = Self { path, settings, loaded: None };
-        // Removes the filters that a crash has left.
-        drop(Hooks::of_this_kernel());
-        loop {
-            if !addresses.is_empty() {
-                keeper.serve(&addresses)?;
-                path.sweep();
-            }
-            let next = if addresses.is_empty() {
-                wanted.recv().map_err(Into::into)
-            } else {
-                wanted.recv_timeout(SWEEP)
-            };
-            match next {
-                Err(RecvTimeoutError::Disconnected) => break,
-                next => addresses.extend(next.into_iter().chain(wanted.try_iter())),
-            }
-        }
-        let deadline = Instant::now() + FAREWELL;
-        while path.sweep() && Instant::now() < deadline {
-            thread::sleep(Duration::from_millis(10));
-        }
-        Ok(())
-    }
-
-    /// Attaches the programs to the interfaces that have these addresses now.
-    fn serve(&mut self, addresses: &HashSet<Ipv4Addr>) -> Result<(), Error> {
-        let interfaces = machine::interfaces();
-        for address in addresses {
-            let interface = interfaces.iter().find(|interface| interface.addresses.contains(address));
-            let status = interface.map(|interface| self.try_once(interface)).transpose()?;
-            let index = status.and_then(|status| status.hook.and(Some(status.index)));
-            self.path.state().addresses.insert(*address, index);
-        }
-        Ok(())
-    }
-
-    fn try_once(&mut self, interface: &Interface) -> Result<InterfaceStatus, Error> {
-        let Interface { name, index, .. } = interface;
-        if let Some(tried) = self.path.state().status.interfaces.values().find(|tried| tried.index == *index)
-        {
-            return Ok(tried.clone());
-        }
-        let (hook, error) = match self.settings.check(interface) {
-            Ok(()) => self.attach(name)?,
-            Err(error) => (None, Some(error)),
-        };
-        let reason = error.map(|error| error.to_string());
-        match hook {
-            Some(hook) => tracing::info!(
-                interface = name,
-                hook,
-                no_xdp = reason,
-                "the kernel answers hot keys over TCP"
-            ),
-            None => tracing::info!(interface = name, reason, "the kernel does not answer hot keys over TCP"),
-        }
-        let status = InterfaceStatus { hook, reason, index: *index };
-        self.path.state().status.interfaces.insert(name.clone(), status.clone());
-        Ok(status)
-    }
-
-    /// Returns the best hook that the interface gave, and why it gave no better one. An error concerns all interfaces.
-    fn attach(&mut self, interface: &str) -> Result<(Option<&'static str>, Option<Error>), Error> {
-        let loaded = self.loaded.take().map_or_else(|| self.load(), Ok)?;
-        let (programs, hooks) = self.loaded.insert(loaded);
-        Ok(match hooks.attach(programs, interface) {
-            Err(error) => (None, Some(error)),
-            Ok(()) if self.settings.mode != Mode::Xdp => (Some("tc"), None),
-            Ok(()) => match programs.xdp()?.attach(interface, XdpMode::Driver) {
-                Ok(_) => (Some("xdp"), None),
-                Err(error) => (Some("tc"), Some(error.into())),
-            },
-        })
-    }
-
-    fn load(&self) -> Result<(Programs, Hooks), Error> {
-        let hooks = Hooks::of_this_kernel()?;
-        let (programs, memory, table) = Programs::load()?;
-        let mut state = self.path.state();
-        state.connections = Some(Connections::new(table));
-        memory.offers.begin_generation(state.generation);
-        self.path.memory.get_or_init(|| memory);
-        Ok((programs, hooks))
     }
 }
