@@ -15,9 +15,9 @@ pub(crate) fn compile(source: &str) {
     clang
         .args(["-O2", "-g", "-Wall", "-Wextra", "-Werror", "-target", "bpf", "-mcpu=v3", "-c", source, "-o"]);
     clang.arg(&object);
-    // The program needs fewer barriers where processors do not reorder reads.
+    // The program needs fewer barriers where processors keep reads in order, and let no write pass an earlier access.
     if env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|target| target == "x86_64") {
-        clang.arg("-DREADS_IN_ORDER");
+        clang.args(["-DREADS_IN_ORDER", "-DWRITES_IN_ORDER"]);
     }
     if fs::exists(&headers).unwrap_or_default() {
         clang.args(["-I", &headers]);

@@ -9,9 +9,9 @@
 #define MAX_SILENCE 10000000000ull
 
 // Whether a segment is a new request on an idle connection: the node has answered all earlier ones, and the client has all replies.
-__noinline int is_next_request(struct connection *c, struct headers *h, __u32 len)
+static __always_inline bool is_next_request(struct connection *c, struct headers *h, __u32 len)
 {
-	if (!c || !h || !len || len > MAX_REQUEST || !is_plain(h))
+	if (!len || len > MAX_REQUEST || !is_plain(h))
 		return false;
 	if ((c->state & (READY | PENDING | UNSURE | CLIENT_CLOSED | SERVER_CLOSED | RESET)) != READY || !c->window)
 		return false;

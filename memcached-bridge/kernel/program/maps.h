@@ -180,12 +180,17 @@ static __always_inline void fence(struct connection *c __attribute__((unused)))
 	barrier();
 }
 
+static __always_inline bool try_lock(struct connection *c)
+{
+	return !__sync_val_compare_and_swap(&c->lock, 0, 1);
+}
+
 // Tries to take a connection's lock for some microseconds.
-__noinline int try_lock(struct connection *c)
+__noinline int spin_for_lock(struct connection *c)
 {
 #pragma clang loop unroll(disable)
 	for (int round = 0; c && round < 512; round++)
-		if (!__sync_val_compare_and_swap(&c->lock, 0, 1))
+		if (try_lock(c))
 			return true;
 	return false;
 }
@@ -196,7 +201,7 @@ __noinline int lock(struct connection *c)
 {
 #pragma clang loop unroll(disable)
 	for (int round = 0; round < 512; round++)
-		if (try_lock(c))
+		if (spin_for_lock(c))
 			return true;
 	count(DROP_LOCKED);
 	return false;
@@ -204,5 +209,11 @@ __noinline int lock(struct connection *c)
 
 static __always_inline void unlock(struct connection *c)
 {
+#ifdef WRITES_IN_ORDER
+	// An atomic exchange would wait until the whole reply has reached the cache.
+	barrier();
+	*(volatile __u32 *)&c->lock = 0;
+#else
 	__sync_lock_test_and_set(&c->lock, 0);
+#endif
 }

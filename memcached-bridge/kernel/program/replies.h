@@ -61,10 +61,8 @@ __noinline int read_name(struct connection *c, __u32 at)
 	return 0;
 }
 
-__noinline int has_name(struct slot *slot, struct name *name)
+static __always_inline bool has_name(struct slot *slot, struct name *name)
 {
-	if (!slot || !name)
-		return false;
 #pragma clang loop unroll(disable)
 	for (__u32 index = 0; index < NAME_WORDS && index * 8 < (name->tag & 0xff); index++)
 		if (slot->name[index] != name->words[index])

@@ -84,13 +84,23 @@ static __always_inline __u32 data_len(const struct headers *h, __u32 frame_len)
 	return end - tcp_at(h) - tcp_len(h);
 }
 
+// Copies the headers of a plain segment. A helper would cost more for its calls than for the copy.
+static __always_inline void copy_headers(void *to, const void *from)
+{
+	__builtin_memcpy(__builtin_assume_aligned(to, 2), __builtin_assume_aligned(from, 2), 2);
+	__builtin_memcpy(__builtin_assume_aligned(to + 2, 4), __builtin_assume_aligned(from + 2, 4), HEADERS - 2);
+}
+
 // Reads the headers of a frame, without options of IP. Returns whether it is a TCP segment.
 static __always_inline bool read_headers(struct __sk_buff *skb, struct headers *h)
 {
 	// A frame with a tag is seen again on the interface of its VLAN.
 	if (skb->protocol != bpf_htons(ETH_P_IP) || (skb->vlan_present && skb->vlan_tci & 0xfff))
 		return false;
-	if (bpf_skb_load_bytes(skb, 0, h->ethernet, HEADERS) && bpf_skb_load_bytes(skb, 0, h->ethernet, TCP_AT + BARE_TCP))
+	void *data = (void *)(long)skb->data;
+	if (data + HEADERS <= (void *)(long)skb->data_end)
+		copy_headers(h->ethernet, data);
+	else if (bpf_skb_load_bytes(skb, 0, h->ethernet, HEADERS) && bpf_skb_load_bytes(skb, 0, h->ethernet, TCP_AT + BARE_TCP))
 		return false;
 	if (!is_tcp(h))
 		return false;

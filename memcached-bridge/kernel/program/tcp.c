@@ -29,9 +29,8 @@ static __always_inline int pass(struct __sk_buff *skb, enum verdict verdict, str
 	return verdict == UNCHANGED || translate(skb, h, to) ? NEXT : no_buffer(TC_ACT_SHOT);
 }
 
-static __always_inline int answer_in_driver(struct xdp_md *frame, struct connection *c, struct headers *request)
+static __always_inline int answer_in_driver(struct xdp_md *frame, struct connection *c, struct headers *request, __u32 frame_len)
 {
-	__u32 frame_len = bpf_xdp_get_buff_len(frame);
 	note_acknowledgement(c, request);
 	// Only TC can make two frames of one.
 	if (socket_needs_segment(c) || !prepare(frame, true, c, request, data_len(request, frame_len)))
@@ -45,18 +44,26 @@ static __always_inline int answer_in_driver(struct xdp_md *frame, struct connect
 	struct headers reply;
 	make_headers(c, request, &reply);
 	reply.tcp.check = ~fold(pseudo_sum(&reply) + sum_of(&reply.tcp, sizeof reply.tcp) + c->reply_sum);
-	return !bpf_xdp_store_bytes(frame, 0, reply.ethernet, HEADERS) && write_reply(frame, true, c) ? XDP_TX : no_buffer(XDP_DROP);
+	void *data = (void *)(long)frame->data;
+	if (data + HEADERS > (void *)(long)frame->data_end)
+		return no_buffer(XDP_DROP);
+	copy_headers(data, reply.ethernet);
+	return write_reply(frame, true, c) ? XDP_TX : no_buffer(XDP_DROP);
 }
 
 SEC("xdp") int smartswitch_xdp(struct xdp_md *frame)
 {
+	void *data = (void *)(long)frame->data, *end = (void *)(long)frame->data_end;
+	if (data + HEADERS > end)
+		return XDP_PASS;
 	struct headers h = {};
-	if (bpf_xdp_load_bytes(frame, 0, h.ethernet, HEADERS) || !is_tcp(&h) || !is_plain(&h))
+	copy_headers(h.ethernet, data);
+	if (!is_tcp(&h) || !is_plain(&h))
 		return XDP_PASS;
 	struct connection *c = find(from_client(&h), frame->ingress_ifindex);
 	if (!c || !try_lock(c))
 		return XDP_PASS;
-	int action = answer_in_driver(frame, c, &h);
+	int action = answer_in_driver(frame, c, &h, end - data);
 	unlock(c);
 	return action;
 }
