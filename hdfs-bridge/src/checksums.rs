@@ -7,6 +7,8 @@
 //! ```
 //! All numbers are big-endian, as HDFS sends them.
 
+mod joined;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::proto::{ChecksumFormat, ChecksumKind};
@@ -73,14 +75,21 @@ impl Format {
 
     /// Whether `values` are the checksums of `data`.
     pub fn matches(self, data: &[u8], values: &[u8]) -> bool {
+        if values.len() != self.len_for(data.len()) {
+            return false;
+        }
         let checksum = match self.kind {
-            ChecksumKind::Null => return values.is_empty(),
+            ChecksumKind::Null => return true,
+            ChecksumKind::Crc32c
+                if self.unit() == joined::UNIT && data.len().is_multiple_of(joined::UNIT) =>
+            {
+                return joined::matches(data, values);
+            }
             ChecksumKind::Crc32 => crc32fast::hash,
             ChecksumKind::Crc32c => crc32c::crc32c,
         };
         let is_right = |(data, value): (&[u8], &[u8])| checksum(data).to_be_bytes() == value;
-        values.len() == self.len_for(data.len())
-            && data.chunks(self.unit()).zip(values.chunks(LEN)).all(is_right)
+        data.chunks(self.unit()).zip(values.chunks(LEN)).all(is_right)
     }
 }
 
@@ -118,6 +127,27 @@ mod tests {
         assert!(!format(ChecksumKind::Crc32c, 512).matches(b"123456780", &0xe306_9283_u32.to_be_bytes()));
         assert!(!format(ChecksumKind::Crc32c, 4).matches(data, &0xe306_9283_u32.to_be_bytes()));
         assert!(format(ChecksumKind::Crc32c, 4).without_checksums().matches(data, b""));
+    }
+
+    #[test]
+    fn each_wrong_byte_shows_among_the_usual_checksums() {
+        let format = format(ChecksumKind::Crc32c, 512);
+        for len in [512, 1500, 2048] {
+            let mut bytes: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+            let values: Vec<u8> =
+                bytes.chunks(512).flat_map(|unit| crc32c::crc32c(unit).to_be_bytes()).collect();
+            bytes.extend(values);
+            let matches = |bytes: &[u8]| format.matches(&bytes[..len], &bytes[len..]);
+            assert!(matches(&bytes));
+            for at in 0..bytes.len() {
+                let mut damaged = bytes.clone();
+                damaged[at] ^= 1 << (at % 8);
+                assert!(!matches(&damaged), "byte {at} of {len}");
+            }
+            // Whole pieces in the wrong order.
+            bytes[..len].rotate_left(512);
+            assert_eq!(matches(&bytes), len == 512);
+        }
     }
 
     #[test]
