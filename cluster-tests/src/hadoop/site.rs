@@ -26,8 +26,8 @@ pub const BRIDGE: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
 pub struct Site {
     pub hadoop: Hadoop,
     node: Option<Process>,
-    /// MiB for blocks in the node's memory.
-    memory: u64,
+    /// MiB for blocks in the node's memory, from its next start on.
+    pub memory: u64,
     admin: AdminClient,
     /// Clients so far. Each has a port.
     shells: u16,

@@ -11,7 +11,7 @@ use clap::Parser;
 use cluster_tests::bench::cpu_time;
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
-use cluster_tests::hadoop::{Shell, Site};
+use cluster_tests::hadoop::{SERVERS, Shell, Site};
 
 use report::{Case, Report, Sample, Server};
 
@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 ground.measure(round, &mut report)?;
                 bar.inc(1);
             }
-            Ok::<_, String>(())
+            ground.measure_full(&arguments, &mut report)
         });
         measured.join().map_err(|_| "a server or a client failed")?
     })?;
@@ -100,11 +100,26 @@ impl Ground {
             (Case::Many, "positions", MANY),
             (Case::Opens, "opens", 8),
         ] {
-            // They take turns in being the first.
-            let mut servers = [Server::Node, Server::DataNode];
-            servers.rotate_left(round % 2);
-            for server in servers {
+            for server in turns(round) {
                 report.add(case, server, self.run(server, way, &path, readers)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the file of each round through a new node, whose cache is full of another file.
+    fn measure_full(&mut self, arguments: &Arguments, report: &mut Report) -> Result<(), String> {
+        self.site.stop_node();
+        self.site.memory = arguments.mib;
+        self.site.start_node(&[(SERVERS, 8020).into()]);
+        self.run(Server::Node, "stream", "/warm-up", 1)?;
+        for round in 0..arguments.rounds {
+            let before = self.site.count("origin_bytes");
+            for server in turns(round) {
+                report.add(Case::Evicting, server, self.run(server, "stream", &format!("/{round}"), 1)?);
+            }
+            if self.site.count("origin_bytes") - before < self.file.len() as u64 {
+                return Err("the client has left the node at its restart".to_owned());
             }
         }
         Ok(())
@@ -120,6 +135,13 @@ impl Ground {
         let printed = client.run(&format!("{way} {path} {readers}"));
         sample(&printed, used().saturating_sub(before))
     }
+}
+
+/// Returns the servers in their order for a round. They take turns in being the first.
+fn turns(round: usize) -> [Server; 2] {
+    let mut servers = [Server::Node, Server::DataNode];
+    servers.rotate_left(round % 2);
+    servers
 }
 
 /// Reads what a client prints: an amount and seconds. `cpu` is the time that the server used for it.

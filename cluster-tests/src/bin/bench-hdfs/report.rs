@@ -12,6 +12,7 @@ use serde::Serialize;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Case {
     Cold,
+    Evicting,
     Hot,
     Positions,
     Many,
@@ -65,6 +66,7 @@ pub(crate) struct Report {
 struct Ratios {
     hot: Option<Spread>,
     cold: Option<Spread>,
+    evicting: Option<Spread>,
     positions: Option<Spread>,
     many_readers: Option<Spread>,
     opens: Option<Spread>,
@@ -88,6 +90,7 @@ impl Case {
     fn name(self) -> &'static str {
         match self {
             Self::Cold => "first read",
+            Self::Evicting => "first read into a full cache",
             Self::Hot => "second read",
             Self::Positions => "64 KB at random positions",
             Self::Many => "the same, 64 readers",
@@ -136,6 +139,7 @@ impl Report {
         self.ratio_to_local_datanode = Ratios {
             hot: ratio(Case::Hot),
             cold: ratio(Case::Cold),
+            evicting: ratio(Case::Evicting),
             positions: ratio(Case::Positions),
             many_readers: ratio(Case::Many),
             opens: ratio(Case::Opens),
@@ -149,6 +153,7 @@ impl Report {
         let ratios = &self.ratio_to_local_datanode;
         match case {
             Case::Cold => ratios.cold.as_ref(),
+            Case::Evicting => ratios.evicting.as_ref(),
             Case::Hot => ratios.hot.as_ref(),
             Case::Positions => ratios.positions.as_ref(),
             Case::Many => ratios.many_readers.as_ref(),
