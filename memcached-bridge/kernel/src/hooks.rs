@@ -1,4 +1,4 @@
-//! Attaches the programs to the TC hooks of an interface, beside those of others.
+//! Attaches the programs to the hooks of an interface. At the TC hooks they run beside those of others.
 //!
 //! Links end with their process. Linux before 6.6 has only filters, which outlive it. So each node holds a number, which is in the handles of its
 //! filters, and removes the filters of all numbers that nobody holds.
@@ -7,8 +7,10 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle};
-use aya::programs::{Link as _, LinkOrder, TcAttachType};
+use aya::programs::{Link as _, LinkOrder, ProgramError, TcAttachType, XdpMode};
+use nix::libc::EOPNOTSUPP;
 
+use crate::machine::Interface;
 use crate::program::{EGRESS, INGRESS, Programs};
 use crate::{Error, machine};
 
@@ -94,6 +96,21 @@ impl Number {
 
     fn handle(&self, hook: TcAttachType) -> TcHandle {
         TcHandle::new(MARK, 2 * self.value + u16::from(hook == TcAttachType::Egress))
+    }
+}
+
+/// Attaches the XDP program in the interface's driver.
+pub(crate) fn attach_xdp(programs: &mut Programs, interface: &Interface) -> Result<(), Error> {
+    // A bond takes the program, and runs it on its ports. There it would find no connection, because they are tracked on the bond.
+    if interface.is_bond {
+        return Err(Error::Bond);
+    }
+    match programs.xdp()?.attach(&interface.name, XdpMode::Driver) {
+        Ok(_) => Ok(()),
+        Err(ProgramError::SyscallError(call)) if call.io_error.raw_os_error() == Some(EOPNOTSUPP) => {
+            Err(Error::NoXdp)
+        }
+        Err(error) => Err(error.into()),
     }
 }
 

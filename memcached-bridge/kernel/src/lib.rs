@@ -46,6 +46,10 @@ enum Error {
     Rfc1337,
     #[error("it is no Ethernet interface")]
     NotEthernet,
+    #[error("it is a bond")]
+    Bond,
+    #[error("its driver offers no XDP")]
+    NoXdp,
     #[error("it belongs to the packet path")]
     PacketPath,
     #[error("it has the qdisc `ingress`, which leaves no room for `clsact`")]

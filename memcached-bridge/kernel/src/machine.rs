@@ -9,6 +9,7 @@ use aya::util::KernelVersion;
 use fabric_dataplane::time::Nanos;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::libc::ARPHRD_ETHER;
+use nix::net::if_::InterfaceFlags;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::Error;
@@ -21,6 +22,7 @@ pub(crate) struct Interface {
     pub(crate) name: String,
     pub(crate) index: u32,
     pub(crate) is_ethernet: bool,
+    pub(crate) is_bond: bool,
     pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
@@ -41,6 +43,7 @@ pub(crate) fn interfaces() -> Vec<Interface> {
             name,
             index: link.ifindex() as u32,
             is_ethernet: link.hatype() == ARPHRD_ETHER,
+            is_bond: found.flags.contains(InterfaceFlags::IFF_MASTER),
             addresses,
         })
     };

@@ -9,11 +9,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use aya::programs::XdpMode;
-
 use super::{InterfaceStatus, KernelPath};
 use crate::connections::Connections;
-use crate::hooks::Hooks;
+use crate::hooks::{Hooks, attach_xdp};
 use crate::machine::{self, Interface};
 use crate::program::Programs;
 use crate::{Error, Mode, Settings};
@@ -82,7 +80,7 @@ impl<'a> Keeper<'a> {
             return Ok(tried.clone());
         }
         let (hook, error) = match self.settings.check(interface) {
-            Ok(()) => self.attach(name)?,
+            Ok(()) => self.attach(interface)?,
             Err(error) => (None, Some(error)),
         };
         let reason = error.map(|error| error.to_string());
@@ -101,15 +99,15 @@ impl<'a> Keeper<'a> {
     }
 
     /// Returns the best hook that the interface gave, and why it gave no better one. An error concerns all interfaces.
-    fn attach(&mut self, interface: &str) -> Result<(Option<&'static str>, Option<Error>), Error> {
+    fn attach(&mut self, interface: &Interface) -> Result<(Option<&'static str>, Option<Error>), Error> {
         let loaded = self.loaded.take().map_or_else(|| self.load(), Ok)?;
         let (programs, hooks) = self.loaded.insert(loaded);
-        Ok(match hooks.attach(programs, interface) {
+        Ok(match hooks.attach(programs, &interface.name) {
             Err(error) => (None, Some(error)),
             Ok(()) if self.settings.mode != Mode::Xdp => (Some("tc"), None),
-            Ok(()) => match programs.xdp()?.attach(interface, XdpMode::Driver) {
-                Ok(_) => (Some("xdp"), None),
-                Err(error) => (Some("tc"), Some(error.into())),
+            Ok(()) => match attach_xdp(programs, interface) {
+                Ok(()) => (Some("xdp"), None),
+                Err(error) => (Some("tc"), Some(error)),
             },
         })
     }

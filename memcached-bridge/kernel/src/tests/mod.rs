@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
-mod filters;
+mod hooks;
 mod peer;
 mod requests;
 mod segment;

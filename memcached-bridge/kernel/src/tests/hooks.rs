@@ -1,10 +1,10 @@
-//! The filters of Linux before 6.6, which newer kernels have, too.
+//! The hooks: XDP, and the filters of Linux before 6.6, which newer kernels have, too.
 
 use std::process::Command;
 
-use crate::Error;
-use crate::hooks::Hooks;
+use crate::hooks::{Hooks, attach_xdp};
 use crate::program::Programs;
+use crate::{Error, machine};
 
 fn run(script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).output().unwrap();
@@ -42,4 +42,23 @@ fn root_the_kernel_keeps_the_filters_of_living_nodes_and_of_others() {
     assert_eq!(filters("b0", "smartswitch"), 0);
     drop(living);
     assert_eq!((filters("a0", "smartswitch"), filters("a0", "bytecode")), (0, 1));
+}
+
+/// Tries XDP on a new interface of a kind, whose port is a veth.
+fn xdp_on(kind: &str) -> Result<(), Error> {
+    super::enter_new_network();
+    run(&format!("ip link add upper type {kind}; ip address add 10.0.0.1/24 dev upper"));
+    run("ip link add a0 master upper type veth peer name b0");
+    attach_xdp(&mut Programs::load().unwrap().0, &machine::interfaces()[0])
+}
+
+#[test]
+fn root_a_bridge_has_no_xdp() {
+    assert_eq!(xdp_on("bridge").unwrap_err().to_string(), "its driver offers no XDP");
+}
+
+#[test]
+#[ignore = "not every kernel has bonds: `ops/linux-6.1` runs it"]
+fn root_a_bond_gets_no_xdp() {
+    assert_eq!(xdp_on("bond").unwrap_err().to_string(), "it is a bond");
 }
