@@ -83,8 +83,7 @@ pub fn len_of(length: u64, index: u64) -> usize {
 /// Makes a chunk with room for `len` bytes of data, all zero. Fill [`room`], and append `appendix` bytes, if there are any.
 pub fn with_room(len: usize, appendix: usize) -> BytesMut {
     // Not `BytesMut::zeroed`: jemalloc clears a large block by giving its pages back to the kernel, and each page then faults again.
-    let mut chunk = BytesMut::with_capacity(HEADER + len + appendix);
-    chunk.extend_from_slice(&(len as u32).to_le_bytes());
+    let mut chunk = empty_with_appendix(len, appendix);
     chunk.resize(HEADER + len, 0);
     chunk
 }
@@ -96,7 +95,7 @@ pub fn empty(len: usize) -> BytesMut {
 
 /// The same with room for `appendix` bytes behind the data.
 pub fn empty_with_appendix(len: usize, appendix: usize) -> BytesMut {
-    let mut chunk = BytesMut::with_capacity(HEADER + len + appendix);
+    let mut chunk = fabric_store::buffer(HEADER + len + appendix);
     chunk.extend_from_slice(&(len as u32).to_le_bytes());
     chunk
 }

@@ -14,6 +14,7 @@
 //! | [`space`] | allocates files |
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
+//! | `fresh` | a [`buffer`] for each new chunk |
 //! | `disk` | the chunks on disk: threads, and what they share |
 //! | `disk::file` | the file of regions, and the trait for disks |
 //! | `disk::index`, `disk::row` | which chunk is where, in RocksDB |
@@ -25,6 +26,7 @@
 
 mod chunk;
 mod disk;
+mod fresh;
 mod late;
 mod memory;
 mod policy;
@@ -37,6 +39,7 @@ mod tests;
 
 pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
 pub use disk::Leaving;
+pub use fresh::buffer;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};
 pub use store::{Prefetching, Store};
