@@ -9,7 +9,7 @@
 #define MAX_SILENCE 10000000000ull
 
 // Whether a segment is a new request on an idle connection: the node has answered all earlier ones, and the client has all replies.
-static __always_inline bool is_next_request(struct connection *c, struct headers *h, __u32 len)
+static __always_inline bool is_next_request(struct connection *c, struct get *get, struct headers *h, __u32 len)
 {
 	if (!len || len > MAX_REQUEST || !is_plain(h))
 		return false;
@@ -21,15 +21,16 @@ static __always_inline bool is_next_request(struct connection *c, struct headers
 	if (!seat || READ_ONCE(seat->idle) != ((__u64)(c->sent - c->first_out) << 32 | (c->received - c->first_in)))
 		return false;
 	fence(c);
-	c->scope = READ_ONCE(seat->scope);
-	c->now = bpf_ktime_get_ns();
-	return c->scope && c->scope >= guard(0) && c->now < c->sent_time + MAX_SILENCE;
+	get->scope = READ_ONCE(seat->scope);
+	get->now = bpf_ktime_get_ns();
+	return get->scope && get->scope >= guard(0) && get->now < c->sent_time + MAX_SILENCE;
 }
 
 // Makes the reply to a segment. Returns false if the socket has to get the segment.
 static __always_inline bool prepare(void *context, const bool is_xdp, struct connection *c, struct headers *h, __u32 len)
 {
-	if (!is_next_request(c, h, len))
+	struct get *get = entry(&gets, 0);
+	if (!get || !is_next_request(c, get, h, len))
 		return false;
 	// The verifier needs both bounds from one comparison.
 	__u64 last = len - 1;
@@ -37,14 +38,14 @@ static __always_inline bool prepare(void *context, const bool is_xdp, struct con
 	if (last >= MAX_REQUEST)
 		return false;
 	barrier_var(last);
-	if (is_xdp ? bpf_xdp_load_bytes(context, HEADERS, c->request, last + 1) : bpf_skb_load_bytes(context, HEADERS, c->request, last + 1))
+	if (is_xdp ? bpf_xdp_load_bytes(context, HEADERS, get->request, last + 1) : bpf_skb_load_bytes(context, HEADERS, get->request, last + 1))
 		return false;
-	*(__u64 *)(c->request + last + 1) = 0;
+	*(__u64 *)(get->request + last + 1) = 0;
 	c->request_len = len;
-	if (!make_reply(c) || c->reply_len > c->mss || c->reply_len > (__u32)bpf_ntohs(h->tcp.window) << (c->window_scale & 15))
+	if (!make_reply(c, get) || c->reply_len > c->mss || c->reply_len > (__u32)bpf_ntohs(h->tcp.window) << (c->window_scale & 15))
 		return false;
 	// A segment from a virtual interface may have only the sum of its pseudo header.
-	__u32 data_sum = bpf_csum_diff(0, 0, (__be32 *)c->request, (last & ~3ull) + 4, 0);
+	__u32 data_sum = bpf_csum_diff(0, 0, (__be32 *)get->request, (last & ~3ull) + 4, 0);
 	return fold(pseudo_sum(h) + sum_of(&h->tcp, sizeof h->tcp) + data_sum) == 0xffff || h->tcp.check == fold(pseudo_sum(h));
 }
 
@@ -62,7 +63,7 @@ static __always_inline void commit(struct connection *c, const struct headers *r
 	c->more_in += c->request_len;
 	c->more_out += c->reply_len;
 	c->state = (c->state | PENDING) & ~PROBED;
-	count_hits(c);
+	count_hits();
 }
 
 // Whether a segment has bytes of the request whose reply the client still lacks.

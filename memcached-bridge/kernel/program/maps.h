@@ -107,18 +107,23 @@ struct connection {
 	__be16 window;
 	__u8 tos, ttl;
 
-	// Room to put a reply together. The reply stays until the client has acknowledged it. Words may reach beyond the last byte.
+	// The last reply, until the client has acknowledged it. Words may reach beyond its last byte.
+	__u8 reply[MAX_REPLY + 8];
+};
+
+_Static_assert(sizeof(struct connection) == 382 * 4, "`ENTRY` in src/program.rs");
+
+// The request that a processor is answering. It is no part of the connection, so that it stays in the processor's cache.
+struct get {
 	__u64 now, scope;
 	__u32 keys, form;
 	__u16 counters[MAX_KEYS];
 	struct name {
 		__u64 tag, hash, words[NAME_WORDS];
 	} name;
+	// Zeros follow the last byte.
 	__u8 request[MAX_REQUEST + 8];
-	__u8 reply[MAX_REPLY + 8];
 };
-
-_Static_assert(sizeof(struct connection) == 592 * 4, "`ENTRY` in src/program.rs");
 
 enum event { ANSWERED_XDP, ANSWERED_TC, REPEATED, OLD_DATA, DROP_LOCKED, DROP_NO_BUFFER, EVENTS = 8 };
 
@@ -147,6 +152,14 @@ struct {
 	__type(key, struct flow);
 	__type(value, struct connection);
 } connections SEC(".maps");
+
+// One for each processor is enough: the receiving programs run in soft interrupts, which do not interrupt each other.
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct get);
+} gets SEC(".maps");
 
 static __always_inline void *entry(void *array, __u32 index)
 {

@@ -15,10 +15,10 @@ static __always_inline __u64 mix(__u64 hash, __u64 word)
 	return hash ^ hash >> 32;
 }
 
-static __always_inline __u64 request_word(const struct connection *c, __u64 at)
+static __always_inline __u64 request_word(const struct get *get, __u64 at)
 {
 	barrier_var(at);
-	return at <= MAX_REQUEST ? *(const __u64 *)(c->request + at) : 0;
+	return at <= MAX_REQUEST ? *(const __u64 *)(get->request + at) : 0;
 }
 
 static __always_inline void set_reply_word(struct connection *c, __u64 at, __u64 word)
@@ -37,15 +37,15 @@ static __always_inline bool lengthen_reply(struct connection *c, __u32 len, __u6
 }
 
 // Reads the name at offset `at` of the request, and returns its length. A key ends at a space, the name of `mg` at the end of the line.
-__noinline int read_name(struct connection *c, __u32 at)
+__noinline int read_name(struct get *get, __u32 at)
 {
-	if (!c)
+	if (!get)
 		return 0;
-	struct name *name = &c->name;
-	__u64 hash = 0, lowest = EACH_BYTE * (c->form == META_GET ? ' ' : '!');
+	struct name *name = &get->name;
+	__u64 hash = 0, lowest = EACH_BYTE * (get->form == META_GET ? ' ' : '!');
 #pragma clang loop unroll(disable)
 	for (__u32 index = 0; index < NAME_WORDS; index++) {
-		__u64 word = request_word(c, at + index * 8);
+		__u64 word = request_word(get, at + index * 8);
 		// The lowest bit of `ends` is the top bit of the first byte below `lowest`.
 		__u64 ends = (word - lowest) & ~word & EACH_BYTE << 7;
 		__u64 kept = ((ends & -ends) >> 7) - 1;
@@ -53,7 +53,7 @@ __noinline int read_name(struct connection *c, __u32 at)
 		hash = mix(hash, word & kept);
 		if (ends) {
 			__u32 len = index * 8 + ((kept & EACH_BYTE) * EACH_BYTE >> 56);
-			name->tag = c->scope << 16 | c->form << 8 | len;
+			name->tag = get->scope << 16 | get->form << 8 | len;
 			name->hash = mix(hash, name->tag);
 			return len;
 		}
@@ -85,12 +85,12 @@ __noinline int copy_reply(struct connection *c, struct slot *slot)
 	return lengthen_reply(c, len, sum);
 }
 
-// Appends the reply for `c->name`. Returns false if no slot has a valid one.
-__noinline int append_reply(struct connection *c)
+// Appends the reply for `get->name`. Returns false if no slot has a valid one.
+__noinline int append_reply(struct connection *c, struct get *get)
 {
-	if (!c)
+	if (!c || !get)
 		return false;
-	struct name *name = &c->name;
+	struct name *name = &get->name;
 #pragma clang loop unroll(disable)
 	for (__u32 way = 0; way < WAYS; way++) {
 		struct slot *slot = entry(&slots, name->hash % (SLOTS / WAYS) * WAYS + way);
@@ -98,11 +98,11 @@ __noinline int append_reply(struct connection *c)
 			return false;
 		__u64 version = READ_ONCE(slot->version);
 		fence(c);
-		if (version & 1 || slot->tag != name->tag || c->now >= slot->until || !has_name(slot, name))
+		if (version & 1 || slot->tag != name->tag || get->now >= slot->until || !has_name(slot, name))
 			continue;
 		if (guard(slot->guards[0]) != slot->marks[0] || guard(slot->guards[1]) != slot->marks[1] || !copy_reply(c, slot))
 			return false;
-		c->counters[c->keys++ % MAX_KEYS] = slot->counter;
+		get->counters[get->keys++ % MAX_KEYS] = slot->counter;
 		slot->hits++;
 		fence(c);
 		return READ_ONCE(slot->version) == version;
@@ -110,32 +110,32 @@ __noinline int append_reply(struct connection *c)
 	return false;
 }
 
-// Puts the reply to `c->request` into `c->reply`. Returns false unless the request is one whole get, and all its keys have a slot.
-__noinline int make_reply(struct connection *c)
+// Puts the reply to `get->request` into `c->reply`. Returns false unless the request is one whole get, and all its keys have a slot.
+__noinline int make_reply(struct connection *c, struct get *get)
 {
-	if (!c)
+	if (!c || !get)
 		return false;
-	__u64 first = request_word(c, 0);
+	__u64 first = request_word(get, 0);
 	__u32 at;
 	if ((first & 0xffffffff) == WORD("get "))
-		c->form = GET, at = 4;
+		get->form = GET, at = 4;
 	else if ((first & 0xffffffffff) == WORD("gets "))
-		c->form = GETS, at = 5;
+		get->form = GETS, at = 5;
 	else if ((first & 0xffffff) == WORD("mg "))
-		c->form = META_GET, at = 3;
+		get->form = META_GET, at = 3;
 	else
 		return false;
-	c->keys = c->reply_len = c->reply_sum = 0;
+	get->keys = c->reply_len = c->reply_sum = 0;
 #pragma clang loop unroll(disable)
 	for (__u32 key = 0; key < MAX_KEYS; key++) {
-		__u32 len = read_name(c, at);
-		if (!len || !append_reply(c))
+		__u32 len = read_name(get, at);
+		if (!len || !append_reply(c, get))
 			return false;
 		at += len;
-		__u64 rest = request_word(c, at);
+		__u64 rest = request_word(get, at);
 		if (rest == WORD("\r\n") && at + 2 == c->request_len) {
 			set_reply_word(c, c->reply_len, WORD("END\r\n"));
-			return c->form == META_GET || lengthen_reply(c, 5, WORD("END\r\n"));
+			return get->form == META_GET || lengthen_reply(c, 5, WORD("END\r\n"));
 		}
 		if ((rest & 0xff) != ' ')
 			return false;
@@ -144,10 +144,11 @@ __noinline int make_reply(struct connection *c)
 	return false;
 }
 
-// Counts the keys of a reply that is sent.
-__noinline int count_hits(struct connection *c)
+// Counts the keys of the reply that this processor has just made.
+__noinline int count_hits(void)
 {
-	for (__u32 key = 0; c && key < MAX_KEYS && key < c->keys; key++)
-		increment(&hits, HIT_COUNTERS, c->counters[key]);
+	struct get *get = entry(&gets, 0);
+	for (__u32 key = 0; get && key < MAX_KEYS && key < get->keys; key++)
+		increment(&hits, HIT_COUNTERS, get->counters[key]);
 	return 0;
 }

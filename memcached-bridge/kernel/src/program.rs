@@ -22,7 +22,7 @@ const XDP: &str = "smartswitch_xdp";
 /// Connections that are tracked at most. The node answers further ones itself.
 pub(crate) const CONNECTIONS: usize = 16_384;
 /// The size of `struct connection` in numbers of 32 bits.
-pub(crate) const ENTRY: usize = 592;
+pub(crate) const ENTRY: usize = 382;
 /// Words of a seat, and of a processor's events: one cache line.
 const LINE: usize = 8;
 
