@@ -39,6 +39,7 @@ use crate::status::PartStatus;
 use crate::{config, parts};
 use hosts::Hosts;
 
+const RELOAD: &str = "/api/reload";
 const PAGE: &str = include_str!("admin/page.html");
 const STYLE: &str = include_str!("admin/page.css");
 /// The frame of the page, and the script of each part in a scope of its own.
@@ -110,7 +111,7 @@ fn router(admin: Admin) -> Router {
         .route("/healthz/{part}", get(health_of_part))
         .route("/metrics", get(metrics))
         .route("/api/status", get(status))
-        .route("/api/reload", post(reload))
+        .route(RELOAD, post(reload))
         .fallback(ask_parts)
         .with_state(admin.clone())
         .layer(middleware::from_fn_with_state(admin, check_request))
@@ -136,7 +137,7 @@ async fn check_request(
     let path = request.uri().path();
     let only_reads =
         request.method().is_safe() || parts::all().iter().any(|kind| kind.reading_routes().contains(&path));
-    if !only_reads && !admin.reloader.rights.may_change(peer, request.headers()).await {
+    if !only_reads && !admin.reloader.rights.may_change(peer, request.headers(), path == RELOAD).await {
         let reason = format!(
             "you may read this node, but not change it: run the command on its machine as root or as its user, or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"
         );

@@ -1,6 +1,10 @@
 //! Who may change the node: root and the node's own user on this machine, and whoever has the token.
+//!
+//! A reload applies only what the owner of the configuration has written. So every user of this machine may ask for one, unless the
+//! node has a `token_file`.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock};
 
 use axum::http::{HeaderMap, header};
@@ -37,6 +41,8 @@ impl Token {
 #[derive(Default)]
 pub(crate) struct Rights {
     token: RwLock<Option<Token>>,
+    /// Whether the configuration names a `token_file`, usable or not.
+    has_token_file: AtomicBool,
 }
 
 impl Rights {
@@ -45,12 +51,14 @@ impl Rights {
         let read =
             |path| Token::read(path).inspect_err(|error| tracing::warn!(error, "no token is accepted")).ok();
         let token = path.and_then(read);
+        self.has_token_file.store(path.is_some(), Relaxed);
         *self.token.write().unwrap_or_else(PoisonError::into_inner) = token;
     }
 
-    pub(super) async fn may_change(&self, peer: Peer, headers: &HeaderMap) -> bool {
-        self.has_token(headers)
-            || !FORWARDED.iter().any(|name| headers.contains_key(*name)) && is_owner(peer).await
+    pub(super) async fn may_change(&self, peer: Peer, headers: &HeaderMap, is_reload: bool) -> bool {
+        let is_open = is_reload && !self.has_token_file.load(Relaxed);
+        let may = |user| is_open || user == 0 || user == nix::unistd::geteuid().as_raw();
+        self.has_token(headers) || user_of(peer, headers).await.is_some_and(may)
     }
 
     fn has_token(&self, headers: &HeaderMap) -> bool {
@@ -62,9 +70,8 @@ impl Rights {
     }
 }
 
-/// Returns whether the client is a process of root or of the node's user.
-async fn is_owner(peer: Peer) -> bool {
-    let Some((client, server)) = peer.ends else { return false };
-    let user = tokio::task::spawn_blocking(move || local_user(client, server)).await;
-    matches!(user, Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw())
+/// Returns the user of a client that is a process of this machine, and asks for itself.
+async fn user_of(peer: Peer, headers: &HeaderMap) -> Option<u32> {
+    let (client, server) = peer.ends.filter(|_| !FORWARDED.iter().any(|name| headers.contains_key(*name)))?;
+    tokio::task::spawn_blocking(move || local_user(client, server)).await.ok()?
 }

@@ -75,27 +75,33 @@ fn an_address_off_the_allowlist_is_closed_before_it_asks() {
     assert_eq!(node.metric("smartswitch_http_refused_clients_total"), 1.0);
 }
 
+/// Returns the status of the answer to a request that a user of this machine sends.
+fn status_for(node: &Node, user: &str, request: &str, header: &str) -> String {
+    let (method, path) = request.split_once(' ').unwrap();
+    let mut curl = Command::new("setpriv");
+    curl.args(["--reuid", user, "curl", "-qso", "/dev/null", "-w", "%{http_code}", "-H", "x-smartswitch: 1"]);
+    said(curl.args(["-X", method, "-H", header, &format!("http://{}{path}", node.admin)]), 0)
+}
+
+#[test]
+fn root_and_other_users_of_the_machine_reload_a_node_without_a_token_file() {
+    let node = Node::start_configured("open-reload", "", "");
+    for (request, header, status) in [
+        ("POST /api/reload", "a: b", "200"),
+        ("POST /api/reload?dry_run=true", "a: b", "200"),
+        ("POST /api/reload", "x-forwarded-for: 10.0.0.1", "401"),
+        ("POST /api/directory/split?prefix=/a", "a: b", "401"),
+    ] {
+        assert_eq!(status_for(&node, "nobody", request, header), status, "{request}, {header}");
+    }
+}
+
 #[test]
 fn root_and_the_token_change_the_node_and_other_users_only_read() {
     let (old, new) = ("0123456789abcdef", "fedcba9876543210");
     let file = write_config("token", &format!("{old}\n"));
     let node = Node::start_configured("rights", &format!("token_file = {file:?}"), "");
-    let ask_as = |user: &str, request: &str, header: &str| {
-        let (method, path) = request.split_once(' ').unwrap();
-        let mut curl = Command::new("setpriv");
-        curl.args([
-            "--reuid",
-            user,
-            "curl",
-            "-qso",
-            "/dev/null",
-            "-w",
-            "%{http_code}",
-            "-H",
-            "x-smartswitch: 1",
-        ]);
-        said(curl.args(["-X", method, "-H", header, &format!("http://{}{path}", node.admin)]), 0)
-    };
+    let ask_as = |user, request, header: &str| status_for(&node, user, request, header);
     let reload_with =
         |token: &str| ask_as("nobody", "POST /api/reload", &format!("authorization: Bearer {token}"));
     assert_eq!(ask_as("nobody", "GET /metrics", "a: b"), "200");
