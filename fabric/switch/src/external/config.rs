@@ -2,8 +2,7 @@
 
 use fabric_dataplane::visit::rule::{ICMP, PROTOCOLS};
 use fabric_dataplane::visit::{MAX_FUNCTIONS, Policy, Rule};
-use ipnet::IpNet;
-use node_part::config::values::name_with;
+use node_part::config::values::{name_with, network};
 use node_part::config::{Document, Reader};
 
 use crate::socket;
@@ -70,7 +69,7 @@ pub(crate) fn read(document: &Document<'_>, mut sockets: Vec<String>) -> Vec<Fun
 fn rule(mut table: Reader<'_, '_>) -> Rule {
     let protocol = table.word("protocol", &PROTOCOLS).map(|word| word.value);
     let port = table.integer("port", 1..=65_535);
-    let network = table.parsed::<IpNet>("network", "a network such as \"10.0.1.0/24\"");
+    let network = network(&mut table, "network");
     if let (Some(ICMP), Some(port)) = (protocol, &port) {
         table.error(&port.span, "ICMP has no ports", "remove `port`");
     }
@@ -78,6 +77,6 @@ fn rule(mut table: Reader<'_, '_>) -> Rule {
     Rule {
         protocol,
         port: port.map(|port| port.value as u16),
-        network: network.map(|network| network.value.trunc()),
+        network: network.map(|network| network.trunc()),
     }
 }

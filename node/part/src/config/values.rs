@@ -90,6 +90,12 @@ impl FromStr for Network {
     }
 }
 
+/// Reads a network, or one address.
+pub fn network(table: &mut Reader<'_, '_>, key: &'static str) -> Option<IpNet> {
+    let expected = "a network such as \"10.0.0.0/24\", or an address such as \"10.0.0.1\"";
+    table.parsed::<Network>(key, expected).map(|network| network.value.0)
+}
+
 /// Reads a list of networks, and warns if it lets in everybody or nobody.
 pub fn networks(table: &mut Reader<'_, '_>, key: &'static str) -> Option<Located<Vec<IpNet>>> {
     let errors = table.errors();
