@@ -3,6 +3,7 @@
 use crate::errno::Errno;
 use crate::events::packet_files;
 use crate::guest::{self, Guest};
+use crate::interface::Interface;
 use crate::mempool::Mempool;
 use crate::port::{PortInfo, PortProblem};
 use crate::ports::PortsConfig;
@@ -12,6 +13,7 @@ use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::mem;
 use std::os::fd::RawFd;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// What a frame has besides its payload: Ethernet header, two VLAN tags, FCS.
@@ -19,6 +21,9 @@ const FRAME_OVERHEAD_BYTES: u32 = sys::RTE_ETHER_HDR_LEN + 2 * 4 + sys::RTE_ETHE
 
 /// Packets in each queue, unless the device wants another number.
 const DESCRIPTORS: u16 = 1024;
+
+/// The drivers on interfaces of the kernel, each with its argument for the number of queues.
+const ON_INTERFACES: [(&str, &str); 2] = [("net_af_packet", "qpairs"), ("net_af_xdp", "queue_count")];
 
 /// How to give a virtual device more queues.
 const QUEUE_HINTS: &[(&str, &str)] = &[
@@ -60,6 +65,7 @@ impl Device {
         if config.workers == 0 {
             return Err(PortProblem::NoWorkers);
         }
+        probe(spec, config.workers)?;
         let mut open = open_ports();
         let earlier = packet_files(spec);
         let port = attach(spec, &open)?;
@@ -162,9 +168,7 @@ impl Device {
         let workers = config.workers;
         let queues = [("receive", device.max_rx_queues), ("transmit", device.max_tx_queues)];
         if let Some(&(direction, offered)) = queues.iter().find(|(_, offered)| *offered < workers) {
-            let hint = QUEUE_HINTS.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
-            let hint = hint.map_or("run fewer workers", |(_, hint)| hint);
-            return Err(PortProblem::TooFewQueues { direction, offered, workers, hint });
+            return Err(PortProblem::TooFewQueues { direction, offered, workers, hint: queue_hint(spec) });
         }
         let (least, most) = (device.min_mtu, device.max_mtu);
         if let Some(wanted) = config.mtu.filter(|mtu| !(least..=most).contains(mtu)) {
@@ -259,6 +263,30 @@ const DEFAULT_MTU: u16 = 1500;
 
 /// What DPDK adds to an MTU to get a frame's length.
 const HEADER_AND_FCS_BYTES: u32 = 18;
+
+fn queue_hint(spec: &PortSpec) -> &'static str {
+    let hint = QUEUE_HINTS.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
+    hint.map_or("run fewer workers", |(_, hint)| hint)
+}
+
+/// Finds the problems of a port that show without DPDK. Opens nothing: a running node may have the device.
+///
+/// # Errors
+/// If the card or the interface is missing, or the device is given fewer queues than there are `workers`.
+pub fn probe(spec: &PortSpec, workers: u16) -> Result<(), PortProblem> {
+    if spec.bus() == Bus::Pci && !Path::new("/sys/bus/pci/devices").join(spec.name()).exists() {
+        return Err(PortProblem::NoCard);
+    }
+    let driver = ON_INTERFACES.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
+    let Some(((_, queues), interface)) = driver.zip(spec.interface()) else { return Ok(()) };
+    Interface::find(interface).map_err(|_| PortProblem::NoInterface(interface.to_owned()))?;
+    match spec.argument(queues).unwrap_or("1").parse() {
+        Ok(offered) if offered < workers => {
+            Err(PortProblem::TooFewQueues { direction: "receive", offered, workers, hint: queue_hint(spec) })
+        }
+        _ => Ok(()),
+    }
+}
 
 /// Finds the device's port; makes the device if it is virtual or has not been probed yet.
 fn attach(spec: &PortSpec, open: &BTreeSet<u16>) -> Result<u16, PortProblem> {

@@ -3,7 +3,7 @@
 use crate::eal::Eal;
 use crate::errno::Errno;
 use fabric_dpdk_sys as sys;
-use nix::sched::{CpuSet, sched_setaffinity};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use std::io;
 use std::marker::PhantomData;
@@ -22,7 +22,7 @@ pub enum LcoreError {
         source: io::Error,
     },
     /// The thread may not run on that core, or there is none.
-    #[error("cannot run on core {core} only: {errno}. `taskset -p` shows the cores that are allowed")]
+    #[error("cannot run on core {core} only: {errno}; name a core that `lscpu` lists, and that the node may use")]
     Pin {
         /// The core.
         core: usize,
@@ -125,6 +125,17 @@ pub fn spawn<T: Send + 'static>(
         return Err(error);
     }
     Ok(LcoreThread(thread))
+}
+
+/// Tries whether a worker could run on `core`. The calling thread keeps its cores.
+///
+/// # Errors
+/// [`LcoreError::Pin`], as [`spawn`] would return it.
+pub fn probe(core: usize) -> Result<(), LcoreError> {
+    let this_thread = Pid::from_raw(0);
+    sched_getaffinity(this_thread)
+        .and_then(|before| pin(core).and_then(|()| sched_setaffinity(this_thread, &before)))
+        .map_err(|errno| LcoreError::Pin { core, errno })
 }
 
 fn pin(core: usize) -> nix::Result<()> {

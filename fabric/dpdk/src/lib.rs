@@ -58,6 +58,7 @@ pub mod spec;
 pub mod worker_io;
 
 pub use clock::Clock;
+pub use device::probe as probe_port;
 pub use eal::{Eal, EalError, EalOptions};
 pub use errno::Errno;
 pub use events::{Doorbell, Events};

@@ -71,8 +71,14 @@ pub enum PortProblem {
          DPDK says more on standard error"
     )]
     NoDevice(Errno),
+    /// The kernel does not know the interface of a virtual device.
+    #[error("this machine has no interface {0}; name one that `ip link` lists")]
+    NoInterface(String),
+    /// No card has the PCI address.
+    #[error("this machine has no card at this address; name one that `lspci -D` lists")]
+    NoCard,
     /// The device has fewer queues than there are workers.
-    #[error("it has {offered} {direction} queues, {workers} workers need one each: {hint}")]
+    #[error("it has {offered} {direction} queues, {workers} workers need one each; {hint}")]
     TooFewQueues {
         /// `receive` or `transmit`.
         direction: &'static str,

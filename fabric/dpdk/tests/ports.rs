@@ -247,7 +247,7 @@ fn too_few_queues_are_named_with_a_hint() {
     assert!(matches!(error.problem, PortProblem::TooFewQueues { offered: 1, workers: 2, .. }), "{error}");
     let message = error.to_string();
     assert!(message.starts_with("port net_pcap0,"), "{message}");
-    assert!(message.contains("2 workers need one each: give one rx_pcap="), "{message}");
+    assert!(message.contains("2 workers need one each; give one rx_pcap="), "{message}");
 }
 
 #[test]
@@ -263,11 +263,12 @@ fn a_device_named_twice_is_refused_and_all_are_closed_again() {
 #[test]
 fn a_device_without_driver_is_refused() {
     let bench = bench();
-    for device in ["net_nonsense0", "net_pcap0,nonsense=1", "0000:03:00.0"] {
+    for device in ["net_nonsense0", "net_pcap0,nonsense=1"] {
         let error = bench.refusal(&[device], 1);
         assert!(matches!(error.problem, PortProblem::NoDevice(_)), "{error}");
         assert!(error.to_string().starts_with(&format!("port {device}: DPDK has no such device")), "{error}");
     }
+    assert_eq!(bench.refusal(&["ffff:ff:1f.7"], 1).problem, PortProblem::NoCard);
 }
 
 #[test]

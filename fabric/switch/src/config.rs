@@ -106,6 +106,7 @@ impl Config {
         let cores = table.integer_list("cores", 0..=1023);
         let cores = table.required("cores", "[1]", cores);
         let cores = cores.map(|cores| distinct_cores(&table, cores)).unwrap_or_default();
+        probe_cores(&table, &cores);
         let pages = [("auto", HugePages::Auto), ("require", HugePages::Require), ("never", HugePages::Never)];
         let huge_pages = table.word("huge_pages", &pages).map_or(HugePages::Auto, |word| word.value);
         let idle = idle(&mut table);
@@ -227,6 +228,17 @@ fn distinct_cores(table: &Reader<'_, '_>, cores: Located<Vec<Located<u64>>>) -> 
     distinct
 }
 
+/// Has `check` try whether workers could run on the cores.
+#[cfg(feature = "dpdk")]
+fn probe_cores(table: &Reader<'_, '_>, cores: &[usize]) {
+    cores.iter().for_each(|&core| table.probe("cores", move || fabric_dpdk::lcore::probe(core)));
+}
+
+#[cfg(not(feature = "dpdk"))]
+fn probe_cores(table: &Reader<'_, '_>, _cores: &[usize]) {
+    table.probe("cores", || Err::<(), _>(crate::StartError));
+}
+
 /// Reads `host_interface`. Names of Linux interfaces have at most 15 bytes (`IFNAMSIZ`).
 fn interface(table: &mut Reader<'_, '_>) -> Option<String> {
     let name = table.text("host_interface")?;
@@ -261,13 +273,20 @@ fn port(mut table: Reader<'_, '_>, config: &Config, sockets: &mut Vec<String>) -
                 let message = format!("two ports are called `{}`", name.value);
                 table.error(&name.span, message, "give each its own name");
             }
-            if other.device == device.value {
-                let message = format!("port `{}` already has the device `{}`", other.name, device.value);
-                table.error(&device.span, message, "give each port its own device");
+            let device_name = device_name(&device.value);
+            if self::device_name(&other.device) == device_name {
+                let message = format!("port `{}` already has the device `{device_name}`", other.name);
+                let remedy = "give each port its own device; virtual ones differ in their number, as net_af_xdp0 and net_af_xdp1";
+                table.error(&device.span, message, remedy);
             }
         }
         Some(Port { name: name.value, device: device.value })
     })
+}
+
+/// Returns `net_af_xdp0` for `net_af_xdp0,iface=eth1`.
+fn device_name(device: &str) -> &str {
+    device.split_once(',').map_or(device, |(name, _)| name).trim()
 }
 
 /// Reports the problems of a device. Returns its socket if it is of `net_vhost`.
@@ -280,12 +299,12 @@ fn check_device(table: &Reader<'_, '_>, device: &Located<String>, workers: usize
     let refuse = |reason: &dyn fmt::Display| {
         table.error(&device.span, format!("`device` in [[dataplane.port]]: {reason}"), remedy)
     };
-    let spec = device
-        .value
-        .parse::<fabric_dpdk::PortSpec>()
-        .inspect_err(|error| refuse(&error.reason))
-        .ok()
-        .filter(|_| is_vhost)?;
+    let spec =
+        device.value.parse::<fabric_dpdk::PortSpec>().inspect_err(|error| refuse(&error.reason)).ok()?;
+    if !is_vhost {
+        table.probe("device", move || fabric_dpdk::probe_port(&spec, workers as u16));
+        return None;
+    }
     if !spec.argument("queues").unwrap_or("1").parse().is_ok_and(|queues: usize| queues >= workers) {
         refuse(&format_args!("it needs queues={workers}, one for each worker"));
     }

@@ -47,7 +47,12 @@ fn the_configurations_that_help_shows_are_good() {
         .collect();
     assert_eq!(blocks.len(), 2, "{help}");
     for (index, block) in blocks.iter().enumerate() {
-        let file = write_config(&format!("help-{index}"), block);
+        // Every machine has this interface and this core.
+        let block = block.replace("eth1", "lo").replace("eth2", "lo").replace("cores = [1]", "cores = [0]");
+        if block.contains("[dataplane]") && !cfg!(feature = "dpdk") {
+            continue;
+        }
+        let file = write_config(&format!("help-{index}"), &block);
         let output = smartswitch(&["check", "--config", file.to_str().unwrap()]);
         assert!(stdout(&output).ends_with("no problems\n"), "{block}\n{}", stdout(&output));
     }
@@ -238,5 +243,27 @@ fn a_build_without_the_packet_path_says_so() {
     let file = write_config("dataplane", &format!("[dataplane]\ncores = [0]\n{port}"));
     let output = smartswitch(&["run", "--config", file.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("needs a build with the feature `dpdk`"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("built with the feature `dpdk`"), "{}", stderr(&output));
+    let output = smartswitch(&["check", file.to_str().unwrap()]);
+    assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
+}
+
+#[cfg(feature = "dpdk")]
+#[test]
+fn check_finds_what_the_packet_path_would_refuse() {
+    let copied = ["net_af_packet0,iface=lo", "net_af_packet0,iface=lo,qpairs=1"];
+    for (cores, devices, cause) in [
+        ("1023", &["net_null0"][..], "cannot run on core 1023"),
+        ("0", &["net_af_xdp0,iface=nowhere"], "no interface nowhere"),
+        ("0", &["ffff:ff:1f.7"], "no card at this address"),
+        ("0, 1", &["net_af_packet0,iface=lo"], "set qpairs="),
+        ("0", &copied, "already has the device `net_af_packet0`"),
+    ] {
+        let mut text = format!("[dataplane]\ncores = [{cores}]\n");
+        for (index, device) in devices.iter().enumerate() {
+            text += &format!("[[dataplane.port]]\nname = \"p{index}\"\ndevice = \"{device}\"\n");
+        }
+        let output = smartswitch(&["check", write_config("packet-path", &text).to_str().unwrap()]);
+        assert!(!output.status.success() && stdout(&output).contains(cause), "{text}{}", stdout(&output));
+    }
 }
