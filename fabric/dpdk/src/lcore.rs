@@ -22,7 +22,9 @@ pub enum LcoreError {
         source: io::Error,
     },
     /// The thread may not run on that core, or there is none.
-    #[error("cannot run on core {core} only: {errno}; name a core that `lscpu` lists, and that the node may use")]
+    #[error(
+        "cannot run on core {core} only: {errno}; name a core that `lscpu` lists, and that the node may use"
+    )]
     Pin {
         /// The core.
         core: usize,

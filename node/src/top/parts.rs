@@ -22,7 +22,7 @@ pub(super) fn traffic(before: &Status, after: &Status, seconds: f64) -> BTreeMap
     rates
 }
 
-/// Returns the lines of the parts that have troubles or figures.
+/// Returns the lines of all parts.
 pub(super) fn lines(status: &Status, traffic: &BTreeMap<String, f64>) -> Vec<String> {
     let mut lines = Vec::new();
     for kind in parts::all() {
@@ -36,10 +36,8 @@ pub(super) fn lines(status: &Status, traffic: &BTreeMap<String, f64>) -> Vec<Str
                 Unit::Traffic => format!("  {label:<20} {:>9.1} MiB/s", rate / MIB),
             })
         };
-        if !part.troubles.is_empty() || !kind.figures().is_empty() {
-            lines.extend(part.lines());
-            lines.extend(kind.figures().iter().filter_map(show));
-        }
+        lines.extend(part.lines());
+        lines.extend(kind.figures().iter().filter_map(show));
     }
     lines
 }
@@ -47,4 +45,18 @@ pub(super) fn lines(status: &Status, traffic: &BTreeMap<String, f64>) -> Vec<Str
 fn number(status: &Status, part: &str, pointer: &str) -> Option<f64> {
     let value = status.others.get(part)?.pointer(pointer)?;
     value.as_f64().or_else(|| Some(value.as_array()?.len() as f64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::PartStatus;
+
+    #[test]
+    fn a_part_without_troubles_and_figures_is_shown() {
+        let serves = vec!["function wall".to_owned()];
+        let part = PartStatus { name: "functions".to_owned(), runs: true, serves, troubles: Vec::new() };
+        let status = Status { parts: vec![part], ..Status::default() };
+        assert_eq!(lines(&status, &BTreeMap::new()), ["functions  function wall"]);
+    }
 }
