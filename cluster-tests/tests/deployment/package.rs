@@ -6,6 +6,7 @@ use crate::lab::{Lab, run};
 
 /// The lab saves the time for compressing its packages.
 const UNCOMPRESSED: &str = "uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball";
+const ADDITIONS: &str = "/run/systemd/system/smartswitch.service.d";
 /// Makes a key as root, and configures a port below 1024, a Unix socket, and an admin server that answers nobody on the host.
 const CONFIGURE: &str = r#"set -e; cd /etc/smartswitch
 smartswitch pki init pki && smartswitch pki node pki --id 1 && mkdir conf.d
@@ -45,6 +46,17 @@ pub(crate) fn gives_a_working_node(lab: &Lab, host: usize) {
     let before = on(socket);
     on("systemctl restart smartswitch && systemctl restart smartswitch");
     assert_eq!(on(socket), before);
+
+    // These starts fail before the node runs. Clients are refused, and systemd goes on trying.
+    for setting in ["ReadWritePaths=/missing", "EnvironmentFile=/missing", "ExecStartPre=test -e /missing"] {
+        on(&format!(
+            "set -e; mkdir -p {ADDITIONS}; printf '[Service]\\n{setting}\\n' >{ADDITIONS}/missing.conf; systemctl daemon-reload
+            if systemctl restart smartswitch; then exit 1; fi
+            timeout 30 sh -c 'while nc -z 127.0.0.1 11211; do sleep 0.1; done'
+            touch /missing; timeout 60 sh -c 'until systemctl -q is-active smartswitch; do sleep 0.1; done'
+            rm -r /missing {ADDITIONS}; systemctl daemon-reload"
+        ));
+    }
 
     on(
         "chmod 600 /etc/smartswitch/pki/*.key; ! smartswitch check /etc/smartswitch/node.toml && ! systemctl reload smartswitch",
