@@ -61,6 +61,23 @@ fn a_node_without_the_origin_keeps_the_same_rules() {
     read_private_files_of_nginx(false);
 }
 
+/// nginx gives both files the same `ETag`, because they have the same time and length.
+#[test]
+fn users_with_files_of_their_own_at_one_url_get_their_own() {
+    let (shell, address) = (Shell::new(), free_address().unwrap());
+    shell.write("users", "alice:{PLAIN}secret\nbob:{PLAIN}secret\n");
+    shell.run("mkdir alice bob; echo hers > alice/key; echo mine > bob/key; touch -r alice/key bob/key");
+    let server =
+        format!("root '{}/$remote_user'; auth_basic a; auth_basic_user_file ../users;", shell.home.display());
+    let _nginx = Nginx::start(&shell.home, address.into(), "", &server).unwrap();
+    let origin = Origin::before(address);
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for url in [0, 1, 0].map(|node| nodes.url(node, "web/key")) {
+        get(&url, ALICE).assert(200, b"hers\n");
+        get(&url, &[("authorization", "Basic Ym9iOnNlY3JldA==")]).assert(200, b"mine\n");
+    }
+}
+
 /// Starts an origin that wants the token `good` in a header or in the query, until `revoked` is set.
 fn guarded(file: &'static [u8], revoked: Flag) -> Origin {
     Origin::start(move |request| {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use fabric_content::chunk::CHUNK_LEN;
 use headers::{ContentRange, Date, HeaderMapExt as _, LastModified};
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -11,9 +12,12 @@ use naming::{Digest, Name, NameError};
 
 use crate::Sha256;
 use crate::fields::{has_directive, is_harmless, words};
+use crate::name::is_signed;
 
 /// A file that has not changed for so long before a reply has no other version with the same time (RFC 9110, section 8.8.2.2).
 const AT_REST: Duration = Duration::from_secs(60);
+/// The length of the shortest `ETag` that can be a digest: MD5 in hexadecimal digits, in quotes.
+const MIN_DIGEST_TAG: usize = 34;
 /// Fields in `Vary` that choose no other content. The encoding is a part of a body's name.
 const SAME_CONTENT: [&str; 4] =
     ["accept-encoding", "access-control-request-headers", "access-control-request-method", "origin"];
@@ -112,22 +116,35 @@ impl Body {
     /// Returns a digest of the request's fields that may have chosen this body among others with the same validator. Empty if there
     /// are none.
     ///
-    /// These are the fields in `Vary`. For a body that has only a time, credentials count too: two users may have files of the same
-    /// second and length at one URL.
-    pub fn variant(&self, request: &HeaderMap, reply: &HeaderMap) -> Vec<u8> {
+    /// These are the fields in `Vary`, and for some bodies the credentials, also a signature in the `query`.
+    pub fn variant(&self, request: &HeaderMap, query: &str, reply: &HeaderMap) -> Vec<u8> {
+        if self.digest().is_some() {
+            return Vec::new();
+        }
         let is_varied = |name: &header::HeaderName| {
             !SAME_CONTENT.contains(&name.as_str()) && words(reply, header::VARY).any(|word| name == word)
         };
-        let chooses = |name| match self.validator {
-            Validator::Digest(_) => false,
-            Validator::Tag(_) => is_varied(name),
-            Validator::Modified(_) => is_varied(name) || !is_harmless(name),
-        };
-        let fields = request.iter().filter(|(name, _)| chooses(name));
+        let is_personal = self.may_be_personal();
+        let fields = request.iter().filter(|(name, _)| is_varied(name) || is_personal && !is_harmless(name));
         let mut lines: Vec<_> =
             fields.map(|(name, value)| [name.as_ref(), value.as_bytes()].join(&b':')).collect();
+        if is_personal && is_signed(query) {
+            lines.push(query.into());
+        }
         lines.sort();
         if lines.is_empty() { Vec::new() } else { Digest::of(&lines.join(&b'\n')).as_bytes().to_vec() }
+    }
+
+    /// Whether another user may get other bytes with the same validator at the same URL.
+    ///
+    /// Two users' keys or settings often have the same length and time, and nginx makes its `ETag` of these two. Large bodies with an
+    /// `ETag` are shared nevertheless: they are the reason for the node.
+    fn may_be_personal(&self) -> bool {
+        match &self.validator {
+            Validator::Digest(_) => false,
+            Validator::Tag(tag) => tag.len() < MIN_DIGEST_TAG && self.length < CHUNK_LEN,
+            Validator::Modified(_) => true,
+        }
     }
 
     /// Returns the digest that the origin claims for the body.

@@ -89,8 +89,8 @@ struct Stored {
 
 impl Record {
     /// Makes a record of a reply. `None` if its fields are too long to be kept.
-    pub fn new(url: &Name, body: Body, request: &HeaderMap, reply: &HeaderMap) -> Option<Self> {
-        let (is_anonymous, variant) = (fields::is_anonymous(request), body.variant(request, reply));
+    pub fn new(url: &Name, body: Body, request: &HeaderMap, query: &str, reply: &HeaderMap) -> Option<Self> {
+        let (is_anonymous, variant) = (fields::is_anonymous(request), body.variant(request, query, reply));
         let is_for_all = |name: &HeaderName| {
             if is_anonymous { !OF_READER.contains(name) } else { begins_with(name, &OF_BODY) }
         };
@@ -108,14 +108,14 @@ impl Record {
     pub fn at(&self, url: &Name) -> Option<Self> {
         let mut headers = HeaderMap::new();
         self.body.digest().filter(|_| self.body.encoding.is_none())?.set(&mut headers);
-        Self::new(url, self.body.clone(), &HeaderMap::new(), &headers)
+        Self::new(url, self.body.clone(), &HeaderMap::new(), "", &headers)
     }
 
     /// Whether the body is the answer to a request: the client understands its encoding, and wants no other version or variant.
-    pub fn answers(&self, request: &HeaderMap) -> bool {
+    pub fn answers(&self, request: &HeaderMap, query: &str) -> bool {
         let holds = |name| request.get(name).is_none_or(|tag| Some(tag) == self.headers.get(header::ETAG));
         (self.body.encoding.is_none() || request.get(header::ACCEPT_ENCODING) == self.accepted.as_ref())
-            && self.body.variant(request, &self.headers) == self.variant
+            && self.body.variant(request, query, &self.headers) == self.variant
             && holds(header::IF_MATCH)
             && holds(header::IF_RANGE)
             && !request.contains_key(header::IF_UNMODIFIED_SINCE)
@@ -233,7 +233,7 @@ mod tests {
     fn record(fields: &[(&str, &str)]) -> Record {
         let reply = headers(&[&[LENGTH, TAG], fields].concat());
         let body = Part::of(StatusCode::OK, &reply).unwrap().body;
-        Record::new(&"/web/host/a".parse().unwrap(), body, &HeaderMap::new(), &reply).unwrap()
+        Record::new(&"/web/host/a".parse().unwrap(), body, &HeaderMap::new(), "", &reply).unwrap()
     }
 
     #[test]
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn requests_for_another_version_get_no_copy() {
-        let answers = |field| record(&[]).answers(&headers(&[field]));
+        let answers = |field| record(&[]).answers(&headers(&[field]), "");
         assert!(answers(("range", "bytes=0-1")) && answers(("if-range", "\"a\"")));
         assert!(!answers(("if-range", "\"b\"")) && !answers(("if-match", "\"b\"")));
     }
@@ -279,10 +279,21 @@ mod tests {
         {
             let reply = headers(&[LENGTH, fields[0], fields[1]]);
             let body = Part::of(StatusCode::OK, &reply).unwrap().body;
-            let [hers, his] =
-                [&alice, &bob].map(|user| Record::new(&Name::root(), body.clone(), user, &reply).unwrap());
-            assert!(hers.answers(&alice) && !hers.headers.contains_key("x-auth-token"));
-            assert_eq!([hers.answers(&bob), hers.object == his.object], [is_shared; 2], "{fields:?}");
+            let [hers, his] = [&alice, &bob]
+                .map(|user| Record::new(&Name::root(), body.clone(), user, "", &reply).unwrap());
+            assert!(hers.answers(&alice, "") && !hers.headers.contains_key("x-auth-token"));
+            assert_eq!([hers.answers(&bob, ""), hers.object == his.object], [is_shared; 2], "{fields:?}");
+        }
+    }
+
+    #[test]
+    fn signed_queries_share_a_small_body_only_if_its_tag_can_be_a_digest() {
+        for (tag, is_shared) in [("\"6553f100-20\"", false), ("\"900150983cd24fb0d6963f7d28e17f72\"", true)] {
+            let (request, reply) = (HeaderMap::new(), headers(&[("content-length", "32"), ("etag", tag)]));
+            let body = Part::of(StatusCode::OK, &reply).unwrap().body;
+            let hers = Record::new(&Name::root(), body, &request, "sig=alice", &reply).unwrap();
+            let answers = ["sig=alice", "sig=bob", ""].map(|query| hers.answers(&request, query));
+            assert_eq!(answers, [true, is_shared, is_shared], "{tag}");
         }
     }
 

@@ -67,7 +67,7 @@ impl Web {
                 Arc::new(self.checked(request, digest).await?.at(&request.url)?)
             }
         };
-        let length = record.answers(&request.headers).then_some(record.body.length)?;
+        let length = record.answers(&request.headers, request.query()).then_some(record.body.length)?;
         let range = request.headers.get(header::RANGE).and_then(|range| range.to_str().ok());
         let (status, range) = match range.map(|range| range::wanted(range, length)) {
             None => (StatusCode::OK, 0..length),

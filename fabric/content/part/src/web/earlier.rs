@@ -23,7 +23,7 @@ impl Web {
         // That version read without a client's credentials, too.
         let reply = self.send(request, Method::HEAD, HeaderMap::new(), Body::empty()).await.ok()?;
         let body = Part::of(reply.status(), reply.headers())?.body;
-        let mut record = Record::new(&request.url, body, &HeaderMap::new(), reply.headers())?;
+        let mut record = Record::new(&request.url, body, &HeaderMap::new(), "", reply.headers())?;
         record.object = origin::object(file.as_name(), describe(reply.headers(), record.body.length)).ok()?;
         record.is_open = true;
         self.is_stored(&record.object, 0).await.then(|| self.records.keep(&request.url, &Arc::new(record)))

@@ -201,7 +201,7 @@ impl Web {
 }
 
 fn record(request: &Request, body: fabric_web::Body, reply: &HeaderMap) -> Option<Arc<Record>> {
-    let mut record = Record::new(&request.url, body, &request.headers, reply)?;
+    let mut record = Record::new(&request.url, body, &request.headers, request.query(), reply)?;
     record.is_open = request.is_anonymous();
     Some(Arc::new(record))
 }
