@@ -141,6 +141,28 @@ fn replies_without_a_certain_name_are_not_kept() {
 }
 
 #[test]
+fn a_part_is_never_taken_for_the_whole_body() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| {
+        let status = match (&*request.target, request.header("x-ms-range"), request.header("range")) {
+            _ if !request.header("if-none-match").is_empty() => return Reply::new(304, ""),
+            ("/s3?partNumber=1", ..) | (_, "bytes=0-1048575", _) => 206,
+            ("/careless", _, "bytes=0-1048575") => 200,
+            _ => return request.file("1", file),
+        };
+        let range = format!("bytes 0-1048575/{}", file.len());
+        Reply::new(status, &file[..MIB]).with("content-range", range).with("etag", "\"1\"")
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for url in &urls {
+        get(&format!("{url}/s3?partNumber=1"), &[]).assert(206, &file[..MIB]);
+        get(&format!("{url}/azure"), &[("x-ms-range", "bytes=0-1048575")]).assert(206, &file[..MIB]);
+        get(&format!("{url}/careless"), &[("range", "bytes=0-1048575")]).assert(200, &file[..MIB]);
+    }
+    urls.iter().for_each(|url| get(&format!("{url}/careless"), &[]).assert(200, file));
+}
+
+#[test]
 fn a_busy_origin_tells_the_reader_when_to_come_back() {
     let origin = Origin::start(|_| Reply::new(429, "slow down").with("retry-after", 30));
     let (_nodes, urls) = relay(&origin, "");

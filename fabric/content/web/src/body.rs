@@ -58,7 +58,8 @@ impl Part {
     pub fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         let length = || headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse::<u64>().ok();
         let (length, range) = match status {
-            StatusCode::OK => (length()?, 0..length()?),
+            // Some servers send a range with status 200.
+            StatusCode::OK if !is_cut(headers) => (length()?, 0..length()?),
             StatusCode::PARTIAL_CONTENT => {
                 let range = headers.typed_get::<ContentRange>()?;
                 let (first, last) = range.bytes_range()?;
@@ -156,6 +157,14 @@ impl Body {
     }
 }
 
+/// Whether `Content-Range` says that a reply has less than the whole body.
+pub(crate) fn is_cut(headers: &HeaderMap) -> bool {
+    let is_whole = |range: ContentRange| {
+        range.bytes_len().and_then(|length| Some((0, length.checked_sub(1)?))) == range.bytes_range()
+    };
+    headers.contains_key(header::CONTENT_RANGE) && !headers.typed_get().is_some_and(is_whole)
+}
+
 /// Whether the origin forbids to keep a reply.
 fn forbids(headers: &HeaderMap) -> bool {
     has_directive(headers, &["no-store"]) || words(headers, header::VARY).any(|word| word == "*")
@@ -187,6 +196,8 @@ mod tests {
         assert!(!has_name(&[("content-length", "0"), TAG]));
         assert!(!has_name(&[LENGTH, TAG, ("cache-control", "private, no-store")]));
         assert!(!has_name(&[LENGTH, TAG, ("vary", "*")]));
+        assert!(has_name(&[LENGTH, TAG, ("content-range", "bytes 0-9/10")]));
+        assert!(!has_name(&[LENGTH, TAG, ("content-range", "bytes 0-9/11")]));
     }
 
     #[test]

@@ -9,6 +9,9 @@ use prost::Message;
 const MAX_PROXIES: usize = 8;
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 
+/// Azure's field for a range. It overrides `Range`.
+const AZURE_RANGE: &str = "x-ms-range";
+
 /// Fields that belong to one connection, and not to the message (RFC 9110, section 7.6.1). `Expect` is among them, because the node
 /// itself tells the client to go on.
 const OF_CONNECTION: [HeaderName; 9] = [
@@ -135,11 +138,17 @@ pub fn revalidates(headers: &HeaderMap) -> bool {
     headers.contains_key(header::IF_NONE_MATCH) || headers.contains_key(header::IF_MODIFIED_SINCE)
 }
 
-/// Whether the client has signed the field `Range`, as `aws s3 cp` does. Then the node cannot ask for another range.
+/// Returns the range that a request asks for.
+pub fn range(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(AZURE_RANGE).or_else(|| headers.get(header::RANGE))
+}
+
+/// Whether the node cannot ask for another range: the client has signed the field `Range`, as `aws s3 cp` does, or overrides it.
 pub fn signs_range(headers: &HeaderMap, query: &str) -> bool {
     let lists = words(headers, header::AUTHORIZATION).chain(query.split('&'));
     let mut lists = lists.filter_map(|word| Some(word.split_once("SignedHeaders=")?.1.to_ascii_lowercase()));
-    lists.any(|list| list.replace("%3b", ";").split(';').any(|name| name == "range"))
+    headers.contains_key(AZURE_RANGE)
+        || lists.any(|list| list.replace("%3b", ";").split(';').any(|name| name == "range"))
 }
 
 #[cfg(test)]

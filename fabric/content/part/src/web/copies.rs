@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use fabric_content::Object;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::record::Extent;
-use fabric_web::{Record, Sha256};
+use fabric_web::{Record, Sha256, fields};
 use headers::{ContentRange, HeaderMapExt as _};
 
 use super::request::Role;
@@ -68,7 +68,7 @@ impl Web {
             }
         };
         let length = record.answers(&request.headers, request.query()).then_some(record.body.length)?;
-        let range = request.headers.get(header::RANGE).and_then(|range| range.to_str().ok());
+        let range = fields::range(&request.headers).and_then(|range| range.to_str().ok());
         let (status, range) = match range.map(|range| range::wanted(range, length)) {
             None => (StatusCode::OK, 0..length),
             Some(Wanted::Part(range)) => (StatusCode::PARTIAL_CONTENT, range),

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::FetchedFrom;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_web::fields::revalidates;
+use fabric_web::fields::{self, revalidates};
 use fabric_web::{Part, Record};
 use tokio::time::timeout;
 
@@ -52,7 +52,7 @@ impl Web {
         }
         let mut gate = None;
         if !self.records.is_nameless(request) {
-            gate = self.gates.enter(&request.url, request.headers.get(header::RANGE)).await;
+            gate = self.gates.enter(&request.url, fields::range(&request.headers)).await;
             self.adopt_earlier(request).await;
             // Another reader may have had its reply meanwhile.
             let is_new =
@@ -149,7 +149,9 @@ impl Web {
         entry: Option<&Entry<'_>>,
     ) -> Result<Response, Away> {
         let status = reply.status();
-        let named = Part::of(status, reply.headers());
+        // A part that no range has chosen, as with `?partNumber=2` of S3, would later be taken for the whole body.
+        let is_expected = status == StatusCode::OK || fields::range(&request.headers).is_some();
+        let named = Part::of(status, reply.headers()).filter(|_| is_expected);
         let named = named.and_then(|part| Some((record(request, part.body, reply.headers())?, part.range)));
         let Some((record, range)) = named else {
             if status.is_success() {
