@@ -163,6 +163,39 @@ fn a_part_is_never_taken_for_the_whole_body() {
 }
 
 #[test]
+fn an_origin_that_refuses_ranges_or_conditions_serves_every_reader() {
+    let origin = Origin::start(|request| match request.target[1..].split_once('/').unwrap() {
+        (field, _) if request.header(field).is_empty() => Reply::new(200, "file").with("etag", "\"1\""),
+        (_, "200") => Reply::new(200, "f").with("content-range", "bytes 0-0/4"),
+        (_, status) => Reply::new(status.parse().unwrap(), "no"),
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for path in ["range/200", "range/400", "range/416", "range/501", "if-none-match/403"] {
+        urls.iter().for_each(|url| get(&format!("{url}/{path}"), &[]).assert(200, b"file"));
+    }
+}
+
+#[test]
+fn a_copy_gets_the_new_type_of_an_object_with_the_same_bytes() {
+    let (file, changed) = (random(1, 2 * MIB), Flag::new());
+    let origin = Origin::start(move |request| {
+        let (kind, hour) = if changed.is_set() { ("a/new", 23) } else { ("a/old", 22) };
+        let reply =
+            request.file("1", file).with("last-modified", format!("Tue, 14 Nov 2023 {hour}:13:20 GMT"));
+        if request.header("if-none-match").is_empty() { reply.with("content-type", kind) } else { reply }
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for kind in ["a/old", "a/new"] {
+        for reply in urls.iter().map(|url| get(&format!("{url}/a"), &[])) {
+            reply.assert(200, file);
+            assert_eq!(reply.header("content-type"), kind);
+        }
+        changed.set();
+    }
+    assert!(origin.sent() < file.len() * 101 / 100, "{} bytes", origin.sent());
+}
+
+#[test]
 fn a_busy_origin_tells_the_reader_when_to_come_back() {
     let origin = Origin::start(|_| Reply::new(429, "slow down").with("retry-after", 30));
     let (_nodes, urls) = relay(&origin, "");

@@ -14,7 +14,7 @@ use naming::{Component, Name, NameError, NameRef};
 use prost::Message;
 
 use crate::Sha256;
-use crate::body::{Body, Part};
+use crate::body::{Body, Part, is_cut};
 use crate::fields::{self, Field, has_directive, only};
 
 /// Fields of a reply that are for its reader alone.
@@ -134,7 +134,38 @@ impl Record {
         }
     }
 
-    /// Whether the reply to that question says that the client may have this body, and that it is still the same. A page with status
+    /// Returns a second question, if the reply to the first one does not settle what the client's `request` would get.
+    pub fn ask_again(
+        &self,
+        request: &HeaderMap,
+        signs_range: bool,
+        status: StatusCode,
+        reply: &HeaderMap,
+    ) -> Option<HeaderMap> {
+        if status == StatusCode::NOT_MODIFIED && !fields::revalidates(request) && self.is_touched(reply) {
+            // A 304 does not have the new fields.
+            let mut question = request.clone();
+            self.ask(&mut question, signs_range);
+            question.remove(header::IF_NONE_MATCH);
+            return Some(question);
+        }
+        // The origin may refuse only the fields that the node has added, for example because the client's signature covers them.
+        let is_refused = matches!(status.as_u16(), 400 | 403 | 405 | 406 | 412 | 500 | 501);
+        (is_refused || status == StatusCode::OK && is_cut(reply)).then(|| request.clone())
+    }
+
+    /// Whether a reply has another `Last-Modified`. S3 keeps the `ETag` of an object whose type or metadata are changed.
+    pub fn is_touched(&self, reply: &HeaderMap) -> bool {
+        let times = self.headers.get(header::LAST_MODIFIED).zip(reply.get(header::LAST_MODIFIED));
+        times.is_some_and(|(own, told)| own != told)
+    }
+
+    /// Whether a newer record has the same object, and brings no new fields.
+    pub fn covers(&self, newer: &Self) -> bool {
+        self.object == newer.object && self.is_open >= newer.is_open && !self.is_touched(&newer.headers)
+    }
+
+    /// Whether the reply to a question says that the client may have this body, and that it is still the same. A page with status
     /// 200, such as a login page, is no permission.
     pub fn is_permitted(&self, status: StatusCode, reply: &HeaderMap) -> bool {
         if status == StatusCode::NOT_MODIFIED {

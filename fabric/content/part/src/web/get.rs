@@ -103,8 +103,8 @@ impl Web {
         if copy.record.is_permitted(status, reply.headers()) {
             let fresh = discard(reply).await;
             let mut copy = copy.clone();
-            if self.records.find(&request.url).await.is_none() {
-                // The copy came from another URL with the same digest.
+            // A copy without a record came from another URL with the same digest.
+            if copy.record.is_touched(&fresh) || self.records.find(&request.url).await.is_none() {
                 copy.record = record(request, copy.record.body.clone(), &fresh).unwrap_or(copy.record);
                 self.records.keep(&request.url, &copy.record);
             }
@@ -129,7 +129,13 @@ impl Web {
         record: Arc<Record>,
         headers: HeaderMap,
     ) -> Result<Response, Away> {
-        let reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
+        let mut reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
+        if let Some(headers) =
+            record.ask_again(&request.headers, request.signs_range(), reply.status(), reply.headers())
+        {
+            discard(reply).await;
+            reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
+        }
         let status = reply.status();
         let says_nothing = status.is_server_error()
             || status == StatusCode::TOO_MANY_REQUESTS

@@ -56,7 +56,7 @@ impl Records {
     pub(super) fn keep(&self, url: &Name, record: &Arc<Record>) {
         self.nameless.remove(url);
         match self.known.get(url).flatten() {
-            Some((name, known)) if known.object == record.object && known.is_open >= record.is_open => {
+            Some((name, known)) if known.covers(record) => {
                 // The record may have left the disk together with its body.
                 if self.store.in_memory(name.as_name()).is_none() {
                     self.put(name, &known);
