@@ -196,6 +196,16 @@ fn a_copy_gets_the_new_type_of_an_object_with_the_same_bytes() {
 }
 
 #[test]
+fn a_length_beside_chunks_cuts_no_body() {
+    let origin = Origin::start(|_| {
+        let reply = Reply::new(200, "4\r\nfile\r\n0\r\n\r\n").without("content-length");
+        reply.with("content-length", 2).with("transfer-encoding", "chunked").with("etag", "\"1\"")
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    urls.iter().for_each(|url| get(&format!("{url}/a"), &[]).assert(200, b"file"));
+}
+
+#[test]
 fn a_busy_origin_tells_the_reader_when_to_come_back() {
     let origin = Origin::start(|_| Reply::new(429, "slow down").with("retry-after", 30));
     let (_nodes, urls) = relay(&origin, "");

@@ -121,6 +121,10 @@ pub fn is_circling(headers: &HeaderMap) -> bool {
 
 /// Removes the fields that belong to one connection, also those that `Connection` names.
 pub fn leave_connection(headers: &mut HeaderMap) {
+    // A length beside `Transfer-Encoding` does not count (RFC 9112, section 6.3).
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        headers.remove(header::CONTENT_LENGTH);
+    }
     let named: Vec<HeaderName> =
         words(headers, header::CONNECTION).filter_map(|name| name.parse().ok()).collect();
     for name in named.iter().chain(&OF_CONNECTION) {
