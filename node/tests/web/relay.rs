@@ -206,6 +206,19 @@ fn a_length_beside_chunks_cuts_no_body() {
 }
 
 #[test]
+fn replies_with_many_or_malformed_fields_pass() {
+    let origin = Origin::start(|_| {
+        let reply = (0..110).fold(Reply::new(200, "file"), |reply, index| reply.with("x-many", index));
+        reply.with("x-amz-meta-a/b", 1).with("x-spaced ", 2).with("x-folded", "3\r\n 4")
+    });
+    let (_nodes, urls) = relay(&origin, "");
+    for reply in urls.iter().map(|url| get(&format!("{url}/a"), &[])) {
+        reply.assert(200, b"file");
+        assert_eq!(["x-spaced", "x-folded"].map(|name| reply.header(name)), ["2", "3 4"]);
+    }
+}
+
+#[test]
 fn a_busy_origin_tells_the_reader_when_to_come_back() {
     let origin = Origin::start(|_| Reply::new(429, "slow down").with("retry-after", 30));
     let (_nodes, urls) = relay(&origin, "");

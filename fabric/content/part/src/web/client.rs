@@ -32,6 +32,8 @@ const IDLE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// Bytes that one HTTP/2 stream may have under way. A connection has room for 255 of them, so that slow readers stop no others.
 const WINDOW: u32 = 8 << 20;
+/// Header fields of a reply, at most. An object of S3 has one for each key of its metadata.
+const MAX_FIELDS: usize = 256;
 /// The longest unwanted body that is read to keep its connection, and how long that may take.
 const MAX_DISCARDED: usize = 64 << 10;
 const DISCARD: Duration = Duration::from_millis(100);
@@ -71,6 +73,11 @@ impl Client {
         pool.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
         pool.http2_initial_stream_window_size(WINDOW).http2_initial_connection_window_size(255 * WINDOW);
         pool.http2_keep_alive_interval(KEEP_ALIVE);
+        // Keys of metadata may have characters that the name of a field must not have.
+        pool.http1_max_headers(MAX_FIELDS).http1_ignore_invalid_headers_in_responses(true);
+        // These two keep fields that are only written in an old way from being ignored.
+        pool.http1_allow_spaces_after_header_name_in_responses(true);
+        pool.http1_allow_obsolete_multiline_headers_in_responses(true);
         Ok(Self {
             any_version: pool.build(tls()?.enable_all_versions().wrap_connector(tcp.clone())),
             version_1: pool.build(tls()?.enable_http1().wrap_connector(tcp)),
