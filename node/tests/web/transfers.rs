@@ -7,6 +7,7 @@ use std::thread;
 use crate::client::{Received, begin, get};
 use crate::nodes::Nodes;
 use crate::origin::{Flag, Origin, Reply};
+use crate::support::wait;
 use crate::{MIB, assert_comes_once, random};
 
 /// Runs `count` readers that begin at the same moment.
@@ -175,4 +176,18 @@ fn an_open_file_is_served_after_a_restart_while_the_origin_is_away() {
     nodes.restart(0);
     get(&nodes.url(0, "web/open"), &[]).assert(200, file);
     assert_eq!(get(&nodes.url(0, "web/private"), &[]).status, 502);
+}
+
+#[test]
+fn a_node_without_the_origin_serves_an_open_file_after_a_restart_without_the_directory() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let mut nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    get(&nodes.url(1, "web/private"), &[("authorization", "Bearer good")]).assert(200, file);
+    get(&nodes.url(1, "web/open"), &[]).assert(200, file);
+    nodes.kill(0);
+    nodes.restart(1);
+    let read = || Some(get(&nodes.url(1, "web/open"), &[])).filter(|reply| reply.status != 502);
+    wait("the end of the search for other nodes", read).assert(200, file);
+    assert_eq!(get(&nodes.url(1, "web/private"), &[]).status, 502);
 }

@@ -22,7 +22,7 @@ use crate::neighbours::Neighbours;
 use crate::origin::{self, Origin, OriginFile, Remote};
 use crate::web::sites::MARK;
 use crate::wire::{Entry, Failure, File, Kind, MAX_QUESTIONS, Thing};
-use descriptions::Descriptions;
+pub(crate) use descriptions::Descriptions;
 
 /// How long the description of a file is used before its origin is asked again. Folders of this node are asked each time.
 const FRESH: Duration = Duration::from_secs(5);
@@ -172,7 +172,7 @@ impl Files {
             }
             (Err(failure), known) => {
                 if failure.kind() != Kind::Unavailable {
-                    self.descriptions.keep(name, None).await;
+                    self.descriptions.keep::<File>(name, None).await;
                 } else if self.started.elapsed() >= JOINING
                     && let file @ Some(_) = self.descriptions.find(name).await
                 {
@@ -222,6 +222,11 @@ impl Files {
             (Arc::clone(self), Found { file, object: object.clone(), origin: Arc::clone(&origin) });
         let on_error = Box::new(move |error: &OriginError| files.failed(&failed, error));
         Reader { content: self.content.clone(), object, origin, on_error, with_sources }
+    }
+
+    /// Whether this node has started without reaching the directory, and so knows no origins of other nodes.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.neighbours.is_waiting() && self.started.elapsed() >= JOINING
     }
 
     /// Whether a name belongs to an origin of this node.

@@ -68,10 +68,13 @@ impl Frontend {
     async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
         let (request, body) = request.into_parts();
         let target = match self.target(origin, &request.uri) {
-            Ok(Some(target)) => target,
-            Ok(None) => return Box::pin(answer_file(self, &request)).await,
+            Ok(None) if self.files.is_cut_off() => {
+                Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
+            }
+            Ok(target) => target,
             Err(failure) => return refuse(&failure),
         };
+        let Some(target) = target else { return Box::pin(answer_file(self, &request)).await };
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
             return to_folder(&request.uri);
         }

@@ -47,6 +47,7 @@ use futures_util::TryStreamExt as _;
 use naming::Name;
 use tokio::sync::Semaphore;
 
+use crate::files::Descriptions;
 use crate::http::SOURCES;
 use crate::http::reader::frame;
 use crate::neighbours::Neighbours;
@@ -86,7 +87,7 @@ impl Web {
         config: &crate::Config,
     ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
-            sites: Sites::new(Arc::clone(&neighbours)),
+            sites: Sites::new(Arc::clone(&neighbours), Descriptions(store.clone())),
             client: Client::new()?,
             records: Records::new(store.clone()),
             content,

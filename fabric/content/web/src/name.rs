@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `/web/ORIGIN/PATH/VARIANT` | a URL; the variant is a digest of its query and virtual host |
 //! | `/web/GROUP/sha256/DIGEST` | the body with this digest, for a group of origins that trust each other |
+//! | `/web/NAME` | an origin of another node |
 
 use std::net::IpAddr;
 
@@ -72,6 +73,14 @@ pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> R
 /// Never: the name is short.
 pub fn of_digest(group: &Digest, digest: Sha256) -> Result<Name, NameError> {
     Name::of([ROOT, &group.as_bytes()[..16], b"sha256", &digest.0].map(Component::generic))
+}
+
+/// Returns the name below which a node notes the identity of another node's origin.
+///
+/// # Errors
+/// If the origin's name is longer than names may be.
+pub fn of_origin(origin: &str) -> Result<Name, NameError> {
+    Name::of([ROOT, origin.as_bytes()].map(Component::generic))
 }
 
 /// Whether a query has a signature, as that of a presigned URL has.

@@ -1,5 +1,5 @@
 //! The last known version of each file of another node's folder. It is on this node's disk, so that the node can serve its copy after
-//! a restart while the other node is away.
+//! a restart while the other node is away. The identities of other nodes' HTTP origins are kept in the same way.
 //!
 //! A description is the last part of a chunk's name: `/files/ORIGIN/PATH/32=described/DESCRIPTION`.
 
@@ -7,15 +7,14 @@ use fabric_content::chunk;
 use fabric_store::{Chunk, Keep, Store};
 use naming::component::ComponentType;
 use naming::{Component, Name, NameRef};
-use prost::Message as _;
+use prost::Message;
 
-use crate::wire::File;
-
-pub(super) struct Descriptions(pub(super) Store);
+#[derive(Clone)]
+pub(crate) struct Descriptions(pub(crate) Store);
 
 impl Descriptions {
     /// Replaces the description of a file. `None`: the file is gone.
-    pub(super) async fn keep(&self, name: NameRef<'_>, file: Option<File>) {
+    pub(crate) async fn keep<T: Message>(&self, name: NameRef<'_>, file: Option<T>) {
         let Some(prefix) = prefix(name) else { return };
         let new =
             file.and_then(|file| prefix.as_name().child(Component::generic(&file.encode_to_vec())).ok());
@@ -29,9 +28,9 @@ impl Descriptions {
         }
     }
 
-    pub(super) async fn find(&self, name: NameRef<'_>) -> Option<File> {
+    pub(crate) async fn find<T: Message + Default>(&self, name: NameRef<'_>) -> Option<T> {
         let stored = self.0.list(prefix(name)?.as_name(), 1).await.pop()?;
-        File::decode(stored.name.as_name().components().last()?.value()).ok()
+        T::decode(stored.name.as_name().components().last()?.value()).ok()
     }
 }
 

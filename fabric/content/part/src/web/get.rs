@@ -165,6 +165,7 @@ impl Web {
             }
             return Ok(pass(request, reply));
         };
+        self.sites.note(&request.site);
         if let Some(copy) = self.locate(request, Arc::clone(&record), status, range.clone()).await {
             // Another reader or another URL has brought these bytes.
             self.records.keep(&request.url, &record);

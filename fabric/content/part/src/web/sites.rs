@@ -1,5 +1,6 @@
 //! The HTTP origins of this node and of other nodes, and which of them a request is for.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -12,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use super::permits::Permits;
 use crate::config::WebOrigin;
+use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
@@ -74,6 +76,11 @@ impl Site {
         }
     }
 
+    /// Returns an origin that only other nodes have.
+    fn elsewhere(name: &str, identity: Digest) -> Arc<Self> {
+        Arc::new(Self { name: name.to_owned(), identity, group: identity, server: None, permits: None })
+    }
+
     /// Returns the name under which the body with a digest is noted once it is checked.
     pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
         name::of_digest(&self.group, digest?).ok()
@@ -94,11 +101,13 @@ impl Target {
 pub(crate) struct Sites {
     own: RwLock<BTreeMap<String, Arc<Site>>>,
     neighbours: Arc<Neighbours>,
+    /// The identities of other nodes' origins, on this node's disk.
+    noted: Descriptions,
 }
 
 impl Sites {
-    pub(super) fn new(neighbours: Arc<Neighbours>) -> Self {
-        Self { own: RwLock::default(), neighbours }
+    pub(super) fn new(neighbours: Arc<Neighbours>, noted: Descriptions) -> Self {
+        Self { own: RwLock::default(), neighbours, noted }
     }
 
     /// Replaces the origins of this node. Requests under way keep theirs.
@@ -120,7 +129,25 @@ impl Sites {
         let others = self.published(name).filter(|(_, node)| !self.neighbours.is_this(*node));
         let (identity, _) =
             others.max_by_key(|(identity, node)| (self.neighbours.living([*node]).len(), *identity))?;
-        Some(Arc::new(Site { name: name.to_owned(), identity, group: identity, server: None, permits: None }))
+        Some(Site::elsewhere(name, identity))
+    }
+
+    /// Notes the identity of another node's origin, so that its copies are found after a restart without the directory.
+    pub(super) fn note(&self, site: &Site) {
+        if site.server.is_none()
+            && let Ok(name) = name::of_origin(&site.name)
+        {
+            let (noted, identity) = (self.noted.clone(), site.identity.as_bytes().to_vec());
+            tokio::spawn(async move { noted.keep(name.as_name(), Some(identity)).await });
+        }
+    }
+
+    /// Finds the target of `/NAME/PATH` among the noted origins, unless the name `is_folder`.
+    pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
+        let (origin, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
+        let identity: Vec<u8> = self.noted.find(name::of_origin(&origin).ok()?.as_name()).await?;
+        let site = Site::elsewhere(&origin, Digest::from_bytes(identity.try_into().ok()?));
+        Some(Target::new(site, format!("/{origin}"), path, uri))
     }
 
     /// Returns the nodes that have an origin in their configuration.
@@ -146,9 +173,7 @@ impl Sites {
 
     /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.
     pub(crate) fn by_path(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
-        let path = uri.path().trim_start_matches('/');
-        let (name, path) = path.split_at(path.find('/').unwrap_or(path.len()));
-        let name = percent_decode_str(name).decode_utf8().ok().filter(|name| !is_folder(name))?;
+        let (name, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
         Some(Target::new(self.named(&name)?, format!("/{name}"), path, uri))
     }
 
@@ -175,4 +200,11 @@ impl Sites {
             ..target
         })
     }
+}
+
+/// Splits `/NAME/PATH` into `NAME` and `/PATH`.
+fn split(uri: &Uri) -> Option<(Cow<'_, str>, &str)> {
+    let path = uri.path().trim_start_matches('/');
+    let (name, path) = path.split_at(path.find('/').unwrap_or(path.len()));
+    Some((percent_decode_str(name).decode_utf8().ok()?, path))
 }
