@@ -191,3 +191,21 @@ fn a_node_without_the_origin_serves_an_open_file_after_a_restart_without_the_dir
     wait("the end of the search for other nodes", read).assert(200, file);
     assert_eq!(get(&nodes.url(1, "web/private"), &[]).status, 502);
 }
+
+#[test]
+fn a_download_that_a_write_in_place_has_cut_is_not_resumed_with_the_new_version() {
+    let (nodes, old, new) = (Nodes::start(""), vec![1; 48 * MIB], vec![2; 48 * MIB]);
+    for node in 0..2 {
+        let path = format!("folder-0/{node}");
+        let url = nodes.url(node, &path);
+        nodes.shell.write(&path, &old);
+        let running = begin("GET", &url, &[], b"").unwrap();
+        nodes.shell.write(&path, &new);
+        let cut = Received::read(running);
+        assert!(!cut.is_whole && old.starts_with(&cut.body));
+        nodes.shell.write("part", &cut.body);
+        nodes.shell.assert_fails(&format!("wget -nv --no-proxy -c -O part {url}"), "409");
+        let rest = format!("bytes={}-", cut.body.len());
+        get(&url, &[("range", &rest), ("if-range", cut.header("etag"))]).assert(200, &new);
+    }
+}

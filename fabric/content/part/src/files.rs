@@ -32,6 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a starting node may take to learn of the other nodes. Until then their origins only seem to be away.
 const JOINING: Duration = Duration::from_secs(3);
+/// How long a download is not resumed blindly after a change of its file has cut it. `wget` tries again within ten seconds.
+const CUT: Duration = Duration::from_secs(60);
 /// Descriptions that are kept, for the time when an origin is away.
 const MAX_SEEN: usize = 100_000;
 /// Pause between two attempts to tell the directory about this node's origins.
@@ -49,6 +51,8 @@ pub(crate) struct Files {
     descriptions: Descriptions,
     started: Instant,
     seen: Cache<Name, Arc<Mutex<Seen>>>,
+    /// The time at which a read of a file last failed because the file had changed.
+    changed: Cache<Name, Instant>,
 }
 
 /// The origins of this node, by their name.
@@ -103,6 +107,7 @@ impl Files {
             descriptions: Descriptions(store),
             started: Instant::now(),
             seen: Cache::new(MAX_SEEN),
+            changed: Cache::new(MAX_SEEN),
         })
     }
 
@@ -192,7 +197,13 @@ impl Files {
             && let Some(name) = found.object.name.as_name().parent()
         {
             self.seen.remove(name.as_bytes());
+            self.changed.insert(name.to_name(), Instant::now());
         }
+    }
+
+    /// Whether a file has lately changed while it was read.
+    pub(crate) fn was_cut(&self, name: &Name) -> bool {
+        self.changed.get(name).is_some_and(|at| at.elapsed() < CUT)
     }
 
     /// Returns a version of a file for reading.

@@ -147,6 +147,11 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
         if uri.path().ends_with('/') {
             return Err(Failure::gone("this is a file: ask without the slash at the end"));
         }
+        if resumes_blindly(&request.headers) && files.was_cut(&name) {
+            let text =
+                "the file has changed while it was read: remove the part that you have, and begin anew\n";
+            return Ok((StatusCode::CONFLICT, text).into_response());
+        }
         let found = files.open(name.as_name(), file)?;
         match reply::reply(files, found, name.as_name(), request).await {
             // The next description has the new version.
@@ -155,6 +160,14 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
         }
     }
     Err(Failure::unavailable("the file changes all the time"))
+}
+
+/// Whether a request asks for the rest of a file without naming the version of its beginning, as `wget` and `curl -C` do.
+fn resumes_blindly(headers: &HeaderMap) -> bool {
+    let is_rest = |range: &header::HeaderValue| range.as_bytes().ends_with(b"-") && range != "bytes=0-";
+    let conditions = [header::IF_MATCH, header::IF_RANGE, header::IF_UNMODIFIED_SINCE];
+    headers.get(header::RANGE).is_some_and(is_rest)
+        && !conditions.iter().any(|name| headers.contains_key(name))
 }
 
 /// Returns the name of what a path of a URL stands for.
