@@ -11,7 +11,8 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 
 use crate::coherence::Coherence;
-use crate::hashing::{Ring, RingError};
+use crate::hashing::{Member, Placement, Ring, RingError};
+use crate::hot::CacheLimits;
 
 /// How servers are watched.
 #[derive(Clone, Copy, Debug)]
@@ -26,24 +27,14 @@ pub struct Probing {
     pub flush_on_return: bool,
 }
 
-/// What the members need to know of their pool.
-pub trait MemberPool {
-    /// How many servers it has, dead ones included.
-    fn servers(&self) -> usize;
-    /// The ring over the servers for which `alive` is true.
-    ///
-    /// # Errors
-    /// If none is, or a server's name or weight cannot be used.
-    fn ring(&self, alive: &[bool]) -> Result<Ring, RingError>;
-    /// Whether the keys of a dead server go to the others.
-    fn auto_eject(&self) -> bool;
-    /// The lease of its cache, if it has one.
-    fn lease(&self) -> Option<Duration>;
-}
-
 /// The liveness of a pool's servers and the ring over those that live.
 #[derive(Debug)]
 pub struct Members {
+    placement: Placement,
+    servers: Vec<Member>,
+    auto_eject: bool,
+    /// The lease of the pool's cache, if it has one.
+    lease: Option<Duration>,
     alive: Box<[AtomicBool]>,
     /// How many servers are dead.
     dead: AtomicUsize,
@@ -69,15 +60,25 @@ pub enum Change {
 }
 
 impl Members {
-    /// All servers of `pool`, taken for alive.
+    /// All `servers` of a pool, taken for alive.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
-    pub fn new(pool: &impl MemberPool) -> Result<Arc<Self>, RingError> {
-        let built_from = vec![true; pool.servers()];
-        let ring = Arc::new(pool.ring(&built_from)?);
+    pub fn new<'a>(
+        placement: &Placement,
+        servers: impl Iterator<Item = (&'a String, u32)>,
+        probing: Probing,
+        cache: Option<CacheLimits>,
+    ) -> Result<Arc<Self>, RingError> {
+        let servers = Member::list(servers);
+        let built_from = vec![true; servers.len()];
+        let ring = Arc::new(ring(placement, &servers, &built_from)?);
         let alive = built_from.iter().map(|alive| AtomicBool::new(*alive)).collect();
         Ok(Arc::new(Self {
+            placement: placement.clone(),
+            servers,
+            auto_eject: probing.auto_eject,
+            lease: cache.map(|cache| cache.lease),
             alive,
             dead: AtomicUsize::new(0),
             ring: Mutex::new(Current { ring, built_from, _previous: None }),
@@ -125,14 +126,8 @@ impl Members {
     /// A key that moves to another server may be cached from the old one, and workers adopt the ring one after the
     /// other; hence the cache closes for one lease before the ring is published. If no server is left the last
     /// ring stays. `retire` is called before the new one is published.
-    pub fn apply(
-        &self,
-        pool: &impl MemberPool,
-        coherence: &Coherence,
-        now: Nanos,
-        retire: impl FnOnce(),
-    ) -> Vec<Change> {
-        if !pool.auto_eject() {
+    pub fn apply(&self, coherence: &Coherence, now: Nanos, retire: impl FnOnce()) -> Vec<Change> {
+        if !self.auto_eject {
             return Vec::new();
         }
         let alive: Vec<bool> = (0..self.alive.len()).map(|index| self.is_alive(index)).collect();
@@ -141,8 +136,8 @@ impl Members {
             return Vec::new();
         }
         // Without the lock: building takes milliseconds, and a worker may want the ring in force meanwhile.
-        let Ok(ring) = pool.ring(&alive) else { return Vec::new() };
-        if let Some(lease) = pool.lease() {
+        let Ok(ring) = ring(&self.placement, &self.servers, &alive) else { return Vec::new() };
+        if let Some(lease) = self.lease {
             coherence.close(now, now + lease);
             coherence.bump_pool();
         }
@@ -158,6 +153,13 @@ impl Members {
     fn current(&self) -> MutexGuard<'_, Current> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Builds the ring over the `servers` for which `alive` is true.
+fn ring(placement: &Placement, servers: &[Member], alive: &[bool]) -> Result<Ring, RingError> {
+    let member = |(server, &alive): (&Member, &bool)| Member { alive, ..server.clone() };
+    let members: Vec<Member> = servers.iter().zip(alive).map(member).collect();
+    Ring::build(placement.distribution, placement.hash, placement.part.clone(), &members)
 }
 
 fn changes(before: &[bool], after: &[bool]) -> Vec<Change> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use libfuzzer_sys::fuzz_target;
-use memcached_bridge::hashing::{Distribution, KeyHash};
+use memcached_bridge::hashing::{Distribution, KeyHash, Placement};
 use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Probing;
 use memcached_proxy::limits::{ClientLimits, MaxTtl};
@@ -35,9 +35,7 @@ fn pool(index: usize, cached: bool) -> Pool {
     Pool {
         name: "fuzz".to_owned(),
         servers: vec![server("one"), server("two")],
-        distribution: Distribution::Modula,
-        key_hash: KeyHash::Fnv1a64,
-        hash_tag: None,
+        placement: Placement { distribution: Distribution::Modula, hash: KeyHash::Fnv1a64, part: None },
         cache: cached.then_some(CacheLimits { capacity_bytes: 1 << 16, lease: time, hot_threshold: 1 }),
         shared: false,
         deadlines: Deadlines { connect: time, reply: time },

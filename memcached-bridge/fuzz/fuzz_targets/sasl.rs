@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use libfuzzer_sys::fuzz_target;
-use memcached_bridge::hashing::{Distribution, KeyHash};
+use memcached_bridge::hashing::{Distribution, KeyHash, Placement};
 use memcached_bridge::login::credentials::Credentials;
 use memcached_bridge::members::Probing;
 use memcached_proxy::limits::ClientLimits;
@@ -105,9 +105,7 @@ fn pool() -> Pool {
     Pool {
         name: "fuzz".to_owned(),
         servers: vec![PoolServer { name: "one".to_owned(), address: "one".to_owned(), weight: 1 }],
-        distribution: Distribution::Modula,
-        key_hash: KeyHash::Fnv1a64,
-        hash_tag: None,
+        placement: Placement { distribution: Distribution::Modula, hash: KeyHash::Fnv1a64, part: None },
         cache: None,
         shared: false,
         deadlines: Deadlines { connect: time, reply: time },

@@ -1,14 +1,13 @@
 //! What a pool on the packet path is: its virtual address, its servers, its limits.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::ethernet::MacAddr;
 use ipnet::Ipv4Net;
-use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Member, Ring, RingError};
+use memcached_bridge::hashing::Placement;
 use memcached_bridge::hot::CacheLimits;
-use memcached_bridge::members::{MemberPool, Probing};
+use memcached_bridge::members::Probing;
 
 /// One memcached server of a pool. Several servers share the pool's virtual address; the MAC tells them apart.
 #[derive(Clone, Debug)]
@@ -47,12 +46,8 @@ pub struct Pool {
     pub vlan: Option<u16>,
     /// At least one server.
     pub servers: Vec<Server>,
-    /// How hashed keys are spread over servers.
-    pub distribution: Distribution,
-    /// How keys are hashed for the distribution.
-    pub key_hash: KeyHash,
-    /// What of a key is hashed, if not all of it.
-    pub hash_tag: Option<HashedPart>,
+    /// How a key finds its server.
+    pub placement: Placement,
     /// Who may use the pool. Others get only cached answers within the amplification limit.
     pub clients: Vec<Ipv4Net>,
     /// Bytes sent per byte received, at most, toward addresses off the allowlist.
@@ -70,23 +65,4 @@ pub struct Pool {
     pub node: NodeAddress,
     /// The node's source port toward the servers on worker 0; worker `w` uses the `w`-th after it.
     pub upstream_port: u16,
-}
-
-impl MemberPool for Pool {
-    fn servers(&self) -> usize {
-        self.servers.len()
-    }
-
-    fn ring(&self, alive: &[bool]) -> Result<Ring, RingError> {
-        let members = Member::list(self.servers.iter().map(|server| (&server.name, server.weight)), alive);
-        Ring::build(self.distribution, self.key_hash, self.hash_tag.clone(), &members)
-    }
-
-    fn auto_eject(&self) -> bool {
-        self.probing.auto_eject
-    }
-
-    fn lease(&self) -> Option<Duration> {
-        self.cache.map(|cache| cache.lease)
-    }
 }

@@ -67,7 +67,8 @@ impl PoolState {
         seed: u64,
         kernel: Option<KernelPool>,
     ) -> Result<Arc<Self>, RingError> {
-        let members = Members::new(&pool)?;
+        let servers = pool.servers.iter().map(|server| (&server.name, server.weight));
+        let members = Members::new(&pool.placement, servers, pool.probing, pool.cache)?;
         let mut limits = CoherenceLimits { seed, ..CoherenceLimits::default() };
         if let Some(cache) = pool.cache {
             limits.lease = cache.lease;
@@ -162,7 +163,7 @@ impl PoolState {
         let generation = self.members.generation();
         // Nobody may be sent to a server by the old ring once a write can have gone to another by the new one.
         let close = || self.kernel().into_iter().for_each(KernelPool::close);
-        let changes = self.members.apply(&self.pool, self.coherence(), now, close);
+        let changes = self.members.apply(self.coherence(), now, close);
         if let Some(KernelPart { pool: kernel, is_closed, .. }) = &self.kernel {
             // The kernel would send requests to dead servers of its ring.
             let closes = (0..self.macs.len())

@@ -8,10 +8,10 @@ use std::time::Duration;
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
-use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Member, Ring, RingError};
+use memcached_bridge::hashing::{Placement, RingError};
 use memcached_bridge::hot::{CacheLimits, WorkerStatus};
 use memcached_bridge::login::credentials::Credentials;
-use memcached_bridge::members::{MemberPool, Members, Probing};
+use memcached_bridge::members::{Members, Probing};
 use memcached_bridge::protocol::Protocol;
 
 use crate::counters::{ProxyCounters, RequestCounts};
@@ -56,12 +56,8 @@ pub struct Pool {
     pub name: String,
     /// At least one server.
     pub servers: Vec<Server>,
-    /// How hashed keys are spread over servers.
-    pub distribution: Distribution,
-    /// How keys are hashed for the distribution.
-    pub key_hash: KeyHash,
-    /// What of a key is hashed, if not all of it.
-    pub hash_tag: Option<HashedPart>,
+    /// How a key finds its server.
+    pub placement: Placement,
     /// The hot-key cache; `None` switches it off, and with it all tracking of writes.
     pub cache: Option<CacheLimits>,
     /// Whether other nodes may serve the pool, too. The module `neighbours` of `memcached-part` then keeps an
@@ -77,25 +73,6 @@ pub struct Pool {
     pub limits: ClientLimits,
     /// Who is served, if not everybody: clients speak binary then, and authenticate themselves first.
     pub credentials: Option<Arc<Credentials>>,
-}
-
-impl MemberPool for Pool {
-    fn servers(&self) -> usize {
-        self.servers.len()
-    }
-
-    fn ring(&self, alive: &[bool]) -> Result<Ring, RingError> {
-        let members = Member::list(self.servers.iter().map(|server| (&server.name, server.weight)), alive);
-        Ring::build(self.distribution, self.key_hash, self.hash_tag.clone(), &members)
-    }
-
-    fn auto_eject(&self) -> bool {
-        self.probing.auto_eject
-    }
-
-    fn lease(&self) -> Option<Duration> {
-        self.cache.map(|cache| cache.lease)
-    }
 }
 
 /// A pool as its threads share it.
@@ -182,8 +159,10 @@ impl SharedPool {
             latencies: Arc::new(Latencies::new(pool.servers.len(), Arc::clone(&ends))),
             status: Arc::new(WorkerStatus::new(pool.servers.len())),
         };
+        let servers = pool.servers.iter().map(|server| (&server.name, server.weight));
+        let members = Members::new(&pool.placement, servers, pool.probing, pool.cache)?;
         Ok(Arc::new(Self {
-            members: Members::new(&pool)?,
+            members,
             health,
             tracking,
             threads: (0..threads).map(view).collect(),

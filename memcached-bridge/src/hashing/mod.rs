@@ -40,4 +40,6 @@ mod tests;
 
 pub use functions::KeyHash;
 pub use part::HashedPart;
-pub use ring::{Distribution, MAX_SHARES, Member, MemberIndex, Ring, RingError, RingTable, TableKind};
+pub use ring::{
+    Distribution, MAX_SHARES, Member, MemberIndex, Placement, Ring, RingError, RingTable, TableKind,
+};

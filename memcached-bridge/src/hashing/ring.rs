@@ -70,6 +70,17 @@ impl Distribution {
     ];
 }
 
+/// How a pool finds the server of a key. The default is twemproxy's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Placement {
+    /// How hashed keys are spread over servers.
+    pub distribution: Distribution,
+    /// How keys are hashed.
+    pub hash: KeyHash,
+    /// The part of a key that is hashed, if not all of it.
+    pub part: Option<HashedPart>,
+}
+
 /// What a ring needs to know of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -82,12 +93,9 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns the members with these names and weights. `alive` has an item for each.
-    pub fn list<'a>(servers: impl Iterator<Item = (&'a String, u32)>, alive: &[bool]) -> Vec<Self> {
-        servers
-            .zip(alive)
-            .map(|((name, weight), &alive)| Self { name: name.clone(), weight, alive })
-            .collect()
+    /// Returns live members with these names and weights.
+    pub fn list<'a>(servers: impl Iterator<Item = (&'a String, u32)>) -> Vec<Self> {
+        servers.map(|(name, weight)| Self { name: name.clone(), weight, alive: true }).collect()
     }
 }
 

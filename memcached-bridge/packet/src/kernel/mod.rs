@@ -125,7 +125,7 @@ impl Plan {
         };
         let feeds_cache =
             !is_cached && pools.iter().any(|other| other.cache.is_some() && has_server_of(other));
-        let is_known = pool.hash_tag.is_none() && number_of(pool.key_hash).is_some();
+        let is_known = pool.placement.part.is_none() && number_of(pool.placement.hash).is_some();
         if self.pools.len() == MAX_POOLS || feeds_cache || !is_known {
             return None;
         }
@@ -282,7 +282,7 @@ impl Planned {
     fn describe(&self, pool: &Pool, workers: usize) -> [u64; POOL] {
         let place = |place: usize| (self.first + place) as u32;
         let pair = |first: u32, second: u32| u64::from(first) | u64::from(second) << 32;
-        let hash = number_of(pool.key_hash).unwrap_or_default() | u32::from(pool.shared) << 16;
+        let hash = number_of(pool.placement.hash).unwrap_or_default() | u32::from(pool.shared) << 16;
         [
             address(pool),
             1 << self.number,

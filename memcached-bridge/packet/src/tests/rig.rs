@@ -13,7 +13,7 @@ use fabric_dataplane::packet::udp4::{self, Udp4, Udp4Spec};
 use fabric_dataplane::stations::{Stations, StationsConfig};
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Mailboxes, Worker};
-use memcached_bridge::hashing::{Distribution, KeyHash};
+use memcached_bridge::hashing::Placement;
 use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Probing;
 use memcached_bridge::protocol::udp::Frame;
@@ -81,9 +81,7 @@ pub(super) fn pool(servers: usize, cache: bool) -> Pool {
         service_port: SERVICE,
         vlan: None,
         servers: (0..servers).map(server).collect(),
-        distribution: Distribution::Ketama,
-        key_hash: KeyHash::Fnv1a64,
-        hash_tag: None,
+        placement: Placement::default(),
         clients: vec!["10.0.0.0/24".parse().unwrap()],
         tracks_tcp: false,
         amplification_limit: 3.0,

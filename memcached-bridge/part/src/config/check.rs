@@ -158,10 +158,7 @@ fn pool(
 
 /// Checks that keys can be spread over the servers of `pool`.
 fn ring(pool: &Pool, spans: &PoolPlaces, document: &Document<'_>) {
-    let members = pool.servers.iter();
-    let members =
-        members.map(|server| Member { name: server.name.clone(), weight: server.weight, alive: true });
-    let members: Vec<Member> = members.collect();
+    let members = Member::list(pool.servers.iter().map(|server| (&server.name, server.weight)));
     match Ring::build(pool.distribution, pool.hash, None, &members) {
         // Other checks report these.
         Ok(_) | Err(RingError::NoMembers | RingError::SameName(_)) => {}

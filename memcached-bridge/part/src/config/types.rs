@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use fabric_dataplane::packet::MacAddr;
 use ipnet::IpNet;
-use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash};
+use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Placement};
+use memcached_bridge::hot::CacheLimits;
+use memcached_bridge::members::Probing;
 use memcached_kernel::Mode;
 use memcached_proxy::MAX_STALL;
 use memcached_proxy::limits::MaxTtl;
@@ -210,10 +212,30 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// What of a key is hashed, if not all of it.
-    pub fn hashed_part(&self) -> Option<HashedPart> {
+    /// How a key finds its server.
+    pub(crate) fn placement(&self) -> Placement {
         let part = HashedPart { skip: self.hash_skip.clone(), tag: self.hash_tag };
-        (part != HashedPart::default()).then_some(part)
+        let part = (part != HashedPart::default()).then_some(part);
+        Placement { distribution: self.distribution, hash: self.hash, part }
+    }
+
+    /// The cache of hot keys, if the pool has one.
+    pub(crate) fn cache_limits(&self) -> Option<CacheLimits> {
+        self.cache.map(|capacity| CacheLimits {
+            capacity_bytes: capacity.0 as usize,
+            lease: self.lease,
+            hot_threshold: self.hot_threshold,
+        })
+    }
+
+    /// How the servers are watched.
+    pub(crate) fn probing(&self) -> Probing {
+        Probing {
+            interval: self.probe_interval,
+            failures: self.probe_failures,
+            auto_eject: self.auto_eject,
+            flush_on_return: self.flush_on_return,
+        }
     }
 }
 

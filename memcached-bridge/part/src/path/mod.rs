@@ -17,9 +17,7 @@ use fabric_switch::{Functions, KernelError, KernelProgram, Packet, Station, proc
 use ipnet::{IpNet, Ipv4Net};
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
-use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Change;
-use memcached_bridge::members::Probing;
 use memcached_packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
 use memcached_packet::kernel::{self, KernelPool, Memory, Plan};
 use memcached_packet::pool::{NodeAddress, Pool, Server};
@@ -245,24 +243,13 @@ fn pool(config: &config::Pool, vip: Ipv4Addr, node: NodeAddress, upstream_port: 
         service_port: config.port,
         vlan: config.vlan,
         servers: config.servers.iter().filter_map(server).collect(),
-        distribution: config.distribution,
-        key_hash: config.hash,
-        hash_tag: config.hashed_part(),
+        placement: config.placement(),
         clients: ipv4(&config.clients),
         tracks_tcp: config.tcp.is_some(),
         amplification_limit: config.amplification_limit,
-        cache: config.cache.map(|capacity| CacheLimits {
-            capacity_bytes: capacity.0 as usize,
-            lease: config.lease,
-            hot_threshold: config.hot_threshold,
-        }),
+        cache: config.cache_limits(),
         shared: config.shared,
-        probing: Probing {
-            interval: config.probe_interval,
-            failures: config.probe_failures,
-            auto_eject: config.auto_eject,
-            flush_on_return: config.flush_on_return,
-        },
+        probing: config.probing(),
         node,
         upstream_port,
     }

@@ -9,9 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fabric_dataplane::time::Nanos;
 use ipnet::IpNet;
 use memcached_bridge::coherence::Tracking;
-use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::login::credentials::Credentials;
-use memcached_bridge::members::Probing;
 use memcached_proxy::limits::ClientLimits;
 use memcached_proxy::pool::{Deadlines, Pool, Server};
 use memcached_proxy::route::{Destination, Route, Shadow, Share};
@@ -226,22 +224,11 @@ fn settings(pool: &config::Pool, tcp: &PoolTcp, now: Nanos) -> Result<Pool, Pass
     Ok(Pool {
         name: pool.name.clone(),
         servers: pool.servers.iter().map(server).collect(),
-        distribution: pool.distribution,
-        key_hash: pool.hash,
-        hash_tag: pool.hashed_part(),
-        cache: pool.cache.map(|capacity| CacheLimits {
-            capacity_bytes: capacity.0 as usize,
-            lease: pool.lease,
-            hot_threshold: pool.hot_threshold,
-        }),
+        placement: pool.placement(),
+        cache: pool.cache_limits(),
         shared: pool.shared,
         deadlines: Deadlines { connect: tcp.connect_timeout, reply: tcp.reply_timeout },
-        probing: Probing {
-            interval: pool.probe_interval,
-            failures: pool.probe_failures,
-            auto_eject: pool.auto_eject,
-            flush_on_return: pool.flush_on_return,
-        },
+        probing: pool.probing(),
         lanes: tcp.connections,
         limits: frontend.map(|frontend| limits(frontend, now)).unwrap_or_default(),
         credentials: frontend.map(|frontend| credentials(frontend, "[[pool]]")).transpose()?.flatten(),

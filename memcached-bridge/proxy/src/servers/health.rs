@@ -98,7 +98,7 @@ impl Servers {
     fn apply_marks(&mut self, pool: u16) {
         let part = &mut self.pools[usize::from(pool)];
         let shared = &part.shared;
-        for change in shared.members().apply(shared.pool(), shared.coherence(), self.now, || ()) {
+        for change in shared.members().apply(shared.coherence(), self.now, || ()) {
             self.actions.push_back(Action::Changed { pool, change });
         }
         part.adopt_ring();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::hashing::{Distribution, KeyHash};
+use memcached_bridge::hashing::{Distribution, KeyHash, Placement};
 use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::{Change, Probing};
 use memcached_server::session::stats::ServerFacts;
@@ -100,9 +100,7 @@ pub(crate) fn pool(servers: usize, cache: bool) -> Pool {
     Pool {
         name: "test".to_owned(),
         servers: (0..servers).map(server).collect(),
-        distribution: Distribution::Ketama,
-        key_hash: KeyHash::Md5,
-        hash_tag: None,
+        placement: Placement { distribution: Distribution::Ketama, hash: KeyHash::Md5, part: None },
         cache: cache.then_some(CacheLimits { capacity_bytes: 8 << 20, lease, hot_threshold: 3 }),
         shared: false,
         deadlines: Deadlines { connect: Duration::from_millis(500), reply: Duration::from_secs(1) },

@@ -22,7 +22,7 @@ use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::stations::{Stations, StationsConfig};
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Mailboxes, Work, Worker};
-use memcached_bridge::hashing::{Distribution, KeyHash};
+use memcached_bridge::hashing::Placement;
 use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Probing;
 use memcached_packet::pool::{NodeAddress, Pool, Server};
@@ -147,9 +147,7 @@ fn pool(scenario: &Scenario) -> Pool {
         service_port: MEMCACHED,
         vlan: None,
         servers: (0..scenario.servers).map(server).collect(),
-        distribution: Distribution::Ketama,
-        key_hash: KeyHash::Fnv1a64,
-        hash_tag: None,
+        placement: Placement::default(),
         clients: vec!["10.77.0.0/24".parse().expect("a network")],
         tracks_tcp: false,
         amplification_limit: 3.0,
