@@ -12,7 +12,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::hot::KeyBytes;
-use memcached_bridge::protocol::{Class, Dialect, Request, Verb};
+use memcached_bridge::protocol::{Class, Dialect, FLUSH_MARGIN, MAX_TTL_SECONDS, Request, Verb};
 
 use super::MemcachedSwitch;
 use super::gather::{Arrived, GatherId, MAX_PARTS, Merge};
@@ -22,11 +22,6 @@ use super::wire::Client;
 
 /// How long the servers have for all parts of a gathered request.
 const GATHER_PATIENCE: Duration = Duration::from_millis(500);
-/// Delays of `flush_all` beyond this are Unix times (memcached's rule), which a worker cannot tell.
-const MAX_FLUSH_DELAY_S: i64 = 60 * 60 * 24 * 30;
-/// The server's clock ticks once a second and may be read before or after the tick: so long before and after a
-/// delayed flush nothing is answered from the cache.
-const FLUSH_MARGIN: Duration = Duration::from_secs(2);
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Answers a get of keys on several servers, or some of them cached: every part on its own, merged in order.
@@ -167,7 +162,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) -> Route {
         let delay = request.exptime.max(0);
-        if delay > MAX_FLUSH_DELAY_S {
+        // A longer delay is a Unix time, which a worker does not know.
+        if delay > i64::from(MAX_TTL_SECONDS) {
             self.counters.refused_invalid += 1;
             return Route::Error("CLIENT_ERROR flush_all delay beyond 30 days");
         }

@@ -42,6 +42,8 @@ pub mod udp;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 pub use ascii::{SingleGet, single_get};
 pub use error::ProtocolError;
 pub use request::{Class, Dialect, Key, Keys, MetaFlags, Replies, Request, Verb};
@@ -57,6 +59,11 @@ pub const MAX_LINE_LEN: usize = 2048;
 pub const MAX_MULTIGET_LINE_LEN: usize = 1 << 20;
 /// The longest value that a command line can announce, in bytes (memcached keeps room for `\r\n` in an `int`).
 pub const MAX_VALUE_LEN: usize = i32::MAX as usize - 2;
+/// The longest lifetime or delay that counts from now: 30 days. A larger number is a Unix time (`doc/protocol.txt`).
+pub const MAX_TTL_SECONDS: u32 = 60 * 60 * 24 * 30;
+/// The uncertainty of a delayed `flush_all`: a server's clock ticks once a second, and may be read before or after the tick. So long
+/// before and after the flush, nothing is answered from the cache.
+pub const FLUSH_MARGIN: Duration = Duration::from_secs(2);
 
 /// What the front of a buffer holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

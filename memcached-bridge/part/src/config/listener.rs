@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use memcached_bridge::protocol::MAX_TTL_SECONDS;
 use memcached_proxy::MAX_STALL;
-use memcached_proxy::limits::{MAX_TTL_SECONDS, MaxTtl};
+use memcached_proxy::limits::MaxTtl;
 use node_part::config::values::{integer, loopback, rate, size, tls};
 use node_part::config::{Document, Located, Reader, Span};
 use node_part::limits::PerClient;

@@ -1,6 +1,7 @@
 //! `[[route]]`: one address for the keys of several pools.
 
-use memcached_proxy::limits::{MAX_TTL_SECONDS, MaxTtl};
+use memcached_bridge::protocol::MAX_TTL_SECONDS;
+use memcached_proxy::limits::MaxTtl;
 use memcached_proxy::route::{Reads, canonical_address};
 use node_part::config::values::{loopback, name, networks};
 use node_part::config::{Document, Located, Reader, Span};

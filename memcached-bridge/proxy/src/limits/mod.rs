@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::servers::Servers;
 
 pub use progress::{ENOUGH_BYTES, FIRST_REQUEST, Progress};
-pub use ttl::{MAX_TTL_SECONDS, MaxTtl};
+pub use ttl::MaxTtl;
 
 /// The limits of a pool. None unless told.
 #[derive(Clone, Copy, Debug)]

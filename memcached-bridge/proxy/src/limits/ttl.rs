@@ -4,10 +4,8 @@ use std::ops::Range;
 
 use memcached_bridge::protocol::ascii::{i32_of, line_of};
 use memcached_bridge::protocol::binary::HEADER_LEN;
-use memcached_bridge::protocol::{Dialect, MetaFlags, Request, Verb, render};
+use memcached_bridge::protocol::{Dialect, MAX_TTL_SECONDS, MetaFlags, Request, Verb, render};
 
-/// Up to here an expiry counts from now, beyond it is a Unix time (memcached's `REALTIME_MAXDELTA`).
-pub const MAX_TTL_SECONDS: u32 = 60 * 60 * 24 * 30;
 /// The binary expiry that makes no item, of `incr` and `decr`.
 const DO_NOT_CREATE: i64 = u32::MAX as i64;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::MemberIndex;
-use memcached_bridge::protocol::Verb;
 use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST, NOOP};
 use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{FLUSH_MARGIN, MAX_TTL_SECONDS, Verb};
 
 use crate::asked::{Asked, Taken, push_head, shape};
 use crate::binary;
@@ -21,12 +21,7 @@ use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::backend::{BackendId, ServerId};
 
-/// Delays of `flush_all` beyond this are Unix times (memcached's rule).
-const MAX_FLUSH_DELAY_S: u64 = 60 * 60 * 24 * 30;
-/// The server's clock ticks once a second and may be read before or after the tick: so long before and after a
-/// delayed flush nothing is answered from the cache.
-const FLUSH_MARGIN: Duration = Duration::from_secs(2);
-/// The same for a flush at a Unix time: by so much the clocks of node and server may differ.
+/// The [`FLUSH_MARGIN`] of a flush at a Unix time: by so much the clocks of node and server may differ.
 const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 
 /// Sends a request to all servers that its client may reach.
@@ -69,7 +64,7 @@ impl Broadcast<'_> {
     /// The time around a delayed flush.
     fn flushed_later(&self, asked: &Asked<'_>) -> Option<(Nanos, Nanos)> {
         let delay = u64::try_from(asked.request.exptime).ok().filter(|delay| *delay > 0)?;
-        if delay <= MAX_FLUSH_DELAY_S {
+        if delay <= u64::from(MAX_TTL_SECONDS) {
             let acts = self.servers.now + Duration::from_secs(delay);
             return Some((acts - FLUSH_MARGIN, acts + FLUSH_MARGIN));
         }

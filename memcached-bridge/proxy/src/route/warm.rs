@@ -16,14 +16,13 @@
 use memcached_bridge::coherence::Stamp;
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::reply::{MetaGetReply, parse_meta_get_reply};
-use memcached_bridge::protocol::{Protocol, Verb, render};
+use memcached_bridge::protocol::{MAX_TTL_SECONDS, Protocol, Verb, render};
 
 use super::agree::Doubt;
 use super::attempt::{AttemptId, DestinationId};
 use super::copies::delete_in;
 use super::{Router, Routes, form};
 use crate::in_flight::{InFlight, Owner};
-use crate::limits::MAX_TTL_SECONDS;
 use crate::servers::Servers;
 
 /// Keys that are being fetched, in a thread. The misses of others are passed on.

@@ -1,9 +1,9 @@
 //! Time as memcached counts it: whole seconds, and expiry times that are relative, absolute or past.
 
 use fabric_dataplane::time::Nanos;
+use memcached_bridge::protocol::MAX_TTL_SECONDS;
 
-/// The longest relative expiry in seconds (30 days); a larger number is a Unix time (`doc/protocol.txt`).
-pub const MAX_RELATIVE_SECONDS: i64 = 60 * 60 * 24 * 30;
+const MAX_RELATIVE_SECONDS: i64 = MAX_TTL_SECONDS as i64;
 
 /// What the shell's clocks show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Expiry {
     const PAST: Expiry = Expiry(1);
 
     /// Reads an expiry as a client writes it: 0 is never, a negative number is past, up to
-    /// [`MAX_RELATIVE_SECONDS`] counts from now, and anything larger is a Unix time.
+    /// [`MAX_TTL_SECONDS`] counts from now, and anything larger is a Unix time.
     pub fn from_wire(seconds: i64, now: Now) -> Self {
         if seconds == 0 {
             return Expiry::NEVER;
