@@ -700,6 +700,24 @@ fn a_pool_that_adds_no_server_to_a_route_is_warned_about() {
 }
 
 #[test]
+fn a_pool_that_spreads_keys_differently_over_the_same_servers_is_not_warned_about() {
+    let is_warned = |new: &str, old: &str| {
+        let route = "[[route]]\nname = 'front'\nlisten = '127.0.0.1:11211'\npool = 'new'\nwarm_from = 'old'";
+        let text = format!("{route}\n[[pool]]\nname = 'new'\n{new}\n[[pool]]\nname = 'old'\n{old}\n");
+        let checked = parse("f", &text);
+        assert!(checked.config.is_some(), "{:?}", checked.problems);
+        !checked.problems.is_empty()
+    };
+    let forward = "server = [{ name = '10.0.0.1:11211' }, { name = '10.0.0.2:11211' }]";
+    let backward = "server = [{ name = '10.0.0.2:11211' }, { name = '10.0.0.1:11211' }]";
+    let modula = |servers| format!("distribution = 'modula'\n{servers}");
+    assert!(is_warned(forward, backward));
+    assert!(is_warned(&modula(forward), &modula(forward)));
+    assert!(!is_warned(&modula(forward), &modula(backward)));
+    assert!(!is_warned(forward, &format!("hash_skip = ['app:']\n{forward}")));
+}
+
+#[test]
 fn a_shadow_is_read_and_checked() {
     let with = |keys: &str| ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"));
     let read =

@@ -1,5 +1,6 @@
 //! `[[route]]`: one address for the keys of several pools.
 
+use memcached_bridge::hashing::Distribution;
 use memcached_bridge::protocol::MAX_TTL_SECONDS;
 use memcached_proxy::limits::MaxTtl;
 use memcached_proxy::route::{Reads, canonical_address};
@@ -215,11 +216,16 @@ fn places_alike(one: &Pool, other: &Pool) -> bool {
     let servers = |pool: &Pool| {
         let server = |server: &Server| (address(server), server.name.clone(), server.weight);
         let mut servers: Vec<_> = pool.servers.iter().map(server).collect();
-        servers.sort();
+        match pool.distribution {
+            // These number the servers in their order, and hash no names.
+            Distribution::Modula | Distribution::ModulaPhp | Distribution::Jump => {
+                servers.iter_mut().for_each(|(_, name, _)| name.clear());
+            }
+            _ => servers.sort(),
+        }
         servers
     };
-    let hashed = |pool: &Pool| (pool.distribution, pool.hash, pool.hash_tag);
-    servers(one) == servers(other) && hashed(one) == hashed(other)
+    servers(one) == servers(other) && one.placement() == other.placement()
 }
 
 fn span<T>(located: &Located<T>) -> Span {
