@@ -4,6 +4,7 @@
 //!
 //! - after two writes at the same time, in all copies but the deciding one: they may have been carried out in another order there;
 //! - after a write that did not reach the copy, or that it did not answer;
+//! - after a write that creates the key if it is missing, in all copies but the deciding one: each copy evicts keys by itself;
 //! - after a `flush_all` while the key was written, in all copies but the deciding one.
 //!
 //! The copy is not read while the key is in doubt. The node deletes the key there, as soon as nobody writes it.
@@ -82,8 +83,8 @@ impl Router<'_> {
         }
     }
 
-    /// An attempt to write has left for one copy, and if it touches its key, for all.
-    pub(super) fn doubt_if_contested(&self, id: AttemptId) {
+    /// An attempt to write has left for one copy, and if it touches its key, for all. Doubts the key in copies that may differ afterwards.
+    pub(super) fn doubt_attempt(&self, id: AttemptId) {
         let Some(attempt) =
             self.routes.attempts.get(id).filter(|attempt| self.routes.is_balanced(attempt.destination))
         else {
@@ -101,7 +102,12 @@ impl Router<'_> {
             true => held.into_iter().chain([decides]).collect(),
             false => copies.clone(),
         };
-        self.doubt_others(destination, &key, decides, &begun, &copies, false);
+        let may_differ = matches!(
+            attempt.protocol.parse_head(&attempt.bytes),
+            Head::Complete { request, .. } if form::creates_if_missing(&request)
+        );
+        let alike = if may_differ { &[decides][..] } else { &copies[..] };
+        self.doubt_others(destination, &key, decides, &begun, alike, false);
     }
 
     /// A client's `flush_all` is counted in all pools of its route, and is about to leave for their servers.

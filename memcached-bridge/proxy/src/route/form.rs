@@ -49,6 +49,16 @@ pub(super) fn replaces_item(request: &Request<'_>, block: &[u8]) -> bool {
     }
 }
 
+/// Whether a request changes the item if there is one, and else creates another: `N` of the meta commands, and a binary `incr` or
+/// `decr` with an initial value. A copy that has evicted the key then gets another value than a copy that has not.
+pub(super) fn creates_if_missing(request: &Request<'_>) -> bool {
+    match request.dialect {
+        Dialect::Meta(flags) => flags.has(b'N'),
+        Dialect::Binary { .. } => request.initial.is_some(),
+        Dialect::Ascii => false,
+    }
+}
+
 /// Whether `ms` with these flags stores whatever is there.
 fn mode_stores(flags: MetaFlags<'_>) -> bool {
     flags.mode().is_none_or(|mode| mode.eq_ignore_ascii_case(&b's'))

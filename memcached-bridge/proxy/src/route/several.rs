@@ -102,7 +102,7 @@ impl Router<'_> {
                     _ => {}
                 }
                 if !like.repeatable {
-                    self.doubt_if_contested(id);
+                    self.doubt_attempt(id);
                 }
             }
             Err(failure) => self.out_of_pools(id, destination, &like, failure),

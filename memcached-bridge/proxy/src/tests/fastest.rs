@@ -114,6 +114,31 @@ fn a_write_that_leaves_the_value_leaves_its_key_in_doubt() {
 }
 
 #[test]
+fn a_write_that_creates_a_key_which_one_copy_has_evicted_leaves_one_value() {
+    // Adds 1 to `a`, or stores 0.
+    let mut binary_incr = vec![0; 44];
+    (binary_incr[0], binary_incr[1], binary_incr[3], binary_incr[4]) = (0x80, 0x05, 1, 20);
+    (binary_incr[11], binary_incr[31]) = (21, 1);
+    binary_incr.push(b'a');
+    for write in [&b"ma a N0\r\n"[..], b"mg a N30 v\r\n", b"ms a 1 MA N0\r\n7\r\n", &binary_incr] {
+        for evicted in [FIRST, SECOND] {
+            let (mut rig, client) = balanced();
+            let writer = rig.open();
+            assert_eq!(rig.ask(client, "set a 0 0 2\r\n42\r\n"), "STORED\r\n");
+            assert_eq!(rig.ask_server(evicted, "delete a\r\n"), "DELETED\r\n");
+            rig.ask(writer, write);
+            let decided = rig.ask_server(FIRST, "get a\r\n");
+            assert!(decided.starts_with("VALUE"), "{decided}");
+            for _ in 0..50 {
+                let reply = rig.ask(client, "get a\r\n");
+                assert_eq!(reply, decided, "{} evicted in {evicted}", write.escape_ascii());
+                rig.pass(Duration::from_millis(10));
+            }
+        }
+    }
+}
+
+#[test]
 fn a_copy_that_missed_writes_returns_no_old_value() {
     for away in [FIRST, SECOND] {
         let (mut rig, client) = balanced();
