@@ -185,12 +185,15 @@ impl Driver {
     /// Handles events until the end. Dropping the driver closes the store and may wait for the disk.
     pub(crate) async fn run(&mut self, events: &mut Events) -> End {
         let mut ticks = pin!(sleep_until(self.next_tick.into()));
+        // The ticks that the driver sleeps through. Waking up is most of the work of an idle node.
+        let mut quiet = 0;
         loop {
             tokio::select! {
                 biased;
                 () = events.wait(TOGETHER) => {}
                 () = ticks.as_mut() => {}
             }
+            let has_slept = self.tick(quiet);
             let mut taken = 0;
             while let Some(event) = events.next() {
                 taken += 1;
@@ -209,8 +212,10 @@ impl Driver {
                     event => self.take(event),
                 }
             }
-            if self.tick() {
-                ticks.as_mut().reset(self.next_tick.into());
+            if self.tick(1) || has_slept {
+                self.after_ticks();
+                quiet = self.quiet_ticks();
+                ticks.as_mut().reset((self.next_tick + self.shared.settings.tick * quiet).into());
             }
             loop {
                 self.drive();
@@ -243,24 +248,33 @@ impl Driver {
         Ok(())
     }
 
-    /// Ticks all groups if it is time. Returns whether it did.
-    fn tick(&mut self) -> bool {
-        let (now, tick) = (Instant::now(), self.shared.settings.tick);
-        if now < self.next_tick {
-            return false;
-        }
-        // Missed ticks are not made up for.
-        self.next_tick = (self.next_tick + tick).max(now);
+    /// Gives all groups the ticks that are due, up to `most`. Returns whether there was one.
+    fn tick(&mut self, most: u32) -> bool {
+        let (now, mut count) = (Instant::now(), 0);
         let clock = now.duration_since(self.shared.began);
-        for replica in self.replicas.values_mut() {
-            replica.tick(clock);
+        while count < most && self.next_tick <= now {
+            self.replicas.values_mut().for_each(|replica| replica.tick(clock));
+            self.next_tick += self.shared.settings.tick;
+            count += 1;
         }
+        count > 0
+    }
+
+    fn after_ticks(&mut self) {
+        let now = Instant::now();
+        // Ticks that a stalled process has missed are not made up for.
+        self.next_tick = self.next_tick.max(now);
         self.dirty.extend(self.replicas.keys());
         self.note_leaders();
         self.forget_empty(now);
         self.split_large(now);
         self.report_progress(now);
-        true
+    }
+
+    /// The number of next ticks for which no group needs the driver awake.
+    fn quiet_ticks(&self) -> u32 {
+        let most = self.shared.settings.group.heartbeat_ticks.saturating_sub(1);
+        self.replicas.values().map(|replica| replica.group().quiet_ticks()).fold(most, u32::min)
     }
 
     fn note_leaders(&mut self) {

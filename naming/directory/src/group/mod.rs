@@ -150,6 +150,20 @@ impl Group {
         self.settle();
     }
 
+    /// The number of next ticks that bring no heartbeat and no election. A server may sleep through them, and
+    /// makes up for them before it passes on a message. Less than `heartbeat_ticks`, so the number stays
+    /// valid if a message changes the role.
+    pub fn quiet_ticks(&self) -> u32 {
+        let raft = &self.raw.raft;
+        let (timeout, since_heartbeat) = if self.leads() {
+            (raft.election_timeout(), raft.heartbeat_elapsed())
+        } else {
+            (raft.randomized_election_timeout(), 0)
+        };
+        let to_heartbeat = raft.heartbeat_timeout().saturating_sub(since_heartbeat);
+        timeout.saturating_sub(raft.election_elapsed).min(to_heartbeat).saturating_sub(1) as u32
+    }
+
     /// Handles a message from a peer.
     ///
     /// # Errors

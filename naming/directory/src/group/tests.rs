@@ -146,6 +146,31 @@ fn what_is_proposed_is_handed_out_everywhere() {
 }
 
 #[test]
+fn quiet_ticks_bring_no_heartbeat_and_no_election() {
+    let slow = |config: &mut Config| (config.election_ticks, config.heartbeat_ticks) = (21, 5);
+    let groups = [1, 2, 3].map(|number| (id(number), open(number, &[1, 2, 3], slow))).into();
+    let mut cluster = Cluster { groups, ..Cluster::default() };
+    cluster.until(|cluster| cluster.leader().is_some());
+    for mut group in cluster.groups.into_values() {
+        // No message arrives: the leader resigns, and all campaign.
+        let mut slept = 0;
+        for _ in 0..100 {
+            let role = group.status().role;
+            for _ in 0..group.quiet_ticks() {
+                group.tick();
+                assert!(group.ready().send.is_empty() && group.status().role == role);
+                slept += 1;
+            }
+            group.tick();
+            if let Some(unsynced) = group.ready().persist {
+                drop(group.persisted(unsynced));
+            }
+        }
+        assert!(slept > 50 && group.status().role == Role::Candidate, "{slept}");
+    }
+}
+
+#[test]
 fn promises_wait_for_the_disk() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.leader().unwrap();
