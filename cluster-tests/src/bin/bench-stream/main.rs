@@ -61,9 +61,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         let mut views = String::new();
         for round in 0..arguments.rounds {
             write(fleet, &broker.address, &format!("round{round}"))?;
+            // A source that the consumers' node has read already would not cross the uplink again.
+            write(fleet, &broker.address, &format!("round{round}.source"))?;
             for (index, (_, predicate)) in VIEWS.iter().enumerate() {
                 views += &format!(
-                    "[[kafka.view]]\ntopic = \"round{round}.{index}\"\nsource = \"round{round}\"\nwhere = '{predicate}'\n"
+                    "[[kafka.view]]\ntopic = \"round{round}.{index}\"\nsource = \"round{round}.source\"\nwhere = '{predicate}'\n"
                 );
             }
         }
