@@ -6,6 +6,7 @@
 //! | [`predicate`] | which records a view shows, in the Common Expression Language |
 //! | [`schema`] | values in Avro and Protobuf |
 //! | [`tails`] | the offsets behind the last match of a view |
+//! | [`shares`] | the share of its source's bytes that a view keeps |
 //! | [`committed`] | offsets of views, in a form for which brokers see no lag |
 //! | [`hosts`] | Kafka's access rules for hosts |
 //! | [`ranges`] | ranges of logs in memory |
@@ -26,6 +27,7 @@ pub mod predicate;
 pub mod ranges;
 pub mod request;
 pub mod schema;
+pub mod shares;
 pub mod tails;
 
 pub use batch::{Batch, Record, batches};

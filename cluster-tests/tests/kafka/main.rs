@@ -550,9 +550,14 @@ fn long_views_send_only_matching_records_to_other_racks() {
         format!("{{\"status\": {status}, \"padding\": \"{padding}\"}}\n")
     };
     let lines: String = (0..20_000).map(line).collect();
+    // Half of these records have far more bytes than all of them compressed.
+    let noisy = |number: u32| format!("{}{padding}\n", naming::Digest::of(&number.to_be_bytes()));
+    let noisy: String = (0..100_000).map(noisy).collect();
     let (fleet, _broker) = Fleet::with_kafka("kafka-racks", true, |fleet, broker| {
         kcat(Some(fleet.namespace(1)), &["-b", &broker.address, "-P", "-t", "clicks"], &lines)?;
-        Ok(VIEW.to_owned())
+        let packed = ["-b", &broker.address, "-P", "-t", "packed", "-z", "gzip", "-X", "batch.size=100000"];
+        kcat(Some(fleet.namespace(1)), &packed, &noisy)?;
+        Ok(format!("{VIEW}\n[[kafka.view]]\ntopic = \"packed.half\"\nsource = \"packed\"\nwhere = 'offset % 2 == 0'\n"))
     })
     .unwrap();
     // Consumers are in another rack than the broker.
@@ -570,4 +575,6 @@ fn long_views_send_only_matching_records_to_other_racks() {
         count == 20_000 && first > lines.len() as u64 && second < first / 10,
         "{first} bytes, then {second}"
     );
+    let (count, bytes) = read("packed.half");
+    assert!(count == 50_000 && bytes < noisy.len() as u64 / 4, "{count} records, {bytes} bytes");
 }

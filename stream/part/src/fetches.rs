@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  all records  ──► memory ──► the partition's leader, or a replica in the node's rack
-//!  a view       ──► memory ──► a node in the leader's rack, if it is another one
+//!  a view       ──► memory ──► a node in the leader's rack, if it is another one and the view is not dense
 //!                       └────► all records, and the predicate
 //! ```
 //!
@@ -28,6 +28,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use naming::NodeId;
 use stream::batch::batches;
 use stream::ranges::{Amount, Chunk, Log, Ranges};
+use stream::shares::Shares;
 use stream::tails::Tails;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -99,6 +100,7 @@ pub(crate) struct Fetches {
     pub(crate) registry: Option<Registry>,
     ranges: Mutex<Ranges>,
     tails: Mutex<Tails>,
+    shares: Mutex<Shares>,
     ledger: Arc<Mutex<Ledger>>,
     advice: Mutex<Advice>,
     /// By the id of the topic and the partition.
@@ -160,13 +162,14 @@ impl Fetches {
     ) -> Arc<Self> {
         let processors = Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from)));
         let ranges = Mutex::new(Ranges::new(memory));
-        let (tails, ledger, advice, ends, requests, counts) = Default::default();
+        let (tails, shares, ledger, advice, ends, requests, counts) = Default::default();
         Arc::new(Self {
             cluster,
             neighbours,
             registry,
             ranges,
             tails,
+            shares,
             ledger,
             advice,
             ends,
@@ -261,7 +264,8 @@ impl Fetches {
         if wanted.view.is_none() {
             return Some(Place::Broker(source));
         }
-        let rack = leader.broker.rack.filter(|_| source.role != Role::Replica);
+        let saves_bytes = source.role != Role::Replica && !lock(&self.shares).is_dense(wanted.log);
+        let rack = leader.broker.rack.filter(|_| saves_bytes);
         Some(
             rack.and_then(|rack| self.neighbours.node_in(&rack, wanted.log)).map_or(Place::Here, Place::Node),
         )
@@ -348,6 +352,7 @@ impl Fetches {
             lock(&self.ranges).insert(wanted.log, from, chunk.clone(), Instant::now());
             if wanted.view.is_some() {
                 lock(&self.tails).note(wanted.log, from, &chunk);
+                lock(&self.shares).note(wanted.log, &chunk);
             }
         }
         chunk

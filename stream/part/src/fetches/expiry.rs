@@ -16,6 +16,7 @@ impl Fetches {
         lock(&self.advice).expire();
         self.registry.iter().for_each(Registry::forget_unknown);
         lock(&self.ends).retain(|(topic, _), _| self.cluster.topic_name(*topic).is_some());
+        lock(&self.shares).retain(|topic| self.cluster.topic_name(topic).is_some());
         lock(&self.tails).retain(|log| {
             let leader = self
                 .cluster
