@@ -97,15 +97,6 @@ impl Metrics {
         self.samples.iter().filter(counts).map(|sample| sample.2).sum()
     }
 
-    /// Whether there is any series of the counter, in the sense of [`sum`](Metrics::sum).
-    pub fn has(&self, counter: &str) -> bool {
-        let (suffix, label) = (format!("_{counter}"), format!("=\"{counter}\""));
-        self.samples.iter().any(|(name, labels, _)| {
-            let name = name.strip_suffix("_total").unwrap_or(name);
-            name == counter || name.ends_with(&suffix) || labels.contains(&label)
-        })
-    }
-
     /// The counters that grew since `earlier`, with by how much: for messages.
     pub fn grown_since(&self, earlier: &Metrics) -> Vec<(String, f64)> {
         let before = |name: &str, labels: &str| {
@@ -133,7 +124,7 @@ mod tests {
         assert_eq!(metrics.sum("hits"), 7.0);
         assert_eq!(metrics.sum("bad_key"), 2.0);
         assert_eq!(metrics.sum("up"), 1.0);
-        assert!(!metrics.has("its"));
+        assert_eq!(metrics.sum("its"), 0.0);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The configuration file of the `smartswitch` program, as the rack writes it.
 //!
-//! The shapes mirror the file, so a test changes what it is about and leaves the rest at the rack's values.
+//! The shapes mirror the file, so a test changes what it is about and leaves the rest at the rack's values. Keys without
+//! a field have the node's default, unless `more` sets them.
 
 use serde::Serialize;
 
@@ -13,15 +14,9 @@ pub struct NodeConfig {
     pub admin: Admin,
     /// `[dataplane]`
     pub dataplane: Dataplane,
-    /// `[embedded]`
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub embedded: Option<Embedded>,
     /// `[[pool]]`
     pub pool: Vec<Pool>,
-    /// If there, the one `[[pool]]`, in place of those of servers.
-    #[serde(skip)]
-    pub embedded_pool: Option<EmbeddedPool>,
-    /// Further sections, and further keys of those above.
+    /// Further sections, and further keys of those above. A `[[pool]]` here takes the place of `pool`.
     #[serde(skip)]
     pub more: toml::Table,
 }
@@ -31,10 +26,6 @@ impl NodeConfig {
     pub fn to_toml(&self) -> String {
         const PLAIN: &str = "plain tables, strings and numbers always have a TOML form";
         let mut file = toml::Table::try_from(self).expect(PLAIN);
-        if let Some(pool) = &self.embedded_pool {
-            let pool = toml::Value::try_from(pool).expect(PLAIN);
-            file.insert("pool".to_owned(), toml::Value::Array(vec![pool]));
-        }
         for (name, section) in self.more.clone() {
             match (file.get_mut(&name), section) {
                 (Some(toml::Value::Table(known)), toml::Value::Table(more)) => known.extend(more),
@@ -68,10 +59,6 @@ pub struct Admin {
 pub struct Dataplane {
     /// The processor cores of the workers.
     pub cores: Vec<u16>,
-    /// `auto`, `require` or `never`.
-    pub huge_pages: &'static str,
-    /// Memory for DPDK, in MiB.
-    pub memory_mib: u32,
     /// Largest IP packet, in bytes.
     pub mtu: u16,
     /// `backoff` or `poll`.
@@ -79,7 +66,6 @@ pub struct Dataplane {
     /// `auto`, `require` or `never`.
     pub kernel_path: &'static str,
     /// The TAP toward the host's kernel.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub host_interface: Option<String>,
     /// The ports, in the order of their ids.
     pub port: Vec<Port>,
@@ -94,28 +80,6 @@ pub struct Port {
     pub device: String,
 }
 
-/// memcached over the node's own sockets.
-#[derive(Clone, Debug, Serialize)]
-pub struct Embedded {
-    /// Address and port.
-    pub listen: String,
-    /// Networks that may use it.
-    pub clients: Vec<String>,
-}
-
-/// A pool that the node answers for itself.
-#[derive(Clone, Debug, Serialize)]
-pub struct EmbeddedPool {
-    /// Its name.
-    pub name: String,
-    /// `embedded`.
-    pub store: &'static str,
-    /// The address that clients use.
-    pub vip: String,
-    /// Networks that may use the pool.
-    pub clients: Vec<String>,
-}
-
 /// A memcached pool.
 #[derive(Clone, Debug, Serialize)]
 pub struct Pool {
@@ -124,28 +88,19 @@ pub struct Pool {
     /// The address that clients use.
     pub vip: String,
     /// Where the pool is served over TCP as well.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<String>,
-    /// The port that clients use.
-    pub port: u16,
     /// `ketama`, `modula` or another of the node's distributions.
     pub distribution: String,
     /// The hash function's name.
     pub hash: String,
     /// Networks that may use the pool.
     pub clients: Vec<String>,
-    /// Bytes out for each byte in, to addresses off `clients`.
-    pub amplification_limit: f64,
     /// Bytes of the cache, such as `16MiB`.
     pub cache: String,
     /// Lease of a cached value, in milliseconds.
     pub lease_ms: u64,
     /// Requests within a lease that make a key hot.
     pub hot_threshold: u32,
-    /// Time between probes of a server, in milliseconds.
-    pub probe_interval_ms: u64,
-    /// Probes lost in a row before a server is ejected.
-    pub probe_failures: u32,
     /// Whether servers are ejected at all.
     pub auto_eject: bool,
     /// Whether a server that was down is emptied before it is used again.
@@ -160,12 +115,9 @@ pub struct PoolServer {
     /// Its name, which is hashed.
     pub name: String,
     /// Its own address and port, for TCP.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
+    pub address: String,
     /// Its MAC address.
     pub mac: String,
     /// The switch port it is behind.
     pub port: String,
-    /// Its share.
-    pub weight: u32,
 }

@@ -38,16 +38,6 @@ impl Measured {
         self.latency.saturating_record(latency.as_nanos() as u64);
     }
 
-    /// Counts what another one counted in the same time.
-    pub fn merge(&mut self, other: &Self) {
-        self.replies += other.replies;
-        self.lost += other.lost;
-        self.late += other.late;
-        self.elapsed = self.elapsed.max(other.elapsed);
-        // Of the same bounds, so it has room.
-        let _ = self.latency.add(&other.latency);
-    }
-
     /// Replies each second.
     pub fn rate(&self) -> f64 {
         self.replies as f64 / self.elapsed.as_secs_f64()

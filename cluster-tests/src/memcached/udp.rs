@@ -71,14 +71,6 @@ impl UdpClient {
         self.deadline = deadline;
     }
 
-    /// The port the socket has.
-    ///
-    /// # Errors
-    /// What the kernel says.
-    pub fn local_port(&self) -> io::Result<u16> {
-        Ok(self.socket.local_addr()?.port())
-    }
-
     /// Sends a request in one datagram, in IP fragments if it must, and forgets replies to earlier requests with
     /// the same id.
     ///

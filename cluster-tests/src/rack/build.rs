@@ -137,10 +137,7 @@ impl RackBuilder {
         let server_hosts = attach(self.servers)?;
         let others = attach(self.others.len())?;
         let threads = self.server_threads;
-        let servers: Vec<Server> = server_hosts
-            .into_iter()
-            .map(|host| Server::new(host, VIP, super::MEMCACHED_PORT, threads))
-            .collect();
+        let servers: Vec<Server> = server_hosts.into_iter().map(|host| Server::new(host, threads)).collect();
         for server in &servers {
             claim_vip(&server.host)?;
             server.start()?;
@@ -152,7 +149,7 @@ impl RackBuilder {
             Some(program) => program,
             None => SwitchProgram::SmartSwitch { config: Box::new(self.config(&ports, &servers)) },
         };
-        let process = program.start(&switch, &ports, self.mtu)?;
+        let process = program.start(&switch, &ports)?;
         ground.is_built = true;
         Ok(Rack {
             name: self.name,
@@ -162,7 +159,6 @@ impl RackBuilder {
             switch,
             program,
             ports,
-            mtu: self.mtu,
             process: process.into(),
             ground,
         })
@@ -198,10 +194,9 @@ impl RackBuilder {
         };
         let server = |(index, server): (usize, &Server)| PoolServer {
             name: format!("mc{}", index + 1),
-            address: Some(format!("{}:{}", server.host.address, super::MEMCACHED_PORT)),
+            address: format!("{}:{}", server.host.address, super::MEMCACHED_PORT),
             mac: server.host.mac.to_string(),
             port: server.host.port.clone(),
-            weight: 1,
         };
         let mut config = NodeConfig {
             node: Node { name: "tor-1".to_owned(), address: format!("{NODE_ADDRESS}/24") },
@@ -211,8 +206,6 @@ impl RackBuilder {
             },
             dataplane: Dataplane {
                 cores: vec![1],
-                huge_pages: "auto",
-                memory_mib: 256,
                 mtu: self.mtu,
                 idle: "backoff",
                 kernel_path: kernel_path(),
@@ -220,22 +213,16 @@ impl RackBuilder {
                 port: ports.iter().enumerate().map(port).collect(),
             },
             more: toml::Table::new(),
-            embedded: None,
-            embedded_pool: None,
             pool: vec![Pool {
                 name: "web".to_owned(),
                 vip: VIP.to_string(),
-                port: super::MEMCACHED_PORT,
                 listen: None,
                 distribution: "ketama".to_owned(),
                 hash: "fnv1a_64".to_owned(),
                 clients: vec!["10.77.0.0/24".to_owned()],
-                amplification_limit: 3.0,
                 cache: "16MiB".to_owned(),
                 lease_ms: 1000,
                 hot_threshold: 8,
-                probe_interval_ms: 200,
-                probe_failures: 3,
                 auto_eject: true,
                 flush_on_return: false,
                 server: servers.iter().enumerate().map(server).collect(),

@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread;
 
 /// The name of a host's link inside its namespace.
 pub const LINK: &str = "eth0";
@@ -53,15 +53,6 @@ impl Host {
         };
         thread::scope(|scope| scope.spawn(inside).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }
-
-    /// Starts `work` on a thread inside the host.
-    pub fn spawn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-        let host = self.clone();
-        thread::spawn(move || {
-            host.enter().expect("the rack keeps its namespaces while it lives");
-            work()
-        })
     }
 
     /// A command that will run inside the host.

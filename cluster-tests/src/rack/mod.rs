@@ -60,7 +60,6 @@ pub struct Rack {
     switch: Host,
     program: SwitchProgram,
     ports: Vec<String>,
-    mtu: u16,
     process: Mutex<Option<Process>>,
     // Dropped after the processes above; its namespaces go with it.
     ground: build::Ground,
@@ -121,11 +120,6 @@ impl Rack {
         AdminClient::new(self.switch.clone(), ADMIN)
     }
 
-    /// The MTU of the links.
-    pub fn mtu(&self) -> u16 {
-        self.mtu
-    }
-
     /// Stops the switch as an operator would (SIGTERM) and waits until it has drained. A bridge stays.
     ///
     /// # Errors
@@ -149,7 +143,7 @@ impl Rack {
     /// # Errors
     /// As when the rack was built.
     pub fn start_switch(&self) -> Result<(), RackError> {
-        let started = self.program.start(&self.switch, &self.ports, self.mtu)?;
+        let started = self.program.start(&self.switch, &self.ports)?;
         *self.process() = started;
         Ok(())
     }

@@ -2,10 +2,10 @@
 
 use super::host::Host;
 use super::process::Process;
+use super::{MEMCACHED_PORT, VIP};
 use crate::RackError;
-use crate::memcached::values;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use crate::memcached::{TcpClient, values};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,15 +20,13 @@ const KEYS_AT_ONCE: usize = 50;
 pub struct Server {
     /// The host it runs on.
     pub host: Host,
-    vip: Ipv4Addr,
-    port: u16,
     threads: u16,
     process: Mutex<Option<Process>>,
 }
 
 impl Server {
-    pub(super) fn new(host: Host, vip: Ipv4Addr, port: u16, threads: u16) -> Self {
-        Self { host, vip, port, threads, process: Mutex::new(None) }
+    pub(super) fn new(host: Host, threads: u16) -> Self {
+        Self { host, threads, process: Mutex::new(None) }
     }
 
     /// Starts memcached (empty) and waits until it answers.
@@ -37,8 +35,8 @@ impl Server {
     /// [`RackError::Missing`], or that it does not answer.
     pub fn start(&self) -> Result<(), RackError> {
         // UDP replies carry the address their socket is bound to, so each address has its own.
-        let listen = format!("{},{},127.0.0.1", self.vip, self.host.address);
-        let (port, threads) = (self.port.to_string(), self.threads.to_string());
+        let listen = format!("{VIP},{},127.0.0.1", self.host.address);
+        let (port, threads) = (MEMCACHED_PORT.to_string(), self.threads.to_string());
         let mut process = self.host.start(
             "memcached",
             &[
@@ -46,8 +44,7 @@ impl Server {
                 "4096",
             ],
         )?;
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.port);
-        process.wait_ready("an answer", SERVER_DEADLINE, |_| self.host.run(|| answers(address)))?;
+        process.wait_ready("an answer", SERVER_DEADLINE, |_| self.ask("stats\r\n").is_ok())?;
         *self.process() = Some(process);
         Ok(())
     }
@@ -77,14 +74,12 @@ impl Server {
         self.process().as_ref().map(Process::id)
     }
 
-    /// Runs one text command on the server itself, over its loopback, and gives everything up to the line that
-    /// ends the reply.
+    /// Sends a `get`, `gets` or `stats` to the server itself, over its loopback, and returns the reply with its `END`.
     ///
     /// # Errors
     /// [`RackError::Io`] if the server does not answer within two seconds.
     pub fn ask(&self, command: &str) -> Result<String, RackError> {
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.port);
-        let asked = self.host.run(|| ask(address, command));
+        let asked = self.host.run(|| ask(command));
         asked.map_err(RackError::io(format!("ask {} `{}`", self.host.name, command.trim_end())))
     }
 
@@ -110,53 +105,13 @@ impl Server {
         Ok(held)
     }
 
-    /// A number out of the server's `stats`, such as `cmd_get`.
-    ///
-    /// # Errors
-    /// As [`ask`](Server::ask).
-    pub fn stat(&self, name: &str) -> Result<Option<u64>, RackError> {
-        let prefix = format!("STAT {name} ");
-        let stats = self.ask("stats\r\n")?;
-        Ok(stats.lines().find_map(|line| line.strip_prefix(&prefix)?.trim().parse().ok()))
-    }
-
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn answers(address: SocketAddrV4) -> bool {
-    ask(address, "mn\r\n").is_ok()
-}
-
-fn ask(address: SocketAddrV4, command: &str) -> std::io::Result<String> {
-    const LAST_LINES: &[&str] = &[
-        "END",
-        "MN",
-        "OK",
-        "STORED",
-        "NOT_STORED",
-        "EXISTS",
-        "NOT_FOUND",
-        "DELETED",
-        "TOUCHED",
-        "RESET",
-        "ERROR",
-    ];
-    let mut stream = TcpStream::connect_timeout(&address.into(), Duration::from_secs(2))?;
-    stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-    stream.write_all(command.as_bytes())?;
-    let (mut reply, mut buffer) = (Vec::new(), [0; 16384]);
-    loop {
-        let len = stream.read(&mut buffer)?;
-        reply.extend_from_slice(&buffer[..len]);
-        let text = String::from_utf8_lossy(&reply);
-        let last = text.strip_suffix("\r\n").map(|text| text.rsplit("\r\n").next().unwrap_or(text));
-        let ended = last.is_some_and(|line| {
-            LAST_LINES.contains(&line) || line.contains("_ERROR ") || line.bytes().all(|b| b.is_ascii_digit())
-        });
-        if ended || len == 0 {
-            return Ok(text.into_owned());
-        }
-    }
+fn ask(command: &str) -> std::io::Result<String> {
+    let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, MEMCACHED_PORT);
+    let reply = TcpClient::connect(address)?.ask(command.as_bytes(), |reply| reply.ends_with(b"END\r\n"))?;
+    Ok(String::from_utf8_lossy(&reply).into_owned())
 }

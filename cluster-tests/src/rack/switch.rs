@@ -1,4 +1,4 @@
-//! The switch under test: SmartSwitch, or something simpler to compare it with.
+//! The switch under test: SmartSwitch, or the kernel's bridge to compare it with.
 
 use super::command;
 use super::host::Host;
@@ -10,8 +10,6 @@ use std::time::Duration;
 
 /// How long a switch may take until it is ready.
 const SWITCH_DEADLINE: Duration = Duration::from_secs(20);
-/// Memory of testpmd, in MiB.
-const TESTPMD_MIB: &str = "256";
 
 /// How DPDK reaches the switch's links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -50,26 +48,15 @@ pub enum SwitchProgram {
         /// The configuration; its ports name the switch's links.
         config: Box<NodeConfig>,
     },
-    /// `dpdk-testpmd` in io mode: what comes in by one port leaves by the other. For racks of two hosts.
-    Testpmd {
-        /// The driver of both ports.
-        driver: Driver,
-    },
     /// The kernel's bridge: the rack without SmartSwitch. It knows no VIP.
     Bridge,
 }
 
 impl SwitchProgram {
     /// Starts the switch in namespace `host` between `ports` and waits until it forwards.
-    pub(super) fn start(
-        &self,
-        host: &Host,
-        ports: &[String],
-        mtu: u16,
-    ) -> Result<Option<Process>, RackError> {
+    pub(super) fn start(&self, host: &Host, ports: &[String]) -> Result<Option<Process>, RackError> {
         match self {
             SwitchProgram::SmartSwitch { config } => start_smartswitch(host, config).map(Some),
-            SwitchProgram::Testpmd { driver } => start_testpmd(host, ports, *driver, mtu).map(Some),
             SwitchProgram::Bridge => start_bridge(host, ports).map(|()| None),
         }
     }
@@ -104,23 +91,6 @@ fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackEr
     command.args(["netns", "exec", &host.namespace, &binary, "run", "--config", &file]);
     let mut process = Process::start("smartswitch", &host.directory, &mut command)?;
     process.wait_line("ready:", SWITCH_DEADLINE)?;
-    Ok(process)
-}
-
-fn start_testpmd(host: &Host, ports: &[String], driver: Driver, mtu: u16) -> Result<Process, RackError> {
-    let devices = ports.iter().enumerate().map(|(index, port)| driver.device(index, port, mtu));
-    // Ordinary pages, which every machine has: what is forwarded is to be seen, not how fast.
-    let eal = ["-l", "0,1", "--no-pci", "--no-huge", "--no-shconf", "--no-telemetry", "-m", TESTPMD_MIB];
-    let mut arguments: Vec<String> = eal.map(String::from).to_vec();
-    arguments.extend(devices.map(|device| format!("--vdev={device}")));
-    // A period keeps testpmd from waiting for a key, and makes it print.
-    let forward = ["--", "--forward-mode=io", "--auto-start", "--total-num-mbufs=16384", "--stats-period=1"];
-    arguments.extend(forward.map(String::from));
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let mut process = host.start("dpdk-testpmd", &arguments)?;
-    process.wait_ready("its first statistics", SWITCH_DEADLINE, |process| {
-        process.output().contains("Port statistics")
-    })?;
     Ok(process)
 }
 

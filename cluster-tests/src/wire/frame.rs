@@ -10,8 +10,6 @@ use std::str::FromStr;
 pub mod ethertype {
     /// IPv4.
     pub const IPV4: u16 = 0x0800;
-    /// ARP.
-    pub const ARP: u16 = 0x0806;
     /// 802.1Q VLAN tag.
     pub const VLAN: u16 = 0x8100;
     /// IPv6.
@@ -50,7 +48,7 @@ impl FromStr for Mac {
 }
 
 /// The Internet checksum (RFC 1071) of `bytes`.
-pub fn checksum(bytes: &[u8]) -> u16 {
+fn checksum(bytes: &[u8]) -> u16 {
     let mut sum: u32 =
         bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(*pair.get(1).unwrap_or(&0))).sum();
     while sum > 0xffff {
@@ -137,45 +135,16 @@ impl Datagram {
     /// One fragment: `bytes` at `offset` (a multiple of 8) of the datagram, with or without the flag that says
     /// more follow.
     pub fn piece(&self, offset: usize, more: bool, bytes: &[u8]) -> Vec<u8> {
-        Ipv4Packet {
-            from: *self.from.ip(),
-            to: *self.to.ip(),
-            protocol: UDP,
-            id: self.id,
-            flags_and_offset: u16::from(more) << 13 | (offset / 8) as u16,
-        }
-        .packet(bytes)
-    }
-}
-
-/// The head of an IPv4 packet to be built.
-#[derive(Clone, Copy, Debug)]
-pub struct Ipv4Packet {
-    /// Source.
-    pub from: Ipv4Addr,
-    /// Destination.
-    pub to: Ipv4Addr,
-    /// Protocol number.
-    pub protocol: u8,
-    /// Identification.
-    pub id: u16,
-    /// The 16 bits of flags and fragment offset.
-    pub flags_and_offset: u16,
-}
-
-impl Ipv4Packet {
-    /// A packet with this head and a right header checksum.
-    pub fn packet(&self, payload: &[u8]) -> Vec<u8> {
         let mut packet = vec![0x45, 0];
-        packet.extend(((IPV4_HEADER + payload.len()) as u16).to_be_bytes());
+        packet.extend(((IPV4_HEADER + bytes.len()) as u16).to_be_bytes());
         packet.extend(self.id.to_be_bytes());
-        packet.extend(self.flags_and_offset.to_be_bytes());
-        packet.extend([64, self.protocol, 0, 0]);
-        packet.extend(self.from.octets());
-        packet.extend(self.to.octets());
+        packet.extend((u16::from(more) << 13 | (offset / 8) as u16).to_be_bytes());
+        packet.extend([64, UDP, 0, 0]);
+        packet.extend(self.from.ip().octets());
+        packet.extend(self.to.ip().octets());
         let sum = checksum(&packet);
         packet[10..12].copy_from_slice(&sum.to_be_bytes());
-        packet.extend(payload);
+        packet.extend(bytes);
         packet
     }
 }
@@ -185,8 +154,6 @@ impl Ipv4Packet {
 pub struct UdpView<'a> {
     /// Source MAC address.
     pub mac_from: Mac,
-    /// Destination MAC address.
-    pub mac_to: Mac,
     /// Source.
     pub from: SocketAddrV4,
     /// Destination.
@@ -212,10 +179,8 @@ impl<'a> UdpView<'a> {
         }
         let address = |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);
         let port = |at: usize| u16::from_be_bytes([udp[at], udp[at + 1]]);
-        let mac = |at: usize| Mac(std::array::from_fn(|byte| head[at + byte]));
         Some(Self {
-            mac_to: mac(0),
-            mac_from: mac(6),
+            mac_from: Mac(head[6..12].try_into().ok()?),
             from: SocketAddrV4::new(address(12), port(0)),
             to: SocketAddrV4::new(address(16), port(2)),
             payload: &udp[UDP_HEADER..],
@@ -244,7 +209,7 @@ mod tests {
         let head = Ethernet { to: Mac([2; 6]), from: Mac([4; 6]), vlan: None };
         let frame = head.frame(ethertype::IPV4, &datagram.packet());
         let view = UdpView::parse(&frame).expect("it is a UDP datagram");
-        assert_eq!((view.mac_to, view.mac_from), (head.to, head.from));
+        assert_eq!(view.mac_from, head.from);
         assert_eq!((view.from, view.to), (datagram.from, datagram.to));
         assert_eq!(view.payload, datagram.payload);
         assert_eq!(checksum(&frame[14..34]), 0);

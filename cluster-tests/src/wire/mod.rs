@@ -5,5 +5,5 @@ mod frame;
 pub(crate) mod sender;
 
 pub use capture::{Capture, Direction};
-pub use frame::{Datagram, Ethernet, Ipv4Packet, Mac, UdpView, checksum, ethertype};
+pub use frame::{Datagram, Ethernet, Mac, UdpView, ethertype};
 pub use sender::FrameSender;

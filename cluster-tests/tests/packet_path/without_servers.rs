@@ -4,10 +4,9 @@
 
 use crate::support::{IN_TIME, get, pool_client, set, text};
 use cluster_tests::admin::Metrics;
-use cluster_tests::config::{Embedded, EmbeddedPool};
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, RequestId, TcpClient, UdpClient, frame};
-use cluster_tests::rack::{Driver, Rack};
+use cluster_tests::rack::{Driver, Rack, VIP};
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use cluster_tests::streams::datagrams::are_whole;
@@ -24,10 +23,11 @@ fn rack(driver: Driver) -> Rack {
     let rack = Rack::builder("without-servers").clients(2).servers(0).driver(driver);
     let rack = rack.configure(|config| {
         config.dataplane.host_interface = Some("ss0".to_owned());
-        let vip = config.pool[0].vip.clone();
-        let clients = vec![CLIENTS.to_owned()];
-        config.embedded = Some(Embedded { listen: format!("{vip}:11211"), clients: clients.clone() });
-        config.embedded_pool = Some(EmbeddedPool { name: "web".to_owned(), store: "embedded", vip, clients });
+        let sections = format!(
+            "[embedded]\nlisten = \"{VIP}:11211\"\nclients = [\"{CLIENTS}\"]\n\
+             [[pool]]\nname = \"web\"\nstore = \"embedded\"\nvip = \"{VIP}\"\nclients = [\"{CLIENTS}\"]\n"
+        );
+        config.more = sections.parse().unwrap();
     });
     rack.build().unwrap()
 }
