@@ -30,7 +30,7 @@ pub struct Host {
     pub address6: Ipv6Addr,
     /// Its MAC address.
     pub mac: Mac,
-    pub(super) directory: PathBuf,
+    pub(crate) directory: PathBuf,
     pub(super) handle: Arc<File>,
 }
 

@@ -4,6 +4,6 @@ mod capture;
 mod frame;
 pub(crate) mod sender;
 
-pub use capture::{Capture, Direction};
+pub use capture::Capture;
 pub use frame::{Datagram, Ethernet, Mac, UdpView, ethertype};
 pub use sender::FrameSender;

@@ -6,7 +6,7 @@ use cluster_tests::admin::Metrics;
 use cluster_tests::memcached::{RequestId, frame};
 use cluster_tests::rack::{Driver, Rack, VIP};
 use cluster_tests::random::Random;
-use cluster_tests::wire::{Capture, Datagram, Direction, Ethernet, FrameSender, UdpView, ethertype};
+use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, UdpView, ethertype};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Off the pool's allowlist.
@@ -133,7 +133,7 @@ fn a_reply_forged_in_fragments_reaches_no_client() {
     let process = rack.switch_process_id();
     let mut attacker = Attacker::new(&rack);
     attacker.head.to = rack.client(0).mac;
-    let seen = Capture::open(rack.client(0), Direction::In, "ip[4:2] == 4711").unwrap();
+    let seen = Capture::open(rack.client(0), "ip[4:2] == 4711").unwrap();
     let to = SocketAddrV4::new(rack.client(0).address, 4000);
     let payload = frame(RequestId(1), 0, 1, &[b'f'; 2000]);
     let forged = Datagram { from: rack.vip(), to, id: 4711, payload };
@@ -217,12 +217,12 @@ fn strangers_get_no_more_than_the_amplification_limit_allows() {
         .clients()
         .iter()
         .chain(rack.servers().iter().map(|server| &server.host))
-        .map(|host| Capture::open(host, Direction::In, "udp and dst host 198.51.100.7").unwrap())
+        .map(|host| Capture::open(host, "udp and dst host 198.51.100.7").unwrap())
         .collect();
     let at_servers: Vec<Capture> = rack
         .servers()
         .iter()
-        .map(|server| Capture::open(&server.host, Direction::In, "src host 198.51.100.7").unwrap())
+        .map(|server| Capture::open(&server.host, "src host 198.51.100.7").unwrap())
         .collect();
     let requests: Vec<Vec<u8>> = [
         &b"get small\r\n"[..],

@@ -4,7 +4,7 @@ use crate::support::{IN_TIME, get, heat, holder, pool_client, set, smart, text};
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient, encode, values};
 use cluster_tests::rack::{Driver, Rack, VIP};
 use cluster_tests::wait;
-use cluster_tests::wire::{Capture, Direction, UdpView};
+use cluster_tests::wire::{Capture, UdpView};
 use std::time::{Duration, Instant};
 
 fn rack_with_lease(driver: Driver, lease: Duration) -> Rack {
@@ -35,7 +35,7 @@ fn the_node_answers_hot_keys_itself() {
 }
 
 fn comes_from_the_node(rack: &Rack, udp: &mut UdpClient) {
-    let replies = Capture::open(rack.client(0), Direction::In, "udp src port 11211").unwrap();
+    let replies = Capture::open(rack.client(0), "udp src port 11211").unwrap();
     let node = rack.client(0).neighbour(VIP).unwrap();
     assert!(rack.servers().iter().all(|server| server.host.mac != node));
     wait::until_true("a reply with the node's MAC address", IN_TIME, || {

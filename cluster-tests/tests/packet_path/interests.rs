@@ -9,7 +9,7 @@ use cluster_tests::admin::AdminClient;
 use cluster_tests::rack::{ADMIN, Driver, Host, NODE_ADDRESS};
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
-use cluster_tests::wire::{Capture, Direction, UdpView};
+use cluster_tests::wire::{Capture, UdpView};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The address of the second node with a packet path.
@@ -79,7 +79,7 @@ fn the_nearest_node_answers_interests() {
     let client = rack.client(0);
     ping(client, NEAR);
     let node = NODE_ADDRESS.to_string();
-    let capture = Capture::open(client, Direction::In, "udp").unwrap();
+    let capture = Capture::open(client, "udp").unwrap();
     let interests = |admin: &AdminClient, counter: &str| {
         admin.status().unwrap()["content"]["interests"][counter].as_u64().unwrap()
     };

@@ -4,7 +4,7 @@
 use crate::support::{IN_TIME, get, holder, pool_client, set, smart};
 use cluster_tests::memcached::{Command, Encoding, Item, RequestId, UdpClient, encode, frame, values};
 use cluster_tests::rack::{Driver, LINK, MEMCACHED_PORT, Rack, VIP};
-use cluster_tests::wire::{Capture, Datagram, Direction, Ethernet, FrameSender, UdpView, ethertype};
+use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, UdpView, ethertype};
 use memcached_bridge::hashing::{Distribution, KeyHash, Member, Ring};
 use std::net::SocketAddrV4;
 
@@ -34,7 +34,7 @@ fn replies_in_fragments_pass() {
         server.host.exec("ip", &route).unwrap();
     }
     rack.client(0).run(|| {
-        let fragments = Capture::open(rack.client(0), Direction::In, "ip[6:2] & 0x3fff != 0").unwrap();
+        let fragments = Capture::open(rack.client(0), "ip[6:2] & 0x3fff != 0").unwrap();
         let mut udp = pool_client(rack);
         for number in 0..8 {
             let (key, value) = (format!("{number}-fragmented"), vec![b'a' + number; 1000]);
@@ -68,7 +68,7 @@ fn serves(driver: Driver, servers: usize) {
 
 /// Each reply carries the MAC address of the server that holds the key: it did not pass through a proxy.
 fn keys_come_back(rack: &Rack, udp: &mut UdpClient, keys: &[String]) {
-    let replies = Capture::open(rack.client(0), Direction::In, "udp src port 11211").unwrap();
+    let replies = Capture::open(rack.client(0), "udp src port 11211").unwrap();
     keys.iter().for_each(|key| set(udp, key, format!("value of {key}").as_bytes()));
     for key in keys {
         assert_eq!(get(udp, key), Some(format!("value of {key}").into_bytes()));
@@ -142,7 +142,7 @@ fn by_hand(rack: &Rack) -> ByHand {
 
 fn large_sets_last_fragment_first(rack: &Rack) {
     let ByHand { sender, head, from } = by_hand(rack);
-    let replies = Capture::open(rack.client(0), Direction::In, "udp dst port 4321").unwrap();
+    let replies = Capture::open(rack.client(0), "udp dst port 4321").unwrap();
     for (id, len) in [(1_u16, 4096), (2, 60_000)] {
         let key = format!("reversed-{len}");
         let request = encode(Encoding::Text, key.as_bytes(), &Command::Set(Item::new(0, vec![b'r'; len])));
@@ -162,7 +162,7 @@ fn requests_of_several_datagrams(rack: &Rack) {
     let ByHand { sender, head, from } = by_hand(rack);
     let key = "several-datagrams";
     let server = &rack.server(usize::from(ring(rack).locate(key.as_bytes()).0)).host;
-    let arrived = Capture::open(server, Direction::In, "udp src port 4321").unwrap();
+    let arrived = Capture::open(server, "udp src port 4321").unwrap();
     let request = encode(Encoding::Text, key.as_bytes(), &Command::Set(Item::new(0, vec![b'd'; 3000])));
     let datagrams: Vec<Vec<u8>> = request
         .chunks(1200)

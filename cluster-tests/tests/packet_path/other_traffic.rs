@@ -5,7 +5,7 @@ use cluster_tests::RackError;
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient};
 use cluster_tests::rack::{Driver, Host, LINK, MEMCACHED_PORT, Rack, SwitchProgram};
 use cluster_tests::random::Random;
-use cluster_tests::wire::{Capture, Direction, Ethernet, FrameSender, Mac, ethertype};
+use cluster_tests::wire::{Capture, Ethernet, FrameSender, Mac, ethertype};
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -140,7 +140,7 @@ fn vlan(here: &Host, there: &Host) {
 /// Random frames, tagged and not, known destination and broadcast: each arrives byte for byte, once, in order.
 fn frames_are_exact(here: &Host, there: &Host) {
     let mut random = Random::new(11);
-    let arrived = Capture::open(there, Direction::In, "ether src 02:0a:0b:0c:0d:0e").unwrap();
+    let arrived = Capture::open(there, "ether src 02:0a:0b:0c:0d:0e").unwrap();
     let sender = FrameSender::open(here).unwrap();
     let from = Mac([0x02, 0x0a, 0x0b, 0x0c, 0x0d, 0x0e]);
     let mut sent = Vec::new();
