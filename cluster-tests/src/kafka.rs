@@ -1,11 +1,11 @@
 //! A real Kafka broker, its tools, and clients in several languages. `ops/setup test` installs them.
 
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use crate::rack::{Process, find_program};
+use crate::rack::Process;
+pub use crate::rack::{command, run};
 use crate::{RackError, cache, wait};
 
 /// How long anything may take that is waited for. A JVM starts slowly on a busy machine.
@@ -68,18 +68,6 @@ impl Broker {
     }
 }
 
-/// Returns a command that runs a program, in a network namespace if one is given.
-///
-/// # Errors
-/// [`RackError::Missing`] if the program is not installed.
-pub fn command(namespace: Option<&str>, program: &str) -> Result<Command, RackError> {
-    let program = find_program(program)?;
-    let Some(namespace) = namespace else { return Ok(Command::new(program)) };
-    let mut command = Command::new(find_program("ip")?);
-    command.args(["netns", "exec", namespace]).arg(program);
-    Ok(command)
-}
-
 /// Returns a command that runs a class of Kafka.
 ///
 /// # Errors
@@ -124,27 +112,4 @@ pub fn client_in(namespace: Option<&str>, file: &str) -> Result<Command, RackErr
 /// [`RackError::Command`] if it fails.
 pub fn kcat(namespace: Option<&str>, arguments: &[&str], input: &str) -> Result<String, RackError> {
     run(command(namespace, "kcat")?.arg("-q").args(arguments), input)
-}
-
-/// Runs a command to its end.
-///
-/// # Errors
-/// [`RackError::Command`] with what it said, if it fails.
-pub fn run(command: &mut Command, input: &str) -> Result<String, RackError> {
-    let name = format!("{command:?}");
-    let failed = || RackError::io(name.clone());
-    let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = pipes.spawn().map_err(failed())?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A client that fails early does not read everything.
-        _ = stdin.write_all(input.as_bytes());
-    }
-    let output = child.wait_with_output().map_err(failed())?;
-    if !output.status.success() {
-        return Err(RackError::Command {
-            command: name,
-            output: String::from_utf8_lossy(&output.stderr).into_owned(),
-        });
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

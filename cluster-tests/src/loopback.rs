@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 use crate::RackError;
 use crate::memcached::TcpClient;
-use crate::rack::{Process, find_program};
+use crate::rack::{Process, find_program, smartswitch_binary};
 
 const START_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -43,6 +43,21 @@ impl Service {
         let process = start(name, directory, address, program, &arguments)?;
         let (directory, program) = (directory.to_owned(), program.to_owned());
         Ok(Self { name: name.to_owned(), directory, address, program, arguments, process })
+    }
+
+    /// Starts a node that listens on `address` with the configuration `sections`. Its file is `<name>.toml`.
+    ///
+    /// # Errors
+    /// As [`start`](Service::start).
+    pub fn node(
+        name: &str,
+        directory: &Path,
+        address: SocketAddrV4,
+        sections: &str,
+    ) -> Result<Self, RackError> {
+        let file = directory.join(format!("{name}.toml")).display().to_string();
+        std::fs::write(&file, sections).map_err(RackError::io(format!("write {file}")))?;
+        Self::start(name, directory, address, &smartswitch_binary()?, &["run", "--config", &file])
     }
 
     /// An empty memcached of one thread, 1 GiB and at most 4096 connections.

@@ -8,33 +8,11 @@ use serde::Serialize;
 use crate::RackError;
 use crate::admin::AdminClient;
 use crate::loopback::{Service, free_address};
-use crate::rack::smartswitch_binary;
 use crate::scratch::Scratch;
-
-/// The node's configuration, with one pool.
-#[derive(Clone, Debug, Serialize)]
-struct Config {
-    admin: Admin,
-    proxy: Proxy,
-    pool: [Pool; 1],
-}
-
-#[derive(Clone, Debug, Serialize)]
-struct Admin {
-    listen: String,
-}
-
-/// What is not set has the node's default.
-#[derive(Clone, Debug, Serialize)]
-struct Proxy {
-    threads: Option<u16>,
-}
 
 /// The pool. What is not set has the node's default.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Pool {
-    name: &'static str,
-    listen: String,
     /// The hash of the keys, such as `murmur`.
     pub hash: Option<&'static str>,
     /// Bytes of the cache of each thread, such as `16MiB`; `0` is off.
@@ -51,13 +29,6 @@ pub struct Pool {
     pub max_connections: Option<u32>,
     /// How long a server may take to answer, in milliseconds.
     pub reply_timeout_ms: Option<u64>,
-    server: Vec<PoolServer>,
-}
-
-#[derive(Clone, Debug, Serialize)]
-struct PoolServer {
-    name: String,
-    address: String,
 }
 
 /// Servers, and a node in front of them. All are killed when this is dropped, and when the thread that made it ends.
@@ -95,10 +66,11 @@ impl Proxied {
         let scratch = Scratch::new(name)?;
         let start = |number| Service::memcached_with(&format!("mc{number}"), scratch.path(), arguments);
         let servers = (1..=servers).map(start).collect::<Result<Vec<_>, _>>()?;
-        let admin = free_address()?;
+        let (listen, admin) = (free_address()?, free_address()?);
         let mut pool = Pool::default();
         configure(&mut pool);
-        let node = start_node(scratch.path(), admin, pool, servers.iter().map(Service::address))?;
+        let config = config(listen, admin, &pool, servers.iter().map(Service::address));
+        let node = Service::node("node", scratch.path(), listen, &(config + "[proxy]\nthreads = 2\n"))?;
         Ok(Self { node, servers, admin, scratch })
     }
 
@@ -118,36 +90,18 @@ impl Proxied {
     }
 }
 
-/// The configuration of a node that serves `pool`, with so many threads, in front of `servers`: `mc1`, `mc2`, ...
+/// Returns the configuration of a node that serves `pool` in front of `servers`: `mc1`, `mc2`, ...
 pub fn config(
     listen: SocketAddrV4,
     admin: SocketAddrV4,
-    threads: Option<u16>,
-    mut pool: Pool,
+    pool: &Pool,
     servers: impl Iterator<Item = SocketAddrV4>,
 ) -> String {
-    let server = |(number, address): (usize, SocketAddrV4)| PoolServer {
-        name: format!("mc{number}"),
-        address: address.to_string(),
-    };
-    (pool.name, pool.listen) = ("web", listen.to_string());
-    pool.server = (1..).zip(servers).map(server).collect();
-    let config =
-        Config { admin: Admin { listen: admin.to_string() }, proxy: Proxy { threads }, pool: [pool] };
-    toml::to_string(&config).expect("plain tables, strings and numbers always have a TOML form")
-}
-
-/// A node that serves `pool` on a free address, with two threads.
-fn start_node(
-    directory: &Path,
-    admin: SocketAddrV4,
-    pool: Pool,
-    servers: impl Iterator<Item = SocketAddrV4>,
-) -> Result<Service, RackError> {
-    let listen = free_address()?;
-    let text = config(listen, admin, Some(2), pool, servers);
-    let file = directory.join("node.toml");
-    std::fs::write(&file, text).map_err(RackError::io(format!("write {}", file.display())))?;
-    let arguments = ["run", "--config", &file.display().to_string()];
-    Service::start("node", directory, listen, &smartswitch_binary()?, &arguments)
+    let keys = toml::to_string(pool).expect("strings and numbers always have a TOML form");
+    let mut config =
+        format!("[admin]\nlisten = \"{admin}\"\n[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\n{keys}");
+    for (number, address) in (1..).zip(servers) {
+        config += &format!("[[pool.server]]\nname = \"mc{number}\"\naddress = \"{address}\"\n");
+    }
+    config
 }

@@ -5,7 +5,6 @@ use std::net::SocketAddrV4;
 use crate::RackError;
 use crate::admin::AdminClient;
 use crate::loopback::{Service, free_address};
-use crate::rack::smartswitch_binary;
 use crate::scratch::Scratch;
 
 /// A pool without an address of its own.
@@ -53,10 +52,7 @@ impl Routed {
             }
         }
         config += &format!("[[route]]\nname = \"front\"\nlisten = \"{listen}\"\n{route}\n");
-        let file = scratch.path().join("node.toml");
-        std::fs::write(&file, config).map_err(RackError::io(format!("write {}", file.display())))?;
-        let arguments = ["run", "--config", &file.display().to_string()];
-        let node = Service::start("node", scratch.path(), listen, &smartswitch_binary()?, &arguments)?;
+        let node = Service::node("node", scratch.path(), listen, &config)?;
         Ok(Self { node, servers, admin, _scratch: scratch })
     }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
-use super::{Fleet, admin, id, run};
+use super::{Fleet, admin, id, smartswitch};
 use crate::rack::{Process, smartswitch_binary};
 
 impl Fleet {
@@ -34,7 +34,7 @@ impl Fleet {
         let configuration = self.configuration(node);
         let restore =
             ["directory", "restore", backup.to_str().unwrap(), "--config", configuration.to_str().unwrap()];
-        run(&smartswitch_binary().unwrap(), &restore);
+        smartswitch(&restore);
         self.start(node);
     }
 

@@ -3,12 +3,11 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::Command;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use super::{Fleet, address, ip};
-use crate::rack::find_program;
+use super::{Fleet, address};
+use crate::rack::ip;
 
 /// A file system in memory, mounted here; unmounted when this is dropped.
 pub(super) struct SmallDisk(PathBuf);
@@ -42,16 +41,12 @@ impl Fleet {
     }
 
     pub fn cut_one_way(&self, from: u64, to: u64) {
-        ip(&format!("rule add pref 10 from {} to {} blackhole", address(from), address(to)));
+        ip(&format!("rule add pref 10 from {} to {} blackhole", address(from), address(to))).unwrap();
     }
 
     /// Everything gets everywhere again.
     pub fn heal(&self) {
-        let flush = || {
-            let arguments = ["rule", "del", "pref", "10"];
-            Command::new(find_program("ip").unwrap()).args(arguments).output().unwrap().status.success()
-        };
-        while flush() {}
+        while ip("rule del pref 10").is_ok() {}
     }
 
     /// Gives a node's data a file system of its own with so many bytes.

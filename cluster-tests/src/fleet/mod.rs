@@ -35,7 +35,7 @@ use nix::sys::signal::Signal;
 pub use racks::{RACKS, Uplink};
 
 use crate::admin::AdminClient;
-use crate::rack::{Process, find_program, smartswitch_binary};
+use crate::rack::{Process, command, ip, run, smartswitch_binary};
 use crate::scratch::Scratch;
 use crate::wait;
 use faults::SmallDisk;
@@ -78,17 +78,9 @@ fn fabric(node: u64) -> SocketAddr {
     SocketAddrV4::new(address(node), 6364).into()
 }
 
-fn run(program: &Path, arguments: &[&str]) {
-    let output = Command::new(program).args(arguments).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{program:?} {arguments:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-}
-
-fn ip(arguments: &str) {
-    run(&find_program("ip").unwrap(), &arguments.split(' ').collect::<Vec<_>>());
+/// Runs the `smartswitch` program, which has to end well, and returns what it prints.
+fn smartswitch(arguments: &[&str]) -> String {
+    run(Command::new(smartswitch_binary().unwrap()).args(arguments), "").unwrap()
 }
 
 impl Fleet {
@@ -110,24 +102,24 @@ impl Fleet {
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
         let none = None::<&str>;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
-        ip("link set lo up");
+        ip("link set lo up").unwrap();
         for node in NODES.chain([CLIENT]) {
-            ip(&format!("address add {}/32 dev lo", address(node)));
+            ip(&format!("address add {}/32 dev lo", address(node))).unwrap();
         }
         // The kernel's rule for its own addresses comes first; cuts have to come before it.
-        ip("rule add pref 100 lookup local");
-        ip("rule del pref 0 lookup local");
+        ip("rule add pref 100 lookup local").unwrap();
+        ip("rule del pref 0 lookup local").unwrap();
         Self::on(None, name, founders, shards)
     }
 
     fn on(racks: Option<Racks>, name: &str, founders: &[u64], shards: &str) -> Self {
         let scratch = Scratch::new(name).unwrap();
         let directory = scratch.path().to_owned();
-        let (program, pki) = (smartswitch_binary().unwrap(), directory.join("pki"));
+        let pki = directory.join("pki");
         let pki = pki.to_str().unwrap();
-        run(&program, &["pki", "init", pki]);
+        smartswitch(&["pki", "init", pki]);
         for node in NODES.chain([CLIENT]) {
-            run(&program, &["pki", "node", pki, "--id", &id(node)]);
+            smartswitch(&["pki", "node", pki, "--id", &id(node)]);
         }
         let shards = shards.to_owned();
         let (nodes, small_disks) = (BTreeMap::new(), Vec::new());
@@ -157,15 +149,8 @@ impl Fleet {
     /// Tells it to talk with others from now on, while it runs.
     pub fn connect(&self, node: u64) {
         self.configure(node, &[], "");
-        let admin = admin(node).to_string();
-        let reload = ["reload", "--admin", &admin];
-        let output = Command::new(smartswitch_binary().unwrap()).args(reload).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            output.status.success() && said.contains("took effect: 4"),
-            "{said}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let said = smartswitch(&["reload", "--admin", &admin(node).to_string()]);
+        assert!(said.contains("took effect: 4"), "{said}");
     }
 
     /// Writes the configuration of a node that knows these, with these keys of `[directory]`.
@@ -258,10 +243,8 @@ impl Fleet {
     }
 
     fn spawn(&self, node: u64, program: &Path) -> Process {
-        let mut command = match &self.racks {
-            Some(racks) => racks.rack(node).command("setpriv").unwrap(),
-            None => Command::new(find_program("setpriv").unwrap()),
-        };
+        let namespace = self.racks.as_ref().map(|racks| racks.rack(node).namespace.as_str());
+        let mut command = command(namespace, "setpriv").unwrap();
         command.args(["--pdeathsig", "KILL", "--"]).arg(program);
         command.args(["run", "--config"]).arg(self.configuration(node));
         Process::start(&format!("node-{node}"), &self.directory, &mut command).unwrap()

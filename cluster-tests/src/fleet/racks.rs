@@ -113,7 +113,7 @@ impl Fleet {
     /// # Errors
     /// If it fails.
     pub fn run_beside(&self, node: u64, program: &str, arguments: &[&str]) -> Result<String, RackError> {
-        self.racks.as_ref().unwrap().rack(node).exec(program, arguments)
+        self.host(node).exec(program, arguments)
     }
 
     /// Returns the rack of a node, to run something there.
@@ -123,7 +123,7 @@ impl Fleet {
 
     /// Returns the network namespace of a node's rack, such as `ssw4711-a`.
     pub fn namespace(&self, node: u64) -> &str {
-        &self.racks.as_ref().unwrap().rack(node).namespace
+        &self.host(node).namespace
     }
 
     /// Returns what passed the uplinks of the racks so far.

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 pub use racks::HadoopRacks;
 pub use site::{BRIDGE, SERVERS, STANDBY, Site, with};
 
-use crate::rack::{Process, find_program};
+use crate::rack::{Process, command, find_program, run};
 use crate::{cache, wait};
 
 /// How long anything may take that is waited for. A JVM starts slowly on a busy machine.
@@ -168,8 +168,7 @@ impl Hadoop {
         let (source, jars) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(source), self.jars());
         let mut command = Command::new(find_program("javac").unwrap());
         command.arg("-cp").arg(jars.join("*")).arg("-d").arg(self.folder.join("web")).arg(source);
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        run(&mut command, "").unwrap();
     }
 
     /// Runs a JVM to its end, with an answer to its questions, and returns what it prints.
@@ -185,16 +184,8 @@ impl Hadoop {
         configuration: &str,
         arguments: &[&str],
     ) -> String {
-        let mut command = self.java(name, configuration, namespace, arguments);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // Most programs ask nothing, and may have ended.
-        _ = child.stdin.take().unwrap().write_all(b"y\n");
-        let output = child.wait_with_output().unwrap();
-        let [printed, log] =
-            [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-        assert!(output.status.success(), "{arguments:?}: {printed}{log}");
-        printed
+        let printed = run(&mut self.java(name, configuration, namespace, arguments), "y\n");
+        printed.unwrap_or_else(|error| panic!("{error}"))
     }
 
     pub fn process(&mut self, name: &str) -> &mut Process {
@@ -237,15 +228,7 @@ impl Hadoop {
         let jars = self.jars();
         let [configuration, web] =
             [configuration, "web"].map(|part| self.folder.join(part).display().to_string());
-        let java = find_program("java").unwrap();
-        let mut command = match namespace {
-            None => Command::new(java),
-            Some(namespace) => {
-                let mut command = Command::new(find_program("ip").unwrap());
-                command.args(["netns", "exec", namespace]).arg(java);
-                command
-            }
-        };
+        let mut command = command(namespace, "java").unwrap();
         command.envs(self.environment.iter().cloned());
         // Killed JVMs leave files there.
         command.arg(format!("-Djava.io.tmpdir={}", self.folder.display()));

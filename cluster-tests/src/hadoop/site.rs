@@ -13,7 +13,7 @@ use super::{
     DATANODE, Hadoop, NAMENODE, PATIENCE, Shell, client_settings, returning_settings, server_settings,
 };
 use crate::admin::AdminClient;
-use crate::rack::{Process, find_program, smartswitch_binary};
+use crate::rack::{Process, ip, run, smartswitch_binary};
 use crate::scratch::Scratch;
 use crate::wait;
 
@@ -46,9 +46,10 @@ impl Site {
     pub fn prepare(name: &str, memory: u64) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "network namespaces need root");
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        ip("link set lo up");
-        let addresses = [SERVERS, STANDBY, CLIENT, BRIDGE];
-        addresses.iter().for_each(|address| ip(&format!("address add {address}/32 dev lo")));
+        ip("link set lo up").unwrap();
+        for address in [SERVERS, STANDBY, CLIENT, BRIDGE] {
+            ip(&format!("address add {address}/32 dev lo")).unwrap();
+        }
         let scratch = Scratch::new(name).unwrap();
         let admin = AdminClient::here(SocketAddrV4::new(BRIDGE, 9311));
         let hadoop = Hadoop::new(scratch.path());
@@ -104,8 +105,8 @@ impl Site {
 
     /// Takes the servers' address off the interface, so that new clients take it for another machine's. A route keeps it working.
     pub fn make_servers_remote(&self) {
-        ip("route add local 10.88.0.0/24 dev lo");
-        ip(&format!("address delete {SERVERS}/32 dev lo"));
+        ip("route add local 10.88.0.0/24 dev lo").unwrap();
+        ip(&format!("address delete {SERVERS}/32 dev lo")).unwrap();
     }
 
     /// Starts a client with a configuration.
@@ -164,15 +165,6 @@ impl Site {
     /// Runs `smartswitch hdfs`, and returns what it prints.
     pub fn command(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(smartswitch_binary().unwrap());
-        let output =
-            command.args(["hdfs", "--admin", &format!("{BRIDGE}:9311")]).args(arguments).output().unwrap();
-        let [printed, errors] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-        assert!(output.status.success(), "{arguments:?}: {printed}{errors}");
-        printed
+        run(command.args(["hdfs", "--admin", &format!("{BRIDGE}:9311")]).args(arguments), "").unwrap()
     }
-}
-
-fn ip(arguments: &str) {
-    let status = Command::new(find_program("ip").unwrap()).args(arguments.split(' ')).status().unwrap();
-    assert!(status.success(), "ip {arguments}");
 }

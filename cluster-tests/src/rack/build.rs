@@ -1,12 +1,11 @@
 //! Building a rack.
 
-use super::command;
 use super::host::{Host, LINK};
 use super::janitor;
 use super::server::Server;
 use super::switch::{Driver, SwitchProgram};
 use super::turn::Turn;
-use super::{NODE_ADDRESS, Rack, VIP};
+use super::{NODE_ADDRESS, Rack, VIP, ip, ip_batch};
 use crate::RackError;
 use crate::config::{Admin, Dataplane, Node, NodeConfig, Pool, PoolServer, Port};
 use crate::wire::Mac;
@@ -271,11 +270,11 @@ impl Ground {
         mac: Mac,
     ) -> Result<Host, RackError> {
         let namespace = format!("{}{}-{name}", janitor::PREFIX, std::process::id());
-        command::run("ip", &["netns", "add", &namespace])?;
+        ip(&format!("netns add {namespace}"))?;
         self.namespaces.push(namespace.clone());
         let path = Path::new("/run/netns").join(&namespace);
         let handle = File::open(&path).map_err(RackError::io(format!("open {}", path.display())))?;
-        command::ip_batch(&namespace, &["link set lo up".to_owned()])?;
+        ip_batch(&namespace, &["link set lo up".to_owned()])?;
         let directory = self.directory.clone();
         let handle = Arc::new(handle);
         Ok(Host { name: name.to_owned(), namespace, port, address, address6, mac, directory, handle })
@@ -312,7 +311,7 @@ fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackError> {
         ],
     )?;
     let (port, namespace, mac) = (&host.port, &host.namespace, host.mac);
-    command::ip_batch(
+    ip_batch(
         &switch.namespace,
         &[
             format!(
@@ -326,7 +325,7 @@ fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackError> {
         let off = ["-K", link, "tx", "off", "rx", "off", "gro", "off", "tso", "off", "gso", "off"];
         place.exec("ethtool", &off)?;
     }
-    command::ip_batch(
+    ip_batch(
         namespace,
         &[
             format!("link set {LINK} up"),
@@ -341,7 +340,7 @@ fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackError> {
 /// Direct server return: the server accepts packets to the VIP but never says that it has it.
 fn claim_vip(host: &Host) -> Result<(), RackError> {
     set(host, &[("ipv4/conf/all/arp_ignore", "1"), ("ipv4/conf/all/arp_announce", "2")])?;
-    command::ip_batch(&host.namespace, &[format!("addr add {VIP}/32 dev lo")])
+    ip_batch(&host.namespace, &[format!("addr add {VIP}/32 dev lo")])
 }
 
 /// Writes settings below `/proc/sys/net`, which are those of the namespace of the thread that writes.

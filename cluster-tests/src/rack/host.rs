@@ -1,7 +1,7 @@
 //! One host: a network namespace with one link to the switch.
 
-use super::command;
 use super::process::Process;
+use super::{command, ip, run};
 use crate::RackError;
 use crate::wire::Mac;
 use nix::sched::{CloneFlags, setns};
@@ -60,10 +60,7 @@ impl Host {
     /// # Errors
     /// [`RackError::Missing`] if the program is not installed.
     pub fn command(&self, program: &str) -> Result<Command, RackError> {
-        let mut inside = Command::new(command::find_program("ip")?);
-        inside.args(["netns", "exec", &self.namespace]);
-        inside.arg(command::find_program(program)?);
-        Ok(inside)
+        command(Some(&self.namespace), program)
     }
 
     /// Runs a program inside the host to its end and gives what it printed.
@@ -71,8 +68,7 @@ impl Host {
     /// # Errors
     /// [`RackError::Missing`], or [`RackError::Command`] with the output.
     pub fn exec(&self, program: &str, arguments: &[&str]) -> Result<String, RackError> {
-        command::find_program(program)?;
-        command::run("ip", &[&["netns", "exec", &self.namespace, program], arguments].concat())
+        run(self.command(program)?.args(arguments), "")
     }
 
     /// Starts a program inside the host.
@@ -86,8 +82,7 @@ impl Host {
 
     /// The MAC address under which the host knows `address`, if it does. Ask again after some traffic.
     pub fn neighbour(&self, address: Ipv4Addr) -> Option<Mac> {
-        let shown =
-            command::run("ip", &["-n", &self.namespace, "neigh", "show", &address.to_string()]).ok()?;
+        let shown = ip(&format!("-n {} neigh show {address}", self.namespace)).ok()?;
         let mut words = shown.split_whitespace();
         words.find(|word| *word == "lladdr")?;
         words.next()?.parse().ok()
@@ -99,6 +94,6 @@ impl Host {
     /// [`RackError::Command`] if `ip` refuses.
     pub fn set_link(&self, up: bool) -> Result<(), RackError> {
         let state = if up { "up" } else { "down" };
-        command::run("ip", &["-n", &self.namespace, "link", "set", LINK, state]).map(drop)
+        ip(&format!("-n {} link set {LINK} {state}", self.namespace)).map(drop)
     }
 }

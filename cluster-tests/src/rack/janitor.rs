@@ -3,7 +3,7 @@
 //! Every namespace of a rack carries the process id of its maker in its name. If no such process runs, whatever
 //! still runs in the namespace was started by the dead rack: it is killed and the namespace removed.
 
-use super::command;
+use super::ip;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::Path;
@@ -35,12 +35,12 @@ pub(super) fn sweep() {
 
 /// Kills what runs in `namespace` and removes it.
 pub(super) fn remove_namespace(namespace: &str) {
-    let inside = command::run("ip", &["netns", "pids", namespace]).unwrap_or_default();
+    let inside = ip(&format!("netns pids {namespace}")).unwrap_or_default();
     let own = std::process::id();
     for pid in inside.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()).filter(|pid| *pid != own) {
         let _ = kill(Pid::from_raw(pid as i32), Signal::SIGKILL);
     }
-    let _ = command::run("ip", &["netns", "del", namespace]);
+    let _ = ip(&format!("netns del {namespace}"));
 }
 
 #[cfg(test)]

@@ -10,11 +10,11 @@
 //! IPv6 addresses are `fd77::` with the same last number, MAC addresses `02:00:00:77:00:` with it in hex.
 
 mod build;
-mod command;
 pub mod guest;
 mod host;
 mod janitor;
 mod process;
+mod programs;
 mod server;
 mod switch;
 mod turn;
@@ -22,11 +22,10 @@ mod turn;
 #[cfg(feature = "directory")]
 pub(crate) use build::Ground;
 pub use build::RackBuilder;
-pub use command::find_program;
-#[cfg(feature = "directory")]
-pub(crate) use command::ip_batch;
 pub use host::{Host, LINK};
 pub use process::Process;
+pub use programs::{command, find_program, run};
+pub(crate) use programs::{ip, ip_batch};
 pub use server::Server;
 pub use switch::{Driver, SwitchProgram, smartswitch_binary};
 

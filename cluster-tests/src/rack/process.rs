@@ -74,15 +74,7 @@ impl Process {
             }
             ready(self).then_some(Ok(()))
         });
-        match outcome {
-            Err(RackError::Timeout { what, waited, .. }) => Err(RackError::Timeout {
-                what,
-                waited,
-                detail: format!("; its log ends:\n{}", self.log_tail()),
-            }),
-            Err(error) => Err(error),
-            Ok(result) => result,
-        }
+        outcome.map_err(|error| self.with_log(error))?
     }
 
     /// Waits for a line of its output that starts with `prefix`.
@@ -103,12 +95,7 @@ impl Process {
         let child = &mut self.child;
         let ended =
             wait::until(format!("the end of {}", self.name), within, || child.try_wait().ok().flatten());
-        ended.map_err(|error| match error {
-            RackError::Timeout { what, waited, .. } => {
-                RackError::Timeout { what, waited, detail: format!("; its log ends:\n{}", self.log_tail()) }
-            }
-            other => other,
-        })
+        ended.map_err(|error| self.with_log(error))
     }
 
     /// Whether it still runs.
@@ -143,6 +130,14 @@ impl Process {
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+
+    /// Adds the end of the log to a timeout.
+    fn with_log(&self, mut error: RackError) -> RackError {
+        if let RackError::Timeout { detail, .. } = &mut error {
+            *detail = format!("; its log ends:\n{}", self.log_tail());
+        }
+        error
     }
 
     fn died(&self, status: ExitStatus) -> RackError {

@@ -1,7 +1,7 @@
 //! The switch under test: SmartSwitch, or the kernel's bridge to compare it with.
 
-use super::command;
 use super::host::Host;
+use super::ip_batch;
 use super::process::Process;
 use crate::RackError;
 use crate::config::NodeConfig;
@@ -69,7 +69,7 @@ impl SwitchProgram {
 pub fn smartswitch_binary() -> Result<PathBuf, RackError> {
     let named = std::env::var_os("SMARTSWITCH_BIN").map(PathBuf::from);
     let path = named.unwrap_or_else(beside_this_program);
-    if path.is_file() { Ok(path) } else { Err(RackError::NoSwitch { path }) }
+    path.canonicalize().map_err(|_| RackError::NoSwitch { path })
 }
 
 /// Tests run from `target/<profile>/deps`, programs from `target/<profile>`.
@@ -86,9 +86,8 @@ fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackEr
     let binary = smartswitch_binary()?;
     let file = host.directory.join("smartswitch.toml");
     std::fs::write(&file, config.to_toml()).map_err(RackError::io(format!("write {}", file.display())))?;
-    let (binary, file) = (binary.display().to_string(), file.display().to_string());
-    let mut command = std::process::Command::new(command::find_program("ip")?);
-    command.args(["netns", "exec", &host.namespace, &binary, "run", "--config", &file]);
+    let mut command = host.command(&binary.to_string_lossy())?;
+    command.args(["run", "--config"]).arg(file);
     let mut process = Process::start("smartswitch", &host.directory, &mut command)?;
     process.wait_line("ready:", SWITCH_DEADLINE)?;
     Ok(process)
@@ -97,7 +96,7 @@ fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackEr
 fn start_bridge(host: &Host, ports: &[String]) -> Result<(), RackError> {
     let mut lines = vec!["link add br0 type bridge".to_owned(), "link set br0 up".to_owned()];
     lines.extend(ports.iter().map(|port| format!("link set {port} master br0")));
-    command::ip_batch(&host.namespace, &lines)?;
+    ip_batch(&host.namespace, &lines)?;
     // Where br_netfilter is loaded, a bridge looks into IP packets and drops what is malformed.
     host.run(|| {
         for family in ["iptables", "ip6tables", "arptables"] {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::rack::{Host, NODE_ADDRESS, Process, smartswitch_binary};
+use cluster_tests::rack::{Host, NODE_ADDRESS, Process, run, smartswitch_binary};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) fn certificates(folder: &Path, nodes: u32) {
     let pki = folder.join("pki").display().to_string();
     let smartswitch = |arguments: &[&str]| {
-        assert!(Command::new(smartswitch_binary().unwrap()).args(arguments).status().unwrap().success());
+        run(Command::new(smartswitch_binary().unwrap()).args(arguments), "").unwrap();
     };
     smartswitch(&["pki", "init", &pki]);
     (1..=nodes).for_each(|node| smartswitch(&["pki", "node", &pki, "--id", &format!("{node:016x}")]));

@@ -16,7 +16,6 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use cluster_tests::load::{Closed, Keys, Measured, Order, Target, Transport, prefill};
 use cluster_tests::loopback::{Service, free_address};
-use cluster_tests::rack::smartswitch_binary;
 use cluster_tests::scratch::Scratch;
 use serde::Serialize;
 
@@ -125,10 +124,7 @@ fn node(reads: &str, folder: &Path, copies: &[SocketAddrV4]) -> Result<Service, 
             "[[pool]]\nname = \"copy{index}\"\nhot_threshold = 65535\nserver = [{{ name = \"mc\", address = \"{address}\" }}]\n"
         );
     }
-    let file = folder.join("node.toml");
-    std::fs::write(&file, config)?;
-    let arguments = ["run", "--config", &file.display().to_string()];
-    Ok(Service::start("node", folder, listen, &smartswitch_binary()?, &arguments)?)
+    Ok(Service::node("node", folder, listen, &config)?)
 }
 
 /// Begins to forward connections to `server`, which then takes the time `each` for a reply. Returns where.

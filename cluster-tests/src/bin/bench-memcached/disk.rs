@@ -16,7 +16,6 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use cluster_tests::load::Zipf;
 use cluster_tests::loopback::{Service, free_address};
-use cluster_tests::rack::smartswitch_binary;
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use serde::Serialize;
@@ -112,15 +111,7 @@ fn start(store: Store, scratch: &Scratch) -> Result<Service, RackError> {
          disk = \"{}\"\ncapacity = \"1GiB\"\n",
         disk.display()
     );
-    let file = folder.join("node.toml");
-    std::fs::write(&file, config).map_err(RackError::io(format!("write {}", file.display())))?;
-    Service::start(
-        "node",
-        folder,
-        listen,
-        &smartswitch_binary()?,
-        &["run", "--config", &file.display().to_string()],
-    )
+    Service::node("node", folder, listen, &config)
 }
 
 /// Fills the store by using it, and then measures.

@@ -10,7 +10,7 @@ use cluster_tests::bench::twemproxy;
 use cluster_tests::load::{Target, Transport, prefill};
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::proxied;
-use cluster_tests::rack::{find_program, smartswitch_binary};
+use cluster_tests::rack::find_program;
 use cluster_tests::scratch::Scratch;
 
 use crate::arms::Arm;
@@ -95,42 +95,29 @@ fn start_middle_box(
     servers: &[SocketAddrV4],
 ) -> Result<Option<Service>, RackError> {
     let (listen, side) = (free_address()?, free_address()?);
-    let (name, program, config) = match arm {
+    let node = |name, cache, hot_threshold| {
+        let pool =
+            proxied::Pool { hash: Some(HASH), cache: Some(cache), hot_threshold, ..Default::default() };
+        Service::node(name, directory, listen, &proxied::config(listen, side, &pool, servers.iter().copied()))
+    };
+    let service = match arm {
         Arm::Direct => return Ok(None),
         Arm::Bare => {
             let program = std::env::current_exe().map_err(RackError::io("find this program".to_owned()))?;
             let arguments = ["--serve-bare", &listen.to_string()];
-            return Service::start("bare", directory, listen, &program, &arguments).map(Some);
+            Service::start("bare", directory, listen, &program, &arguments)
         }
         Arm::Twemproxy => {
+            let file = directory.join("twemproxy.yml").display().to_string();
             let config = twemproxy::config_with_hash(HASH, listen, servers.iter().copied());
-            ("twemproxy", find_program("nutcracker")?, config)
+            std::fs::write(&file, config).map_err(RackError::io(format!("write {file}")))?;
+            // It would show its statistics at a fixed port.
+            let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &side.port().to_string()];
+            Service::start("twemproxy", directory, listen, &find_program("nutcracker")?, &arguments)
         }
-        Arm::Miss | Arm::Hit => {
-            let name = if arm == Arm::Hit { "hit" } else { "miss" };
-            let pool = pool(arm == Arm::Hit);
-            let config = proxied::config(listen, side, None, pool, servers.iter().copied());
-            (name, smartswitch_binary()?, config)
-        }
+        Arm::Miss => node("miss", "0", None),
+        // Every key turns hot at its second request.
+        Arm::Hit => node("hit", "256MiB", Some(2)),
     };
-    let file = directory.join(format!("{name}.conf"));
-    std::fs::write(&file, config).map_err(RackError::io(format!("write {}", file.display())))?;
-    let (file, port) = (file.display().to_string(), side.port().to_string());
-    let arguments: &[&str] = match arm {
-        // It would show its statistics at a fixed port.
-        Arm::Twemproxy => &["-c", &file, "-a", "127.0.0.1", "-s", &port],
-        _ => &["run", "--config", &file],
-    };
-    Service::start(name, directory, listen, &program, arguments).map(Some)
-}
-
-/// The node's pool. With a cache every key turns hot at its second request.
-fn pool(cached: bool) -> proxied::Pool {
-    let mut pool = proxied::Pool::default();
-    pool.hash = Some(HASH);
-    (pool.cache, pool.hot_threshold) = match cached {
-        true => (Some("256MiB"), Some(2)),
-        false => (Some("0"), None),
-    };
-    pool
+    service.map(Some)
 }

@@ -1,4 +1,4 @@
-//! Commands that build the rack: run to the end, with their output in the error.
+//! Finds programs and runs them to their end. An error has their output.
 
 use crate::RackError;
 use std::io::Write;
@@ -46,44 +46,44 @@ pub fn find_program(program: &str) -> Result<PathBuf, RackError> {
     found.ok_or_else(|| RackError::Missing { program: program.to_owned(), package })
 }
 
-/// Runs a program to its end and gives what it printed.
+/// Returns a command that runs a program, in a network namespace if one is given.
 ///
 /// # Errors
-/// [`RackError::Missing`], [`RackError::Io`] or, for a failure status, [`RackError::Command`].
-pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String, RackError> {
-    run_with_input(program, arguments, "")
+/// [`RackError::Missing`] if the program is not installed.
+pub fn command(namespace: Option<&str>, program: &str) -> Result<Command, RackError> {
+    let program = find_program(program)?;
+    let Some(namespace) = namespace else { return Ok(Command::new(program)) };
+    let mut command = Command::new(find_program("ip")?);
+    command.args(["netns", "exec", namespace]).arg(program);
+    Ok(command)
 }
 
-/// Runs `ip` on a batch of its commands, one a line.
-pub(crate) fn ip_batch(namespace: &str, lines: &[String]) -> Result<(), RackError> {
-    run_with_input("ip", &["-n", namespace, "-batch", "-"], &(lines.join("\n") + "\n"))
-        .map_err(|error| match error {
-            RackError::Command { command, output } => {
-                RackError::Command { command: format!("{command}: {}", lines.join("; ")), output }
-            }
-            other => other,
-        })
-        .map(drop)
-}
-
-fn run_with_input(program: &str, arguments: &[&str], input: &str) -> Result<String, RackError> {
-    let what = || format!("{program} {}", arguments.join(" "));
-    let mut child = Command::new(find_program(program)?)
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(RackError::io(what()))?;
+/// Runs a command to its end, and returns what it prints.
+///
+/// # Errors
+/// [`RackError::Command`] with its output, if it fails.
+pub fn run(command: &mut Command, input: &str) -> Result<String, RackError> {
+    let name = format!("{command:?}");
+    let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = pipes.spawn().map_err(RackError::io(&name))?;
     if let Some(mut stdin) = child.stdin.take() {
         // A program that ends before it has read everything says why on its own.
-        let _ = stdin.write_all(input.as_bytes());
+        _ = stdin.write_all(input.as_bytes());
     }
-    let output = child.wait_with_output().map_err(RackError::io(what()))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let output = child.wait_with_output().map_err(RackError::io(&name))?;
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(text);
+        return Ok(printed);
     }
-    let output = format!("{}{text}", String::from_utf8_lossy(&output.stderr));
-    Err(RackError::Command { command: what(), output: output.trim().to_owned() })
+    Err(RackError::Command { command: name, output: printed + &String::from_utf8_lossy(&output.stderr) })
+}
+
+/// Runs `ip`. Spaces divide the arguments.
+pub(crate) fn ip(arguments: &str) -> Result<String, RackError> {
+    run(command(None, "ip")?.args(arguments.split(' ')), "")
+}
+
+/// Runs several commands of `ip` in a namespace.
+pub(crate) fn ip_batch(namespace: &str, lines: &[String]) -> Result<(), RackError> {
+    lines.iter().try_for_each(|line| ip(&format!("-n {namespace} {line}")).map(drop))
 }
