@@ -27,9 +27,9 @@ pub const CORE: usize = 1;
 /// As many packet buffers as testpmd gets.
 const PACKET_BUFFERS: u32 = 65_536;
 /// Rounds of a worker between two looks at the time limit.
-const ROUNDS: usize = 1024;
+pub const ROUNDS: usize = 1024;
 /// How long a worker runs before it is measured.
-const WARM_UP: Duration = Duration::from_millis(500);
+pub const WARM_UP: Duration = Duration::from_millis(500);
 
 fn pool() -> PoolConfig {
     PoolConfig { packets: PACKET_BUFFERS, ..PoolConfig::default() }

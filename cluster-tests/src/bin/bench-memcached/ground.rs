@@ -102,11 +102,6 @@ fn start_middle_box(
     };
     let service = match arm {
         Arm::Direct => return Ok(None),
-        Arm::Bare => {
-            let program = std::env::current_exe().map_err(RackError::io("find this program".to_owned()))?;
-            let arguments = ["--serve-bare", &listen.to_string()];
-            Service::start("bare", directory, listen, &program, &arguments)
-        }
         Arm::Twemproxy => {
             let file = directory.join("twemproxy.yml").display().to_string();
             let config = twemproxy::config_with_hash(HASH, listen, servers.iter().copied());

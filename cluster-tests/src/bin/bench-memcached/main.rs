@@ -1,13 +1,12 @@
 //! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch with
-//! and without its cache, in front of two memcached servers; no middle box at all; and a server in its place that does
-//! nothing but use its sockets. Besides: the node's own store beside memcached's, when there is more data than memory; a pool that
-//! three racks share; reads of keys with copies of different strength; and hot keys that the kernel answers.
+//! and without its cache, in front of two memcached servers; and no middle box at all. Besides: the node's own store beside
+//! memcached's, when there is more data than memory; a pool that three racks share; reads of keys with copies of different
+//! strength; and hot keys that the kernel answers.
 //!
 //! Load comes over the loopback interface. Middle boxes share one core, everything else the others. Rounds run through
 //! all points, and at each point through all arms, so that what disturbs the machine disturbs all alike.
 
 mod arms;
-mod bare;
 mod charts;
 mod copies;
 mod cores;
@@ -21,7 +20,6 @@ mod report;
 mod results;
 
 use std::error::Error;
-use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use clap::Parser;
@@ -56,9 +54,6 @@ struct Arguments {
     /// Only this part of it.
     #[arg(long, value_enum)]
     part: Option<Part>,
-    /// Be the server of the arm `bare` on this address.
-    #[arg(long, hide = true)]
-    serve_bare: Option<SocketAddrV4>,
     #[command(flatten)]
     selection: Selection,
 }
@@ -106,10 +101,6 @@ impl Plan {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
-    if let Some(listen) = arguments.serve_bare {
-        open_files::allow(point::MOST_CONNECTIONS as u64 + 100)?;
-        match bare::serve(listen, point::key_sets())? {}
-    }
     let plan = Plan::of(&arguments);
     let mut report = Report::begin(plan.rounds);
     // Two sides of each connection.

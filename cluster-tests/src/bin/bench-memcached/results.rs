@@ -83,8 +83,6 @@ pub(crate) struct Row {
     pub(crate) per_cpu_second: Option<Spread>,
     /// The same relative to twemproxy in the same round.
     pub(crate) of_twemproxy: Option<Spread>,
-    /// The same relative to a server that does nothing but use its sockets.
-    pub(crate) of_bare: Option<Spread>,
     /// The share of its core that the middle box used.
     pub(crate) core_share: Option<Spread>,
 }
@@ -116,7 +114,6 @@ impl Samples {
             hit_share: rounds.spread(|sample| sample.hit_share)?,
             per_cpu_second: rounds.spread(per_cpu_second),
             of_twemproxy: relative(Arm::Twemproxy),
-            of_bare: relative(Arm::Bare),
             core_share: rounds.spread(|sample| Some(sample.middle_box?.core_share)),
         })
     }
@@ -174,35 +171,15 @@ impl Results {
 
     fn cost_table(&self) -> Table {
         let title = "Requests per CPU-second of the middle box (median, least..greatest)";
-        let heads = [
-            "keys",
-            "value",
-            "conn",
-            "depth",
-            "twemproxy",
-            "miss",
-            "ratio",
-            "hit",
-            "ratio",
-            "bare",
-            "hit/bare",
-        ];
+        let heads = ["keys", "value", "conn", "depth", "twemproxy", "miss", "ratio", "hit", "ratio"];
         let mut table = Table::new(title, &heads);
         let mut points: Vec<Point> = self.rows.iter().map(|row| row.point).collect();
         points.dedup();
         for point in points {
             let cost = |arm| show(self.row(point, arm).and_then(|row| row.per_cpu_second.as_ref()), 0);
             let ratio = |arm| show(self.row(point, arm).and_then(|row| row.of_twemproxy.as_ref()), 2);
-            let of_bare = show(self.row(point, Arm::Hit).and_then(|row| row.of_bare.as_ref()), 2);
-            let costs = [
-                cost(Arm::Twemproxy),
-                cost(Arm::Miss),
-                ratio(Arm::Miss),
-                cost(Arm::Hit),
-                ratio(Arm::Hit),
-                cost(Arm::Bare),
-                of_bare,
-            ];
+            let costs =
+                [cost(Arm::Twemproxy), cost(Arm::Miss), ratio(Arm::Miss), cost(Arm::Hit), ratio(Arm::Hit)];
             table.row(cells(point).into_iter().chain(costs));
         }
         table

@@ -6,14 +6,12 @@
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
 //! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
 //! | `rack` | throughput, latency and processor time in a rack of namespaces | Figures 3 and 4, Table 1 |
-//! | `memory` | memory of the node | |
 //!
 //! Sections run round by round, everything once in each round, so that what disturbs the machine disturbs all alike.
 
 mod capacity;
 mod flood;
 mod guests;
-mod memory;
 mod rack;
 mod report;
 mod subject;
@@ -29,7 +27,6 @@ use cluster_tests::bench::report::Output;
 use capacity::worker::WorkerArguments;
 use rack::Times;
 use report::Report;
-use subject::Scenario;
 
 #[derive(Parser)]
 #[command(about = "Measures the memcached switch beside testpmd, twemproxy and no middle box")]
@@ -58,13 +55,6 @@ enum Hidden {
     /// Filters the datagrams of a capture file.
     #[command(hide = true)]
     Filter { file: PathBuf, seconds: f64 },
-    /// Writes the packets of the capacity section.
-    #[command(hide = true)]
-    Pcap {
-        path: PathBuf,
-        #[command(flatten)]
-        scenario: Scenario,
-    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -73,7 +63,6 @@ enum Section {
     Flood,
     Guests,
     Rack,
-    Memory,
 }
 
 /// How much is measured.
@@ -101,7 +90,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     match arguments.hidden.take() {
         Some(Hidden::CapacityWorker(worker)) => capacity::worker::main(worker),
         Some(Hidden::Filter { file, seconds }) => capacity::filter::work(&file, seconds),
-        Some(Hidden::Pcap { path, scenario }) => capacity::write_pcap(&path, &scenario),
         None => bench(&arguments),
     }
 }
@@ -123,9 +111,6 @@ fn bench(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     }
     if wanted(Section::Rack) {
         report.rack = keep(&mut failures, "rack", rack::measure(&plan, &progress));
-    }
-    if wanted(Section::Memory) {
-        report.memory = keep(&mut failures, "memory", memory::measure(&plan));
     }
     report.failures = failures;
     arguments.output.publish(&report, &name(&arguments.only))?;

@@ -10,7 +10,7 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use cluster_tests::bench::capacity::{self, CORE, macswap_mpps, pcap};
+use cluster_tests::bench::capacity::{self, macswap_mpps, pcap};
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
@@ -144,21 +144,13 @@ fn summarize(scenarios: &[Scenario], results: &[Vec<WorkerResult>], macswap: Vec
 fn capture(directory: &Path, scenario: &Scenario) -> Result<PathBuf, Box<dyn Error>> {
     let mode = scenario.mode.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
     let path = directory.join(format!("{mode}-{}.pcap", scenario.value_bytes));
-    write_pcap(&path, scenario)?;
+    pcap::write(BufWriter::new(File::create(&path)?), &frames(scenario))?;
     Ok(path)
 }
 
-/// Writes the packets of `scenario` to `path`, for whoever wants to profile the worker by hand.
-///
-/// # Errors
-/// Those of the file.
-pub(crate) fn write_pcap(path: &Path, scenario: &Scenario) -> Result<(), Box<dyn Error>> {
-    Ok(pcap::write(BufWriter::new(File::create(path)?), &frames(scenario))?)
-}
-
 fn run_worker(pcap: &Path, scenario: &Scenario, seconds: f64) -> Result<WorkerResult, Box<dyn Error>> {
-    let (file, core, seconds) = (pcap.display().to_string(), CORE.to_string(), seconds.to_string());
-    let mut arguments = vec!["capacity-worker", "--pcap", &file, "--core", &core, "--seconds", &seconds];
+    let (file, seconds) = (pcap.display().to_string(), seconds.to_string());
+    let mut arguments = vec!["capacity-worker", "--pcap", &file, "--seconds", &seconds];
     let scenario_arguments = scenario.arguments();
     arguments.extend(scenario_arguments.iter().map(String::as_str));
     capacity::run(&arguments).map_err(|error| format!("{scenario}: {error}").into())

@@ -5,14 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use cluster_tests::bench::capacity;
+use cluster_tests::bench::capacity::{self, CORE, ROUNDS, WARM_UP};
 use fabric_dpdk::{Clock, WorkerIo, lcore};
 use serde::{Deserialize, Serialize};
 
 use crate::subject::{Mode, Outcome, Scenario, Subject};
 
-/// Rounds between two looks at the time limit.
-const ROUNDS: usize = 1024;
 /// A hit share above which the cache counts as warm.
 const WARM: f64 = 0.999;
 /// How long the cache may take to warm up.
@@ -27,14 +25,8 @@ pub(crate) struct WorkerArguments {
     /// What is measured.
     #[command(flatten)]
     pub(crate) scenario: Scenario,
-    /// The core.
-    #[arg(long, default_value_t = 1)]
-    pub(crate) core: usize,
-    /// Seconds before measuring.
-    #[arg(long, default_value_t = 0.5)]
-    pub(crate) warm_up: f64,
     /// Seconds measured.
-    #[arg(long, default_value_t = 2.0)]
+    #[arg(long)]
     pub(crate) seconds: f64,
 }
 
@@ -56,15 +48,14 @@ pub(crate) fn main(arguments: WorkerArguments) -> Result<(), Box<dyn Error>> {
     let (eal, io) = capacity::open(&arguments.pcap)?;
     let subject = Subject::new(io, &arguments.scenario)?;
     let clock = Clock::start();
-    let core = arguments.core;
-    let thread = lcore::spawn(eal, "worker-0", Some(core), move || measure(subject, clock, &arguments))?;
+    let thread = lcore::spawn(eal, "worker-0", Some(CORE), move || measure(subject, clock, &arguments))?;
     let result = thread.join().map_err(|_| "the worker panicked")?;
     capacity::print(&result);
     Ok(())
 }
 
 fn measure(mut subject: Subject<WorkerIo>, clock: Clock, arguments: &WorkerArguments) -> WorkerResult {
-    run(&mut subject, clock, Duration::from_secs_f64(arguments.warm_up));
+    run(&mut subject, clock, WARM_UP);
     if arguments.scenario.mode == Mode::Hit {
         warm_cache(&mut subject, clock);
     }

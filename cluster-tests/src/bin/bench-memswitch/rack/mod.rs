@@ -8,7 +8,7 @@ mod arms;
 mod results;
 mod twemproxy;
 
-pub(crate) use arms::{Arm, By, Ground};
+use arms::{Arm, Ground};
 pub(crate) use results::{LatencyRow, RackResults};
 
 use std::error::Error;
@@ -45,7 +45,7 @@ const LIGHT_SPIN: Duration = Duration::from_micros(100);
 const LOAD_RATE: f64 = 20_000.0;
 
 /// The keys of one value size.
-pub(crate) fn keys(value_bytes: usize) -> Keys {
+fn keys(value_bytes: usize) -> Keys {
     Keys { count: (SET_BYTES / value_bytes).min(MOST_KEYS), value_bytes }
 }
 
@@ -105,7 +105,7 @@ fn measure_ground(
 }
 
 /// Puts all keys into all servers: whichever a hash chooses has them.
-pub(crate) fn fill(rack: &Rack) -> Result<(), Box<dyn Error>> {
+fn fill(rack: &Rack) -> Result<(), Box<dyn Error>> {
     let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, MEMCACHED_PORT);
     for server in rack.servers() {
         let fill = || VALUE_BYTES.iter().try_for_each(|bytes| prefill(address, keys(*bytes)));

@@ -11,7 +11,6 @@ use serde::Serialize;
 use crate::capacity::Capacity;
 use crate::flood::Flood;
 use crate::guests::Guests;
-use crate::memory::Memory;
 use crate::rack::RackResults;
 
 /// The results of one call of the program.
@@ -32,9 +31,6 @@ pub(crate) struct Report {
     /// Section `rack`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rack: Option<RackResults>,
-    /// Section `memory`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) memory: Option<Memory>,
     /// Sections that could not be measured, and why.
     pub(crate) failures: Vec<String>,
 }
@@ -48,7 +44,6 @@ impl Report {
             flood: None,
             guests: None,
             rack: None,
-            memory: None,
             failures: Vec::new(),
         }
     }
@@ -66,7 +61,6 @@ impl report::Report for Report {
         tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));
         tables.extend(self.guests.as_ref().map(Guests::table));
         tables.extend(self.rack.iter().flat_map(RackResults::tables));
-        tables.extend(self.memory.as_ref().map(Memory::table));
         tables
     }
 
