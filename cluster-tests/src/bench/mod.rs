@@ -3,6 +3,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`capacity`] | packets each second of one core |
+//! | [`comparison`] | arms that are measured in rounds, with their table and JSON |
 //! | [`cpu_time`] | processor time of a process |
 //! | [`machine`] | where it was measured, and when |
 //! | [`plot`] | bar charts as SVG |
@@ -16,6 +17,7 @@
 //! | [`twemproxy`] | the configuration of the proxy that others are compared with |
 
 pub mod capacity;
+pub mod comparison;
 pub mod cpu_time;
 pub mod machine;
 pub mod plot;

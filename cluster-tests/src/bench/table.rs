@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A table with a title.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Table {
     title: String,
     rows: Vec<Vec<String>>,

@@ -11,13 +11,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster_tests::bench::progress::Progress;
-use cluster_tests::bench::spread::Spread;
-use cluster_tests::bench::table::Table;
+use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::load::{Closed, Keys, Measured, Order, Target, Transport, prefill};
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::scratch::Scratch;
-use serde::Serialize;
 
 use crate::Plan;
 
@@ -33,71 +30,34 @@ const SLICE: Duration = Duration::from_millis(1);
 /// As much time a forwarder may make up for that woke up late.
 const CREDIT: Duration = Duration::from_millis(5);
 
-/// Which copy is slow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Slow {
-    None,
-    Nearest,
-    Another,
+/// The index of the slow copy.
+const SLOW: [(&str, Option<usize>); 3] = [("none", None), ("nearest", Some(0)), ("another", Some(1))];
+const SHEET: Sheet<5> = Sheet {
+    title: "Reads of keys with three copies, one of them three times slower (median, least..greatest)",
+    arm: ("slow", "slow copy"),
+    figures: [
+        ("nearest_per_s", "nearest, reads/s", 0),
+        ("fastest_per_s", "fastest, reads/s", 0),
+        ("ratio", "ratio", 2),
+        ("nearest_p99_us", "nearest, p99 us", 0),
+        ("fastest_p99_us", "fastest, p99 us", 0),
+    ],
+};
+
+pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
+    SHEET.measure(plan.rounds, &SLOW, |slow, _| {
+        let (nearest, fastest) = (sample(slow, "nearest", plan)?, sample(slow, "fastest", plan)?);
+        let ratio = fastest.rate() / nearest.rate();
+        Ok([nearest.rate(), fastest.rate(), ratio, nearest.latency_us(0.99), fastest.latency_us(0.99)])
+    })
 }
 
-const CASES: [Slow; 3] = [Slow::None, Slow::Nearest, Slow::Another];
-const READS: [&str; 2] = ["nearest", "fastest"];
-
-/// One case.
-#[derive(Debug, Serialize)]
-pub(crate) struct Row {
-    slow: Slow,
-    /// With `reads = "nearest"`.
-    nearest: Reads,
-    /// With `reads = "fastest"`.
-    fastest: Reads,
-}
-
-#[derive(Debug, Serialize)]
-struct Reads {
-    per_s: Spread,
-    p50_us: Spread,
-    p99_us: Spread,
-}
-
-impl Reads {
-    fn of(rounds: &[Measured]) -> Option<Self> {
-        let spread = |of: &dyn Fn(&Measured) -> f64| Spread::of(rounds.iter().map(of));
-        Some(Self {
-            per_s: spread(&Measured::rate)?,
-            p50_us: spread(&|measured| measured.latency_us(0.5))?,
-            p99_us: spread(&|measured| measured.latency_us(0.99))?,
-        })
-    }
-}
-
-pub(crate) fn measure(plan: &Plan) -> Result<Vec<Row>, Box<dyn Error>> {
-    let bar = Progress.bar("copies", (plan.rounds * CASES.len() * READS.len()) as u64);
-    let mut samples = CASES.map(|_| READS.map(|_| Vec::new()));
-    for _ in 0..plan.rounds {
-        for (slow, samples) in CASES.into_iter().zip(&mut samples) {
-            for (reads, samples) in READS.into_iter().zip(samples) {
-                samples.push(sample(slow, reads, plan)?);
-                bar.inc(1);
-            }
-        }
-    }
-    bar.finish_and_clear();
-    let row = |(slow, [nearest, fastest]): (Slow, &[Vec<Measured>; 2])| {
-        Some(Row { slow, nearest: Reads::of(nearest)?, fastest: Reads::of(fastest)? })
-    };
-    Ok(CASES.into_iter().zip(&samples).filter_map(row).collect())
-}
-
-fn sample(slow: Slow, reads: &str, plan: &Plan) -> Result<Measured, Box<dyn Error>> {
+fn sample(slow: Option<usize>, reads: &str, plan: &Plan) -> Result<Measured, Box<dyn Error>> {
     let scratch = Scratch::new("bench-copies")?;
     let mut copies = Vec::new();
     for index in 0..COPIES {
-        let is_slow = (slow, index) == (Slow::Nearest, 0) || (slow, index) == (Slow::Another, 1);
         let server = Service::memcached(&format!("copy{index}"), scratch.path())?;
-        let paced = paced(server.address(), if is_slow { SLOW_REPLY } else { REPLY })?;
+        let paced = paced(server.address(), if slow == Some(index) { SLOW_REPLY } else { REPLY })?;
         copies.push((server, paced));
     }
     let addresses: Vec<SocketAddrV4> = copies.iter().map(|(_, paced)| *paced).collect();
@@ -188,28 +148,4 @@ fn first_replies(bytes: &[u8], most: usize) -> (u32, usize) {
     let ends = bytes.windows(END.len()).enumerate().filter(|(_, word)| *word == END);
     let ends: Vec<usize> = ends.take(most.max(1)).map(|(at, _)| at + END.len()).collect();
     (ends.len() as u32, ends.last().copied().unwrap_or(bytes.len()))
-}
-
-/// The table a person reads.
-pub(crate) fn table(rows: &[Row]) -> Option<Table> {
-    let title = "Reads of keys with three copies, one of them three times slower (median, least..greatest)";
-    let heads =
-        ["slow copy", "nearest, reads/s", "fastest, reads/s", "ratio", "nearest, p99 us", "fastest, p99 us"];
-    let mut table = Table::new(title, &heads);
-    for Row { slow, nearest, fastest } in rows {
-        let slow = match slow {
-            Slow::None => "none",
-            Slow::Nearest => "the nearest",
-            Slow::Another => "another",
-        };
-        table.row([
-            slow.to_owned(),
-            nearest.per_s.show(0),
-            fastest.per_s.show(0),
-            format!("{:.2}", fastest.per_s.median / nearest.per_s.median),
-            nearest.p99_us.show(0),
-            fastest.p99_us.show(0),
-        ]);
-    }
-    (!rows.is_empty()).then_some(table)
 }

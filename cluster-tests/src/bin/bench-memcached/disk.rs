@@ -10,15 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster_tests::RackError;
+use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::cpu_time;
-use cluster_tests::bench::progress::Progress;
-use cluster_tests::bench::spread::Spread;
-use cluster_tests::bench::table::Table;
 use cluster_tests::load::Zipf;
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
-use serde::Serialize;
 
 use crate::Plan;
 use crate::cores::Cores;
@@ -34,67 +31,38 @@ const DEPTH: usize = 8;
 const EXPONENT: f64 = 0.99;
 
 /// Where the items are that memory has no room for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Store {
-    #[serde(rename = "memcached with extstore")]
     Extstore,
     SmartSwitch,
 }
 
-/// One store. Each number is that of all rounds.
-#[derive(Debug, Serialize)]
-pub(crate) struct Row {
-    store: Store,
-    gets_per_s: Spread,
-    /// The rate relative to extstore in the same round.
-    of_extstore: Spread,
-    hit_ratio: Spread,
-    /// 99th percentile of the time that eight gets take together.
-    p99_us: Spread,
-    cpu_us_per_get: Spread,
-    /// Resident memory for each item held.
-    memory_bytes_per_item: Spread,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Sample {
-    gets_per_s: f64,
-    hit_ratio: f64,
-    p99_us: f64,
-    cpu_us_per_get: f64,
-    memory_bytes_per_item: f64,
-}
+const STORES: [(&str, Store); 2] =
+    [("memcached with extstore", Store::Extstore), ("SmartSwitch", Store::SmartSwitch)];
+const SHEET: Sheet<6> = Sheet {
+    title: "Ten times more data than memory, values of 100 B to 64 KB (median, least..greatest)",
+    arm: ("store", "store"),
+    figures: [
+        ("gets_per_s", "gets/s", 0),
+        ("of_extstore", "of extstore", 2),
+        ("hit_ratio", "hit ratio", 3),
+        ("p99_us", "p99 of 8 gets, us", 0),
+        ("cpu_us_per_get", "CPU us a get", 1),
+        ("memory_bytes_per_item", "memory B an item", 0),
+    ],
+};
 
 /// Measures both stores in every round.
-pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Vec<Row>, Box<dyn Error>> {
-    let bar = Progress.bar("keys on disk", 2 * plan.rounds as u64);
-    let mut samples = [Vec::new(), Vec::new()];
-    for round in 0..plan.rounds {
-        for (store, samples) in [Store::Extstore, Store::SmartSwitch].into_iter().zip(&mut samples) {
-            let scratch = Scratch::new("bench-keys")?;
-            let service = cores.start_middle_box(|| start(store, &scratch))??;
-            samples.push(sample(&service, plan, round as u64)?);
-            bar.inc(1);
+pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Comparison, Box<dyn Error>> {
+    let mut extstore_per_s = f64::NAN;
+    SHEET.measure(plan.rounds, &STORES, |store, round| {
+        let scratch = Scratch::new("bench-keys")?;
+        let service = cores.start_middle_box(|| start(store, &scratch))??;
+        let [per_s, hit_ratio, p99_us, cpu_us, memory_bytes] = sample(&service, plan, round as u64)?;
+        if store == Store::Extstore {
+            extstore_per_s = per_s;
         }
-    }
-    bar.finish_and_clear();
-    let [extstore, ours] = samples;
-    let rows = [(Store::Extstore, &extstore), (Store::SmartSwitch, &ours)];
-    Ok(rows.into_iter().filter_map(|(store, samples)| row(store, samples, &extstore)).collect())
-}
-
-fn row(store: Store, samples: &[Sample], extstore: &[Sample]) -> Option<Row> {
-    let spread = |of: fn(&Sample) -> f64| Spread::of(samples.iter().map(of));
-    let ratios =
-        samples.iter().zip(extstore).map(|(sample, extstore)| sample.gets_per_s / extstore.gets_per_s);
-    Some(Row {
-        store,
-        gets_per_s: spread(|sample| sample.gets_per_s)?,
-        of_extstore: Spread::of(ratios)?,
-        hit_ratio: spread(|sample| sample.hit_ratio)?,
-        p99_us: spread(|sample| sample.p99_us)?,
-        cpu_us_per_get: spread(|sample| sample.cpu_us_per_get)?,
-        memory_bytes_per_item: spread(|sample| sample.memory_bytes_per_item)?,
+        Ok([per_s, per_s / extstore_per_s, hit_ratio, p99_us, cpu_us, memory_bytes])
     })
 }
 
@@ -114,8 +82,8 @@ fn start(store: Store, scratch: &Scratch) -> Result<Service, RackError> {
     Service::node("node", folder, listen, &config)
 }
 
-/// Fills the store by using it, and then measures.
-fn sample(service: &Service, plan: &Plan, seed: u64) -> Result<Sample, Box<dyn Error>> {
+/// Fills the store by using it, and then measures. Returns the figures of [`SHEET`] without the ratio.
+fn sample(service: &Service, plan: &Plan, seed: u64) -> Result<[f64; 5], Box<dyn Error>> {
     let cpu = || cpu_time::of(service.process_id()).unwrap_or_default();
     let zipf = Zipf::new(KEYS, EXPONENT);
     // Every key once, and then for a while as later.
@@ -131,13 +99,13 @@ fn sample(service: &Service, plan: &Plan, seed: u64) -> Result<Sample, Box<dyn E
     };
     done.took.sort_unstable();
     let p99 = done.took.get(done.took.len() * 99 / 100).copied().unwrap_or_default();
-    Ok(Sample {
-        gets_per_s: done.gets as f64 / elapsed.as_secs_f64(),
-        hit_ratio: done.hits as f64 / done.gets as f64,
-        p99_us: p99.as_secs_f64() * 1e6,
-        cpu_us_per_get: cpu.as_secs_f64() * 1e6 / done.gets as f64,
-        memory_bytes_per_item: resident_bytes(service.process_id())? as f64 / items as f64,
-    })
+    Ok([
+        done.gets as f64 / elapsed.as_secs_f64(),
+        done.hits as f64 / done.gets as f64,
+        p99.as_secs_f64() * 1e6,
+        cpu.as_secs_f64() * 1e6 / done.gets as f64,
+        resident_bytes(service.process_id())? as f64 / items as f64,
+    ])
 }
 
 #[derive(Clone, Copy)]
@@ -243,32 +211,4 @@ fn resident_bytes(process: u32) -> Result<u64, Box<dyn Error>> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
-}
-
-/// The table a person reads.
-pub(crate) fn table(rows: &[Row]) -> Option<Table> {
-    let title = "Ten times more data than memory, values of 100 B to 64 KB (median, least..greatest)";
-    let heads = [
-        "store",
-        "gets/s",
-        "of extstore",
-        "hit ratio",
-        "p99 of 8 gets, us",
-        "CPU us a get",
-        "memory B an item",
-    ];
-    let mut table = Table::new(title, &heads);
-    for row in rows {
-        let name = if row.store == Store::Extstore { "memcached with extstore" } else { "SmartSwitch" };
-        table.row([
-            name.to_owned(),
-            row.gets_per_s.show(0),
-            row.of_extstore.show(2),
-            row.hit_ratio.show(3),
-            row.p99_us.show(0),
-            row.cpu_us_per_get.show(1),
-            row.memory_bytes_per_item.show(0),
-        ]);
-    }
-    (!rows.is_empty()).then_some(table)
 }

@@ -16,7 +16,6 @@ mod hot_tcp;
 mod measure;
 mod point;
 mod racks;
-mod report;
 mod results;
 
 use std::error::Error;
@@ -25,6 +24,7 @@ use std::time::Duration;
 use clap::Parser;
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
+use cluster_tests::bench::results::Run;
 use cluster_tests::bench::selection::Selection;
 use cluster_tests::load::Order;
 use cluster_tests::open_files;
@@ -34,7 +34,6 @@ use arms::Arm;
 use cores::Cores;
 use ground::Ground;
 use point::Point;
-use report::Report;
 use results::Samples;
 
 #[derive(Debug, Parser)]
@@ -102,32 +101,31 @@ impl Plan {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let plan = Plan::of(&arguments);
-    let mut report = Report::begin(plan.rounds);
+    let run = Run::begin(plan.rounds);
     // Two sides of each connection.
     open_files::allow(2 * point::MOST_CONNECTIONS as u64 + 100)?;
     let cores = Cores::of_this_process()?;
     let wanted = |part| arguments.part.is_none_or(|only| only == part);
-    if wanted(Part::Proxy) {
-        report.results = measure(&plan, &cores)?;
-    }
+    let samples = if wanted(Part::Proxy) { measure(&plan, &cores)? } else { Samples::default() };
+    let mut results = samples.summarize(run);
     if wanted(Part::Disk) {
-        report.results.disk = disk::measure(&plan, &cores)?;
+        results.disk = Some(disk::measure(&plan, &cores)?);
     }
     if wanted(Part::Racks) {
-        report.results.racks = cores.on_all(|| racks::measure(&plan))??;
+        results.racks = Some(cores.on_all(|| racks::measure(&plan))??);
     }
     if wanted(Part::Copies) {
-        report.results.copies = cores.on_all(|| copies::measure(&plan))??;
+        results.copies = Some(cores.on_all(|| copies::measure(&plan))??);
     }
     if wanted(Part::HotTcp) {
-        report.results.hot_tcp = Some(hot_tcp::measure(&plan, &cores)?);
+        results.hot_tcp = Some(hot_tcp::measure(&plan, &cores)?);
     }
-    arguments.output.publish(&report, if arguments.full { "memcached-full" } else { "memcached" })?;
+    arguments.output.publish(&results, if arguments.full { "memcached-full" } else { "memcached" })?;
     Ok(())
 }
 
 /// Measures every arm at every point in every round. What fails is named in the results and left out.
-fn measure(plan: &Plan, cores: &Cores) -> Result<results::Results, Box<dyn Error>> {
+fn measure(plan: &Plan, cores: &Cores) -> Result<Samples, Box<dyn Error>> {
     let steps = plan.rounds * plan.points.len() * plan.arms.len();
     let bar = Progress.bar("memcached", steps as u64);
     let mut samples = Samples::default();
@@ -139,7 +137,7 @@ fn measure(plan: &Plan, cores: &Cores) -> Result<results::Results, Box<dyn Error
         }
     }
     bar.finish_and_clear();
-    Ok(samples.summarize())
+    Ok(samples)
 }
 
 fn measure_point(

@@ -5,15 +5,12 @@ use std::error::Error;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
-use cluster_tests::bench::progress::Progress;
-use cluster_tests::bench::spread::Spread;
-use cluster_tests::bench::table::Table;
+use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::twemproxy;
 use cluster_tests::fleet::{Fleet, address};
 use cluster_tests::load::{Closed, Keys, Measured, Order, Target, Transport, prefill};
 use cluster_tests::memcached::TcpClient;
 use cluster_tests::rack::{Host, Process, find_program};
-use serde::Serialize;
 
 use crate::Plan;
 
@@ -27,64 +24,34 @@ const KEYS: Keys = Keys { count: 100, value_bytes: 1024 };
 const CONNECTIONS: usize = 8;
 const WRITES: usize = 200;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    #[serde(rename = "three twemproxies")]
     Twemproxy,
-    #[serde(rename = "three nodes")]
     SmartSwitch,
 }
 
-/// One kind of middle box.
-#[derive(Debug, Serialize)]
-pub(crate) struct Row {
-    kind: Kind,
-    /// Of all racks.
-    reads_per_s: Spread,
-    /// In the racks without the servers.
-    p50_us: Spread,
-    /// Bytes on the spine for each read.
-    spine_bytes_per_read: Spread,
-    /// A write from a rack without the servers, of a key that all racks read, and of one that nobody reads.
-    hot_write_us: Spread,
-    cold_write_us: Spread,
-}
+const KINDS: [(&str, Kind); 2] = [("three twemproxies", Kind::Twemproxy), ("three nodes", Kind::SmartSwitch)];
+/// Writes come from a rack without the servers. All racks read the hot key, and nobody reads the cold one.
+const SHEET: Sheet<5> = Sheet {
+    title: "One pool for three racks, 100 keys of 1 KB (median, least..greatest)",
+    arm: ("kind", "middle boxes"),
+    figures: [
+        ("reads_per_s", "reads/s", 0),
+        ("p50_us", "p50 in other racks, us", 0),
+        ("spine_bytes_per_read", "spine bytes a read", 1),
+        ("hot_write_us", "write of a hot key, us", 0),
+        ("cold_write_us", "of a cold key, us", 0),
+    ],
+};
 
-#[derive(Clone, Copy, Debug)]
-struct Sample {
-    reads_per_s: f64,
-    p50_us: f64,
-    spine_bytes_per_read: f64,
-    hot_write_us: f64,
-    cold_write_us: f64,
-}
-
-pub(crate) fn measure(plan: &Plan) -> Result<Vec<Row>, Box<dyn Error>> {
-    let bar = Progress.bar("racks", 2 * plan.rounds as u64);
-    let mut samples = [Vec::new(), Vec::new()];
-    for _ in 0..plan.rounds {
-        for (kind, samples) in [Kind::Twemproxy, Kind::SmartSwitch].into_iter().zip(&mut samples) {
-            // A thread of its own, because the racks move it to another network.
-            let sample = std::thread::scope(|scope| {
-                scope.spawn(|| sample(kind, plan).map_err(|error| error.to_string())).join()
-            });
-            samples.push(sample.map_err(|_| "the measurement panicked")??);
-            bar.inc(1);
-        }
-    }
-    bar.finish_and_clear();
-    let row = |(kind, samples): (Kind, &Vec<Sample>)| {
-        let spread = |of: fn(&Sample) -> f64| Spread::of(samples.iter().map(of));
-        Some(Row {
-            kind,
-            reads_per_s: spread(|sample| sample.reads_per_s)?,
-            p50_us: spread(|sample| sample.p50_us)?,
-            spine_bytes_per_read: spread(|sample| sample.spine_bytes_per_read)?,
-            hot_write_us: spread(|sample| sample.hot_write_us)?,
-            cold_write_us: spread(|sample| sample.cold_write_us)?,
-        })
-    };
-    Ok([Kind::Twemproxy, Kind::SmartSwitch].into_iter().zip(&samples).filter_map(row).collect())
+pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
+    SHEET.measure(plan.rounds, &KINDS, |kind, _| {
+        // A thread of its own, because the racks move it to another network.
+        let sample = std::thread::scope(|scope| {
+            scope.spawn(|| sample(kind, plan).map_err(|error| error.to_string())).join()
+        });
+        Ok(sample.map_err(|_| "the measurement panicked")??)
+    })
 }
 
 fn start(
@@ -99,7 +66,7 @@ fn start(
     Ok(Process::start(name, folder, &mut command)?)
 }
 
-fn sample(kind: Kind, plan: &Plan) -> Result<Sample, Box<dyn Error>> {
+fn sample(kind: Kind, plan: &Plan) -> Result<[f64; 5], Box<dyn Error>> {
     let mut fleet = Fleet::prepare_racks("bench-racks", true)?;
     let folder = fleet.path("servers");
     std::fs::create_dir(&folder)?;
@@ -156,20 +123,15 @@ fn sample(kind: Kind, plan: &Plan) -> Result<Sample, Box<dyn Error>> {
     let replies: u64 = measured.iter().map(|measured| measured.replies).sum();
     let rate: f64 = measured.iter().map(Measured::rate).sum();
 
-    let writes = std::thread::scope(|scope| {
+    let (hot_write_us, cold_write_us) = std::thread::scope(|scope| {
         let readers = scope.spawn(|| read(3 * plan.measure).map(drop).map_err(|error| error.to_string()));
         let write = |key: &'static str| fleet.host(3).run(|| write(at(3), key));
         let writes = (write("hot")?, write("cold")?);
         readers.join().map_err(|_| "a reader panicked")??;
         Ok::<_, Box<dyn Error>>(writes)
     })?;
-    Ok(Sample {
-        reads_per_s: rate,
-        p50_us: f64::midpoint(measured[1].latency_us(0.5), measured[2].latency_us(0.5)),
-        spine_bytes_per_read: spine as f64 / replies as f64,
-        hot_write_us: writes.0,
-        cold_write_us: writes.1,
-    })
+    let p50_us = f64::midpoint(measured[1].latency_us(0.5), measured[2].latency_us(0.5));
+    Ok([rate, p50_us, spine as f64 / replies as f64, hot_write_us, cold_write_us])
 }
 
 fn load(at: SocketAddrV4, length: Duration) -> std::io::Result<Measured> {
@@ -198,30 +160,4 @@ fn write(at: SocketAddrV4, kind: &str) -> std::io::Result<f64> {
     }
     took.sort_unstable();
     Ok(took[took.len() / 2].as_secs_f64() * 1e6)
-}
-
-/// The table a person reads.
-pub(crate) fn table(rows: &[Row]) -> Option<Table> {
-    let title = "One pool for three racks, 100 keys of 1 KB (median, least..greatest)";
-    let heads = [
-        "middle boxes",
-        "reads/s",
-        "p50 in other racks, us",
-        "spine bytes a read",
-        "write of a hot key, us",
-        "of a cold key, us",
-    ];
-    let mut table = Table::new(title, &heads);
-    for row in rows {
-        let name = if row.kind == Kind::Twemproxy { "twemproxy" } else { "SmartSwitch" };
-        table.row([
-            name.to_owned(),
-            row.reads_per_s.show(0),
-            row.p50_us.show(0),
-            row.spine_bytes_per_read.show(1),
-            row.hot_write_us.show(0),
-            row.cold_write_us.show(0),
-        ]);
-    }
-    (!rows.is_empty()).then_some(table)
 }

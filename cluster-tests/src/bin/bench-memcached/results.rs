@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use cluster_tests::bench::comparison::Comparison;
+use cluster_tests::bench::plot::BarChart;
+use cluster_tests::bench::report::Report;
+use cluster_tests::bench::results::Run;
 use cluster_tests::bench::rounds::{Failures, Rounds};
 use cluster_tests::bench::spread::{Spread, show};
 use cluster_tests::bench::table::Table;
@@ -10,7 +14,7 @@ use serde::Serialize;
 use crate::arms::Arm;
 use crate::measure::Sample;
 use crate::point::{Point, bytes};
-use crate::{copies, disk, hot_tcp, racks};
+use crate::{charts, hot_tcp};
 
 /// All rounds of everything.
 #[derive(Debug, Default)]
@@ -21,18 +25,20 @@ pub(crate) struct Samples {
 }
 
 /// What was measured.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Results {
+    #[serde(flatten)]
+    run: Run,
     /// Requests per processor second of SmartSwitch, relative to twemproxy.
     pub(crate) ratio_to_twemproxy: Ratios,
     /// Everything.
     pub(crate) rows: Vec<Row>,
     /// Stores with more data than memory.
-    pub(crate) disk: Vec<disk::Row>,
+    pub(crate) disk: Option<Comparison>,
     /// Pools that several racks share.
-    pub(crate) racks: Vec<racks::Row>,
+    pub(crate) racks: Option<Comparison>,
     /// Keys with copies, one of them slow.
-    pub(crate) copies: Vec<copies::Row>,
+    pub(crate) copies: Option<Comparison>,
     /// Hot keys that the kernel answers.
     pub(crate) hot_tcp: Option<hot_tcp::Results>,
     /// What could not be measured, and why.
@@ -40,7 +46,7 @@ pub(crate) struct Results {
 }
 
 /// Both arms of SmartSwitch.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Ratios {
     /// Without its cache.
     pub(crate) miss: Option<Ratio>,
@@ -94,11 +100,21 @@ impl Samples {
     }
 
     /// Medians and extremes.
-    pub(crate) fn summarize(self) -> Results {
+    pub(crate) fn summarize(self, run: Run) -> Results {
         let rows: Vec<Row> = self.samples.iter().filter_map(|entry| self.row(entry)).collect();
         let ratio = |arm| Ratio::of(rows.iter().filter(|row| row.arm == arm));
         let ratio_to_twemproxy = Ratios { miss: ratio(Arm::Miss), hit: ratio(Arm::Hit) };
-        Results { ratio_to_twemproxy, failures: self.failures.lines(), rows, ..Results::default() }
+        let failures = self.failures.lines();
+        Results {
+            run,
+            ratio_to_twemproxy,
+            rows,
+            disk: None,
+            racks: None,
+            copies: None,
+            hot_tcp: None,
+            failures,
+        }
     }
 
     fn row(&self, ((point, arm), rounds): (&(Point, Arm), &Rounds<Sample>)) -> Option<Row> {
@@ -129,34 +145,39 @@ impl Ratio {
     }
 }
 
+impl Report for Results {
+    fn run(&self) -> &Run {
+        &self.run
+    }
+
+    fn tables(&self) -> Vec<Table> {
+        let mut tables = vec![self.ratio_table(), self.cost_table(), self.whole_table()];
+        tables.retain(|table| !table.is_empty());
+        tables.extend([&self.disk, &self.racks, &self.copies].into_iter().flatten().map(Comparison::table));
+        tables.extend(self.hot_tcp.as_ref().map(hot_tcp::table));
+        tables
+    }
+
+    fn charts(&self) -> Vec<(&'static str, BarChart)> {
+        charts::of(self)
+    }
+
+    fn failures(&self) -> Vec<&str> {
+        self.failures.iter().map(String::as_str).collect()
+    }
+}
+
 impl Results {
     /// One arm at one point, if it was measured.
     pub(crate) fn row(&self, point: Point, arm: Arm) -> Option<&Row> {
         self.rows.iter().find(|row| row.point == point && row.arm == arm)
     }
 
-    /// The tables a person reads.
-    pub(crate) fn tables(&self) -> Vec<Table> {
-        let mut tables = Vec::from_iter(self.ratio_table());
-        if !self.rows.is_empty() {
-            tables.extend([self.cost_table(), self.whole_table()]);
-        }
-        tables.extend(disk::table(&self.disk));
-        tables.extend(racks::table(&self.racks));
-        tables.extend(copies::table(&self.copies));
-        tables.extend(self.hot_tcp.as_ref().map(hot_tcp::table));
-        tables
-    }
-
-    fn ratio_table(&self) -> Option<Table> {
+    fn ratio_table(&self) -> Table {
         let title = "Requests per CPU-second, relative to twemproxy, over all points";
         let mut table = Table::new(title, &["arm", "least", "at", "median", "points"]);
         let Ratios { miss, hit } = &self.ratio_to_twemproxy;
-        let arms = [(Arm::Miss, miss), (Arm::Hit, hit)];
-        if arms.iter().all(|(_, ratio)| ratio.is_none()) {
-            return None;
-        }
-        for (arm, ratio) in arms {
+        for (arm, ratio) in [(Arm::Miss, miss), (Arm::Hit, hit)] {
             let Some(Ratio { min, min_at, median, points }) = ratio else { continue };
             table.row([
                 arm.to_string(),
@@ -166,7 +187,7 @@ impl Results {
                 points.to_string(),
             ]);
         }
-        Some(table)
+        table
     }
 
     fn cost_table(&self) -> Table {
@@ -241,7 +262,7 @@ mod tests {
         samples.add(other, Arm::Miss, 0, sample(1.0));
         samples.add(other, Arm::Miss, 1, sample(15.0));
         samples.failures.add("hit", "no such thing");
-        let results = samples.summarize();
+        let results = samples.summarize(Run::begin(3));
         let miss = results.ratio_to_twemproxy.miss.as_ref().unwrap();
         assert_eq!((miss.min, miss.median, miss.points), (1.5, 2.25, 2));
         assert_eq!(miss.min_at, other.to_string());

@@ -17,12 +17,13 @@ mod report;
 mod subject;
 
 use std::error::Error;
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
+use cluster_tests::bench::results::Run;
 
 use capacity::worker::WorkerArguments;
 use rack::Times;
@@ -95,31 +96,27 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn bench(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
-    let (plan, progress) = (Plan::of(arguments), Progress);
-    let mut report = Report::begin(plan.rounds);
+    let plan = Plan::of(arguments);
     let wanted = |section| arguments.only.is_empty() || arguments.only.contains(&section);
     let mut failures = Vec::new();
-    if wanted(Section::Capacity) {
-        report.capacity = keep(&mut failures, "capacity", capacity::measure(&plan, &progress));
-    }
-    if wanted(Section::Flood) {
-        let measured = flood::measure(&plan, &progress).map_err(|error| -> Box<dyn Error> { error });
-        report.flood = keep(&mut failures, "flood", measured);
-    }
-    if wanted(Section::Guests) {
-        report.guests = keep(&mut failures, "guests", guests::measure(&plan, &progress));
-    }
-    if wanted(Section::Rack) {
-        report.rack = keep(&mut failures, "rack", rack::measure(&plan, &progress));
-    }
-    report.failures = failures;
-    arguments.output.publish(&report, &name(&arguments.only))?;
-    Ok(())
+    let report = Report {
+        run: Run::begin(plan.rounds),
+        capacity: keep(
+            &mut failures,
+            "capacity",
+            wanted(Section::Capacity).then(|| capacity::measure(&plan)),
+        ),
+        flood: keep(&mut failures, "flood", wanted(Section::Flood).then(|| flood::measure(&plan))),
+        guests: keep(&mut failures, "guests", wanted(Section::Guests).then(|| guests::measure(&plan))),
+        rack: keep(&mut failures, "rack", wanted(Section::Rack).then(|| rack::measure(&plan))),
+        failures,
+    };
+    Ok(arguments.output.publish(&report, &name(&arguments.only))?)
 }
 
 /// A section that fails leaves the others' results standing.
-fn keep<T>(failures: &mut Vec<String>, section: &str, result: Result<T, Box<dyn Error>>) -> Option<T> {
-    result.map_err(|error| failures.push(format!("{section}: {error}"))).ok()
+fn keep<T>(failures: &mut Vec<String>, section: &str, result: Option<Result<T, impl Display>>) -> Option<T> {
+    result?.map_err(|error| failures.push(format!("{section}: {error}"))).ok()
 }
 
 /// What the files of a run are called: runs of some sections do not replace a whole one of the same day.

@@ -74,10 +74,10 @@ fn scenarios() -> Vec<Scenario> {
 ///
 /// # Errors
 /// What the first process that failed says.
-pub(crate) fn measure(plan: &Plan, progress: &Progress) -> Result<Capacity, Box<dyn Error>> {
+pub(crate) fn measure(plan: &Plan) -> Result<Capacity, Box<dyn Error>> {
     let scratch = Scratch::new("bench-memswitch")?;
     let scenarios = scenarios();
-    let bar = progress.bar("capacity", (plan.rounds * (scenarios.len() + 3)) as u64);
+    let bar = Progress.bar("capacity", (plan.rounds * (scenarios.len() + 3)) as u64);
     let files =
         scenarios.iter().map(|scenario| capture(scratch.path(), scenario)).collect::<Result<Vec<_>, _>>()?;
     let syslog = scratch.path().join("syslog.pcap");

@@ -65,8 +65,8 @@ enum Way {
 ///
 /// # Errors
 /// If no rack can be built, or the kernel does not take part.
-pub(crate) fn measure(plan: &Plan, progress: &Progress) -> Result<Flood, Failure> {
-    let bar = progress.bar("flood", (3 * plan.rounds) as u64);
+pub(crate) fn measure(plan: &Plan) -> Result<Flood, Failure> {
+    let bar = Progress.bar("flood", (3 * plan.rounds) as u64);
     let (mut direct, mut redirected, mut answered) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..plan.rounds {
         for (way, rates) in

@@ -13,14 +13,11 @@ use std::thread;
 use std::time::Duration;
 
 use cluster_tests::bench::capacity::pcap;
+use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::cpu_time;
-use cluster_tests::bench::progress::Progress;
-use cluster_tests::bench::spread::{Spread, show};
-use cluster_tests::bench::table::Table;
 use cluster_tests::rack::{Rack, SwitchProgram, guest};
 use cluster_tests::wait;
 use cluster_tests::wire::{Datagram, Ethernet, Mac, ethertype};
-use serde::Serialize;
 
 use crate::Plan;
 use switches::{Ports, Start};
@@ -33,64 +30,30 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The way of the packets.
 #[derive(Clone, Copy)]
 struct Way {
-    name: &'static str,
     ends_at_vm: bool,
     /// The UDP port whose packets visit a function.
     rule: Option<u16>,
 }
 
-const WAYS: [Way; 4] = [
-    Way { name: "host to VM", ends_at_vm: true, rule: None },
-    Way { name: "through one function and back", ends_at_vm: false, rule: Some(UDP_PORT) },
-    Way { name: "port to port", ends_at_vm: false, rule: None },
-    Way { name: "port to port, with a rule that matches nothing", ends_at_vm: false, rule: Some(23) },
+const WAYS: [(&str, Way); 4] = [
+    ("host to VM", Way { ends_at_vm: true, rule: None }),
+    ("through one function and back", Way { ends_at_vm: false, rule: Some(UDP_PORT) }),
+    ("port to port", Way { ends_at_vm: false, rule: None }),
+    ("port to port, with a rule that matches nothing", Way { ends_at_vm: false, rule: Some(23) }),
 ];
+const SHEET: Sheet<3> = Sheet {
+    title: "Virtual machines and functions: million packets for each CPU second of the switch",
+    arm: ("way", "way"),
+    figures: [("smartswitch", "SmartSwitch", 2), ("open_vswitch", "Open vSwitch", 2), ("ratio", "ratio", 2)],
+};
 
-/// The results of the section.
-#[derive(Debug, Serialize)]
-pub(crate) struct Guests(Vec<Row>);
-
-/// Millions of packets for each second of the switch's processor time.
-#[derive(Debug, Serialize)]
-struct Row {
-    way: &'static str,
-    smartswitch: Option<Spread>,
-    open_vswitch: Option<Spread>,
-    ratio: Option<Spread>,
-}
-
-impl Guests {
-    pub(crate) fn table(&self) -> Table {
-        let title = "Virtual machines and functions: million packets for each CPU second of the switch";
-        let mut table = Table::new(title, &["way", "SmartSwitch", "Open vSwitch", "ratio"]);
-        for row in &self.0 {
-            let figures =
-                [&row.smartswitch, &row.open_vswitch, &row.ratio].map(|spread| show(spread.as_ref(), 2));
-            table.row([row.way.to_owned()].into_iter().chain(figures));
-        }
-        table
-    }
-}
-
-pub(crate) fn measure(plan: &Plan, progress: &Progress) -> Result<Guests, Box<dyn Error>> {
-    let bar = progress.bar("guests", (plan.rounds * WAYS.len()) as u64);
+pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
     let length = Duration::from_secs_f64(plan.capacity_seconds);
-    let mut samples = WAYS.map(|way| (way, Vec::new(), Vec::new()));
-    for _ in 0..plan.rounds {
-        for (way, ours, theirs) in &mut samples {
-            ours.push(sample(*way, switches::smartswitch, length)?);
-            theirs.push(sample(*way, switches::open_vswitch, length)?);
-            bar.inc(1);
-        }
-    }
-    bar.finish_and_clear();
-    let rows = samples.map(|(way, ours, theirs)| Row {
-        way: way.name,
-        ratio: Spread::of_ratios(&ours, &theirs),
-        smartswitch: Spread::of(ours),
-        open_vswitch: Spread::of(theirs),
-    });
-    Ok(Guests(rows.into()))
+    SHEET.measure(plan.rounds, &WAYS, |way, _| {
+        let ours = sample(way, switches::smartswitch, length)?;
+        let theirs = sample(way, switches::open_vswitch, length)?;
+        Ok([ours, theirs, ours / theirs])
+    })
 }
 
 fn sample(way: Way, start: Start, length: Duration) -> Result<f64, Box<dyn Error>> {

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::process::Command;
 
-use cluster_tests::rack::{Process, Rack, smartswitch_binary};
+use cluster_tests::rack::{self, Process, Rack, smartswitch_binary};
 
 use super::{PATIENCE, Way};
 
@@ -95,9 +95,5 @@ fn command(rack: &Rack, line: &str) -> Result<Command, Box<dyn Error>> {
 }
 
 fn run(rack: &Rack, line: &str) -> Result<String, Box<dyn Error>> {
-    let output = command(rack, line)?.output()?;
-    if !output.status.success() {
-        return Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)).into());
-    }
-    Ok(String::from_utf8(output.stdout)?)
+    Ok(rack::run(&mut command(rack, line)?, "")?)
 }

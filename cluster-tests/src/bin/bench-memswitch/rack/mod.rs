@@ -23,7 +23,7 @@ use cluster_tests::rack::{Host, MEMCACHED_PORT, Process, Rack};
 use indicatif::ProgressBar;
 
 use crate::Plan;
-use results::{Latency, Samples, Throughput};
+use results::{Samples, Throughput};
 
 /// Value sizes in bytes; the last two do not fit one packet.
 pub(crate) const VALUE_BYTES: [usize; 5] = [32, 256, 1024, 4096, 11 * 1024];
@@ -66,17 +66,16 @@ pub(crate) struct Times {
 ///
 /// # Errors
 /// If no rack can be built here at all.
-pub(crate) fn measure(plan: &Plan, progress: &Progress) -> Result<RackResults, Box<dyn Error>> {
+pub(crate) fn measure(plan: &Plan) -> Result<RackResults, Box<dyn Error>> {
     let steps: usize = Ground::ALL.iter().map(|ground| ground.arms().len()).sum();
     let _counts_time = aya::sys::enable_stats(aya::sys::Stats::RunTime)?;
-    let bar = progress.bar("rack", (plan.rounds * steps) as u64);
+    let bar = Progress.bar("rack", (plan.rounds * steps) as u64);
     let mut samples = Samples::default();
     for round in 0..plan.rounds {
         for ground in Ground::ALL {
             bar.set_message(format!("building: {ground}"));
-            match measure_ground(ground, round, plan, &bar, &mut samples) {
-                Ok(()) => {}
-                Err(error) => samples.failures.add(ground, error),
+            if let Err(error) = measure_ground(ground, round, plan, &bar, &mut samples) {
+                samples.failures.add(ground, error);
             }
         }
     }
@@ -164,14 +163,7 @@ impl<'a> Bench<'a> {
         let hit_share = answered.zip(self.answered()).map(|(before, after)| share(before, after));
         some_replies(&measured)?;
         let per_million = |spent: Duration| spent.as_secs_f64() / measured.replies as f64 * 1e6;
-        Ok(Throughput {
-            rate: measured.rate(),
-            lost: measured.lost,
-            p50_us: measured.latency_us(0.5),
-            p99_us: measured.latency_us(0.99),
-            box_seconds_per_million: spent.map(per_million),
-            hit_share,
-        })
+        Ok(Throughput { box_seconds_per_million: spent.map(per_million), hit_share, measured })
     }
 
     /// Processor time of the middle box so far: of its process, and of its program in the kernel.
@@ -194,20 +186,12 @@ impl<'a> Bench<'a> {
         measure: Duration,
         warm_up: Duration,
         round: usize,
-    ) -> Result<Latency, Box<dyn Error>> {
+    ) -> Result<Measured, Box<dyn Error>> {
         let spin = if rate == LIGHT_RATE { LIGHT_SPIN } else { Duration::ZERO };
         let run = Open { rate, poisson: true, spin, warm_up, measure, seed: round as u64 };
         let measured = self.client.run(|| load::open(&self.target, order, &run))?;
         some_replies(&measured)?;
-        Ok(Latency {
-            p50_us: measured.latency_us(0.5),
-            p90_us: measured.latency_us(0.9),
-            p99_us: measured.latency_us(0.99),
-            p999_us: measured.latency_us(0.999),
-            replies: measured.replies,
-            lost: measured.lost,
-            late: measured.late,
-        })
+        Ok(measured)
     }
 }
 

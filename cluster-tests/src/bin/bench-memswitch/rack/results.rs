@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cluster_tests::bench::rounds::{Failures, Rounds};
 use cluster_tests::bench::spread::{Spread, show};
 use cluster_tests::bench::table::Table;
+use cluster_tests::load::Measured;
 use serde::Serialize;
 
 use super::{Arm, LOAD_RATE, OUTSTANDING, VALUE_BYTES};
@@ -12,32 +13,17 @@ use super::{Arm, LOAD_RATE, OUTSTANDING, VALUE_BYTES};
 /// One closed loop.
 #[derive(Clone, Debug)]
 pub(crate) struct Throughput {
-    pub(crate) rate: f64,
-    pub(crate) lost: u64,
-    pub(crate) p50_us: f64,
-    pub(crate) p99_us: f64,
+    pub(crate) measured: Measured,
     pub(crate) box_seconds_per_million: Option<f64>,
     pub(crate) hit_share: Option<f64>,
-}
-
-/// One open loop.
-#[derive(Clone, Debug)]
-pub(crate) struct Latency {
-    pub(crate) p50_us: f64,
-    pub(crate) p90_us: f64,
-    pub(crate) p99_us: f64,
-    pub(crate) p999_us: f64,
-    pub(crate) replies: u64,
-    pub(crate) lost: u64,
-    pub(crate) late: u64,
 }
 
 /// All rounds of everything.
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     pub(crate) throughput: BTreeMap<(Arm, usize), Rounds<Throughput>>,
-    pub(crate) light: BTreeMap<Arm, Rounds<Latency>>,
-    pub(crate) load: BTreeMap<Arm, Rounds<Latency>>,
+    pub(crate) light: BTreeMap<Arm, Rounds<Measured>>,
+    pub(crate) load: BTreeMap<Arm, Rounds<Measured>>,
     pub(crate) failures: Failures,
 }
 
@@ -120,27 +106,27 @@ fn throughput_row(arm: Arm, value_bytes: usize, rounds: &Rounds<Throughput>) -> 
     Some(ThroughputRow {
         arm,
         value_bytes,
-        rate: rounds.spread(|round| round.rate)?,
-        lost: rounds.sum(|round| round.lost),
-        p50_us: rounds.spread(|round| round.p50_us)?,
-        p99_us: rounds.spread(|round| round.p99_us)?,
+        rate: rounds.spread(|round| round.measured.rate())?,
+        lost: rounds.sum(|round| round.measured.lost),
+        p50_us: rounds.spread(|round| round.measured.latency_us(0.5))?,
+        p99_us: rounds.spread(|round| round.measured.latency_us(0.99))?,
         box_seconds_per_million: rounds.spread(|round| round.box_seconds_per_million),
         hit_share: rounds.spread(|round| round.hit_share),
         paper_rate: arm.paper_rate().filter(|_| value_bytes == VALUE_BYTES[0]),
     })
 }
 
-fn latency_rows(samples: &BTreeMap<Arm, Rounds<Latency>>, light: bool) -> Vec<LatencyRow> {
-    let row = |(arm, rounds): (&Arm, &Rounds<Latency>)| {
+fn latency_rows(samples: &BTreeMap<Arm, Rounds<Measured>>, light: bool) -> Vec<LatencyRow> {
+    let row = |(arm, rounds): (&Arm, &Rounds<Measured>)| {
         Some(LatencyRow {
             arm: *arm,
-            p50_us: rounds.spread(|round| round.p50_us)?,
-            p90_us: rounds.spread(|round| round.p90_us)?,
-            p99_us: rounds.spread(|round| round.p99_us)?,
-            p999_us: rounds.spread(|round| round.p999_us)?,
+            p50_us: rounds.spread(|round| round.latency_us(0.5))?,
+            p90_us: rounds.spread(|round| round.latency_us(0.9))?,
+            p99_us: rounds.spread(|round| round.latency_us(0.99))?,
+            p999_us: rounds.spread(|round| round.latency_us(0.999))?,
             of_direct: samples
                 .get(&arm.direct())
-                .and_then(|direct| rounds.relative(direct, |round| round.p50_us)),
+                .and_then(|direct| rounds.relative(direct, |round| round.latency_us(0.5))),
             paper_of_direct: arm.paper_latency().filter(|_| light),
             replies: rounds.sum(|round| round.replies),
             lost: rounds.sum(|round| round.lost),

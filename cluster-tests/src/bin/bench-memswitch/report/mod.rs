@@ -2,6 +2,7 @@
 
 mod charts;
 
+use cluster_tests::bench::comparison::Comparison;
 use cluster_tests::bench::plot::BarChart;
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
@@ -10,7 +11,6 @@ use serde::Serialize;
 
 use crate::capacity::Capacity;
 use crate::flood::Flood;
-use crate::guests::Guests;
 use crate::rack::RackResults;
 
 /// The results of one call of the program.
@@ -27,26 +27,12 @@ pub(crate) struct Report {
     pub(crate) flood: Option<Flood>,
     /// Section `guests`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) guests: Option<Guests>,
+    pub(crate) guests: Option<Comparison>,
     /// Section `rack`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rack: Option<RackResults>,
     /// Sections that could not be measured, and why.
     pub(crate) failures: Vec<String>,
-}
-
-impl Report {
-    /// An empty one, for here and now.
-    pub(crate) fn begin(rounds: usize) -> Self {
-        Self {
-            run: Run::begin(rounds),
-            capacity: None,
-            flood: None,
-            guests: None,
-            rack: None,
-            failures: Vec::new(),
-        }
-    }
 }
 
 impl report::Report for Report {
@@ -59,7 +45,7 @@ impl report::Report for Report {
         tables.extend(self.capacity.as_ref().map(Capacity::table));
         let twemproxy = self.rack.as_ref().and_then(RackResults::twemproxy_capacity);
         tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));
-        tables.extend(self.guests.as_ref().map(Guests::table));
+        tables.extend(self.guests.as_ref().map(Comparison::table));
         tables.extend(self.rack.iter().flat_map(RackResults::tables));
         tables
     }
