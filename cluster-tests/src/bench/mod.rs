@@ -5,7 +5,7 @@
 //! | [`capacity`] | packets each second of one core |
 //! | [`comparison`] | arms that are measured in rounds, with their table and JSON |
 //! | [`cpu_time`] | processor time of a process |
-//! | [`machine`] | where it was measured, and when |
+//! | [`machine`] | where it was measured |
 //! | [`plot`] | bar charts as SVG |
 //! | [`progress`] | what a person sees while it takes long |
 //! | [`report`] | what a benchmark found: printed, and kept |

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::machine::{Machine, today};
+use super::machine::Machine;
 use super::plot::BarChart;
 
 /// One call of a benchmark.
@@ -29,7 +29,7 @@ impl Run {
         let program = words.next().unwrap_or_default();
         let program = Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned();
         Self {
-            date: today(),
+            date: time::UtcDateTime::now().date().to_string(),
             command: std::iter::once(program).chain(words).collect::<Vec<_>>().join(" "),
             machine: Machine::read(),
             rounds,
