@@ -36,6 +36,35 @@ pub(crate) enum Arm {
 }
 
 impl Arm {
+    /// The groups of arms that share a rack, in the order in which they are measured.
+    pub(crate) const GROUPS: [&[Arm]; 7] = [
+        &[Arm::DirectUdp, Arm::DirectTcp, Arm::Twemproxy, Arm::TwemproxySingle],
+        &[Arm::Switch],
+        &[Arm::SwitchWorker],
+        &[Arm::SwitchCached],
+        &[Arm::SwitchCachedWorker],
+        &[Arm::SwitchPoll],
+        &[Arm::SwitchCachedPoll],
+    ];
+
+    /// Builds the arm's rack: with the switch, or with the kernel's bridge.
+    pub(crate) fn rack(self) -> Result<Rack, RackError> {
+        let builder = Rack::builder("bench").clients(1).servers(2).host(twemproxy::HOST);
+        let (idle, kernel_path) = match self {
+            Arm::Switch | Arm::SwitchCached => ("backoff", "require"),
+            Arm::SwitchWorker | Arm::SwitchCachedWorker => ("backoff", "never"),
+            Arm::SwitchPoll | Arm::SwitchCachedPoll => ("poll", "never"),
+            _ => return builder.switch(SwitchProgram::Bridge).build(),
+        };
+        let builder = builder.configure(move |config| {
+            (config.dataplane.idle, config.dataplane.kernel_path) = (idle, kernel_path);
+            if matches!(self, Arm::Switch | Arm::SwitchWorker | Arm::SwitchPoll) {
+                config.pool[0].cache = "0".to_owned();
+            }
+        });
+        builder.build()
+    }
+
     /// Where requests go.
     pub(crate) fn target(self, rack: &Rack) -> Target {
         let direct =
@@ -104,85 +133,5 @@ impl fmt::Display for Arm {
 impl Serialize for Arm {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
-    }
-}
-
-/// What stands between client and servers. Several arms can share one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ground {
-    /// The kernel's bridge.
-    Bridge,
-    /// The switch, over XDP sockets.
-    Switch {
-        /// Whether hot keys are cached.
-        cached: bool,
-        /// What handles gets.
-        by: By,
-    },
-}
-
-/// What handles gets in the switch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
-    /// The program in the kernel.
-    Kernel,
-    /// A worker that sleeps when nothing comes.
-    Worker,
-    /// A worker that polls all the time.
-    Polling,
-}
-
-impl Ground {
-    /// All, in the order in which they are measured.
-    pub(crate) const ALL: [Ground; 7] = [
-        Ground::Bridge,
-        Ground::Switch { cached: false, by: By::Kernel },
-        Ground::Switch { cached: false, by: By::Worker },
-        Ground::Switch { cached: true, by: By::Kernel },
-        Ground::Switch { cached: true, by: By::Worker },
-        Ground::Switch { cached: false, by: By::Polling },
-        Ground::Switch { cached: true, by: By::Polling },
-    ];
-
-    /// The arms that are measured on it.
-    pub(crate) fn arms(self) -> &'static [Arm] {
-        match self {
-            Ground::Bridge => &[Arm::DirectUdp, Arm::DirectTcp, Arm::Twemproxy, Arm::TwemproxySingle],
-            Ground::Switch { cached: false, by: By::Kernel } => &[Arm::Switch],
-            Ground::Switch { cached: true, by: By::Kernel } => &[Arm::SwitchCached],
-            Ground::Switch { cached: false, by: By::Worker } => &[Arm::SwitchWorker],
-            Ground::Switch { cached: true, by: By::Worker } => &[Arm::SwitchCachedWorker],
-            Ground::Switch { cached: false, by: By::Polling } => &[Arm::SwitchPoll],
-            Ground::Switch { cached: true, by: By::Polling } => &[Arm::SwitchCachedPoll],
-        }
-    }
-
-    /// Builds the rack.
-    ///
-    /// # Errors
-    /// As the rack's builder.
-    pub(crate) fn build(self) -> Result<Rack, RackError> {
-        let builder = Rack::builder("bench").clients(1).servers(2).host(twemproxy::HOST);
-        match self {
-            Ground::Bridge => builder.switch(SwitchProgram::Bridge).build(),
-            Ground::Switch { cached, by } => builder
-                .configure(move |config| {
-                    config.dataplane.idle = if by == By::Polling { "poll" } else { "backoff" };
-                    config.dataplane.kernel_path = if by == By::Kernel { "require" } else { "never" };
-                    if !cached {
-                        config.pool.iter_mut().for_each(|pool| pool.cache = "0".to_owned());
-                    }
-                })
-                .build(),
-        }
-    }
-}
-
-impl fmt::Display for Ground {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Ground::Bridge => f.write_str("bridge"),
-            Ground::Switch { .. } => write!(f, "{}", self.arms()[0]),
-        }
     }
 }

@@ -2,13 +2,13 @@
 //! kernel's bridge alone, twemproxy on a host of its own, or the switch.
 //!
 //! Client, servers and middle box share the machine's cores, so throughput is that of the whole rack, not of the
-//! middle box. A rack is built anew for every ground in every round.
+//! middle box. A rack is built anew for every group of arms in every round.
 
 mod arms;
 mod results;
 mod twemproxy;
 
-use arms::{Arm, Ground};
+use arms::Arm;
 pub(crate) use results::{LatencyRow, RackResults};
 
 use std::error::Error;
@@ -67,15 +67,15 @@ pub(crate) struct Times {
 /// # Errors
 /// If no rack can be built here at all.
 pub(crate) fn measure(plan: &Plan) -> Result<RackResults, Box<dyn Error>> {
-    let steps: usize = Ground::ALL.iter().map(|ground| ground.arms().len()).sum();
+    let steps: usize = Arm::GROUPS.iter().map(|arms| arms.len()).sum();
     let _counts_time = aya::sys::enable_stats(aya::sys::Stats::RunTime)?;
     let bar = Progress.bar("rack", (plan.rounds * steps) as u64);
     let mut samples = Samples::default();
     for round in 0..plan.rounds {
-        for ground in Ground::ALL {
-            bar.set_message(format!("building: {ground}"));
-            if let Err(error) = measure_ground(ground, round, plan, &bar, &mut samples) {
-                samples.failures.add(ground, error);
+        for arms in Arm::GROUPS {
+            bar.set_message(format!("building: {}", arms[0]));
+            if let Err(error) = measure_group(arms, round, plan, &bar, &mut samples) {
+                samples.failures.add(format!("the rack of {}", arms[0]), error);
             }
         }
     }
@@ -83,16 +83,16 @@ pub(crate) fn measure(plan: &Plan) -> Result<RackResults, Box<dyn Error>> {
     Ok(samples.summarize())
 }
 
-fn measure_ground(
-    ground: Ground,
+fn measure_group(
+    arms: &[Arm],
     round: usize,
     plan: &Plan,
     bar: &ProgressBar,
     samples: &mut Samples,
 ) -> Result<(), Box<dyn Error>> {
-    let rack = ground.build()?;
+    let rack = arms[0].rack()?;
     fill(&rack)?;
-    for arm in ground.arms() {
+    for arm in arms {
         bar.set_message(arm.to_string());
         let measured = Bench::new(&rack, *arm).and_then(|bench| bench.run(round, plan, samples));
         if let Err(error) = measured {
