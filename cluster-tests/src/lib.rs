@@ -13,7 +13,6 @@
 //! | `bench` | what benchmarks have in common (feature `bench`) |
 //! | [`config`] | the configuration file of the `smartswitch` program |
 //! | [`admin`] | what the node's admin server says: health, status, metrics |
-//! | `directory` | stores of earlier releases, and servers that give wrong answers (feature `directory`) |
 //! | `fleet` | nodes with a directory in processes of their own, and faults between them (feature `directory`) |
 //! | [`hadoop`] | Hadoop's servers, clients and jobs |
 //! | [`memcached`] | commands in all three encodings, a UDP client, a TCP client |
@@ -36,8 +35,6 @@ pub mod admin;
 #[cfg(feature = "bench")]
 pub mod bench;
 pub mod config;
-#[cfg(feature = "directory")]
-pub mod directory;
 pub mod error;
 #[cfg(feature = "directory")]
 pub mod fleet;

@@ -9,6 +9,8 @@
 //! | `upgrade` | the data of an earlier release under this one |
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+#[path = "../../../naming/directory/server/tests/cluster/archive.rs"]
+mod archive;
 mod beginning;
 mod load;
 mod spread;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use cluster_tests::directory::archive::{OWNER, archive, check, tar};
 use cluster_tests::fleet::Fleet;
 use nix::sys::signal::Signal;
 
+use crate::archive::{OWNER, archive, check, tar};
 use crate::load::Load;
 
 /// The first one that was released.

@@ -1,10 +1,13 @@
 //! Servers that say anything to a client: no panic, whatever is asked ends, and events are told again as they came.
 #![no_main]
 
-use cluster_tests::directory::strange::{Said, survive};
+#[path = "../../client/tests/client/scripted.rs"]
+mod scripted;
+
 use libfuzzer_sys::fuzz_target;
 use naming_directory_transport::wire::Response;
 use prost::Message;
+use scripted::{Said, survive};
 
 /// Answers in one run: they are said again and again.
 const MAX_SAID: usize = 16;

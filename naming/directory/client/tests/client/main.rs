@@ -2,5 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
+mod scripted;
 mod strange_servers;
 mod watch;

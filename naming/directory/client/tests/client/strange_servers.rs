@@ -1,6 +1,6 @@
 //! Servers that say what they must not, or what does not belong to what they were asked.
 
-use cluster_tests::directory::strange::{Said, survive};
+use crate::scripted::{Said, survive};
 use naming_directory::frame;
 use naming_directory::proto::{self, event, refused::Reason, reply::Outcome};
 use naming_directory_transport::wire::{self, FailureKind, Table, response::Body};

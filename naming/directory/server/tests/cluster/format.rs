@@ -7,8 +7,8 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use crate::archive::{OWNER, archive, check, tar};
 use crate::support::{Cluster, has, node, publish};
-use cluster_tests::directory::archive::{OWNER, archive, check, tar};
 use naming_directory_server::backup::restore;
 
 /// Returns a node that is not started, and the path of its store.

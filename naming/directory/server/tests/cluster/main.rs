@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
+mod archive;
 mod backup;
 mod balance;
 mod beginning;

@@ -1,5 +1,4 @@
-//! What the archives of stores have, whatever their format. `tests/cluster/format.rs` opens them in its process,
-//! `cluster-tests` in processes of their own.
+//! The content of the archived stores. `format.rs` opens them in its process, and `cluster-tests` in nodes of their own.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,15 +10,15 @@ use naming_directory_client::client::Copy;
 use naming_directory_transport::wire::Freshness;
 
 /// The owner of the store.
-pub const OWNER: u64 = 1;
-pub const NAMES: u32 = 200;
+pub(crate) const OWNER: u64 = 1;
+const NAMES: u32 = 200;
 
 /// The archive of a format, below the server's package.
-pub fn archive(package: &Path, format: u32) -> PathBuf {
+pub(crate) fn archive(package: &Path, format: u32) -> PathBuf {
     package.join(format!("tests/data/format-{format}.tar.gz"))
 }
 
-pub fn tar(arguments: &[&str], directory: &Path) {
+pub(crate) fn tar(arguments: &[&str], directory: &Path) {
     let status = Command::new("tar").args(arguments).current_dir(directory).status().unwrap();
     assert!(status.success(), "tar {arguments:?}");
 }
@@ -28,16 +27,16 @@ fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
-pub fn chunk(number: u32) -> Name {
+fn chunk(number: u32) -> Name {
     name(&format!("/hdfs/c1/b/{number:03}/v=1"))
 }
 
-pub fn copy(number: u32) -> Copy {
+fn copy(number: u32) -> Copy {
     Copy { name: chunk(number), digest: Digest::of(&number.to_be_bytes()), length: number.into() }
 }
 
 /// All is there that was acknowledged, and nothing is there that was acknowledged to be gone.
-pub async fn check(client: &Client) {
+pub(crate) async fn check(client: &Client) {
     let chunks: Vec<Name> = (0..NAMES).map(chunk).collect();
     let refs: Vec<_> = chunks.iter().map(Name::as_name).collect();
     let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();

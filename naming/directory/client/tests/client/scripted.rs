@@ -1,4 +1,5 @@
-//! Servers that give wrong answers. A client must not panic, and each of its requests must end.
+//! Servers that give wrong answers. A client must not panic, and each of its requests must end. The fuzz target
+//! `directory_response` includes this file.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,7 +37,7 @@ const HASTE: u32 = 500;
 
 /// What a server says to a request.
 #[derive(Clone, Debug)]
-pub enum Said {
+pub(crate) enum Said {
     /// What belongs to it, in a directory where nothing is.
     Proper,
     /// Something else.
@@ -135,7 +136,7 @@ fn proper(request: &Request) -> Option<Body> {
 
 /// Makes every kind of request to servers that give these answers. Panics if a request does not end, or if events change on their way.
 /// The clock of `runtime` should be paused: some requests wait for minutes.
-pub fn survive(runtime: &Runtime, said: Vec<Said>) {
+pub(crate) fn survive(runtime: &Runtime, said: Vec<Said>) {
     said.iter().for_each(check_events);
     runtime.block_on(async {
         let servers =
