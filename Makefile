@@ -17,8 +17,8 @@ TESTS := --cargo-profile fast --workspace
 WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot_/)
 # The tests do not build the benchmarks, so the lints ask for them.
 LINTS := --profile fast --workspace --features cluster-tests/bench
-# The crates of `make quick`. They build fast, and their tests need nothing but a compiler: no protoc, which raft wants.
-CORES := naming fabric-dataplane fabric-interests fabric-web memcached-bridge hdfs-bridge test-kit
+# The crates of `make quick`. They build fast, and their tests need nothing but a compiler: no protoc for raft, and no clang for RocksDB.
+CORES := naming fabric-dataplane fabric-interests memcached-bridge hdfs-bridge test-kit
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
@@ -46,7 +46,8 @@ quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 	@ops/setup quick
 	@ops/claim "$(CARGO_TARGET_DIR)"
 	cargo fmt --check
-	PROTOC=/bin/false cargo test --profile quick --quiet --tests $(CORES:%=-p %)
+	! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-proto|librocksdb-sys|memcached-kernel|memcached-packet) '
+	cargo test --profile quick --quiet --tests $(CORES:%=-p %)
 
 test-without-root: setup-test ## Clippy, and the tests of all crates that need no root.
 	cargo clippy $(LINTS) --all-targets -- -D warnings
