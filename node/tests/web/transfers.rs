@@ -209,3 +209,15 @@ fn a_download_that_a_write_in_place_has_cut_is_not_resumed_with_the_new_version(
         get(&url, &[("range", &rest), ("if-range", cut.header("etag"))]).assert(200, &new);
     }
 }
+
+#[test]
+fn a_reader_with_credentials_leaves_a_small_file_open_for_an_outage() {
+    let file = random(1, 100);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let mut nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let url = nodes.url(1, "web/open");
+    get(&url, &[]).assert(200, file);
+    get(&url, &[("cookie", "user=alice")]).assert(200, file);
+    nodes.kill(0);
+    get(&url, &[]).assert(200, file);
+}

@@ -139,7 +139,7 @@ impl Body {
     /// Whether another user may get other bytes with the same validator at the same URL.
     ///
     /// Two users' keys or settings often have the same length and time, and nginx makes its `ETag` of these two. Large bodies with an
-    /// `ETag` are shared nevertheless: they are the reason for the node.
+    /// `ETag` are still shared: a copy for each user would make the cache useless.
     fn may_be_personal(&self) -> bool {
         match &self.validator {
             Validator::Digest(_) => false,

@@ -160,9 +160,12 @@ impl Record {
         times.is_some_and(|(own, told)| own != told)
     }
 
-    /// Whether a newer record has the same object, and brings no new fields.
+    /// Whether this record stays in place of a newer one. An open record also outlasts the variant of a client with credentials: it is the
+    /// only one that serves while the origin is away.
     pub fn covers(&self, newer: &Self) -> bool {
-        self.object == newer.object && self.is_open >= newer.is_open && !self.is_touched(&newer.headers)
+        let is_same = self.object == newer.object && self.is_open >= newer.is_open;
+        let is_personal_variant = self.is_open && !newer.is_open && self.body == newer.body;
+        (is_same || is_personal_variant) && !self.is_touched(&newer.headers)
     }
 
     /// Whether the reply to a question says that the client may have this body, and that it is still the same. A page with status

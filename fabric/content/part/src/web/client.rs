@@ -75,7 +75,7 @@ impl Client {
         pool.http2_keep_alive_interval(KEEP_ALIVE);
         // Keys of metadata may have characters that the name of a field must not have.
         pool.http1_max_headers(MAX_FIELDS).http1_ignore_invalid_headers_in_responses(true);
-        // These two keep fields that are only written in an old way from being ignored.
+        // Folded lines and a space before the colon are accepted. The setting above would drop such fields.
         pool.http1_allow_spaces_after_header_name_in_responses(true);
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
         Ok(Self {
