@@ -221,3 +221,13 @@ fn a_reader_with_credentials_leaves_a_small_file_open_for_an_outage() {
     nodes.kill(0);
     get(&url, &[]).assert(200, file);
 }
+
+#[test]
+fn the_end_of_a_changed_file_is_served_if_no_download_was_cut() {
+    let (nodes, new) = (Nodes::start(""), vec![2; 3 * MIB]);
+    let url = nodes.url(1, "folder-0/file");
+    nodes.shell.write("folder-0/file", vec![1; 3 * MIB]);
+    get(&url, &[("range", "bytes=0-0")]).assert(206, &[1]);
+    nodes.shell.write("folder-0/file", &new);
+    get(&url, &[("range", &format!("bytes={}-", 2 * MIB))]).assert(206, &new[2 * MIB..]);
+}

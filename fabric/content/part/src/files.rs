@@ -32,8 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a starting node may take to learn of the other nodes. Until then their origins only seem to be away.
 const JOINING: Duration = Duration::from_secs(3);
-/// How long a download is not resumed blindly after a change of its file has cut it. `wget` tries again within ten seconds.
-const CUT: Duration = Duration::from_secs(60);
+/// How long requests to resume without `If-Range` are refused after a change has cut a download. `wget` tries again within ten seconds.
+const REFUSE_RESUME: Duration = Duration::from_secs(60);
 /// Descriptions that are kept, for the time when an origin is away.
 const MAX_SEEN: usize = 100_000;
 /// Pause between two attempts to tell the directory about this node's origins.
@@ -51,8 +51,8 @@ pub(crate) struct Files {
     descriptions: Descriptions,
     started: Instant,
     seen: Cache<Name, Arc<Mutex<Seen>>>,
-    /// The time at which a read of a file last failed because the file had changed.
-    changed: Cache<Name, Instant>,
+    /// The time at which a change of a file last cut a download.
+    cut: Cache<Name, Instant>,
 }
 
 /// The origins of this node, by their name.
@@ -107,7 +107,7 @@ impl Files {
             descriptions: Descriptions(store),
             started: Instant::now(),
             seen: Cache::new(MAX_SEEN),
-            changed: Cache::new(MAX_SEEN),
+            cut: Cache::new(MAX_SEEN),
         })
     }
 
@@ -191,19 +191,16 @@ impl Files {
         }
     }
 
-    /// Notes why a file could not be read. If its origin has another version, the old description is forgotten.
-    pub(crate) fn failed(&self, found: &Found, error: &OriginError) {
-        if *error == OriginError::Changed
-            && let Some(name) = found.object.name.as_name().parent()
-        {
-            self.seen.remove(name.as_bytes());
-            self.changed.insert(name.to_name(), Instant::now());
-        }
+    /// Forgets the description of a file if `error` says that its origin has another version. Returns the file's name then.
+    fn forget_changed(&self, object: &Object, error: &OriginError) -> Option<Name> {
+        let name = object.name.as_name().parent().filter(|_| *error == OriginError::Changed)?;
+        self.seen.remove(name.as_bytes());
+        Some(name.to_name())
     }
 
     /// Whether a file has lately changed while it was read.
     pub(crate) fn was_cut(&self, name: &Name) -> bool {
-        self.changed.get(name).is_some_and(|at| at.elapsed() < CUT)
+        self.cut.get(name).is_some_and(|at| at.elapsed() < REFUSE_RESUME)
     }
 
     /// Returns a version of a file for reading.
@@ -218,7 +215,7 @@ impl Files {
     pub(crate) async fn fetch(&self, found: &Found, index: u64) -> Result<Fetched, OriginError> {
         let name = found.object.chunk(index).map_err(|_| OriginError::Gone)?;
         let fetched = self.content.fetch(&name, index, &found.origin).await;
-        fetched.inspect_err(|error| self.failed(found, error))
+        fetched.inspect_err(|error| _ = self.forget_changed(&found.object, error))
     }
 
     /// Returns the first chunk of a file if this node has a copy of it.
@@ -228,11 +225,14 @@ impl Files {
 
     /// Returns what sends a file to a client.
     pub(crate) fn reader(self: &Arc<Self>, found: Found, with_sources: bool) -> Reader {
-        let Found { object, origin, file } = found;
-        let (files, failed) =
-            (Arc::clone(self), Found { file, object: object.clone(), origin: Arc::clone(&origin) });
-        let on_error = Box::new(move |error: &OriginError| files.failed(&failed, error));
-        Reader { content: self.content.clone(), object, origin, on_error, with_sources }
+        let Found { object, origin, .. } = found;
+        let (files, read) = (Arc::clone(self), object.clone());
+        let on_cut = Box::new(move |error: &OriginError| {
+            if let Some(name) = files.forget_changed(&read, error) {
+                files.cut.insert(name, Instant::now());
+            }
+        });
+        Reader { content: self.content.clone(), object, origin, on_cut, with_sources }
     }
 
     /// Whether this node has started without reaching the directory, and so knows no origins of other nodes.

@@ -17,15 +17,15 @@ use opentelemetry::trace::FutureExt as _;
 /// Chunks that are fetched before the reader wants them. They wait in the node's store, so a slow reader holds one chunk only.
 pub(crate) const READ_AHEAD: u64 = 4;
 
-/// Told why a read failed.
-pub(crate) type OnError = Box<dyn Fn(&OriginError) + Send + Sync>;
+/// Told why a body broke off.
+pub(crate) type OnCut = Box<dyn Fn(&OriginError) + Send + Sync>;
 
 /// An object that is read by one client.
 pub(crate) struct Reader {
     pub(crate) content: Content,
     pub(crate) object: Object,
     pub(crate) origin: Arc<dyn OriginObject>,
-    pub(crate) on_error: OnError,
+    pub(crate) on_cut: OnCut,
     /// Whether the body has frames that tell where the bytes come from.
     pub(crate) with_sources: bool,
 }
@@ -46,13 +46,6 @@ struct Reading {
 }
 
 impl Reader {
-    /// Fetches a chunk from the nearest copy.
-    pub(crate) async fn fetch(&self, index: u64) -> Result<Fetched, OriginError> {
-        let name = self.object.chunk(index).map_err(|_| OriginError::Gone)?;
-        let fetched = self.content.fetch(&name, index, &self.origin).await;
-        fetched.inspect_err(&self.on_error)
-    }
-
     /// Returns the bytes of a range. `first` is its first chunk.
     pub(crate) fn body(self, range: Range<u64>, first: Fetched) -> Body {
         let begin = range.start / chunk::CHUNK_LEN;
@@ -87,7 +80,7 @@ impl Reading {
             Some(first) => first,
             None => self.ahead.pop_front().ok_or(OriginError::Gone)?.get().await.inspect_err(|error| {
                 tracing::warn!(name = %reader.object.name, %error, "a reader gets only a part of a file");
-                (reader.on_error)(error);
+                (reader.on_cut)(error);
             })?,
         };
         let data = chunk::data(&fetched.chunk.bytes).filter(|data| data.len() >= piece.range.end);

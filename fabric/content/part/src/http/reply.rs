@@ -74,9 +74,8 @@ pub(super) async fn reply(
     if request.method == Method::HEAD || range.is_empty() {
         return Ok((status, reply, Body::empty()).into_response());
     }
-    let reader = files.reader(found, with_sources);
-    let first = reader.fetch(range.start / chunk::CHUNK_LEN).await?;
-    let from = first.from;
+    let first = files.fetch(&found, range.start / chunk::CHUNK_LEN).await?;
+    let (from, reader) = (first.from, files.reader(found, with_sources));
     Ok(from_copy((status, reply, reader.body(range, first)).into_response(), from))
 }
 
