@@ -67,11 +67,23 @@ pub fn between(
     let changed = paths.into_iter().filter(|path| before.get(*path) != after.get(*path));
     let change = |path: &String| Change {
         path: path.clone(),
-        before: before.get(path).cloned(),
-        after: after.get(path).cloned(),
+        before: before.get(path).map(|value| hide_secrets(value)),
+        after: after.get(path).map(|value| hide_secrets(value)),
         takes_effect: takes_effect(path),
     };
     Ok(changed.map(change).collect())
+}
+
+/// Hides the login and the query of each URL in a value. Users who may reload need not be allowed to read the file.
+fn hide_secrets(value: &str) -> String {
+    let hide = |word: &str| {
+        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+        let (rest, end) = rest.split_at(rest.trim_end_matches(['"', '\'', ',', ']']).len());
+        let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?***"));
+        let (login, place) = place.rsplit_once('@').map_or(("", place), |(_, place)| ("***@", place));
+        format!("{scheme}://{login}{place}{query}{end}")
+    };
+    value.split(' ').map(hide).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns a change that needs a restart if the tables of `list` have another order. Added and removed tables do not count.
@@ -200,6 +212,20 @@ mod tests {
                 r#"- pool.web.hash_tag = "{}""#,
                 r#"~ pool.web.server."10.0.0.1:11211".weight: 1 -> 3"#,
                 "+ pool.web.server.mc3.weight = 2",
+            ]
+        );
+    }
+
+    #[test]
+    fn secrets_in_urls_are_hidden() {
+        let before = "url = 'https://user:old@host/a'";
+        let after = "url = 'https://user:n@w@host/a'\nlinks = ['http://a/?sig=1', 'http://b/']";
+        let changes = between(before, after, |_| TakesEffect::Reload).unwrap();
+        assert_eq!(
+            changes.iter().map(Change::to_string).collect::<Vec<_>>(),
+            [
+                r#"+ links = ["http://a/?***", "http://b/"]"#,
+                r#"~ url: "https://***@host/a" -> "https://***@host/a""#
             ]
         );
     }
