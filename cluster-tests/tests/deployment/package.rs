@@ -7,6 +7,7 @@ use crate::lab::{Lab, run};
 /// The lab saves the time for compressing its packages.
 const UNCOMPRESSED: &str = "uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball";
 const ADDITIONS: &str = "/run/systemd/system/smartswitch.service.d";
+const SLOW_FAILURE: &str = r#"ExecStartPre=sh -c "sleep 3; test -e /missing""#;
 /// Makes a key as root, and configures a port below 1024, a Unix socket, and an admin server that answers nobody on the host.
 const CONFIGURE: &str = r#"set -e; cd /etc/smartswitch
 smartswitch pki init pki && smartswitch pki node pki --id 1 && mkdir conf.d
@@ -48,7 +49,7 @@ pub(crate) fn gives_a_working_node(lab: &Lab, host: usize) {
     assert_eq!(on(socket), before);
 
     // These starts fail before the node runs. Clients are refused, and systemd goes on trying.
-    for setting in ["ReadWritePaths=/missing", "EnvironmentFile=/missing", "ExecStartPre=test -e /missing"] {
+    for setting in ["ReadWritePaths=/missing", "EnvironmentFile=/missing", SLOW_FAILURE] {
         on(&format!(
             "set -e; mkdir -p {ADDITIONS}; printf '[Service]\\n{setting}\\n' >{ADDITIONS}/missing.conf; systemctl daemon-reload
             if systemctl restart smartswitch; then exit 1; fi
