@@ -83,7 +83,7 @@ impl Router<'_> {
         }
     }
 
-    /// An attempt to write has left for one copy, and if it touches its key, for all. Doubts the key in copies that may differ afterwards.
+    /// Marks the key of a write that has just been sent as doubtful in each copy that may differ afterwards.
     pub(super) fn doubt_attempt(&self, id: AttemptId) {
         let Some(attempt) =
             self.routes.attempts.get(id).filter(|attempt| self.routes.is_balanced(attempt.destination))
