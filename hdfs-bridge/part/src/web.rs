@@ -106,6 +106,28 @@ fn is_webhdfs(path: &str) -> bool {
     (file.is_empty() || file.starts_with('/')) && !climbs
 }
 
+/// The role of a NameNode, as far as its reply tells.
+#[derive(Debug, PartialEq, Eq)]
+enum Role {
+    Active,
+    /// A standby, or a NameNode that starts.
+    Standby,
+    /// It may be a standby that has just started: for a new file, a NameNode chooses a DataNode before it looks at its own role.
+    WithoutDataNodes,
+}
+
+impl Role {
+    fn of_refusal(body: &[u8]) -> Self {
+        let refusal: Value = serde_json::from_slice(body).unwrap_or_default();
+        let field = |name: &str| refusal["RemoteException"][name].as_str().unwrap_or_default();
+        match field("exception") {
+            "StandbyException" | "RetriableException" => Self::Standby,
+            _ if field("message").starts_with("Failed to find datanode") => Self::WithoutDataNodes,
+            _ => Self::Active,
+        }
+    }
+}
+
 impl Proxy {
     /// Returns the index and the reply of the first NameNode that is no standby. A request that may have had an effect is not repeated.
     async fn ask_active(&self, request: &Parts, client: IpAddr) -> Result<(usize, Response), String> {
@@ -115,8 +137,10 @@ impl Proxy {
             let address = &namenodes[index].web;
             let asked = timeout(PATIENCE, self.ask(address, request, client)).await;
             match asked.unwrap_or_else(|late| Err(late.into())) {
-                Ok((reply, true)) => standby = Some((index, reply)),
-                Ok((reply, false)) => {
+                Ok((reply, Role::Standby)) => standby = standby.or(Some((index, reply))),
+                // This reply names the real cause if the NameNode is the active one.
+                Ok((reply, Role::WithoutDataNodes)) => standby = Some((index, reply)),
+                Ok((reply, Role::Active)) => {
                     self.active.store(index, Ordering::Relaxed);
                     return Ok((index, reply));
                 }
@@ -136,13 +160,13 @@ impl Proxy {
         standby.ok_or_else(|| failures.join("; "))
     }
 
-    /// Returns the reply of a NameNode, and whether it is a standby. Sends no body: NameNodes redirect writers to DataNodes.
+    /// Returns the reply of a NameNode, and its role. Sends no body: NameNodes redirect writers to DataNodes.
     async fn ask(
         &self,
         address: &str,
         request: &Parts,
         client: IpAddr,
-    ) -> Result<(Response, bool), BoxError> {
+    ) -> Result<(Response, Role), BoxError> {
         let target = request.uri.path_and_query().map_or(PREFIX, |target| target.as_str());
         let mut sent = Request::new(Body::empty());
         *sent.method_mut() = request.method.clone();
@@ -156,16 +180,11 @@ impl Proxy {
         let (mut head, body) = self.client.request(sent).await?.map(Body::new).into_parts();
         remove_hop_headers(&mut head.headers);
         if head.status != StatusCode::FORBIDDEN {
-            return Ok((Response::from_parts(head, body), false));
+            return Ok((Response::from_parts(head, body), Role::Active));
         }
         let body = to_bytes(body, MAX_REFUSAL).await?;
-        let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
-        // The second is the answer of a NameNode that starts.
-        let is_standby = matches!(
-            refusal["RemoteException"]["exception"].as_str(),
-            Some("StandbyException" | "RetriableException")
-        );
-        Ok((Response::from_parts(head, body.into()), is_standby))
+        let role = Role::of_refusal(&body);
+        Ok((Response::from_parts(head, body.into()), role))
     }
 }
 
@@ -200,6 +219,19 @@ mod tests {
         ] {
             let (request, ()) = Request::get(target).body(()).unwrap().into_parts();
             assert_eq!(refusal(&request).map(|reply| reply.status().as_u16()), expected, "{target}");
+        }
+    }
+
+    #[test]
+    fn only_the_refusal_of_an_active_namenode_is_final() {
+        let no_data_node = "Failed to find datanode, suggest to check cluster health. excludeDatanodes=null";
+        for (exception, message, role) in [
+            ("StandbyException", "Operation category READ is not supported in state standby", Role::Standby),
+            ("IOException", no_data_node, Role::WithoutDataNodes),
+            ("AccessControlException", "Permission denied", Role::Active),
+        ] {
+            let body = json!({ "RemoteException": { "exception": exception, "message": message } });
+            assert_eq!(Role::of_refusal(body.to_string().as_bytes()), role);
         }
     }
 }
