@@ -13,7 +13,8 @@ use cluster_tests::proxied::Proxied;
 use cluster_tests::rack::{Process, find_program};
 use cluster_tests::scratch::Scratch;
 
-const DEADLINE: Duration = Duration::from_secs(280);
+/// The time for one run of a suite. Over the faulty link, that of pylibmc takes over five minutes.
+const DEADLINE: Duration = Duration::from_secs(900);
 
 /// The tests of a library in Python.
 struct Suite {
