@@ -1,4 +1,4 @@
-//! Captures the frames that arrive at a host, with tcpdump: unlike a plain packet socket it gives VLAN tags back.
+//! Captures the frames that arrive at a host, with tcpdump. A plain packet socket would lose their VLAN tags.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,7 +39,7 @@ impl Capture {
         Ok(Self { _tcpdump: tcpdump, file })
     }
 
-    /// Returns the frames so far.
+    /// Returns the frames that were captured so far.
     pub fn frames(&self) -> Vec<Vec<u8>> {
         let file = std::fs::read(&self.file).expect("tcpdump makes its file before it listens");
         let mut rest = file.get(FILE_HEAD..).unwrap_or_default();

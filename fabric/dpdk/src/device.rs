@@ -22,7 +22,7 @@ const FRAME_OVERHEAD_BYTES: u32 = sys::RTE_ETHER_HDR_LEN + 2 * 4 + sys::RTE_ETHE
 /// Packets in each queue, unless the device wants another number.
 const DESCRIPTORS: u16 = 1024;
 
-/// The drivers on interfaces of the kernel, each with its argument for the number of queues.
+/// The DPDK drivers that use a network interface of the kernel, each with the name of its argument for the number of queues.
 const ON_INTERFACES: [(&str, &str); 2] = [("net_af_packet", "qpairs"), ("net_af_xdp", "queue_count")];
 
 /// How to give a virtual device more queues.

@@ -21,7 +21,7 @@ const PAGE: usize = 4096;
 static BUFFERS: LazyLock<Mutex<Receiver<BytesMut>>> = LazyLock::new(|| {
     let (ready, buffers) = sync_channel(READY);
     let prepare = move || while ready.send(touched()).is_ok() {};
-    // Without the thread, callers allocate for themselves.
+    // The channel stays empty if the thread does not start. `buffer` then allocates by itself.
     _ = thread::Builder::new().name("store-fresh".to_owned()).spawn(prepare);
     Mutex::new(buffers)
 });

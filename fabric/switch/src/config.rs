@@ -284,7 +284,7 @@ fn port(mut table: Reader<'_, '_>, config: &Config, sockets: &mut Vec<String>) -
     })
 }
 
-/// Returns `net_af_xdp0` for `net_af_xdp0,iface=eth1`.
+/// Returns a device's name without its arguments: `net_af_xdp0` for `net_af_xdp0,iface=eth1`.
 fn device_name(device: &str) -> &str {
     device.split_once(',').map_or(device, |(name, _)| name).trim()
 }

@@ -61,8 +61,8 @@ pub const MAX_MULTIGET_LINE_LEN: usize = 1 << 20;
 pub const MAX_VALUE_LEN: usize = i32::MAX as usize - 2;
 /// The longest lifetime or delay that counts from now: 30 days. A larger number is a Unix time (`doc/protocol.txt`).
 pub const MAX_TTL_SECONDS: u32 = 60 * 60 * 24 * 30;
-/// The uncertainty of a delayed `flush_all`: a server's clock ticks once a second, and may be read before or after the tick. So long
-/// before and after the flush, nothing is answered from the cache.
+/// The time before and after a delayed `flush_all` in which the cache answers nothing. A server's clock ticks only once a second, so the
+/// moment of the flush is not known exactly.
 pub const FLUSH_MARGIN: Duration = Duration::from_secs(2);
 
 /// What the front of a buffer holds.

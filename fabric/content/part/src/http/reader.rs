@@ -17,7 +17,7 @@ use opentelemetry::trace::FutureExt as _;
 /// Chunks that are fetched before the reader wants them. They wait in the node's store, so a slow reader holds one chunk only.
 pub(crate) const READ_AHEAD: u64 = 4;
 
-/// Told why a body broke off.
+/// A callback that gets the error when a body breaks off.
 pub(crate) type OnCut = Box<dyn Fn(&OriginError) + Send + Sync>;
 
 /// An object that is read by one client.
