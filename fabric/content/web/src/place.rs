@@ -123,10 +123,10 @@ impl Place {
         if !self.path.is_empty() && goes_up() {
             return Err(BadPath::Outside);
         }
-        let queries: Vec<&str> = query.into_iter().chain(self.query.as_deref()).collect();
-        let (mark, query) = (if queries.is_empty() { "" } else { "?" }, queries.join("&"));
-        let path = if path.is_empty() { "/" } else { path };
-        let path = format!("{}{path}{mark}{query}", self.path);
+        let mut path = [self.path.as_str(), if path.is_empty() { "/" } else { path }].concat();
+        for (mark, query) in ["?", "&"].into_iter().zip(query.into_iter().chain(self.query.as_deref())) {
+            path.extend([mark, query]);
+        }
         let uri = Uri::builder().scheme(self.scheme.clone()).authority(self.authority.clone());
         uri.path_and_query(path).build().map_err(|_| BadPath::Invalid)
     }

@@ -187,10 +187,14 @@ impl Record {
 
     /// Returns the fields of a reply with the whole copy. `fresh` has those that the origin has just sent for this client.
     pub fn reply(&self, fresh: &HeaderMap) -> HeaderMap {
-        let mut headers = self.headers.clone();
         let of_body = [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::ETAG];
-        headers.extend(only(fresh, |name, _| !of_body.contains(name) && !begins_with(name, &OF_BYTES)));
-        headers.remove(header::DATE);
+        let is_renewed = |name: &HeaderName| !of_body.contains(name) && !begins_with(name, &OF_BYTES);
+        let kept = self.headers.iter().filter(|(name, _)| !(fresh.contains_key(*name) && is_renewed(name)));
+        let all = kept.chain(fresh.iter().filter(|(name, _)| is_renewed(name)));
+        let mut headers = HeaderMap::with_capacity(self.headers.len() + fresh.len());
+        for (name, value) in all.filter(|(name, _)| *name != header::DATE) {
+            headers.append(name, value.clone());
+        }
         headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers
     }

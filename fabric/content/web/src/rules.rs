@@ -95,10 +95,12 @@ impl Rules {
         }
         let in_field = |name: &str| Sha256::parse(told.get(name)?.to_str().ok()?);
         // A login page or the text of a refusal may come for any path, with status 200 and with any length.
-        let kind = words(reply, header::CONTENT_TYPE).next().unwrap_or_default().to_ascii_lowercase();
-        let is_text = ["text/", "json", "xml"].iter().any(|text| kind.contains(text));
+        let is_text = || {
+            let kind = words(reply, header::CONTENT_TYPE).next().unwrap_or_default().to_ascii_lowercase();
+            ["text/", "json", "xml"].iter().any(|text| kind.contains(text))
+        };
         let is_confirmed = |digest| ["docker-content-digest", "etag"].map(in_field).contains(&Some(digest));
-        let in_path = || self.digest_in_path(path).filter(|digest| !is_text || is_confirmed(*digest));
+        let in_path = || self.digest_in_path(path).filter(|digest| !is_text() || is_confirmed(*digest));
         self.digest_headers.iter().find_map(|name| in_field(name.as_str())).or_else(in_path)
     }
 

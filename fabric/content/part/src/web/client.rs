@@ -94,8 +94,8 @@ impl Client {
     pub(super) async fn send(
         &self,
         method: Method,
-        uri: Uri,
-        headers: HeaderMap,
+        uri: &Uri,
+        headers: &HeaderMap,
         body: Body,
     ) -> Result<Response, Away> {
         let pool = if headers.contains_key(header::HOST) { &self.version_1 } else { &self.any_version };

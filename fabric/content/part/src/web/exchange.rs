@@ -69,9 +69,9 @@ impl Server {
             headers.remove(header::RANGE);
         }
         fields::add_proxy(&mut headers, request.client);
-        let mut reply = client.send(method.clone(), uri.clone(), headers.clone(), body).await?;
+        let mut reply = client.send(method.clone(), &uri, &headers, body).await?;
         if matches!(method, Method::GET | Method::HEAD) {
-            reply = self.complete(client, &method, uri, headers, reply).await?;
+            reply = self.complete(client, &method, &uri, &headers, reply).await?;
         }
         fields::leave_connection(reply.headers_mut());
         self.rules.drop_fields(reply.headers_mut());
@@ -91,8 +91,8 @@ impl Server {
         &self,
         client: &Client,
         method: &Method,
-        uri: Uri,
-        headers: HeaderMap,
+        uri: &Uri,
+        headers: &HeaderMap,
         mut reply: Response,
     ) -> Result<Response, Away> {
         let mut redirect = None;
@@ -104,8 +104,8 @@ impl Server {
                 (*reply.status_mut(), *reply.headers_mut()) = (StatusCode::OK, described);
                 break;
             }
-            let headers = follow_redirect(redirect.get_or_insert(discard(reply).await), &headers);
-            reply = client.send(method.clone(), next.clone(), headers, Body::empty()).await?;
+            let headers = follow_redirect(redirect.get_or_insert(discard(reply).await), headers);
+            reply = Box::pin(client.send(method.clone(), &next, &headers, Body::empty())).await?;
             make_absolute(&next, reply.headers_mut());
         }
         if !matches!(reply.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED)
@@ -127,8 +127,8 @@ impl Server {
     async fn digest_at_head(
         &self,
         client: &Client,
-        uri: Uri,
-        mut headers: HeaderMap,
+        uri: &Uri,
+        headers: &HeaderMap,
         reply: &HeaderMap,
     ) -> Option<Sha256> {
         if self.rules.digest_headers.is_empty()
@@ -137,8 +137,9 @@ impl Server {
         {
             return None;
         }
+        let mut headers = headers.clone();
         headers.remove(header::RANGE);
-        let head = client.send(Method::HEAD, uri.clone(), headers, Body::empty()).await.ok()?;
+        let head = Box::pin(client.send(Method::HEAD, uri, &headers, Body::empty())).await.ok()?;
         let is_same = head.status() == StatusCode::OK && length(head.headers()) == length(reply);
         is_same.then(|| self.rules.digest(uri.path(), head.headers(), reply))?
     }

@@ -1,5 +1,6 @@
 //! `GET`: a copy, if the origin permits it; else a reply whose body is kept while it passes.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +51,16 @@ impl Web {
         if request.role == Role::Holder {
             return Ok(no_copy());
         }
+        Box::pin(self.get_new(request, first, entry)).await
+    }
+
+    /// Answers a request for which this node has no copy, or only the outdated `first` one.
+    async fn get_new(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        first: Option<Copy>,
+        entry: Option<&Entry<'_>>,
+    ) -> Result<Response, Away> {
         let mut gate = None;
         if !self.records.is_nameless(request) {
             gate = self.gates.enter(&request.url, fields::range(&request.headers)).await;
@@ -77,7 +88,7 @@ impl Web {
         copy: &Copy,
         entry: Option<&Entry<'_>>,
     ) -> Result<Option<Response>, Away> {
-        let mut headers = request.headers.clone();
+        let mut headers = fields::with_room(&request.headers);
         copy.record.ask(&mut headers, request.signs_range());
         let has_own_range = headers.get(header::RANGE) != request.headers.get(header::RANGE);
         let mut question =
@@ -102,10 +113,12 @@ impl Web {
         }
         if copy.record.is_permitted(status, reply.headers()) {
             let fresh = discard(reply).await;
-            let mut copy = copy.clone();
+            let mut copy = Cow::Borrowed(copy);
             // A copy without a record came from another URL with the same digest.
             if copy.record.is_touched(&fresh) || self.records.find(&request.url).await.is_none() {
-                copy.record = record(request, copy.record.body.clone(), &fresh).unwrap_or(copy.record);
+                if let Some(record) = record(request, copy.record.body.clone(), &fresh) {
+                    copy.to_mut().record = record;
+                }
                 self.records.keep(&request.url, &copy.record);
             }
             entry.inspect(|entry| entry.set(&copy, &fresh));
@@ -119,7 +132,7 @@ impl Web {
             discard(reply).await;
             return Ok(None);
         }
-        self.take(request, reply, FetchedFrom::Origin, entry).await.map(Some)
+        Box::pin(self.take(request, reply, FetchedFrom::Origin, entry)).await.map(Some)
     }
 
     /// Sends the question about a record, and notes whether its body is open to clients without credentials.

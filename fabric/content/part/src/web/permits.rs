@@ -1,5 +1,6 @@
 //! Permissions of an origin that hold for a few seconds (`remember_s`), for the same request of the same client.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -15,10 +16,15 @@ use super::request::Role;
 
 /// Permissions that are remembered for one origin. The least used ones make room.
 const MAX_PERMITS: usize = 16_384;
+/// Bytes that are enough for most requests.
+const USUAL_REQUEST: usize = 1024;
+
+/// A client, and the digest of its request.
+type Key = (IpAddr, Digest);
 
 pub(super) struct Permits {
     lifetime: Duration,
-    known: Cache<Digest, Arc<Permit>>,
+    known: Cache<Key, Arc<Permit>>,
     /// Rises with each write through this node, which ends all earlier permissions.
     generation: AtomicU64,
 }
@@ -34,7 +40,7 @@ pub(super) struct Permit {
 /// The cache entry for one request's permission. Its lifetime counts from before the origin is asked, not from the reply.
 pub(super) struct Entry<'a> {
     permits: &'a Permits,
-    key: Digest,
+    key: Key,
     now: Instant,
     generation: u64,
 }
@@ -56,12 +62,15 @@ impl<'a> Entry<'a> {
         if has_directive(&request.headers, &["no-cache", "max-age=0"]) {
             return None;
         }
-        let client = request.client.to_string();
-        let texts =
-            [&client, &request.node, &request.front, &request.path, request.query()].map(str::as_bytes);
+        let texts = [&request.node, &request.front, &request.path, request.query()].map(str::as_bytes);
         let fields =
             request.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-        let key = Digest::of(&texts.into_iter().chain(fields).collect::<Vec<_>>().join(&b'\n'));
+        let mut lines = Vec::with_capacity(USUAL_REQUEST);
+        for line in texts.into_iter().chain(fields) {
+            lines.extend_from_slice(line);
+            lines.push(b'\n');
+        }
+        let key = (request.client, Digest::of(&lines));
         Some(Self {
             permits,
             key,
