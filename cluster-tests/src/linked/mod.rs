@@ -34,7 +34,18 @@ impl Linked {
     /// # Errors
     /// If a command fails, as it does without root.
     pub fn build(faults: Option<u64>) -> Result<Self, RackError> {
-        let mut ground = Ground::new(true)?;
+        Self::on(Ground::new(true)?, faults)
+    }
+
+    /// Builds so many pairs of hosts that exist side by side, with links without faults.
+    ///
+    /// # Errors
+    /// As [`build`](Self::build).
+    pub fn several(count: usize) -> Result<Vec<Self>, RackError> {
+        (0..count).map(|number| Self::on(Ground::named(number == 0, &format!("{number}-"))?, None)).collect()
+    }
+
+    fn on(mut ground: Ground, faults: Option<u64>) -> Result<Self, RackError> {
         let mut host = |name, last| {
             ground.namespace(
                 name,

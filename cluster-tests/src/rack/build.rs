@@ -242,6 +242,8 @@ fn kernel_path() -> &'static str {
 /// What a rack stands on; taken away when dropped, so also when building fails half-way.
 #[derive(Debug)]
 pub(crate) struct Ground {
+    /// The beginning of the names of its namespaces and its directory.
+    prefix: String,
     namespaces: Vec<String>,
     pub(crate) directory: PathBuf,
     /// Whether the rack came up. If not, its directory is kept.
@@ -253,12 +255,18 @@ pub(crate) struct Ground {
 impl Ground {
     /// Removes what killed tests have left. If it is to stand `alone`, waits until the racks of other tests are gone.
     pub(crate) fn new(alone: bool) -> Result<Self, RackError> {
+        Self::named(alone, "")
+    }
+
+    /// The same, for one of several grounds of a process. Each needs another `name`.
+    pub(crate) fn named(alone: bool, name: &str) -> Result<Self, RackError> {
         let turn = if alone { Some(Turn::take()?) } else { None };
         janitor::sweep();
-        let directory = std::env::temp_dir().join(format!("{}{}-rack", janitor::PREFIX, std::process::id()));
+        let prefix = format!("{}{}-{name}", janitor::PREFIX, std::process::id());
+        let directory = std::env::temp_dir().join(format!("{prefix}rack"));
         std::fs::create_dir_all(&directory)
             .map_err(RackError::io(format!("create {}", directory.display())))?;
-        Ok(Self { namespaces: Vec::new(), directory, is_built: false, _turn: turn })
+        Ok(Self { prefix, namespaces: Vec::new(), directory, is_built: false, _turn: turn })
     }
 
     pub(crate) fn namespace(
@@ -269,7 +277,7 @@ impl Ground {
         port: String,
         mac: Mac,
     ) -> Result<Host, RackError> {
-        let namespace = format!("{}{}-{name}", janitor::PREFIX, std::process::id());
+        let namespace = format!("{}{name}", self.prefix);
         ip(&format!("netns add {namespace}"))?;
         self.namespaces.push(namespace.clone());
         let path = Path::new("/run/netns").join(&namespace);

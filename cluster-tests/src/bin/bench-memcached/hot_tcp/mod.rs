@@ -7,9 +7,9 @@ mod rebound;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::fs;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::rounds::Rounds;
@@ -38,6 +38,11 @@ const HEATING_GETS: u64 = 100;
 /// How long an interface collects frames under load, in all arms. One core of clients cannot keep the programs busy. Without batches, the
 /// figure would be the cost of waking the thread.
 const MODERATION: Duration = Duration::from_micros(500);
+/// How long an arm runs before the next one does. The speed of a virtual machine drifts within seconds, and short turns give all arms the
+/// same share of that.
+const TURN: Duration = Duration::from_millis(40);
+/// Cold keys are measured so many times as long, because their differences are small.
+const COLD_TIMES: u32 = 3;
 
 /// The servers that are compared: memcached, twemproxy, and the node with each value of `kernel_path`.
 const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
@@ -68,6 +73,7 @@ struct Row {
     mixed_of_never: Option<Spread>,
 }
 
+#[derive(Default)]
 struct Sample {
     hot_cpu_us: f64,
     sockets_cpu_us: f64,
@@ -77,13 +83,13 @@ struct Sample {
 }
 
 pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Error>> {
-    let bar = Progress.bar("hot keys in the kernel", (plan.rounds * ARMS.len()) as u64);
+    let bar = Progress.bar("hot keys in the kernel", plan.rounds as u64);
     let mut samples: BTreeMap<&str, Rounds<Sample>> = ARMS.map(|arm| (arm, Rounds::default())).into();
     for round in 0..plan.rounds {
-        for (arm, rounds) in &mut samples {
-            rounds.insert(round, sample(arm, plan, cores)?);
-            bar.inc(1);
+        for (arm, sample) in ARMS.into_iter().zip(measure_round(plan, cores)?) {
+            samples.entry(arm).or_default().insert(round, sample);
         }
+        bar.inc(1);
     }
     bar.finish_and_clear();
     let of_twemproxy = |arm| samples["twemproxy"].relative(&samples[arm], |sample| sample.hot_cpu_us);
@@ -102,61 +108,118 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Err
     Ok(Results { of_twemproxy: median("xdp"), auto_of_twemproxy: median("auto"), rows: ARMS.map(row).into() })
 }
 
-fn sample(arm: &str, plan: &Plan, cores: &Cores) -> Result<Sample, Box<dyn Error>> {
-    let hosts = Linked::build(None)?;
-    let _server = cores.start_server(|| hosts.memcached(&hosts.clients, PORT))??;
-    let middle_box = cores.start_middle_box(|| start(arm, &hosts))??;
-    let store = if arm == "memcached" { &hosts.nodes } else { &hosts.clients };
-    store.run(|| {
-        [HOT, COLD].into_iter().try_for_each(|keys| prefill(SocketAddrV4::new(store.address, PORT), keys))
-    })?;
+/// Returns a sample for each of the [`ARMS`].
+fn measure_round(plan: &Plan, cores: &Cores) -> Result<[Sample; ARMS.len()], Box<dyn Error>> {
+    let arms: Vec<Arm> = ARMS
+        .into_iter()
+        .zip(Linked::several(ARMS.len())?)
+        .map(|(name, hosts)| Arm::start(name, hosts, cores))
+        .collect::<Result<_, _>>()?;
     let (mixed, hot, cold) =
         (Order::zipf(COLD, 0.99, 1), Order::zipf(HOT, 0.99, 1), Order::zipf(COLD, 0.0, 1));
-    let open = |order, sockets| -> std::io::Result<Closed<'_>> {
-        let target = Target {
-            transport: Transport::Tcp,
-            addresses: vec![SocketAddrV4::new(hosts.nodes.address, PORT)],
-            sockets,
-        };
-        let mut load = hosts.clients.run(|| Closed::open(&target, order, sockets))?;
+    let mut samples: [Sample; ARMS.len()] = Default::default();
+    for (arm, sample) in arms.iter().zip(&mut samples) {
+        sample.light_p50_us = arm.open(&hot, 1)?.run(plan.measure)?.latency_us(0.5);
+        arm.moderate()?;
+    }
+    let open = |order| arms.iter().map(|arm| arm.open(order, CONNECTIONS)).collect::<io::Result<Vec<_>>>();
+    let cold_cpu_us = in_turns(&arms, &mut open(&cold)?, COLD_TIMES * plan.measure)?;
+    let mixed_cpu_us = in_turns(&arms, &mut open(&mixed)?, plan.measure)?;
+    let mut loads = open(&hot)?;
+    let sockets_cpu_us = in_turns(&arms, &mut loads, plan.measure)?;
+    for (at, ((arm, load), sample)) in arms.into_iter().zip(loads).zip(&mut samples).enumerate() {
+        (sample.cold_cpu_us, sample.mixed_cpu_us) = (cold_cpu_us[at], mixed_cpu_us[at]);
+        (sample.sockets_cpu_us, sample.hot_cpu_us) = (sockets_cpu_us[at], arm.without_sockets(load, plan)?);
+    }
+    Ok(samples)
+}
+
+/// Runs each arm's load for `time`, in short turns. Returns their processor times for a request, in µs.
+fn in_turns(arms: &[Arm], loads: &mut [Closed<'_>], time: Duration) -> io::Result<Vec<f64>> {
+    let mut sums = vec![(Duration::ZERO, 0); arms.len()];
+    for _ in 0..time.as_millis().div_ceil(TURN.as_millis()) {
+        for ((arm, load), (spent, replies)) in arms.iter().zip(&mut *loads).zip(&mut sums) {
+            // The first replies have waited since the last turn.
+            load.run(TURN / 4)?;
+            let before = arm.spent();
+            *replies += load.run(TURN)?.replies;
+            *spent += arm.spent().saturating_sub(before);
+        }
+    }
+    Ok(sums.into_iter().map(|(spent, replies)| each_us(spent, replies)).collect())
+}
+
+fn each_us(spent: Duration, replies: u64) -> f64 {
+    spent.as_secs_f64() * 1e6 / replies as f64
+}
+
+/// One of the [`ARMS`], on hosts of its own.
+struct Arm {
+    name: &'static str,
+    middle_box: Process,
+    _server: Process,
+    /// The middle box, and the threads that receive for it.
+    processes: Vec<u32>,
+    hosts: Linked,
+}
+
+impl Arm {
+    fn start(name: &'static str, hosts: Linked, cores: &Cores) -> Result<Self, Box<dyn Error>> {
+        let server = cores.start_server(|| hosts.memcached(&hosts.clients, PORT))??;
+        let middle_box = cores.start_middle_box(|| start(name, &hosts))??;
+        let store = if name == "memcached" { &hosts.nodes } else { &hosts.clients };
+        store.run(|| {
+            [HOT, COLD].into_iter().try_for_each(|keys| prefill(SocketAddrV4::new(store.address, PORT), keys))
+        })?;
+        receive_in_thread(&hosts.clients)?;
+        let mut processes = cores.start_middle_box(|| receive_in_thread(&hosts.nodes))??;
+        processes.push(middle_box.id());
+        Ok(Self { name, middle_box, _server: server, processes, hosts })
+    }
+
+    /// Opens connections, and uses them until the kernel may answer on them.
+    fn open<'a>(&self, order: &'a Order, sockets: usize) -> io::Result<Closed<'a>> {
+        let addresses = vec![SocketAddrV4::new(self.hosts.nodes.address, PORT)];
+        let target = Target { transport: Transport::Tcp, addresses, sockets };
+        let mut load = self.hosts.clients.run(|| Closed::open(&target, order, sockets))?;
         let (mut replies, begun) = (0, Instant::now());
         while replies < HEATING_GETS * sockets as u64 && begun.elapsed() < 10 * HEATING {
             replies += load.run(HEATING)?.replies;
         }
         Ok(load)
-    };
-    receive_in_thread(&hosts.clients)?;
-    let mut processes = cores.start_middle_box(|| receive_in_thread(&hosts.nodes))??;
-    processes.push(middle_box.id());
-    let light_p50_us = open(&hot, 1)?.run(plan.measure)?.latency_us(0.5);
+    }
 
-    for host in [&hosts.clients, &hosts.nodes] {
-        set(host, "gro_flush_timeout", MODERATION.as_nanos())?;
-        set(host, "napi_defer_hard_irqs", 4)?;
+    /// Has both ends take frames in batches.
+    fn moderate(&self) -> Result<(), Box<dyn Error>> {
+        for host in [&self.hosts.clients, &self.hosts.nodes] {
+            set(host, "gro_flush_timeout", MODERATION.as_nanos())?;
+            set(host, "napi_defer_hard_irqs", 4)?;
+        }
+        Ok(())
     }
-    let spent = || processes.iter().filter_map(|process| cpu_time::of(*process)).sum::<Duration>();
-    let each_us = |before, replies: u64| spent().saturating_sub(before).as_secs_f64() * 1e6 / replies as f64;
-    let cpu_us = |load: &mut Closed<'_>| -> std::io::Result<f64> {
-        Ok(each_us(spent(), load.run(plan.measure)?.replies))
-    };
-    let cold_cpu_us = cpu_us(&mut open(&cold, CONNECTIONS)?)?;
-    let mixed_cpu_us = cpu_us(&mut open(&mixed, CONNECTIONS)?)?;
-    let mut load = open(&hot, CONNECTIONS)?;
-    let sockets_cpu_us = cpu_us(&mut load)?;
 
-    let rebound = Rebound::attach(&hosts.clients)?;
-    load.run(plan.warm_up)?;
-    let (before, first) = (spent(), rebound.replies()?);
-    std::thread::sleep(plan.measure);
-    let replies = rebound.replies()? - first;
-    let hot_cpu_us = each_us(before, replies);
-    if replies == 0 {
-        return Err(format!("{arm} does not answer the clients without a TCP stack").into());
+    fn spent(&self) -> Duration {
+        self.processes.iter().filter_map(|process| cpu_time::of(*process)).sum()
     }
-    if matches!(arm, "auto" | "xdp") && hosts.kernel_path(PORT)?["answered"] == 0 {
-        return Err(format!("the kernel has answered nothing:\n{}", middle_box.log_tail()).into());
+
+    /// Hands the connections of a load to clients without a TCP stack. Returns the processor time for a request, in µs.
+    fn without_sockets(self, mut load: Closed<'_>, plan: &Plan) -> Result<f64, Box<dyn Error>> {
+        let name = self.name;
+        // The hot keys may have cooled while other arms were measured.
+        load.run(HEATING)?;
+        let rebound = Rebound::attach(&self.hosts.clients)?;
+        load.run(plan.warm_up)?;
+        let (before, first) = (self.spent(), rebound.replies()?);
+        std::thread::sleep(plan.measure);
+        let (spent, replies) = (self.spent().saturating_sub(before), rebound.replies()? - first);
+        if replies == 0 {
+            return Err(format!("{name} does not answer the clients without a TCP stack").into());
+        }
+        if matches!(name, "auto" | "xdp") && self.hosts.kernel_path(PORT)?["answered"] == 0 {
+            return Err(format!("the kernel has answered nothing:\n{}", self.middle_box.log_tail()).into());
+        }
+        Ok(each_us(spent, replies))
     }
-    Ok(Sample { hot_cpu_us, sockets_cpu_us, light_p50_us, cold_cpu_us, mixed_cpu_us })
 }
 
 fn start(arm: &str, hosts: &Linked) -> Result<Process, Box<dyn Error>> {
@@ -185,7 +248,7 @@ fn set(host: &Host, setting: &str, value: u128) -> Result<(), Box<dyn Error>> {
 
 /// Has a host's link receive in kernel threads, on the cores of the caller. Returns their ids.
 fn receive_in_thread(host: &Host) -> Result<Vec<u32>, Box<dyn Error>> {
-    let all = || -> std::io::Result<BTreeSet<u32>> {
+    let all = || -> io::Result<BTreeSet<u32>> {
         let ids =
             fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let name = |id: &u32| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
