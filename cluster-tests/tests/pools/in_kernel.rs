@@ -180,6 +180,8 @@ fn each_kind_of_get_is_answered_until_its_value_changes() {
     client.expect(GET, "END\r\n");
 
     assert!(setup.node.log_tail().contains("the kernel answers hot keys over TCP"));
+    let serves = setup.hosts.admin(POOL).status().unwrap()["parts"][0]["serves"].to_string();
+    assert!(serves.contains("hot keys in the kernel on eth0 (tc)"), "{serves}");
     assert_eq!(setup.hosts.admin(POOL).metrics().unwrap().sum("kernel_tcp_attached"), 1.0);
     let (program, file) = (smartswitch_binary().unwrap(), setup.hosts.configure(OTHER, &embedded()).unwrap());
     let check = || setup.hosts.clients.exec("env", &[program.to_str().unwrap(), "check", &file]).unwrap();
@@ -279,6 +281,69 @@ fn connections_go_on_or_end_with_their_node() {
         assert!(node.wait_end(DEADLINE).unwrap().success());
     }
     assert_eq!(setup.hosts.nodes.exec("tc", &["filter", "show", "dev", "eth0", "ingress"]).unwrap(), "");
+}
+
+#[test]
+fn a_crash_resets_clients_that_only_wait() {
+    let mut setup = Setup::start("auto", None);
+    // The first connection is older than the links of the programs, and the second one is newer.
+    let clients = [setup.hot_client(POOL, POOL), setup.hot_client(POOL, POOL)];
+    setup.node.kill();
+    assert_eq!(clients.map(Client::rest), [(); 2].map(|()| Err(ErrorKind::ConnectionReset)));
+}
+
+#[test]
+fn a_write_through_another_node_ends_the_kernels_answers() {
+    let hosts = Linked::build(None).unwrap();
+    let (program, pki) = (smartswitch_binary().unwrap(), hosts.path("pki").display().to_string());
+    let run =
+        |words: &[&str]| hosts.nodes.exec("env", &[&[program.to_str().unwrap()], words].concat()).unwrap();
+    run(&["pki", "init", &pki]);
+    let _server = hosts.memcached(&hosts.nodes, SERVER).unwrap();
+    let [node, _other] = [(1, POOL), (2, OTHER)].map(|(id, port)| {
+        run(&["pki", "node", &pki, "--id", &id.to_string()]);
+        let (peer, data) = (3 - id, hosts.path(&format!("data-{id}")));
+        let fabric = format!(
+            "[node]\nid = \"{id}\"\ndata = {data:?}\n[directory]\nfounders = [\"1\", \"2\"]\n\
+             [fabric]\nlisten = \"127.0.0.{id}:6364\"\nca = \"{pki}/ca.crt\"\n\
+             certificate = \"{pki}/{id:016}.crt\"\nkey = \"{pki}/{id:016}.key\"\n\
+             [[fabric.peer]]\nid = \"{peer}\"\naddress = \"127.0.0.{peer}:6364\"\n"
+        );
+        hosts.node(port, &pool(port, SERVER, "auto", &fabric)).unwrap()
+    });
+    let setup = Setup { node, _server, hosts };
+    let [mut reader, mut writer] = [POOL, OTHER].map(|port| (port, setup.connect(port)));
+    // Writes wait or fail until the nodes have met.
+    let have_met = || writer.1.ask("set a 0 0 1\r\n0\r\n", "\r\n") == "STORED\r\n";
+    wait::until_true("a first write", DEADLINE, have_met).unwrap();
+    let value = |number: u8| format!("VALUE a 0 1\r\n{number}\r\nEND\r\n");
+    for number in 1..10 {
+        setup.heat(reader.0, &mut reader.1, GET, &value(number - 1));
+        writer.1.set("a", &number.to_string());
+        reader.1.expect(GET, &value(number));
+        (reader, writer) = (writer, reader);
+    }
+}
+
+#[test]
+fn the_kernel_answers_on_a_bridge_and_leaves_ipv6_to_the_node() {
+    let everyone = embedded().replace(NETWORK, &format!("{NETWORK}\", \"fd00::/64"));
+    let setup = Setup::with(&pool(POOL, SERVER, "auto", &everyone), None);
+    let Linked { clients, nodes, .. } = &setup.hosts;
+    let bridge = format!(
+        "ip addr flush eth0 && ip link add br0 up type bridge && ip link set eth0 master br0 && ip addr add {}/24 dev br0 && \
+         ip addr add fd00::2/64 dev br0 nodad",
+        nodes.address
+    );
+    nodes.exec("sh", &["-c", &bridge]).unwrap();
+    let address = "ip addr add fd00::1/64 dev eth0 nodad";
+    clients.exec("sh", &["-c", address]).unwrap();
+    let mut older = Client(clients.run(|| TcpStream::connect(("fd00::2", EMBEDDED))).unwrap());
+    let _hot = setup.hot_client(POOL, EMBEDDED);
+    let before = setup.hosts.kernel_path(POOL).unwrap();
+    assert_eq!(before["interfaces"]["br0"]["hook"], "tc");
+    (0..100).for_each(|_| older.expect(GET, VALUE));
+    assert_eq!(setup.hosts.kernel_path(POOL).unwrap()["answered"], before["answered"]);
 }
 
 #[test]

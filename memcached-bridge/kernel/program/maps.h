@@ -1,4 +1,4 @@
-// The memory that the programs share with the node. `memcached_bridge::offers` and `src/program.rs` have the same layout.
+// The memory that the programs share with the node. `memcached_bridge::offers`, `src/program.rs` and `src/table.rs` have the same layout.
 #pragma once
 
 #include <linux/bpf.h>
@@ -111,7 +111,7 @@ struct connection {
 	__u8 reply[MAX_REPLY + 8];
 };
 
-_Static_assert(sizeof(struct connection) == 382 * 4, "`ENTRY` in src/program.rs");
+_Static_assert(sizeof(struct connection) == 382 * 4, "`ENTRY` in src/table.rs");
 
 // The request that a processor is answering. It is no part of the connection, so that it stays in the processor's cache.
 struct get {
@@ -152,6 +152,14 @@ struct {
 	__type(key, struct flow);
 	__type(value, struct connection);
 } connections SEC(".maps");
+
+// A bit for each client port that occurs in `connections`. It spares other traffic the hash table, which does not stay in the processor's cache.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 65536 / 64);
+	__type(key, __u32);
+	__type(value, __u64);
+} ports SEC(".maps");
 
 // One for each processor is enough: the receiving programs run in soft interrupts, which do not interrupt each other.
 struct {

@@ -9,6 +9,10 @@
 
 static __always_inline struct connection *find(struct flow flow, __u32 interface)
 {
+	__u16 port = bpf_ntohs(flow.client_port);
+	__u64 *marks = entry(&ports, port / 64);
+	if (!marks || !(*marks >> port % 64 & 1))
+		return 0;
 	struct connection *c = bpf_map_lookup_elem(&connections, &flow);
 	return c && c->interface == interface && !(c->state & GONE) ? c : 0;
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
-use crate::program::{CONNECTIONS, ENTRY, Flow, Table};
+use crate::program::CONNECTIONS;
 use crate::socket::Facts;
+use crate::table::{ENTRY, Flow, Table};
 
 /// A closed socket that has sent nothing for so long is gone: Linux retransmits at least every 120 s.
 const SILENCE: Duration = Duration::from_secs(130);
@@ -90,7 +91,7 @@ impl Connections {
     /// Tracks a connection. `None` if there is no room.
     pub(crate) fn add(&mut self, flow: Flow, interface: u32, facts: Facts) -> Option<Ticket> {
         let seat = *self.free.last()?;
-        self.table.insert(flow, entry(seat, interface, facts), 0).ok()?;
+        self.table.insert(flow, entry(seat, interface, facts)).ok()?;
         self.free.pop();
         self.seats.insert(flow, seat);
         Some(Ticket { flow, seat, closed: Nanos(0) })
@@ -110,7 +111,7 @@ impl Connections {
         if self.seats.get(&ticket.flow) == Some(&ticket.seat) {
             let closing = self
                 .table
-                .get(&ticket.flow, 0)
+                .get(&ticket.flow)
                 .map_or(Closing::Done, |entry| closing(&entry, ticket.closed, now));
             if closing != Closing::Done {
                 self.closed.push(ticket);

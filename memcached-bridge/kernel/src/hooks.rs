@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle};
 use aya::programs::{Link as _, LinkOrder, ProgramError, TcAttachType, XdpMode};
-use nix::libc::EOPNOTSUPP;
+use nix::libc::{EOPNOTSUPP, ERANGE};
 
 use crate::machine::Interface;
 use crate::program::{EGRESS, INGRESS, Programs};
@@ -109,6 +109,9 @@ pub(crate) fn attach_xdp(programs: &mut Programs, interface: &Interface) -> Resu
         Ok(_) => Ok(()),
         Err(ProgramError::SyscallError(call)) if call.io_error.raw_os_error() == Some(EOPNOTSUPP) => {
             Err(Error::NoXdp)
+        }
+        Err(ProgramError::SyscallError(call)) if call.io_error.raw_os_error() == Some(ERANGE) => {
+            Err(Error::Mtu)
         }
         Err(error) => Err(error.into()),
     }

@@ -8,13 +8,15 @@
 //! | `shortcut` | one connection, as the thread that serves it sees it |
 //! | `settings` | the configuration, and the interfaces that it allows |
 //! | `path` | the state of a node, and the thread that loads, attaches and cleans up |
-//! | `connections` | the table of tracked connections |
+//! | `connections`, `table` | the tracked connections, and the maps in which the programs find them |
 //! | `program` | the loaded programs and their memory |
 //! | `hooks` | attaches the programs to an interface |
+//! | `crash` | keeps them attached until the sockets of a crashed process are reset |
 //! | `machine` | interfaces, and what the process may do |
 //! | `socket` | asks the kernel about a socket |
 
 mod connections;
+mod crash;
 mod hooks;
 mod machine;
 mod path;
@@ -22,6 +24,7 @@ mod program;
 mod settings;
 mod shortcut;
 mod socket;
+mod table;
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +53,8 @@ enum Error {
     Bond,
     #[error("its driver offers no XDP")]
     NoXdp,
+    #[error("its MTU is too large for XDP")]
+    Mtu,
     #[error("it belongs to the packet path")]
     PacketPath,
     #[error("it has the qdisc `ingress`, which leaves no room for `clsact`")]

@@ -6,13 +6,14 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aya::maps::{HashMap, Map, MapData};
+use aya::maps::Map;
 use aya::programs::{SchedClassifier, Xdp};
 use aya::{Ebpf, EbpfLoader};
 use memcached_bridge::offers::{GUARDS, HIT_COUNTERS, Offers, SLOTS, Scope, Words};
 use vm_memory::{FileOffset, MmapRegion, VolatileMemory as _};
 
 use crate::Error;
+use crate::table::Table;
 
 const OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tcp.o"));
 pub(crate) const INGRESS: &str = "smartswitch_in";
@@ -21,8 +22,6 @@ const XDP: &str = "smartswitch_xdp";
 
 /// Connections that are tracked at most. The node answers further ones itself.
 pub(crate) const CONNECTIONS: usize = 16_384;
-/// The size of `struct connection` in numbers of 32 bits.
-pub(crate) const ENTRY: usize = 382;
 /// Words of a seat, and of a processor's events: one cache line.
 const LINE: usize = 8;
 
@@ -38,10 +37,6 @@ pub const EVENTS: [(&str, &str); 6] = [
     ),
     ("drop_no_buffer", "Segments that were dropped, because they could not be rewritten."),
 ];
-
-/// `struct flow`.
-pub(crate) type Flow = [u8; 12];
-pub(crate) type Table = HashMap<MapData, Flow, [u32; ENTRY]>;
 
 /// The programs. Dropping them detaches them.
 pub(crate) struct Programs(Ebpf);
@@ -88,7 +83,8 @@ impl Programs {
         let offers = Offers::new(words("slots")?, words("guards")?, words("hits")?, processors);
         let memory =
             Memory { offers, seats: programs.map("seats")?, events: programs.map("events")?, processors };
-        let table = programs.0.take_map("connections").ok_or(Error::Missing("connections"))?.try_into()?;
+        let mut take = |name| programs.0.take_map(name).ok_or(Error::Missing(name));
+        let table = Table::new(take("connections")?.try_into()?, take("ports")?.try_into()?);
         Ok((programs, memory, table))
     }
 

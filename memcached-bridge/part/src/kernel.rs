@@ -37,6 +37,15 @@ pub(crate) fn describe(path: &KernelPath, status: &mut Status) {
     status.set("memcached", &BTreeMap::from([("kernel_path", path.status())]));
 }
 
+/// Names the interfaces on which the programs run, once they have answered a request.
+pub(crate) fn serves(path: &KernelPath) -> impl Iterator<Item = String> {
+    let status = path.status();
+    let interfaces = status.interfaces.into_iter().filter(move |_| status.answered > 0);
+    interfaces.filter_map(|(name, interface)| {
+        Some(format!("hot keys in the kernel on {name} ({})", interface.hook?))
+    })
+}
+
 pub(crate) fn collect(path: &KernelPath, metrics: &mut Metrics) {
     let status = path.status();
     for (name, help) in EVENTS {

@@ -149,7 +149,8 @@ impl Part for Memcached {
     fn serves(&self) -> Vec<String> {
         let embedded = self.embedded.iter().map(|embedded| embedded.serves());
         let pools = self.proxies.iter().flat_map(|proxies| proxies.listens());
-        embedded.chain(pools.map(|(owner, address)| format!("{owner} {address}"))).collect()
+        let pools = pools.map(|(owner, address)| format!("{owner} {address}"));
+        embedded.chain(pools).chain(kernel::serves(&self.kernel)).collect()
     }
 
     fn status(&self, status: &mut Status) {

@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
+use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::connections::Connections;
 use crate::hooks::{Hooks, attach_xdp};
 use crate::machine::{self, Interface};
 use crate::program::Programs;
-use crate::{Error, Mode, Settings};
+use crate::{Error, Mode, Settings, crash};
 
 /// Time between two looks at closed connections and at the interfaces.
 const SWEEP: Duration = Duration::from_secs(1);
@@ -27,6 +28,8 @@ pub(super) struct Keeper<'a> {
     settings: Settings,
     /// The programs are dropped before the hooks, which hold the number of their filters.
     loaded: Option<(Programs, Hooks)>,
+    /// The holder of the links, for the case of a crash.
+    _links: Option<UnixDatagram>,
 }
 
 impl<'a> Keeper<'a> {
@@ -36,7 +39,7 @@ impl<'a> Keeper<'a> {
         mut addresses: HashSet<Ipv4Addr>,
         wanted: &Receiver<Ipv4Addr>,
     ) -> Result<(), Error> {
-        let mut keeper = Self { path, settings, loaded: None };
+        let mut keeper = Self { path, settings, loaded: None, _links: None };
         // Removes the filters that a crash has left.
         drop(Hooks::of_this_kernel());
         loop {
@@ -83,6 +86,14 @@ impl<'a> Keeper<'a> {
             Ok(()) => self.attach(interface)?,
             Err(error) => (None, Some(error)),
         };
+        if hook.is_some() {
+            match crash::hold_links() {
+                Ok(links) => self._links = Some(links),
+                Err(error) => {
+                    tracing::warn!(%error, "after a crash, clients that wait for a reply may get no reset")
+                }
+            }
+        }
         let reason = error.map(|error| error.to_string());
         match hook {
             Some(hook) => tracing::info!(

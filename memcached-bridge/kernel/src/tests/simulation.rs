@@ -17,8 +17,9 @@ use super::requests::Requests;
 use super::segment::{CLIENT, SERVER, Segment};
 use crate::connections::{STATE, TRANSLATED, entry, flow};
 use crate::machine;
-use crate::program::{EGRESS, INGRESS, Memory, Programs, Table};
+use crate::program::{EGRESS, INGRESS, Memory, Programs};
 use crate::socket::Facts;
+use crate::table::Table;
 
 const STEPS: usize = 6000;
 const MSS: usize = 1200;
@@ -50,7 +51,7 @@ impl Simulation<'_> {
         (0..self.random.below(400)).for_each(|_| self.step(true));
         let mut entry = entry(0, LOOPBACK, Facts { cookie: 0, mss: MSS as u32, window_scale: 0 });
         entry[STATE..][..3].copy_from_slice(&[MEASURED, self.client.first, self.socket.first]);
-        table.insert(flow(CLIENT, SERVER), entry, 0).unwrap();
+        table.insert(flow(CLIENT, SERVER), entry).unwrap();
         self.is_attached = true;
         (0..self.random.below(STEPS)).for_each(|_| self.step(true));
         self.report_error();
@@ -248,7 +249,7 @@ fn root_the_kernel_leaves_other_frames_alone() {
     let (mut programs, _memory, mut table) = Programs::load().unwrap();
     let mut translated = entry(0, LOOPBACK, Facts { cookie: 0, mss: 0, window_scale: 0 });
     translated[STATE] = TRANSLATED;
-    table.insert(flow(CLIENT, SERVER), translated, 0).unwrap();
+    table.insert(flow(CLIENT, SERVER), translated).unwrap();
     for (hook, is_from_client) in [(INGRESS, true), (EGRESS, false)] {
         let own = Segment { is_from_client, ..Segment::default() }.frame();
         let mut is_changed = |frame: &[u8]| {

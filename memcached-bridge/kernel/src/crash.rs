@@ -1,0 +1,34 @@
+//! Lets the links to the TC hooks outlive the sockets of a process that crashes.
+//!
+//! The reset of such a socket must be translated, or a client that waits for a reply ignores it. But Linux closes the files of a process
+//! by their numbers, so a link may end before a socket. A file in an unread message ends only after all of them.
+
+use std::fs;
+use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::unix::net::UnixDatagram;
+
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+
+/// The files that one message can carry (`SCM_MAX_FD`).
+const MAX_FILES: usize = 253;
+
+/// Returns a socket that holds all links of this process to TC hooks, until it is dropped.
+pub(crate) fn hold_links() -> io::Result<UnixDatagram> {
+    // aya does not tell the file of a link.
+    let files =
+        fs::read_dir("/proc/self/fd")?.flatten().filter_map(|file| file.file_name().to_str()?.parse().ok());
+    let links: Vec<RawFd> = files.filter(|file| is_tc_link(*file)).collect();
+    let (sender, holder) = UnixDatagram::pair()?;
+    for links in links.chunks(MAX_FILES) {
+        let message = [ControlMessage::ScmRights(links)];
+        sendmsg::<()>(sender.as_raw_fd(), &[IoSlice::new(&[0])], &message, MsgFlags::MSG_DONTWAIT, None)?;
+    }
+    Ok(holder)
+}
+
+fn is_tc_link(file: RawFd) -> bool {
+    fs::read_link(format!("/proc/self/fd/{file}")).is_ok_and(|kind| kind.to_string_lossy().contains("bpf"))
+        && fs::read_to_string(format!("/proc/self/fdinfo/{file}"))
+            .is_ok_and(|facts| facts.lines().any(|line| line == "link_type:\ttcx"))
+}
