@@ -121,7 +121,7 @@ impl Neighbours {
 
     /// Returns the digest of a name and the other nodes that live and have a copy, the near ones first.
     pub(crate) fn holders(&self, name: NameRef<'_>) -> Option<(Digest, Vec<Holder>)> {
-        let known = self.copies.get()?.resolve(name, Duration::MAX).ok()??;
+        let known = self.copies.get()?.resolve(name).ok()??;
         Some((known.digest, self.living(known.holders)))
     }
 
@@ -202,7 +202,7 @@ fn listed(list: &OnceLock<Cache>, prefix: NameRef<'_>) -> Option<Vec<(Name, Node
         Change::Copy { node, .. } => Some((event.name, node)),
         _ => None,
     };
-    Some(list.get()?.list(prefix, Duration::MAX).ok()?.into_iter().filter_map(copy).collect())
+    Some(list.get()?.list(prefix).ok()?.into_iter().filter_map(copy).collect())
 }
 
 impl Peers for Neighbours {

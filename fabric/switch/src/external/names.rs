@@ -68,8 +68,7 @@ async fn compare(
         Some(cache) => cache,
         None => cache.insert(client.cache(prefix.clone(), KNOWN).await?),
     };
-    let listed: Vec<Place> =
-        cache.list(prefix.as_name(), Duration::MAX)?.into_iter().filter_map(Place::of).collect();
+    let listed: Vec<Place> = cache.list(prefix.as_name())?.into_iter().filter_map(Place::of).collect();
     let lives = |place: &&Place| directory.nodes().borrow().get(&place.node).is_some_and(|node| node.lives);
     part.others().places = listed.iter().filter(lives).cloned().collect();
 

@@ -30,26 +30,14 @@ pub enum Seen {
         from: Name,
         /// The first name behind the range. `None`: the range ends with the prefix.
         until: Option<Name>,
-        /// The shard that contains the names.
-        shard: ShardId,
-        /// The listing contains all changes up to this log entry. It may contain some later changes, which
-        /// are then repeated.
-        position: Position,
-        /// The time of the request. The listing contains everything that was acknowledged before.
-        asked: std::time::Instant,
-        /// The state of the names.
+        /// The state of the names. It contains everything that was acknowledged before the request, and may
+        /// contain later changes, which are then repeated.
         events: Vec<Event>,
     },
     /// Changes of names. May be empty, so that the reader can end the watch.
     Changes {
         /// The first name of the listing that the changes belong to.
         from: Name,
-        /// The shard of the listing.
-        shard: ShardId,
-        /// All changes up to this log entry have now been sent.
-        position: Position,
-        /// Whether these are all changes that the replica knows of, and whether it has a leader.
-        current: bool,
         /// The new state of the names, oldest change first.
         events: Vec<Event>,
     },
@@ -141,7 +129,6 @@ impl Watch {
         seen: &mut (impl FnMut(Seen) -> bool + Send + Clone + 'static),
     ) -> Result<bool, Error> {
         let (prefix, from) = (self.prefix.as_name(), self.from.as_name());
-        let asked = Instant::now().into_std();
         let ListedShard { shard, position, until, mut events } =
             self.client.list_shard(prefix, from, Freshness::Linearizable).await?;
         self.at = Some((shard, position));
@@ -150,8 +137,7 @@ impl Watch {
         let (rest, until) = (ends.clone(), ends.or_else(|| self.until.clone()));
         // Another watch covers the names behind the range.
         events.retain(|event| until.as_ref().is_none_or(|until| event.name < *until));
-        let listing = Seen::Listing { from: self.from.clone(), until, shard, position, asked, events };
-        let go_on = seen(listing);
+        let go_on = seen(Seen::Listing { from: self.from.clone(), until, events });
         if let Some(rest) = rest.filter(|_| go_on) {
             // The remaining names are in another shard.
             let until = self.until.replace(rest.clone());
@@ -218,10 +204,9 @@ impl Watch {
         let events: Result<Vec<Event>, _> = changed.events.into_iter().map(event_of).collect();
         let events = events.map_err(|_| Ended::Gap)?;
         let split = events.iter().any(|event| event.change == Change::Split);
-        let current = changed.current;
         *after = position_of(changed.position);
         self.at = Some((shard, *after));
-        let go_on = seen(Seen::Changes { from: self.from.clone(), shard, position: *after, current, events });
+        let go_on = seen(Seen::Changes { from: self.from.clone(), events });
         if split && go_on {
             // Some of the names are in another shard now.
             self.client.shards().forget(shard);

@@ -1,7 +1,6 @@
 //! The cached names of one shard.
 
 use std::ops::{Add, Sub};
-use std::time::Instant;
 
 use naming::{Name, NameRef};
 use naming_directory::catalog::{Change, Copies, Event, HeardCopies};
@@ -74,8 +73,6 @@ pub(super) fn most_of(event: &Event) -> Size {
 pub(super) struct Part {
     /// The first name behind the part. `None`: the part ends with the prefix.
     pub(super) until: Option<Name>,
-    /// The time of the last message from a replica with a leader.
-    pub(super) heard: Instant,
     copies: HeardCopies,
     /// The names whose copies found no room since the last listing. `copies` has none of these names.
     lost_copies: Lost,
@@ -84,8 +81,8 @@ pub(super) struct Part {
 }
 
 impl Part {
-    pub(super) fn new(until: Option<Name>, heard: Instant) -> Self {
-        Self { until, heard, copies: HeardCopies::default(), lost_copies: Lost::default(), purges: PURGES }
+    pub(super) fn new(until: Option<Name>) -> Self {
+        Self { until, copies: HeardCopies::default(), lost_copies: Lost::default(), purges: PURGES }
     }
 
     pub(super) fn contains(&self, name: NameRef<'_>) -> bool {
@@ -108,14 +105,9 @@ impl Part {
         }
     }
 
-    /// Calls `tell` for each event under `prefix`.
-    pub(super) fn each(&self, prefix: NameRef<'_>, mut tell: impl FnMut(Event)) {
-        for (name, copies) in self.copies.under(prefix) {
-            for node in copies.holders {
-                let change = Change::Copy { node, digest: copies.digest, length: copies.length };
-                tell(Event { name: name.clone(), change });
-            }
-        }
+    /// The copies under `prefix`, as events.
+    pub(super) fn under<'a>(&'a self, prefix: NameRef<'a>) -> impl Iterator<Item = Event> + use<'a> {
+        self.copies.under(prefix).flat_map(|(name, copies)| copies.events(name))
     }
 
     /// Splits off the names from `at` on.
@@ -123,7 +115,6 @@ impl Part {
         Self {
             until: self.until.replace(at.clone()),
             copies: self.copies.split_off(at.as_name()),
-            heard: self.heard,
             lost_copies: self.lost_copies.clone(),
             purges: PURGES,
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::time::{Duration, Instant};
 
 use naming::{Name, NameRef};
 use naming_directory::catalog::{Change, Event};
@@ -10,17 +9,9 @@ use naming_directory::catalog::{Change, Event};
 use super::Unknown;
 use super::part::{self, Part, Size};
 use crate::client::Copies;
-use crate::watch::Seen;
 
 /// The number of events of a listing that are processed at a time.
 const TURN: usize = if cfg!(test) { 2 } else { 1024 };
-
-/// The current time and the maximal age of an answer.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Age {
-    pub(super) now: Instant,
-    pub(super) max: Duration,
-}
 
 /// A listing in progress. Its names replace the old ones at the end.
 pub(super) struct Coming {
@@ -54,13 +45,6 @@ pub(super) struct Table {
     listings: u64,
 }
 
-impl Age {
-    fn check(self, heard: Instant) -> Result<(), Unknown> {
-        let age = self.now.saturating_duration_since(heard);
-        if age > self.max { Err(Unknown::TooOld(age)) } else { Ok(()) }
-    }
-}
-
 impl Reserved {
     fn replaces(&self, first: &Name) -> bool {
         *first >= self.from && self.until.as_ref().is_none_or(|until| first < until)
@@ -72,24 +56,10 @@ impl Table {
         Self { prefix, capacity, parts: BTreeMap::new(), reserved: Vec::new(), listings: 0 }
     }
 
-    /// Processes a message from a watch.
-    #[cfg(test)]
-    pub(super) fn take(&mut self, seen: Seen, now: Instant) {
-        match seen {
-            Seen::Listing { .. } => {
-                let Some(mut coming) = self.begin(seen) else { return };
-                while coming.take(self.reserve(&coming)) {}
-                drop(self.replace(coming));
-            }
-            Seen::Changes { .. } => self.change(seen, now),
-        }
-    }
-
     /// Begins a listing. The old names get parts of their own and answer lookups until the end. Watches do
     /// not overlap, so parallel listings do not overlap either. If they did, the last one to finish would
     /// win.
-    pub(super) fn begin(&mut self, seen: Seen) -> Option<Coming> {
-        let Seen::Listing { from, until, asked, events, .. } = seen else { return None };
+    pub(super) fn begin(&mut self, from: Name, until: Option<Name>, events: Vec<Event>) -> Coming {
         self.cut(&from);
         until.iter().for_each(|until| self.cut(until));
         self.listings += 1;
@@ -101,11 +71,11 @@ impl Table {
             prefix: self.prefix.clone(),
             number: reserved.number,
             from: reserved.from.clone(),
-            part: Part::new(until, asked),
+            part: Part::new(until),
             events: events.into_iter(),
         };
         self.reserved.push(reserved);
-        Some(coming)
+        coming
     }
 
     /// Reserves room for the next events of a listing. Returns the size that the listing may have then.
@@ -140,17 +110,13 @@ impl Table {
         self.capacity - parts.map(|(_, part)| part.size()).sum()
     }
 
-    /// Processes changes.
-    pub(super) fn change(&mut self, seen: Seen, now: Instant) {
-        let Seen::Changes { from, current, events, .. } = seen else { return };
+    /// Processes changes of the part that begins with `from`.
+    pub(super) fn change(&mut self, from: Name, events: Vec<Event>) {
         let mut room =
             self.room_beside(Some(&from)) - self.reserved.iter().map(|reserved| reserved.size).sum();
         let Some(mut part) = self.parts.remove(&from) else {
             return;
         };
-        if current {
-            part.heard = now;
-        }
         for event in events {
             if event.change == Change::Split {
                 if event.name <= from {
@@ -173,31 +139,20 @@ impl Table {
     }
 
     /// Resolves a name.
-    pub(super) fn resolve(&self, name: NameRef<'_>, age: Age) -> Result<Option<Copies>, Unknown> {
-        let part = self.part_of(name)?;
-        age.check(part.heard)?;
-        part.copies(name)
+    pub(super) fn resolve(&self, name: NameRef<'_>) -> Result<Option<Copies>, Unknown> {
+        self.part_of(name)?.copies(name)
     }
 
     /// Lists the names under `prefix`, as events.
-    pub(super) fn list(&self, prefix: NameRef<'_>, age: Age) -> Result<Vec<Event>, Unknown> {
+    pub(super) fn list(&self, prefix: NameRef<'_>) -> Result<Vec<Event>, Unknown> {
         let parts = self.parts_under(prefix)?;
-        for part in &parts {
-            age.check(part.heard)?;
-            if !part.is_whole() {
-                return Err(Unknown::NotKept);
-            }
+        if !parts.iter().all(|part| part.is_whole()) {
+            return Err(Unknown::NotKept);
         }
-        let mut events = Vec::new();
-        parts.iter().for_each(|part| part.each(prefix, |event| events.push(event)));
-        Ok(events)
+        Ok(parts.into_iter().flat_map(|part| part.under(prefix)).collect())
     }
 
-    /// Whether all shards are listed.
-    pub(super) fn is_complete(&self) -> bool {
-        self.parts_under(self.prefix.as_name()).is_ok()
-    }
-
+    #[cfg(test)]
     pub(super) fn size(&self) -> Size {
         self.parts.values().map(Part::size).sum()
     }

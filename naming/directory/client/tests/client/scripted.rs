@@ -159,9 +159,9 @@ pub(crate) fn survive(runtime: &Runtime, said: Vec<Said>) {
         let cache = client.cache(name("/a"), Size { names: 2, bytes: 4096 }).await;
         let before = asked();
         sleep(WATCHED).await;
-        if let Ok(cache) = cache {
-            let (sum, resolved) = (cache.size(), cache.resolve(name("/a/1").as_name(), WATCHED).is_ok());
-            assert!(sum.names <= 2 && (cache.is_complete() || !resolved));
+        if let Some(mut events) = cache.ok().and_then(|cache| cache.list(name("/a").as_name()).ok()) {
+            events.dedup_by(|one, other| one.name == other.name);
+            assert!(events.len() <= 2, "{events:?}");
         }
         let in_all = asked() - before;
         servers.client().take();

@@ -96,13 +96,13 @@ async fn a_watch_that_nobody_reads_any_more_ends_though_nothing_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cache_ends_with_its_last_handle() {
-    let (server, client) = Same::watched(wire::Changed { current: true, ..Default::default() });
+    let (server, client) = Same::watched(wire::Changed::default());
     let cache = client.cache("/a".parse().unwrap(), Size { names: 10, bytes: 10_000 }).await.unwrap();
     let other = cache.clone();
     drop(cache);
     sleep(10 * PROGRESS).await;
     let name = "/a/b".parse::<Name>().unwrap();
-    assert!(other.resolve(name.as_name(), 2 * PROGRESS).unwrap().is_none());
+    assert_eq!(other.resolve(name.as_name()), Ok(None));
     assert_eq!((server.begun(), server.ended()), (1, 0));
     drop(other);
     sleep(2 * PROGRESS).await;

@@ -1,7 +1,7 @@
 //! Answers queries from the state of a shard.
 
 use naming::{Name, NameRef};
-use naming_directory::catalog::{Catalog, Change, Event};
+use naming_directory::catalog::{Catalog, Event};
 use naming_directory_transport::wire::{
     self, Cursor, Failure, FailureKind, Table, event_to, position_to, request, response,
 };
@@ -84,24 +84,24 @@ impl Page {
     ) -> Option<Name> {
         match table {
             Table::Nodes => {
-                let items = state.live_nodes().map(|node| node.up()).map(|up| (up.name, vec![up.change]));
-                let behind = |(name, _): &(Name, Vec<Change>)| {
-                    name.as_name().starts_with(prefix) && after.is_none_or(|after| after < name.as_name())
+                let behind = |up: &Event| {
+                    up.name.as_name().starts_with(prefix)
+                        && after.is_none_or(|after| after < up.name.as_name())
                 };
-                self.take(items.filter(behind))
+                self.take(
+                    state.live_nodes().map(|node| node.up()).filter(behind).map(|up| (up.name.clone(), [up])),
+                )
             }
-            Table::Copies => self.take(state.names_with_copies(prefix, after).map(|(name, copies)| {
-                let (digest, length) = (copies.digest, copies.length);
-                let copies = copies.holders.iter().map(|node| Change::Copy { node: *node, digest, length });
-                (name, copies.collect())
-            })),
+            Table::Copies => {
+                let names = state.names_with_copies(prefix, after);
+                self.take(names.map(|(name, copies)| (name.clone(), copies.events(name))))
+            }
         }
     }
 
-    fn take(&mut self, items: impl Iterator<Item = (Name, Vec<Change>)>) -> Option<Name> {
-        for (name, changes) in items {
-            for change in changes {
-                let event = event_to(&Event { name: name.clone(), change });
+    fn take(&mut self, items: impl Iterator<Item = (Name, impl IntoIterator<Item = Event>)>) -> Option<Name> {
+        for (name, events) in items {
+            for event in events.into_iter().map(|event| event_to(&event)) {
                 self.bytes += prost::Message::encoded_len(&event);
                 self.events.push(event);
             }

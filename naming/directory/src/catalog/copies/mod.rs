@@ -47,6 +47,14 @@ pub struct Copies {
     pub holders: Vec<NodeId>,
 }
 
+impl Copies {
+    /// One event for each holder of `name`.
+    pub fn events(self, name: Name) -> impl Iterator<Item = Event> {
+        let Self { digest, length, holders } = self;
+        holders.into_iter().map(move |node| Event::new(&name, Change::Copy { node, digest, length }))
+    }
+}
+
 /// A checked publication. Its copies are in canonical order.
 pub(super) struct Publish<'a> {
     claim: Claim,

@@ -17,7 +17,7 @@ const PREFIX: &str = "/p";
 #[derive(Clone, Debug)]
 enum Step {
     Listing { from: usize, until: Option<usize>, late: bool, events: Vec<(usize, Change)> },
-    Changes { from: usize, current: bool, events: Vec<(usize, Change)> },
+    Changes { from: usize, events: Vec<(usize, Change)> },
 }
 
 fn change() -> impl Strategy<Value = Change> {
@@ -38,15 +38,15 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         3 => (from(), prop::option::of(names()), any::<bool>(), events(16)).prop_map(
             |(from, until, late, events)| Step::Listing { from, until, late, events }),
-        6 => (from(), any::<bool>(), events(6)).prop_map(
-            |(from, current, events)| Step::Changes { from, current, events }),
+        6 => (from(), events(6)).prop_map(
+            |(from, events)| Step::Changes { from, events }),
     ];
     prop::collection::vec(step, 1..40)
 }
 
 impl Step {
     /// What a watch tells; `None` if it is none, or tells of nothing.
-    fn seen(&self, asked: Clock) -> Option<Seen> {
+    fn seen(&self) -> Option<Seen> {
         let all = |events: &[(usize, Change)]| {
             events.iter().map(|(place, change)| event(NAMES[*place], change.clone())).collect()
         };
@@ -57,19 +57,12 @@ impl Step {
                 Some(Seen::Listing {
                     from: name(NAMES[*from]),
                     until: until.map(|until| name(NAMES[until])),
-                    shard: ShardId(1),
-                    position: Position::new(1, 1),
-                    asked,
                     events: all(events),
                 })
             }
-            Self::Changes { from, current, events } => Some(Seen::Changes {
-                from: name(NAMES[*from]),
-                shard: ShardId(1),
-                position: Position::new(1, 1),
-                current: *current,
-                events: all(events),
-            }),
+            Self::Changes { from, events } => {
+                Some(Seen::Changes { from: name(NAMES[*from]), events: all(events) })
+            }
         }
     }
 }
@@ -79,7 +72,6 @@ impl Step {
 struct Plain {
     /// By the first name of which part it is kept: who tells of it.
     teller: Name,
-    heard: Clock,
     content: u8,
     holders: BTreeSet<NodeId>,
 }
@@ -107,11 +99,8 @@ impl Plain {
     }
 
     fn events(&self, name: &Name) -> Vec<Event> {
-        let copies = self.copies().into_iter().flat_map(|copies| {
-            let Copies { digest, length, holders } = copies;
-            holders.into_iter().map(move |node| Change::Copy { node, digest, length })
-        });
-        copies.map(|change| Event { name: name.clone(), change }).collect()
+        let change = |node: &NodeId| copy(node.get(), self.content);
+        self.holders.iter().map(|node| Event { name: name.clone(), change: change(node) }).collect()
     }
 }
 
@@ -122,9 +111,9 @@ struct PlainTable {
 }
 
 impl PlainTable {
-    fn take(&mut self, seen: &Seen, now: Clock) {
+    fn take(&mut self, seen: &Seen) {
         match seen {
-            Seen::Listing { from, until, asked, events, .. } => {
+            Seen::Listing { from, until, events } => {
                 self.begin(seen);
                 let is_listed = |name: &Name| {
                     name >= from
@@ -133,8 +122,7 @@ impl PlainTable {
                 };
                 let listed: Vec<Name> = NAMES.map(name).into_iter().filter(is_listed).collect();
                 for name in listed {
-                    let mut plain =
-                        Plain { teller: from.clone(), heard: *asked, content: 0, holders: BTreeSet::new() };
+                    let mut plain = Plain { teller: from.clone(), content: 0, holders: BTreeSet::new() };
                     for event in events {
                         if event.name == name || matches!(event.change, Change::HolderRetired { .. }) {
                             plain.take(&event.change);
@@ -143,10 +131,7 @@ impl PlainTable {
                     self.names.insert(name, plain);
                 }
             }
-            Seen::Changes { from, current, events, .. } => {
-                for plain in self.names.values_mut().filter(|plain| plain.teller == *from) {
-                    plain.heard = if *current { now } else { plain.heard };
-                }
+            Seen::Changes { from, events } => {
                 for event in events {
                     if event.change == Change::Split {
                         if event.name <= *from {
@@ -182,13 +167,11 @@ impl PlainTable {
         self.names.iter_mut().filter(is_cut).for_each(|(_, plain)| plain.teller = at.clone());
     }
 
-    fn resolve(&self, name: &Name, age: Age) -> Result<Option<Copies>, Unknown> {
+    fn resolve(&self, name: &Name) -> Result<Option<Copies>, Unknown> {
         if !name.to_string().starts_with(PREFIX) {
             return Err(Unknown::Elsewhere);
         }
-        let own = self.names.get(name).ok_or(Unknown::Unlisted)?;
-        let old = age.now - own.heard;
-        if old > age.max { Err(Unknown::TooOld(old)) } else { Ok(own.copies()) }
+        Ok(self.names.get(name).ok_or(Unknown::Unlisted)?.copies())
     }
 
     fn list(&self, prefix: &Name) -> Result<Vec<Event>, Unknown> {
@@ -210,38 +193,36 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_is_what_each_name_is_by_itself(steps in steps(), names in 0..12_usize, max in 0..20_u64) {
-        let (prefix, mut now) = (name(PREFIX), Clock::now());
-        let mut table = Table::new(prefix.clone(), AMPLE);
-        let mut small = Table::new(prefix.clone(), Size { names, ..AMPLE });
+    fn it_is_what_each_name_is_by_itself(steps in steps(), names in 0..12_usize) {
+        let mut tables = [AMPLE, Size { names, ..AMPLE }].map(|size| RwLock::new(Table::new(name(PREFIX), size)));
         let mut plain = PlainTable::default();
         // A listing that is being taken in while others tell something.
         let mut late: Option<(Seen, [Coming; 2])> = None;
         for step in &steps {
-            now += Duration::from_secs(1);
             let before = late.take();
-            // A listing takes a while.
-            if let Some(seen) = step.seen(now - Duration::from_millis(300)) {
-                if matches!(step, Step::Listing { late: true, .. }) {
-                    plain.begin(&seen);
-                    let begin = |table: &mut Table| {
-                        let mut coming = table.begin(seen.clone()).unwrap();
+            match (step, step.seen()) {
+                (Step::Listing { late: true, .. }, Some(Seen::Listing { from, until, events })) => {
+                    let coming = tables.each_mut().map(|table| {
+                        let table = table.get_mut().unwrap();
+                        let mut coming = table.begin(from.clone(), until.clone(), events.clone());
                         coming.take(table.reserve(&coming));
                         coming
-                    };
-                    late = Some((seen.clone(), [begin(&mut table), begin(&mut small)]));
-                } else {
-                    plain.take(&seen, now);
-                    table.take(seen.clone(), now);
-                    small.take(seen, now);
+                    });
+                    let seen = Seen::Listing { from, until, events };
+                    plain.begin(&seen);
+                    late = Some((seen, coming));
                 }
+                (_, Some(seen)) => {
+                    plain.take(&seen);
+                    tables.iter().for_each(|table| take(table, seen.clone()));
+                }
+                (_, None) => {}
             }
-            if let Some((seen, coming)) = before {
-                plain.take(&seen, now);
-                for (table, mut coming) in [&mut table, &mut small].into_iter().zip(coming) {
-                    while coming.take(table.reserve(&coming)) {}
-                    table.replace(coming);
-                }
+            let [table, small] = tables.each_mut().map(|table| table.get_mut().unwrap());
+            if let Some((seen, [for_table, for_small])) = before {
+                plain.take(&seen);
+                table.finish(for_table);
+                small.finish(for_small);
             }
             if let Some((seen, _)) = &late {
                 plain.begin(seen);
@@ -249,17 +230,14 @@ proptest! {
             let kept = small.size();
             prop_assert!(kept.names <= names, "{kept:?}");
             for name in &NAMES.map(name) {
-                for age in [Age { now, max: ANY }, Age { now, max: Duration::from_secs(max) }] {
-                    let expected = plain.resolve(name, age);
-                    prop_assert_eq!(&table.resolve(name.as_name(), age), &expected, "{} after {:?}", name, step);
-                    let found = small.resolve(name.as_name(), age);
-                    prop_assert!(found == expected || found == Err(Unknown::NotKept), "{found:?} is not {expected:?}");
-                }
-                if name.as_name().starts_with(prefix.as_name()) {
-                    let age = Age { now, max: ANY };
+                let expected = plain.resolve(name);
+                prop_assert_eq!(&table.resolve(name.as_name()), &expected, "{} after {:?}", name, step);
+                let found = small.resolve(name.as_name());
+                prop_assert!(found == expected || found == Err(Unknown::NotKept), "{found:?} is not {expected:?}");
+                if name.to_string().starts_with(PREFIX) {
                     let expected = sorted(plain.list(name));
-                    prop_assert_eq!(&sorted(table.list(name.as_name(), age)), &expected, "{} after {:?}", name, step);
-                    let listed = sorted(small.list(name.as_name(), age));
+                    prop_assert_eq!(&sorted(table.list(name.as_name())), &expected, "{} after {:?}", name, step);
+                    let listed = sorted(small.list(name.as_name()));
                     prop_assert!(listed == expected || listed == Err(Unknown::NotKept));
                 }
             }
