@@ -101,7 +101,7 @@ impl Load {
         let names: Vec<_> = copies.iter().map(|copy| copy.name.as_name()).collect();
         let found = self.ask(async |client| client.resolve(&names, Freshness::Linearizable).await.unwrap());
         for (copy, found) in copies.iter().zip(found) {
-            assert_eq!(found.copies.map(|found| found.digest), Some(copy.digest), "{}", copy.name);
+            assert_eq!(found.map(|found| found.digest), Some(copy.digest), "{}", copy.name);
         }
     }
 
@@ -176,7 +176,7 @@ async fn ask(client: &Client, name: Name, operation: Operation) -> Result<Outcom
         }
         Operation::Withdraw { node } => Outcome::Changed(client.withdraw(id(node), vec![name]).await?),
         Operation::Read => {
-            let found = client.resolve(&[name.as_name()], Freshness::Linearizable).await?.remove(0).copies;
+            let found = client.resolve(&[name.as_name()], Freshness::Linearizable).await?.remove(0);
             Outcome::Found(found.iter().map(|copies| (copies.holders[0].get(), copies.length)).collect())
         }
     })

@@ -80,6 +80,6 @@ impl Client for Holder {
 
     async fn resolve(&self, name: &Name) -> Result<Option<Digest>, Failure> {
         let resolved = self.1.resolve(&[name.as_name()], Freshness::Linearizable).await?;
-        Ok(resolved.first().and_then(|known| Some(known.copies.as_ref()?.digest)))
+        Ok(resolved.first().and_then(|known| Some(known.as_ref()?.digest)))
     }
 }

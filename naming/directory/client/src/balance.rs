@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use naming_directory::balance::{self, Action, Goals, Learner, View};
+use naming_directory::balance::{self, Action, Learner, View};
 use naming_directory_transport::wire::member_change::Kind;
 
 use crate::{Client, Error, ShardId};
@@ -26,15 +26,6 @@ use observe::Observer;
 /// The pauses between two rounds while replicas move, and while there is nothing to do.
 const BUSY: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(5);
-
-/// Settings of a balancer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// The number of voters of a shard.
-    pub replicas: usize,
-    /// The silence after which a voter is replaced. `None`: never.
-    pub replace_after: Option<Duration>,
-}
 
 naming_directory_transport::atomic_counters! {
     /// Leaders that this node moved to spread them, or to remove a voter.
@@ -66,7 +57,7 @@ impl Counters {
 /// Moves replicas and leaders.
 pub struct Balancer {
     client: Client,
-    goals: Goals,
+    replicas: usize,
     observer: Observer,
     counters: Arc<Counters>,
     began: Instant,
@@ -75,11 +66,16 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Creates a balancer without observations.
-    pub fn new(client: Client, settings: Settings, counters: Arc<Counters>) -> Self {
-        let goals = Goals { replicas: settings.replicas };
-        let observer = Observer::new(settings.replace_after);
-        Self { client, goals, observer, counters, began: Instant::now(), busy: false }
+    /// Creates a balancer that gives each shard `replicas` voters. It replaces a voter that has been silent for
+    /// `replace_after`; `None`: never.
+    pub fn new(
+        client: Client,
+        replicas: usize,
+        replace_after: Option<Duration>,
+        counters: Arc<Counters>,
+    ) -> Self {
+        let observer = Observer::new(replace_after);
+        Self { client, replicas, observer, counters, began: Instant::now(), busy: false }
     }
 
     /// Asks for the status of all nodes, and takes one step if that improves the placement.
@@ -87,12 +83,10 @@ impl Balancer {
     /// # Errors
     /// If the directory does not answer, or refuses the step because the shard has changed.
     pub async fn round(&mut self) -> Result<Option<Step>, Error> {
-        let round = self.try_round().await;
-        if round.is_err() {
+        self.try_round().await.inspect_err(|_| {
             self.busy = false;
             self.counters.balance_steps_failed.fetch_add(1, Ordering::Relaxed);
-        }
-        round
+        })
     }
 
     /// The pause before the next round.
@@ -103,7 +97,7 @@ impl Balancer {
     async fn try_round(&mut self) -> Result<Option<Step>, Error> {
         let survey = survey::survey(&self.client).await?;
         let view = self.observer.view(&survey, self.began.elapsed());
-        let step = balance::next_step(&view, &self.goals);
+        let step = balance::next_step(&view, self.replicas);
         let coming =
             |shard: &balance::Shard| shard.learners.values().any(|learner| *learner != Learner::Foreign);
         self.busy = step.is_some() || view.shards.values().any(coming);

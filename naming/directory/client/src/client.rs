@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
+use naming_directory::proto::Session;
 use naming_directory::proto::command::Action;
 use naming_directory::proto::refused::Reason;
 use naming_directory::proto::reply::Outcome;
@@ -28,13 +29,13 @@ pub use backup::Backup;
 pub use leases::Liveness;
 pub use naming_directory::catalog::Copies;
 pub use publish::{Copy, Published, RefusedCopy};
-pub use resolve::Resolution;
 pub use snapshot::Snapshot;
 
+use ask::Answer;
 pub(crate) use ask::{Role, Target};
 use calls::Calls;
 pub(crate) use resolve::ListedShard;
-use session::{Session, Sessions};
+use session::Sessions;
 
 use crate::shards::ShardMap;
 
@@ -139,26 +140,14 @@ impl Client {
     /// Executes a command in a free session of the shard, or in a new one.
     async fn execute_at(&self, shard: ShardId, action: &Action, deadline: Instant) -> Result<Outcome, Error> {
         loop {
-            let session = match self.0.sessions.take(shard) {
+            let mut session = match self.0.sessions.take(shard) {
                 Some(session) => session,
                 None => self.open_session(shard).await?,
-            }
-            .next();
-            let command = || proto::Command {
-                session: Some(session.to_wire()),
-                action: Some(action.clone()),
-                ..proto::Command::default()
             };
-            let asked =
-                self.ask(Target::Shard(shard), Role::Leader, || request::Body::Command(command())).await;
-            let asked = match asked {
-                Ok(asked) => asked,
-                Err(error) => {
-                    // The sequence number is not used again, so a late execution is refused.
-                    self.0.sessions.give_back(shard, session);
-                    return Err(error);
-                }
-            };
+            session.sequence += 1;
+            // The sequence number is not used again, so a late execution is refused.
+            let give_back = |_: &Error| self.0.sessions.give_back(shard, session);
+            let asked = self.send_command(shard, Some(session), action).await.inspect_err(give_back)?;
             match outcome_of(asked.body)? {
                 Outcome::Refused(proto::Refused { reason: Some(Reason::SessionUnknown(reason)) }) => {
                     // All sessions of the shard are as old. The command was executed only if an earlier try
@@ -179,14 +168,21 @@ impl Client {
         }
     }
 
+    async fn send_command(
+        &self,
+        shard: ShardId,
+        session: Option<Session>,
+        action: &Action,
+    ) -> Result<Answer, Error> {
+        let command = || proto::Command { session, action: Some(action.clone()), time_ms: 0 };
+        self.ask(Target::Shard(shard), Role::Leader, || request::Body::Command(command())).await
+    }
+
     async fn open_session(&self, shard: ShardId) -> Result<Session, Error> {
-        let action = Action::OpenSession(proto::OpenSession {});
-        let command = || proto::Command { action: Some(action.clone()), ..proto::Command::default() };
         // A retry may open two sessions. The unused one expires.
-        let asked =
-            self.ask(Target::Shard(shard), Role::Leader, || request::Body::Command(command())).await?;
+        let asked = self.send_command(shard, None, &Action::OpenSession(proto::OpenSession {})).await?;
         match outcome_of(asked.body)? {
-            Outcome::SessionOpened(opened) => Ok(Session::opened(opened.client)),
+            Outcome::SessionOpened(opened) => Ok(Session { client: opened.client, sequence: 0 }),
             Outcome::Refused(proto::Refused { reason: Some(reason) }) => Err(Error::Refused(reason)),
             _ => Err(unexpected()),
         }
@@ -208,8 +204,15 @@ impl Receive for Client {
 fn outcome_of(body: response::Body) -> Result<Outcome, Error> {
     match body {
         response::Body::Reply(proto::Reply { outcome: Some(outcome), .. }) => Ok(outcome),
-        response::Body::Failure(failure) => Err(Error::Rejected(failure.text)),
-        _ => Err(unexpected()),
+        other => Err(error_of(other)),
+    }
+}
+
+/// The error for a response that is not the expected one.
+pub(crate) fn error_of(body: response::Body) -> Error {
+    match body {
+        response::Body::Failure(failure) => Error::Rejected(failure.text),
+        _ => unexpected(),
     }
 }
 

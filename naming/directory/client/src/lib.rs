@@ -26,7 +26,7 @@ pub mod watch;
 
 pub use balance::Balancer;
 pub use cache::Cache;
-pub use client::{Client, Resolution, Settings};
+pub use client::{Client, Settings};
 pub use error::Error;
 pub use members::Members;
 pub use naming_directory::ShardId;

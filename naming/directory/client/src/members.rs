@@ -12,7 +12,7 @@ use naming_directory_transport::wire::{self, request, response};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Role, Target, unexpected};
+use crate::client::{Role, Target, error_of};
 use crate::{Client, Error, ShardId};
 
 /// The number of nodes that are asked at the same time.
@@ -49,7 +49,7 @@ impl Client {
         loop {
             for node in nodes.by_ref().take(AT_ONCE - tasks.len()) {
                 let client = self.clone();
-                tasks.spawn(async move { Some((node, client.description(node).await.ok()?)) });
+                tasks.spawn(async move { Some((node, client.describe(node).await?)) });
             }
             let Some(answer) = tasks.join_next().await else { return answers };
             answers.extend(answer.ok().flatten());
@@ -72,25 +72,11 @@ impl Client {
         (answers, asked)
     }
 
-    /// The status of all replicas on a server.
-    ///
-    /// # Errors
-    /// If the server does not answer.
-    pub async fn describe(&self, server: NodeId) -> Result<Vec<wire::Shard>, Error> {
-        Ok(self.description(server).await?.shards)
-    }
-
-    /// The status of all replicas on a server, and of the server itself.
-    ///
-    /// # Errors
-    /// If the server does not answer.
-    pub async fn description(&self, server: NodeId) -> Result<wire::Description, Error> {
-        let waited = self.0.settings.try_timeout;
-        let body = request::Body::Describe(wire::Describe::default());
-        match self.call(server, ShardId(0), body).await {
-            Some(response::Body::Description(description)) => Ok(description),
-            Some(_) => Err(unexpected()),
-            None => Err(Error::NoServer { name: naming::Name::root(), asked: vec![server], waited }),
+    /// The status of a server and its replicas. `None` if the server does not answer.
+    async fn describe(&self, server: NodeId) -> Option<wire::Description> {
+        match self.call(server, ShardId(0), request::Body::Describe(wire::Describe::default())).await? {
+            response::Body::Description(description) => Some(description),
+            _ => None,
         }
     }
 }
@@ -110,7 +96,7 @@ impl Members<'_> {
         loop {
             let known = self.client.shard(Target::Shard(self.shard), deadline).await?;
             for node in known.leader.into_iter().chain(known.members.iter().copied()) {
-                let shards = self.client.describe(node).await.unwrap_or_default();
+                let shards = self.client.describe(node).await.unwrap_or_default().shards;
                 if let Some(shard) =
                     shards.into_iter().find(|shard| shard.shard == self.shard.0 && shard.leads)
                 {
@@ -127,20 +113,12 @@ impl Members<'_> {
         }
     }
 
-    /// Adds a voter. The node is a learner first, until it has caught up.
+    /// Makes `new` a voter, in place of `old` if given. The node is a learner first, until it has caught up.
+    /// The swap is one step, so the number of voters never drops.
     ///
     /// # Errors
     /// If the node does not catch up within `patience`, or if the directory refuses the change or does not
     /// answer.
-    pub async fn add(&self, node: NodeId, patience: Duration) -> Result<(), Error> {
-        self.replace(None, node, patience).await
-    }
-
-    /// Replaces the member `old` by `new`. The swap is one step, once `new` has caught up, so the number of
-    /// voters never drops.
-    ///
-    /// # Errors
-    /// As [`Self::add`].
     pub async fn replace(&self, old: Option<NodeId>, new: NodeId, patience: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + patience;
         loop {
@@ -165,14 +143,9 @@ impl Members<'_> {
                 None => self.change(&[(Kind::AddVoter, new)]).await,
             };
             // The new member may be behind, or another change may be in progress. Both pass.
-            if let (Err(error), true) = (tried, Instant::now() > deadline) {
-                return Err(error);
-            }
             if Instant::now() > deadline {
-                return Err(Error::Rejected(format!(
-                    "node {new} has not become a member of shard {}",
-                    self.shard
-                )));
+                let text = format!("node {new} has not become a member of shard {}", self.shard);
+                return Err(tried.err().unwrap_or(Error::Rejected(text)));
             }
             sleep(LOOK).await;
         }
@@ -181,7 +154,7 @@ impl Members<'_> {
     /// A node with a directory of its own has a different log and cannot join this group.
     async fn check_stranger(&self, shard: &wire::Shard, new: NodeId) -> Result<(), Error> {
         // A node that does not answer cannot become a member either.
-        let theirs = self.client.describe(new).await.unwrap_or_default();
+        let theirs = self.client.describe(new).await.unwrap_or_default().shards;
         let known = |node: &u64| shard.voters.contains(node) || shard.learners.contains(node);
         let other = |theirs: &wire::Shard| {
             theirs.shard == shard.shard && !theirs.voters.is_empty() && !theirs.voters.iter().any(known)
@@ -263,8 +236,7 @@ impl Members<'_> {
         let asked = self.client.ask(Target::Shard(self.shard), Role::Leader, || body.clone()).await?;
         match asked.body {
             response::Body::Done(_) => Ok(()),
-            response::Body::Failure(failure) => Err(Error::Rejected(failure.text)),
-            _ => Err(unexpected()),
+            other => Err(error_of(other)),
         }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use naming_directory_client::balance::{Balancer, Settings, Step};
-use naming_directory_client::{Client, ShardId};
+use naming_directory_client::ShardId;
+use naming_directory_client::balance::{Balancer, Step};
 
 use crate::{Directory, Shards};
 
@@ -12,9 +12,10 @@ use crate::{Directory, Shards};
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Moves what is to be moved, whenever this node leads the first shard.
-pub(super) async fn keep(directory: Arc<Directory>, shards: Shards) {
-    let settings = Settings { replicas: shards.replicas, replace_after: shards.replace_after };
-    let fresh = |client: &Client| Balancer::new(client.clone(), settings, Arc::clone(&directory.balanced));
+pub(super) async fn keep(directory: Arc<Directory>) {
+    let Shards { replicas, replace_after, .. } = directory.shards;
+    let fresh =
+        || Balancer::new(directory.client.clone(), replicas, replace_after, Arc::clone(&directory.balanced));
     let mut balancer = None;
     loop {
         let first = directory.published.shard(ShardId::FIRST);
@@ -24,7 +25,7 @@ pub(super) async fn keep(directory: Arc<Directory>, shards: Shards) {
             tokio::time::sleep(LOOK).await;
             continue;
         }
-        let balancer = balancer.get_or_insert_with(|| fresh(&directory.client));
+        let balancer = balancer.get_or_insert_with(fresh);
         match balancer.round().await {
             Ok(None) => {}
             Ok(Some(Step { shard, action, reason })) => tracing::info!(%shard, "{action}: {reason}"),

@@ -122,8 +122,7 @@ async fn resolve(
 ) -> Result<Response, Failed> {
     let name = asked.name()?;
     let resolutions = directory.client.resolve(&[name.as_name()], asked.freshness()).await?;
-    let resolution = resolutions.into_iter().next().unwrap_or_default();
-    Ok(Json(view::resolved(name.as_name(), &resolution)).into_response())
+    Ok(Json(view::resolved(name.as_name(), resolutions.into_iter().next().flatten())).into_response())
 }
 
 async fn list(

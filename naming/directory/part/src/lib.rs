@@ -236,7 +236,7 @@ impl Directory {
         tasks.spawn(status::publish(Arc::clone(&self)));
         tasks.spawn(upgrade::keep(Arc::clone(&self)));
         if self.shards.rebalance {
-            tasks.spawn(balance::keep(Arc::clone(&self), self.shards));
+            tasks.spawn(balance::keep(Arc::clone(&self)));
         }
         tokio::select! {
             _ = draining.wait_for(|draining| *draining) => {}

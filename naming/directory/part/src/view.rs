@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
-use naming_directory::catalog::{Change, Event};
+use naming_directory::catalog::{self, Change, Event};
 use naming_directory_client::watch::Seen;
-use naming_directory_client::{Client, Resolution, ShardId};
+use naming_directory_client::{Client, ShardId};
 use naming_directory_transport::wire::{self, Freshness};
 use serde::{Deserialize, Serialize};
 
@@ -288,14 +288,13 @@ pub fn entry(event: &Event) -> Entry {
 }
 
 /// What is known of a name, as it is shown.
-pub fn resolved(name: NameRef<'_>, resolution: &Resolution) -> Resolved {
-    let text_of = |node: &NodeId| node.to_string();
+pub fn resolved(name: NameRef<'_>, copies: Option<catalog::Copies>) -> Resolved {
     Resolved {
         name: name.to_string(),
-        copies: resolution.copies.as_ref().map(|copies| Copies {
+        copies: copies.map(|copies| Copies {
             digest: copies.digest.to_string(),
             length: copies.length,
-            holders: copies.holders.iter().map(text_of).collect(),
+            holders: copies.holders.iter().map(NodeId::to_string).collect(),
         }),
         authority: (),
         route: (),

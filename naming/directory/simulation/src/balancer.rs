@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use naming::NodeId;
 use naming_directory::ShardId;
-use naming_directory::balance::{self, Action, Goals, Learner, Node, Standing, Step, Stray, View};
+use naming_directory::balance::{self, Action, Learner, Node, Standing, Step, Stray, View};
 use naming_directory::group::{MemberChange, Status};
 
 use crate::faults;
@@ -37,8 +37,9 @@ pub(crate) fn look(world: &mut World) {
         applied.insert(id_of(shard), status.applied);
         shards.insert(id_of(shard), view_of(world, shard, &status));
     }
-    let goals = Goals { replicas: *world.ctx.random.pick(&[3, 3, 5]) };
-    let Some(step) = balance::next_step(&View { nodes: nodes(world), shards: shards.clone() }, &goals) else {
+    let replicas = *world.ctx.random.pick(&[3, 3, 5]);
+    let Some(step) = balance::next_step(&View { nodes: nodes(world), shards: shards.clone() }, replicas)
+    else {
         return;
     };
     let voters = shards.remove(&step.shard).unwrap_or_default().voters;

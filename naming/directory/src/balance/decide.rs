@@ -5,11 +5,12 @@ use std::cmp::Reverse;
 use naming::NodeId;
 
 use super::score::{self, Loads, Swap};
-use super::{Action, Goals, Learner, Reason, Shard, Step, Stray, View};
+use super::{Action, Learner, Reason, Shard, Step, Stray, View};
 use crate::ShardId;
 
-/// The next step. `None` if no step improves the placement.
-pub fn next_step(view: &View, goals: &Goals) -> Option<Step> {
+/// The next step towards `replicas` voters in each group. Groups with more voters keep them. `None` if no
+/// step improves the placement.
+pub fn next_step(view: &View, replicas: usize) -> Option<Step> {
     if let Some(step) = view.shards.iter().find_map(|(id, shard)| retire(*id, shard)) {
         return Some(step);
     }
@@ -20,7 +21,7 @@ pub fn next_step(view: &View, goals: &Goals) -> Option<Step> {
                 Learner::Foreign => {}
                 Learner::Coming if view.here(*node) => return None,
                 Learner::Ready if view.here(*node) => {
-                    if let Some(step) = settle(view, goals, *id, shard, *node) {
+                    if let Some(step) = settle(view, replicas, *id, shard, *node) {
                         return Some(step);
                     }
                 }
@@ -33,7 +34,7 @@ pub fn next_step(view: &View, goals: &Goals) -> Option<Step> {
     let first =
         |step: &dyn Fn(ShardId, &Shard) -> Option<Step>| quiet().find_map(|(id, shard)| step(*id, shard));
     first(&|id, shard| replace(view, &loads, id, shard))
-        .or_else(|| first(&|id, shard| grow(view, goals, &loads, id, shard)))
+        .or_else(|| first(&|id, shard| grow(view, replicas, &loads, id, shard)))
         .or_else(|| {
             let swaps = quiet().flat_map(|(id, shard)| {
                 candidates(view, shard)
@@ -80,9 +81,9 @@ fn dead(view: &View, shard: &Shard) -> Option<NodeId> {
     shard.voters.iter().copied().find(|voter| view.gone(*voter))
 }
 
-fn grow(view: &View, goals: &Goals, loads: &Loads, id: ShardId, shard: &Shard) -> Option<Step> {
+fn grow(view: &View, replicas: usize, loads: &Loads, id: ShardId, shard: &Shard) -> Option<Step> {
     let possible = shard.voters.len() + candidates(view, shard).count();
-    if !wants_more(goals, shard, possible) {
+    if !wants_more(replicas, shard, possible) {
         return None;
     }
     let new = best(view, loads, shard, None)?;
@@ -91,20 +92,20 @@ fn grow(view: &View, goals: &Goals, loads: &Loads, id: ShardId, shard: &Shard) -
 
 /// Whether the group should have more voters. `possible` is the number of available nodes. An even number of
 /// voters tolerates no more failures than the odd number before it.
-fn wants_more(goals: &Goals, shard: &Shard, possible: usize) -> bool {
-    let most = possible.min(goals.replicas);
+fn wants_more(replicas: usize, shard: &Shard, possible: usize) -> bool {
+    let most = possible.min(replicas);
     shard.voters.len() < most.saturating_sub(usize::from(most.is_multiple_of(2)))
 }
 
 /// The step for a learner that has caught up. `None` while a voter is silent.
-fn settle(view: &View, goals: &Goals, id: ShardId, shard: &Shard, node: NodeId) -> Option<Step> {
+fn settle(view: &View, replicas: usize, id: ShardId, shard: &Shard, node: NodeId) -> Option<Step> {
     let step = |(action, reason)| Step { shard: id, action, reason };
     let loads = Loads::of(view).without(node);
     if let Some(old) = dead(view, shard) {
         return leave(view, &loads, shard, Swap { old, new: node, reason: Reason::Dead }).map(step);
     }
     let possible = shard.voters.len() + 1 + candidates(view, shard).count();
-    if wants_more(goals, shard, possible) {
+    if wants_more(replicas, shard, possible) {
         return Some(step((Action::Promote { node, instead_of: None }, Reason::Few)));
     }
     if !score::is_healthy(view, shard) {

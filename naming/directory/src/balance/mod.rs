@@ -43,13 +43,6 @@ mod tests;
 
 pub use decide::next_step;
 
-/// The goals of the placement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Goals {
-    /// The number of voters of a group. Groups with more voters keep them.
-    pub replicas: usize,
-}
-
 /// The state of the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const GOALS: Goals = Goals { replicas: 3 };
+const REPLICAS: usize = 3;
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
@@ -38,7 +38,7 @@ fn view(racks: &[u64], shards: &[&[u64]]) -> View {
 }
 
 fn next(view: &View) -> Option<(u64, Action)> {
-    next_step(view, &GOALS).map(|step| (step.shard.0, step.action))
+    next_step(view, REPLICAS).map(|step| (step.shard.0, step.action))
 }
 
 fn promote(node: u64, old: u64) -> Action {
@@ -82,7 +82,7 @@ fn a_dead_voter_is_replaced_by_a_learner_that_has_caught_up() {
     view.shards.get_mut(&ShardId::FIRST).unwrap().current.remove(&id(3));
     assert_eq!(next(&view), None, "it may come back");
     view.nodes.get_mut(&id(3)).unwrap().standing = Standing::Gone;
-    let step = next_step(&view, &GOALS).unwrap();
+    let step = next_step(&view, REPLICAS).unwrap();
     assert_eq!((step.action, step.reason), (Action::Add(id(4)), Reason::Dead));
     take(&mut view, step);
     assert_eq!(next(&view), None, "it catches up");
@@ -120,7 +120,7 @@ fn groups_grow_by_odd_numbers() {
 #[test]
 fn voters_of_one_rack_are_spread_and_who_leads_hands_over_before_it_goes() {
     let mut view = view(&[1, 1, 2, 3], &[&[1, 2, 3]]);
-    let step = next_step(&view, &GOALS).unwrap();
+    let step = next_step(&view, REPLICAS).unwrap();
     assert_eq!((step.action, step.reason), (Action::Add(id(4)), Reason::Racks));
     take(&mut view, step);
     catch_up(&mut view);
@@ -136,7 +136,7 @@ fn numbers_are_evened_out_for_two_or_more_and_never_by_the_first_shard() {
     let shards: [&[u64]; 3] = [&[1, 2, 3], &[2, 1, 3], &[3, 1, 2]];
     let mut view = self::view(&[1, 2, 3, 4], &shards);
     view.shards.get_mut(&ShardId(2)).unwrap().names = 20;
-    let step = next_step(&view, &GOALS).unwrap();
+    let step = next_step(&view, REPLICAS).unwrap();
     assert_eq!((step.shard, step.action, step.reason), (ShardId(3), Action::Add(id(4)), Reason::Replicas));
 }
 
@@ -214,7 +214,7 @@ proptest! {
         let before = view.clone();
         let mut steps = 0;
         loop {
-            let Some(step) = next_step(&view, &GOALS) else {
+            let Some(step) = next_step(&view, REPLICAS) else {
                 if catch_up(&mut view) {
                     continue;
                 }
@@ -258,7 +258,7 @@ proptest! {
             let mut view = view;
             let racks = view.nodes.values_mut().zip(0..);
             racks.for_each(|(node, rack)| *node = self::node(rack));
-            while let Some(step) = next_step(&view, &GOALS) {
+            while let Some(step) = next_step(&view, REPLICAS) {
                 take(&mut view, step);
                 catch_up(&mut view);
             }

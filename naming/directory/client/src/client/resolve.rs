@@ -10,7 +10,7 @@ use naming_directory_transport::wire::{
 };
 use tokio::time::Instant;
 
-use super::{Client, Role, Target, bytes_of, unexpected};
+use super::{Client, Role, Target, bytes_of, error_of};
 use crate::{Error, ShardId};
 
 /// The limit for the number of names in one request.
@@ -18,15 +18,8 @@ const MAX_NAMES: usize = 4096;
 /// The number of events in a page of a listing.
 pub(crate) const PAGE: u32 = 4096;
 
-/// The result of a lookup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resolution {
-    /// The copies of an immutable name.
-    pub copies: Option<Copies>,
-}
-
 impl Client {
-    /// Resolves names, in their order.
+    /// Returns the copies of each name, in the order of the names.
     ///
     /// # Errors
     /// If the directory does not answer.
@@ -34,16 +27,16 @@ impl Client {
         &self,
         names: &[NameRef<'_>],
         freshness: Freshness,
-    ) -> Result<Vec<Resolution>, Error> {
+    ) -> Result<Vec<Option<Copies>>, Error> {
         let deadline = Instant::now() + self.0.settings.timeout;
-        let mut all = vec![Resolution::default(); names.len()];
+        let mut all = vec![None; names.len()];
         let mut left: Vec<usize> = (0..names.len()).collect();
         while let Some(first) = left.first() {
             let places = self.of_one_shard(names, &left, names[*first], deadline).await?;
             let resolved = self.resolve_at(names, &places, freshness, deadline).await?;
             if let Some(resolved) = resolved {
                 for (place, resolution) in places.iter().zip(resolved) {
-                    all[*place] = resolution_of(resolution)?;
+                    all[*place] = resolution.copies.map(copies_of).transpose()?;
                 }
                 left.retain(|place| places.binary_search(place).is_err());
             }
@@ -89,8 +82,7 @@ impl Client {
             {
                 Ok(None)
             }
-            response::Body::Failure(failure) => Err(Error::Rejected(failure.text)),
-            _ => Err(unexpected()),
+            other => Err(error_of(other)),
         }
     }
 
@@ -176,8 +168,7 @@ impl Client {
         let asked = self.ask(Target::Name(name), Role::Any, || request::Body::List(list.clone())).await?;
         match asked.body {
             response::Body::Listing(listing) => Ok((asked.shard, listing)),
-            response::Body::Failure(failure) => Err(Error::Rejected(failure.text)),
-            _ => Err(unexpected()),
+            other => Err(error_of(other)),
         }
     }
 }
@@ -213,10 +204,7 @@ fn name_of(bytes: &[u8]) -> Result<Name, Error> {
     Ok(name.to_name())
 }
 
-fn resolution_of(message: wire::Resolution) -> Result<Resolution, Error> {
-    let copies = message.copies.map(|copies| {
-        let holders = copies.holders.iter().filter_map(|node| NodeId::new(*node)).collect();
-        digest_of(&copies.digest).map(|digest| Copies { digest, length: copies.length, holders })
-    });
-    Ok(Resolution { copies: copies.transpose()? })
+fn copies_of(message: wire::Copies) -> Result<Copies, Malformed> {
+    let holders = message.holders.into_iter().filter_map(NodeId::new).collect();
+    Ok(Copies { digest: digest_of(&message.digest)?, length: message.length, holders })
 }

@@ -4,36 +4,13 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use naming_directory::proto;
+use naming_directory::proto::Session;
 
 use crate::ShardId;
 
-/// A session of one shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Session {
-    client: u64,
-    sequence: u64,
-}
-
-/// The free sessions.
+/// The free sessions, each with the number of its last command.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions(Mutex<HashMap<ShardId, Vec<Session>>>);
-
-impl Session {
-    pub(crate) fn opened(client: u64) -> Self {
-        Self { client, sequence: 0 }
-    }
-
-    /// The session for its next command.
-    #[must_use]
-    pub(crate) fn next(self) -> Self {
-        Self { sequence: self.sequence + 1, ..self }
-    }
-
-    pub(crate) fn to_wire(self) -> proto::Session {
-        proto::Session { client: self.client, sequence: self.sequence }
-    }
-}
 
 impl Sessions {
     pub(crate) fn take(&self, shard: ShardId) -> Option<Session> {

@@ -206,7 +206,7 @@ async fn ask(client: &Client, own: NodeId, what: u32) -> Result<(), Error> {
             }
         }
         9 => client.split(first).await?,
-        10 => client.members(ShardId::FIRST).add(own, PATIENCE).await?,
+        10 => client.members(ShardId::FIRST).replace(None, own, PATIENCE).await?,
         _ => _ = client.members_of(first).await?,
     }
     Ok(())

@@ -41,7 +41,7 @@ pub(crate) async fn check(client: &Client) {
     let refs: Vec<_> = chunks.iter().map(Name::as_name).collect();
     let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
     for (number, resolution) in (0..NAMES).zip(resolved) {
-        let copies = resolution.copies.unwrap();
+        let copies = resolution.unwrap();
         let holders: Vec<u64> = copies.holders.into_iter().map(NodeId::get).collect();
         let expected = if (1..NAMES / 2).contains(&number) { &[7, 8][..] } else { &[7] };
         assert_eq!(holders, expected, "copies of chunk {number}");

@@ -278,7 +278,7 @@ async fn who_fetches_fast_keeps_nobody_waiting() {
     until("all clients fetch", || fetching.iter().all(|(fetched, _)| fetched.load(Ordering::Relaxed) > 1))
         .await;
     cluster.start(2);
-    client.members(ShardId::FIRST).add(node(2), PATIENCE).await.unwrap();
+    client.members(ShardId::FIRST).replace(None, node(2), PATIENCE).await.unwrap();
     for (_, fetches) in fetching {
         assert!(!fetches.is_finished(), "a client got no chunks");
         fetches.abort();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Cluster, PATIENCE, connect, name, node, until};
 use naming::{Digest, Location, Name};
-use naming_directory_client::balance::{Balancer, Counters, Settings};
+use naming_directory_client::balance::{Balancer, Counters};
 use naming_directory_client::client::Copy;
 use naming_directory_client::{Client, ShardId};
 use naming_directory_transport::wire::{Freshness, Shard};
@@ -97,9 +97,9 @@ async fn shards_split_and_spread_and_a_dead_node_is_replaced() {
     }
 
     let leader = cluster.leader().await;
-    let settings = Settings { replicas: 3, replace_after: Some(Duration::from_secs(3)) };
+    let replace_after = Some(Duration::from_secs(3));
     let counters = Arc::new(Counters::default());
-    let mut balancer = Balancer::new(clients[&leader].clone(), settings, Arc::clone(&counters));
+    let mut balancer = Balancer::new(clients[&leader].clone(), 3, replace_after, Arc::clone(&counters));
     let publisher = clients[&leader].clone();
     let published = tokio::spawn(async move {
         for batch in copies().chunks(50) {
@@ -150,7 +150,7 @@ async fn everything_is_there(client: &Client) {
     let names: Vec<_> = copies.iter().map(|copy| copy.name.as_name()).collect();
     let resolved = client.resolve(&names, Freshness::Linearizable).await.unwrap();
     for (copy, found) in copies.iter().zip(&resolved) {
-        let digest = found.copies.as_ref().map(|copies| copies.digest);
+        let digest = found.as_ref().map(|copies| copies.digest);
         assert_eq!(digest, Some(copy.digest), "{}", copy.name);
     }
     let (events, _) = client.list(name("/hdfs").as_name(), Freshness::Linearizable).await.unwrap();

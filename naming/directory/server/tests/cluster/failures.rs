@@ -104,7 +104,7 @@ async fn without_a_majority_it_is_said_who_is_missing() {
     assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
     // What it has it tells, to whom that will do.
     let local = hasty.resolve(&[prefix.as_name()], Freshness::Local).await.unwrap();
-    assert!(local[0].copies.is_some());
+    assert!(local[0].is_some());
     cluster.start(2);
     publish(&client, "/p").await.unwrap();
 }
@@ -166,10 +166,10 @@ async fn one_node_grows_to_three_and_the_first_one_goes() {
     let writer = tokio::spawn(count_up(client.clone(), 0, Arc::clone(&stop)));
     for number in [2, 3] {
         cluster.start(number);
-        client.members(ShardId::FIRST).add(node(number), PATIENCE).await.unwrap();
+        client.members(ShardId::FIRST).replace(None, node(number), PATIENCE).await.unwrap();
     }
     // Again is no error.
-    client.members(ShardId::FIRST).add(node(3), PATIENCE).await.unwrap();
+    client.members(ShardId::FIRST).replace(None, node(3), PATIENCE).await.unwrap();
     assert_eq!(client.members(ShardId::FIRST).status().await.unwrap().voters, [1, 2, 3]);
     client.members(ShardId::FIRST).remove(node(1), PATIENCE).await.unwrap();
     assert!(cluster.server(1).status().is_empty(), "node 1 gave up what it had");
@@ -217,7 +217,7 @@ async fn a_node_with_a_directory_of_its_own_is_not_added_to_another_one() {
     let put = async |client: &Client| publish(client, "/p").await;
     put(&ours).await.unwrap();
     put(&theirs).await.unwrap();
-    let error = ours.members(ShardId::FIRST).add(node(2), PATIENCE).await.unwrap_err().to_string();
+    let error = ours.members(ShardId::FIRST).replace(None, node(2), PATIENCE).await.unwrap_err().to_string();
     assert!(error.contains("node 0000000000000002 has a directory of its own"), "{error}");
     put(&ours).await.unwrap();
     put(&theirs).await.unwrap();

@@ -107,7 +107,7 @@ async fn the_thread_of_snapshots() {
     other.network = network.clone();
     other.start(2);
     mined.arm();
-    let added = client.members(ShardId::FIRST).add(node(2), Duration::from_secs(2)).await;
+    let added = client.members(ShardId::FIRST).replace(None, node(2), Duration::from_secs(2)).await;
     assert!(added.is_err());
     assert_eq!(panicked(&server).await.thread, "directory-snap");
     // All of it ended.

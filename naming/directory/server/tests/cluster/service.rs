@@ -28,10 +28,10 @@ async fn a_directory_of_one_node_keeps_what_it_is_told() {
     let names = chunks.map(name);
     let refs: Vec<_> = names.iter().map(Name::as_name).collect();
     let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
-    let copies = resolved[1].copies.as_ref().unwrap();
+    let copies = resolved[1].as_ref().unwrap();
     assert_eq!((copies.digest, &copies.holders[..]), (Digest::of(chunks[1].as_bytes()), &[node(7)][..]));
     assert_eq!(client.withdraw(node(7), names.to_vec()).await.unwrap(), 2);
-    assert_eq!(client.resolve(&refs, Freshness::Local).await.unwrap()[0].copies, None);
+    assert_eq!(client.resolve(&refs, Freshness::Local).await.unwrap()[0], None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,7 +183,7 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
     let stranger = cluster.client(102);
     for client in [&unaware, &stranger] {
         let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
-        assert!(resolved.iter().all(|one| one.copies.as_ref().unwrap().holders == [node(7), node(8)]));
+        assert!(resolved.iter().all(|one| one.as_ref().unwrap().holders == [node(7), node(8)]));
     }
     let published = client.publish(node(7), 1, ["/a/c/v=1", "/z/c/v=1"].map(copy).to_vec()).await.unwrap();
     assert_eq!(published.added, 2);

@@ -63,7 +63,7 @@ pub async fn publish(client: &Client, text: &str) -> Result<bool, Error> {
 
 /// Returns whether a name has a copy.
 pub async fn has(client: &Client, text: &str) -> bool {
-    client.resolve(&[name(text).as_name()], Freshness::Linearizable).await.unwrap()[0].copies.is_some()
+    client.resolve(&[name(text).as_name()], Freshness::Linearizable).await.unwrap()[0].is_some()
 }
 
 /// Returns the client of a node that has no server.
