@@ -18,8 +18,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
         || Balancer::new(directory.client.clone(), replicas, replace_after, Arc::clone(&directory.balanced));
     let mut balancer = None;
     loop {
-        let first = directory.published.shard(ShardId::FIRST);
-        if !first.is_some_and(|shard| shard.leads) {
+        if !directory.replicas.borrow().iter().any(|shard| shard.shard == ShardId::FIRST.0 && shard.leads) {
             // What was seen before is old by the time that it leads again.
             balancer = None;
             tokio::time::sleep(LOOK).await;

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 use naming::{Name, NodeId};
 use node_part::admin::{Admin, say};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::split::Split;
@@ -81,21 +82,43 @@ pub enum DirectoryCommand {
     /// List everything under a prefix.
     Ls(NameOptions),
     /// Show everything under a prefix, and then every change, until interrupted.
-    Watch(WatchOptions),
+    Watch {
+        /// The prefix, such as /node.
+        prefix: Name,
+    },
     /// Make a running node a member of all shards. Ends once it has caught up and votes.
-    AddNode(AddOptions),
+    AddNode {
+        /// The node, in hexadecimal digits. It has to run, with a member among its [[fabric.peer]].
+        #[arg(value_name = "ID")]
+        node: NodeId,
+        /// A member whose place it takes, in one step: at no time do fewer members decide. That one may be dead.
+        #[arg(long, value_name = "ID")]
+        replace: Option<NodeId>,
+    },
     /// Remove a member from all shards. One that is gone for good is forgotten; stop it before, or let it have
     /// `accept_shards = false`, since it gets shards again otherwise.
-    RemoveNode(RemoveOptions),
+    RemoveNode {
+        /// The node, in hexadecimal digits. It may be dead.
+        #[arg(value_name = "ID")]
+        node: NodeId,
+    },
     /// Split the shard that has a prefix there: the names from it on become a shard of their own, with the same members. Shards
     /// that grow are split without being told to; this is for before that, say, ahead of a load. In the order of names /mc is before /hdfs: shorter
     /// components come first. There is no way back.
-    Split(SplitOptions),
+    Split {
+        /// The first name of the new shard, such as /hdfs.
+        #[arg(value_name = "PREFIX")]
+        at: Name,
+    },
     /// Write all that the directory knows to a file, while it serves. Any node may be asked: what it does not have itself it gets
     /// from the members that have it. Of each shard the file has everything that was acknowledged before the command began, as of
     /// one moment, and of different shards as of different moments. A member that goes meanwhile ends the backup with an error:
     /// then take another one.
-    Backup(BackupOptions),
+    Backup {
+        /// Where to; nothing is overwritten. It is written as FILE.part, and has its name once it is whole.
+        #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
+        file: PathBuf,
+    },
     /// Make the data of a node that is not running from a backup.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreOptions),
@@ -110,49 +133,6 @@ pub struct NameOptions {
     /// What the node's own replica has, without asking whether it is the latest: answered without a majority, too.
     #[arg(long)]
     pub local: bool,
-}
-
-/// Options of `directory watch`.
-#[derive(Debug, Args)]
-pub struct WatchOptions {
-    /// The prefix, such as /node.
-    #[arg(value_name = "PREFIX")]
-    pub prefix: Name,
-}
-
-/// Options of `directory add-node`.
-#[derive(Debug, Args)]
-pub struct AddOptions {
-    /// The node, in hexadecimal digits. It has to run, with a member among its [[fabric.peer]].
-    #[arg(value_name = "ID")]
-    pub node: NodeId,
-    /// A member whose place it takes, in one step: at no time do fewer members decide. That one may be dead.
-    #[arg(long, value_name = "ID")]
-    pub replace: Option<NodeId>,
-}
-
-/// Options of `directory remove-node`.
-#[derive(Debug, Args)]
-pub struct RemoveOptions {
-    /// The node, in hexadecimal digits. It may be dead.
-    #[arg(value_name = "ID")]
-    pub node: NodeId,
-}
-
-/// Options of `directory split`.
-#[derive(Debug, Args)]
-pub struct SplitOptions {
-    /// The first name of the new shard, such as /hdfs.
-    #[arg(value_name = "PREFIX")]
-    pub at: Name,
-}
-
-/// Options of `directory backup`.
-#[derive(Debug, Args)]
-pub struct BackupOptions {
-    /// Where to; nothing is overwritten. It is written as FILE.part, and has its name once it is whole.
-    #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub file: PathBuf,
 }
 
 /// Options of `directory restore`.
@@ -176,57 +156,41 @@ pub struct RestoreOptions {
 pub fn directory(options: &DirectoryOptions) -> Result<(), Box<dyn Error>> {
     let (admin, json) = (Admin::new(&options.admin), options.json);
     match &options.command {
-        DirectoryCommand::Status => status(&admin, json),
-        DirectoryCommand::Members => members(&admin, json),
-        DirectoryCommand::Resolve(options) => resolve(&admin, options, json),
-        DirectoryCommand::Ls(options) => list(&admin, options, json),
-        DirectoryCommand::Watch(options) => watch(&admin, options, json),
-        DirectoryCommand::AddNode(options) => add(&admin, options, json),
-        DirectoryCommand::RemoveNode(options) => remove(&admin, options, json),
-        DirectoryCommand::Split(options) => split(&admin, options, json),
-        DirectoryCommand::Backup(options) => backup::take(&admin, options, json),
+        DirectoryCommand::Status => {
+            let overview: Overview = admin.get("/api/directory", &[])?;
+            output(json, &overview, show::status)?;
+            overview.trouble().map_or(Ok(()), |trouble| Err(trouble.into()))
+        }
+        DirectoryCommand::Members => {
+            let members = show::members_of(&admin.get("/api/directory", &[])?);
+            output(json, &members[..], show::members)
+        }
+        DirectoryCommand::Resolve(options) => {
+            let resolved: Resolved = admin.get("/api/directory/resolve", &asked("name", options))?;
+            output(json, &resolved, show::resolved)
+        }
+        DirectoryCommand::Ls(options) => {
+            let entries: Vec<Entry> = admin.get("/api/directory/ls", &asked("prefix", options))?;
+            output(json, &entries, |entries| entries.iter().for_each(|entry| show::entry("", entry)))
+        }
+        DirectoryCommand::Watch { prefix } => watch(&admin, prefix, json),
+        DirectoryCommand::AddNode { node, replace } => add(&admin, *node, *replace, json),
+        DirectoryCommand::RemoveNode { node } => remove(&admin, *node, json),
+        DirectoryCommand::Split { at } => {
+            let split: Split = admin.post("/api/directory/split", &[("prefix", at.to_string())])?;
+            output(json, &split, show::split)
+        }
+        DirectoryCommand::Backup { file } => backup::take(&admin, file, json),
         DirectoryCommand::Restore(options) => backup::restore(options, json),
     }
 }
 
-fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
-    let overview: Overview = admin.get("/api/directory", &[])?;
+/// Prints a value as JSON, or as text with `show`.
+fn output<T: Serialize + ?Sized>(json: bool, value: &T, show: impl FnOnce(&T)) -> Result<(), Box<dyn Error>> {
     if json {
-        print(&overview)?
-    } else {
-        show::status(&overview)
+        return print(&value);
     }
-    overview.trouble().map_or(Ok(()), |trouble| Err(trouble.into()))
-}
-
-fn members(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
-    let overview: Overview = admin.get("/api/directory", &[])?;
-    let members = show::members_of(&overview);
-    if json {
-        print(&members)?
-    } else {
-        show::members(&members)
-    }
-    Ok(())
-}
-
-fn resolve(admin: &Admin, options: &NameOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let resolved: Resolved = admin.get("/api/directory/resolve", &asked("name", options))?;
-    if json {
-        print(&resolved)?
-    } else {
-        show::resolved(&resolved)
-    }
-    Ok(())
-}
-
-fn list(admin: &Admin, options: &NameOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let entries: Vec<Entry> = admin.get("/api/directory/ls", &asked("prefix", options))?;
-    if json {
-        print(&entries)?
-    } else {
-        entries.iter().for_each(|entry| show::entry("", entry))
-    }
+    show(value);
     Ok(())
 }
 
@@ -234,8 +198,8 @@ fn asked(key: &'static str, options: &NameOptions) -> [(&'static str, String); 2
     [(key, options.name.to_string()), ("local", options.local.to_string())]
 }
 
-fn watch(admin: &Admin, options: &WatchOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    admin.lines("/api/directory/watch", &[("prefix", options.prefix.to_string())], |line| {
+fn watch(admin: &Admin, prefix: &Name, json: bool) -> Result<(), Box<dyn Error>> {
+    admin.lines("/api/directory/watch", &[("prefix", prefix.to_string())], |line| {
         if json {
             say(format_args!("{line}"));
         } else {
@@ -246,41 +210,28 @@ fn watch(admin: &Admin, options: &WatchOptions, json: bool) -> Result<(), Box<dy
     Err("the watch ended: the node stops, or tells changes faster than they are read".into())
 }
 
-fn add(admin: &Admin, options: &AddOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let mut query = vec![("node", options.node.to_string())];
-    query.extend(options.replace.map(|replaced| ("replace", replaced.to_string())));
+fn add(admin: &Admin, node: NodeId, replace: Option<NodeId>, json: bool) -> Result<(), Box<dyn Error>> {
+    let mut query = vec![("node", node.to_string())];
+    query.extend(replace.map(|replaced| ("replace", replaced.to_string())));
     let shards: Vec<String> = admin.post("/api/directory/add-node", &query)?;
     if json {
-        return print(&json!({ "node": options.node.to_string(), "shards": shards }));
+        return print(&json!({ "node": node.to_string(), "shards": shards }));
     }
-    let place = options.replace.map(|replaced| format!(", in place of {replaced}")).unwrap_or_default();
-    say(format_args!("node {} is a member of {}{place}", options.node, show::count(shards.len(), "shard")));
+    let place = replace.map(|replaced| format!(", in place of {replaced}")).unwrap_or_default();
+    say(format_args!("node {node} is a member of {}{place}", show::count(shards.len(), "shard")));
     Ok(())
 }
 
-fn remove(admin: &Admin, options: &RemoveOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let shards: Vec<String> =
-        admin.post("/api/directory/remove-node", &[("node", options.node.to_string())])?;
+fn remove(admin: &Admin, node: NodeId, json: bool) -> Result<(), Box<dyn Error>> {
+    let shards: Vec<String> = admin.post("/api/directory/remove-node", &[("node", node.to_string())])?;
     if json {
-        return print(&json!({ "node": options.node.to_string(), "shards": shards }));
+        return print(&json!({ "node": node.to_string(), "shards": shards }));
     }
-    say(format_args!("node {} is a member of no shard, of {}", options.node, shards.len()));
+    say(format_args!("node {node} is a member of no shard, of {}", shards.len()));
     Ok(())
 }
 
-fn split(admin: &Admin, options: &SplitOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let split: Split = admin.post("/api/directory/split", &[("prefix", options.at.to_string())])?;
-    if json {
-        return print(&split);
-    }
-    let Split { at, shard, new, leader } = &split;
-    say(format_args!(
-        "shard {shard} keeps the names before {at}; those from it on are shard {new}, led by {leader}"
-    ));
-    Ok(())
-}
-
-fn print(value: &impl serde::Serialize) -> Result<(), Box<dyn Error>> {
+fn print(value: &impl Serialize) -> Result<(), Box<dyn Error>> {
     let value: Value = serde_json::to_value(value)?;
     say(format_args!("{value}"));
     Ok(())

@@ -51,6 +51,9 @@ pub(crate) fn router(directory: Arc<Directory>) -> Router {
         .with_state(directory)
 }
 
+/// The state of all routes.
+type Shared = State<Arc<Directory>>;
+
 /// Why there is no answer.
 struct Failed(StatusCode, String);
 
@@ -110,34 +113,25 @@ impl Asked {
     }
 }
 
-async fn overview(State(directory): State<Arc<Directory>>) -> Result<Response, Failed> {
+async fn overview(directory: Shared) -> Result<Response, Failed> {
     let overview = view::overview(&directory.client, directory.node, directory.peers()).await;
     let overview = view::Overview { waits: directory.waits(), ..overview };
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(overview)).into_response())
 }
 
-async fn resolve(
-    State(directory): State<Arc<Directory>>,
-    Query(asked): Query<Asked>,
-) -> Result<Response, Failed> {
+async fn resolve(directory: Shared, Query(asked): Query<Asked>) -> Result<Response, Failed> {
     let name = asked.name()?;
     let resolutions = directory.client.resolve(&[name.as_name()], asked.freshness()).await?;
     Ok(Json(view::resolved(name.as_name(), resolutions.into_iter().next().flatten())).into_response())
 }
 
-async fn list(
-    State(directory): State<Arc<Directory>>,
-    Query(asked): Query<Asked>,
-) -> Result<Response, Failed> {
+async fn list(directory: Shared, Query(asked): Query<Asked>) -> Result<Response, Failed> {
     let name = asked.name()?;
     let (events, _) = directory.client.list(name.as_name(), asked.freshness()).await?;
     Ok(Json(events.iter().map(view::entry).collect::<Vec<_>>()).into_response())
 }
 
-async fn watch(
-    State(directory): State<Arc<Directory>>,
-    Query(asked): Query<Asked>,
-) -> Result<Response, Failed> {
+async fn watch(directory: Shared, Query(asked): Query<Asked>) -> Result<Response, Failed> {
     let name = asked.name()?;
     let (lines, told) = mpsc::channel(WAITING);
     let seen = move |seen| {
@@ -154,7 +148,7 @@ async fn watch(
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
 }
 
-async fn take_backup(State(directory): State<Arc<Directory>>) -> Result<Response, Failed> {
+async fn take_backup(directory: Shared) -> Result<Response, Failed> {
     let backup = Backup::begin(directory.client.clone()).await?;
     let parts = stream::unfold(backup, |mut backup| async move {
         let part = backup.next().await?;
@@ -174,27 +168,18 @@ struct Change {
     replace: Option<String>,
 }
 
-async fn add_node(
-    State(directory): State<Arc<Directory>>,
-    Query(change): Query<Change>,
-) -> Result<Response, Failed> {
+async fn add_node(directory: Shared, Query(change): Query<Change>) -> Result<Response, Failed> {
     let node = node_id(&change.node)?;
     let replaced = change.replace.as_deref().map(node_id).transpose()?;
     Ok(shards(&members::add(&directory.client, node, replaced).await?))
 }
 
-async fn remove_node(
-    State(directory): State<Arc<Directory>>,
-    Query(change): Query<Change>,
-) -> Result<Response, Failed> {
+async fn remove_node(directory: Shared, Query(change): Query<Change>) -> Result<Response, Failed> {
     let node = node_id(&change.node)?;
     Ok(shards(&members::remove(&directory.client, node).await?))
 }
 
-async fn split_shard(
-    State(directory): State<Arc<Directory>>,
-    Query(asked): Query<Asked>,
-) -> Result<Response, Failed> {
+async fn split_shard(directory: Shared, Query(asked): Query<Asked>) -> Result<Response, Failed> {
     let at = asked.name()?;
     Ok(Json(split::split(&directory.client, at.as_name()).await?).into_response())
 }

@@ -49,7 +49,7 @@ use naming_directory_client::{Client, client};
 use naming_directory_server::store::StoreError;
 use naming_directory_server::{Server, Settings, Waiting};
 use naming_directory_transport::quic::{Link, LinkError, Place};
-use naming_directory_transport::{Both, Transport};
+use naming_directory_transport::{Both, Transport, wire};
 use node_part::config::Document;
 use node_part::listen::ListenError;
 use node_part::metrics::Metrics;
@@ -63,7 +63,6 @@ pub use config::{Config, Fabric};
 pub use naming_directory_transport::quic::Serve;
 pub use nodes::{Neighbour, Nodes};
 pub use shards::Shards;
-use status::Published;
 
 /// How long a request may take. Electing a leader takes half a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,7 +111,8 @@ pub struct Directory {
     thread: Thread,
     server: Arc<Server>,
     client: Client,
-    published: Published,
+    /// The replicas as they were half a second ago, so that a request for the status does not wait for the server.
+    replicas: watch::Sender<Vec<wire::Shard>>,
     /// Registered nodes, as the directory last told.
     nodes: watch::Sender<Nodes>,
     /// The node's own epoch, once it is registered.
@@ -163,8 +163,6 @@ impl Directory {
 
         let (rack, fabric) =
             (identity.rack.clone(), watch::Sender::new(fabric.filter(|_| unconnected.is_none())));
-        let published = Published::default();
-        let balanced = Arc::default();
         Ok(Self {
             node,
             rack,
@@ -174,12 +172,12 @@ impl Directory {
             thread,
             server,
             client,
-            published,
+            replicas: watch::Sender::default(),
             nodes: watch::Sender::default(),
             epoch: watch::Sender::default(),
             waiting,
             shards,
-            balanced,
+            balanced: Arc::default(),
             _both: both,
         })
     }

@@ -1,26 +1,25 @@
 //! Status and metrics of the directory.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use naming_directory::catalog::VERSION;
 use naming_directory_client::ShardId;
 use naming_directory_transport::wire;
 use node_part::metrics::Metrics;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::{Directory, view};
 
 /// The node's part in the name directory.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Serialize)]
 pub(crate) struct DirectoryStatus {
     /// The node's id.
     pub node: String,
     /// Where other nodes reach it; nowhere, if it is alone.
     pub listen: Option<String>,
     /// What it waits for before it takes part in a directory, if it does.
-    #[serde(default)]
     pub waits: Option<String>,
     /// Its replicas of shards.
     pub replicas: Vec<ReplicaStatus>,
@@ -29,7 +28,7 @@ pub(crate) struct DirectoryStatus {
 }
 
 /// A node's replica of a shard.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Serialize)]
 pub(crate) struct ReplicaStatus {
     /// The shard's id.
     pub shard: String,
@@ -54,26 +53,11 @@ pub(crate) struct ReplicaStatus {
 /// Between two looks at the replicas.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// The replicas as they were half a second ago: whoever asks for the status does not wait for the server.
-#[derive(Default)]
-pub(super) struct Published(Mutex<Vec<wire::Shard>>);
-
-impl Published {
-    /// This node's replica of a shard.
-    pub(super) fn shard(&self, id: ShardId) -> Option<wire::Shard> {
-        self.read().into_iter().find(|shard| shard.shard == id.0)
-    }
-
-    pub(super) fn read(&self) -> Vec<wire::Shard> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
-
 pub(super) async fn publish(directory: Arc<Directory>) {
     loop {
         let server = Arc::clone(&directory.server);
         if let Ok(shards) = tokio::task::spawn_blocking(move || server.status()).await {
-            *directory.published.0.lock().unwrap_or_else(PoisonError::into_inner) = shards;
+            directory.replicas.send_replace(shards);
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -86,7 +70,7 @@ impl Directory {
             node: self.node.to_string(),
             listen: self.listen().map(|listen| listen.to_string()),
             waits: self.waits(),
-            replicas: self.published.read().iter().map(replica).collect(),
+            replicas: self.replicas.borrow().iter().map(replica).collect(),
             counters: counters.collect(),
         }
     }
@@ -108,7 +92,7 @@ impl Directory {
         metrics.gauge("smartswitch_directory_waits", help, &[], f64::from(u8::from(waits)));
         let help = "The newest version of the directory's commands that this node knows.";
         metrics.gauge("smartswitch_directory_known_version", help, &[], VERSION.into());
-        self.published.read().iter().for_each(|shard| collect(shard, metrics));
+        self.replicas.borrow().iter().for_each(|shard| collect(shard, metrics));
     }
 
     /// Returns the counters of the server, and of replicas that this node moved.

@@ -15,8 +15,9 @@ use crate::{Directory, Nodes};
 const PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) async fn keep(directory: Arc<Directory>) {
-    let behind =
-        || directory.published.read().into_iter().filter(|shard| shard.leads && shard.version < VERSION);
+    let behind = || {
+        directory.replicas.borrow().clone().into_iter().filter(|shard| shard.leads && shard.version < VERSION)
+    };
     let nodes = || directory.nodes.borrow().clone();
     loop {
         tokio::time::sleep(PAUSE).await;

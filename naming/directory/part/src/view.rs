@@ -182,23 +182,20 @@ pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<It
 impl Overview {
     /// What is wrong with it, if anything is.
     pub fn trouble(&self) -> Option<String> {
-        let headless = self.shards.iter().find(|shard| shard.leader.is_none());
-        match headless {
-            _ if self.shards.is_empty() && self.waits.is_some() => {
-                let waits = self.waits.as_deref().unwrap_or_default();
-                Some(format!("no shard is known; of node {}: {waits}", self.node))
-            }
-            _ if self.shards.is_empty() => Some(format!(
-                "no shard is known: node {} waits to be added (`smartswitch directory add-node {}` at a member), or \
-                 reaches none of its peers",
-                self.node, self.node
-            )),
-            Some(shard) => Some(format!(
-                "shard {} has no leader: see that a majority of its members runs and that they reach one another",
-                shard.id
-            )),
-            None => None,
+        let node = &self.node;
+        if self.shards.is_empty() {
+            return Some(match &self.waits {
+                Some(waits) => format!("no shard is known; of node {node}: {waits}"),
+                None => format!(
+                    "no shard is known: node {node} waits to be added (`smartswitch directory add-node {node}` at a member), or \
+                     reaches none of its peers"
+                ),
+            });
         }
+        let Shard { id, .. } = self.shards.iter().find(|shard| shard.leader.is_none())?;
+        Some(format!(
+            "shard {id} has no leader: see that a majority of its members runs and that they reach one another"
+        ))
     }
 }
 

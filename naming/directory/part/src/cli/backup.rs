@@ -11,13 +11,12 @@ use node_part::admin::{Admin, say};
 use node_part::node::Node;
 use serde_json::json;
 
-use super::{BackupOptions, RestoreOptions, print, show};
+use super::{RestoreOptions, print, show};
 use crate::{OpenError, store};
 
 /// Written aside and then given its name: what is under that is whole, whenever this ends.
-pub(super) fn take(admin: &Admin, options: &BackupOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let (path, part) = (&options.file, part_of(&options.file));
-    let shown = path.display();
+pub(super) fn take(admin: &Admin, path: &Path, json: bool) -> Result<(), Box<dyn Error>> {
+    let (part, shown) = (part_of(path), path.display());
     if path.try_exists()? {
         return Err(format!("{shown} exists; give a file that is not there yet").into());
     }

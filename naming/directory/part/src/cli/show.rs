@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use node_part::admin::say;
 use serde::Serialize;
 
+use crate::split::Split;
 use crate::view::{Entry, Node, Overview, Resolved, Role, Shard, Told, What};
 
 /// A node, and what it is in which shards.
@@ -118,6 +119,12 @@ pub(super) fn told(told: &Told) {
         Told::Listing { entries, .. } => entries.iter().for_each(|listed| entry("  ", listed)),
         Told::Changes(entries) => entries.iter().for_each(|changed| entry("~ ", changed)),
     }
+}
+
+pub(super) fn split(Split { at, shard, new, leader }: &Split) {
+    say(format_args!(
+        "shard {shard} keeps the names before {at}; those from it on are shard {new}, led by {leader}"
+    ));
 }
 
 fn addresses(node: &Node) -> String {
