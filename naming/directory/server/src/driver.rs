@@ -24,7 +24,7 @@ use naming_directory::catalog::{Catalog, NameRange};
 use naming_directory::group::{Config, Retired};
 use naming_directory::log::Log;
 use naming_directory::replica::Replica;
-use naming_directory::{Position, ShardId};
+use naming_directory::{Bytes, Position, ShardId};
 use naming_directory_transport::wire::{self, Response, response};
 use naming_directory_transport::{Channel, Transport};
 use prost::Message;
@@ -34,7 +34,7 @@ use tokio::time::sleep_until;
 use crate::beginning::{Beginning, Refused};
 use crate::counters::{Counters, count};
 use crate::random::random;
-use crate::settings::Settings;
+use crate::settings::{Settings, TICK};
 use crate::snapshots::{FetchId, Snapshots};
 use crate::store::{Store, StoreError};
 use crate::threads::EndSignal;
@@ -78,7 +78,7 @@ pub type Hints = Box<dyn Fn(&wire::Describe) -> Vec<wire::Shard> + Send + Sync>;
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) counters: Counters,
     pub(crate) queue: Queue,
     /// The origin of the groups' clock.
     pub(crate) began: Instant,
@@ -92,8 +92,12 @@ pub(crate) struct Shared {
 impl Shared {
     /// Answers a client. The client repeats its request if the answer is lost.
     pub(crate) fn respond(&self, to: NodeId, id: u64, body: response::Body) {
-        let response = Response { id, body: Some(body) };
-        if !self.transport.send(to, Channel::Response, response.encode_to_vec().into()) {
+        self.send(to, Channel::Response, Response { id, body: Some(body) }.encode_to_vec().into());
+    }
+
+    /// Sends a message, or counts that the transport dropped it.
+    fn send(&self, to: NodeId, channel: Channel, message: Bytes) {
+        if !self.transport.send(to, channel, message) {
             count(&self.counters.messages_unsent);
         }
     }
@@ -166,8 +170,8 @@ impl Driver {
             retired,
             dirty: BTreeSet::new(),
             outbox: Outbox::default(),
-            requests: Requests::new(settings.max_requests),
-            watches: Watches::new(settings.max_watches),
+            requests: Requests::default(),
+            watches: Watches::new(),
             writer,
             snapshots,
             fetches: BTreeSet::new(),
@@ -215,11 +219,11 @@ impl Driver {
             if self.tick(1) || has_slept {
                 self.after_ticks();
                 quiet = self.quiet_ticks();
-                ticks.as_mut().reset((self.next_tick + self.shared.settings.tick * quiet).into());
+                ticks.as_mut().reset((self.next_tick + TICK * quiet).into());
             }
             loop {
                 self.drive();
-                self.outbox.flush(&*self.shared.transport, &self.shared.counters);
+                self.outbox.flush(|to, packet| self.shared.send(to, Channel::Raft, packet));
                 let done = self.writer.begin();
                 if done.is_empty() {
                     break;
@@ -254,7 +258,7 @@ impl Driver {
         let clock = now.duration_since(self.shared.began);
         while count < most && self.next_tick <= now {
             self.replicas.values_mut().for_each(|replica| replica.tick(clock));
-            self.next_tick += self.shared.settings.tick;
+            self.next_tick += TICK;
             count += 1;
         }
         count > 0

@@ -16,7 +16,7 @@ use tokio::time::timeout_at;
 
 use crate::beginning::Waiting;
 use crate::counters::{Counters, count};
-use crate::driver::{self, Driver, End, Event, Events, Hints, Limit, Queue, Shared};
+use crate::driver::{self, Driver, End, Event, Events, Hints, Limit, Shared};
 use crate::settings::Settings;
 use crate::store::StoreError;
 use crate::threads::{EndSignal, Ended};
@@ -27,6 +27,8 @@ const TASK: &str = "directory";
 const REOPEN: Duration = Duration::from_secs(1);
 /// The pause between two checks for leadership.
 const LOOK: Duration = Duration::from_millis(20);
+/// The limit for waiting messages and requests. Further ones are dropped or refused.
+const MAX_WAITING: Limit = Limit { events: 1 << 14, bytes: 128 << 20 };
 
 /// The running replicas of a node. Dropping the server stops it; [`Self::stop`] also waits for the end.
 pub struct Server {
@@ -50,13 +52,11 @@ impl Server {
         settings: Settings,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StoreError> {
-        let (queue, events) =
-            driver::queue(Limit { events: settings.max_events, bytes: settings.max_event_bytes });
-        let counters = Arc::new(Counters::default());
+        let (queue, events) = driver::queue(MAX_WAITING);
         let shared = Arc::new(Shared {
             settings,
             transport,
-            counters,
+            counters: Counters::default(),
             queue,
             began: Instant::now(),
             hints: OnceLock::new(),
@@ -90,7 +90,7 @@ impl Server {
     /// The status of this node's replicas. Empty while the store cannot be opened.
     pub fn status(&self) -> Vec<wire::Shard> {
         let (reply, answer) = channel();
-        self.queue().push(Event::Status(reply), 0);
+        self.shared.queue.push(Event::Status(reply), 0);
         answer.recv_timeout(REOPEN).unwrap_or_default()
     }
 
@@ -99,7 +99,7 @@ impl Server {
     /// [`Waiting`] while the server does not run.
     pub fn take_answers(&self, answers: Vec<(NodeId, wire::Description)>) -> Option<Waiting> {
         let (reply, answer) = channel();
-        self.queue().push(Event::Answers { answers, reply }, 0);
+        self.shared.queue.push(Event::Answers { answers, reply }, 0);
         answer.recv().unwrap_or_else(|_| Some(Waiting::default()))
     }
 
@@ -131,7 +131,7 @@ impl Server {
             if Instant::now() >= deadline {
                 return false;
             }
-            self.queue().push(Event::Drain, 0);
+            self.shared.queue.push(Event::Drain, 0);
             std::thread::sleep(LOOK);
         }
     }
@@ -139,20 +139,16 @@ impl Server {
     /// Stops the server and closes the store. Acknowledged changes are on the disk, as they are after a
     /// crash.
     pub fn stop(&self) {
-        self.queue().stop();
+        self.shared.queue.stop();
         // The channel never has a message, it only closes.
         let _ = self.ended.lock().unwrap_or_else(PoisonError::into_inner).recv();
-    }
-
-    fn queue(&self) -> &Queue {
-        &self.shared.queue
     }
 
     fn request(&self, from: NodeId, message: Bytes) {
         let (counters, bytes) = (&self.shared.counters, message.len());
         let Ok(request) = Request::decode(message) else { return count(&counters.messages_malformed) };
         let id = request.id;
-        if self.queue().push(Event::Request { from, request }, bytes) {
+        if self.shared.queue.push(Event::Request { from, request }, bytes) {
             return;
         }
         count(&counters.requests_refused);
@@ -175,7 +171,7 @@ impl Receive for Server {
             Channel::Request => return self.request(from, message),
             Channel::Response => return,
             Channel::Raft => match driver::decode(from, &message) {
-                Some(messages) => self.queue().push(Event::Messages(messages), bytes),
+                Some(messages) => self.shared.queue.push(Event::Messages(messages), bytes),
                 None => return count(&counters.messages_malformed),
             },
         };
@@ -187,7 +183,7 @@ impl Receive for Server {
     fn accept(&self, from: NodeId, opening: Bytes, stream: Stream) {
         let bytes = opening.len();
         // The sender notices that its stream is broken, and tries again.
-        if !self.queue().push(Event::Snapshot { from, opening, stream }, bytes) {
+        if !self.shared.queue.push(Event::Snapshot { from, opening, stream }, bytes) {
             count(&self.shared.counters.messages_dropped);
         }
     }
@@ -196,7 +192,7 @@ impl Receive for Server {
 impl Drop for Server {
     fn drop(&mut self) {
         // Does not wait: the caller may be a thread of the server itself, with a message to its own node.
-        self.queue().stop();
+        self.shared.queue.stop();
     }
 }
 

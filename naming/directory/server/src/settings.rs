@@ -7,6 +7,9 @@ use std::time::Duration;
 use naming::NodeId;
 use naming_directory::group::Config;
 
+/// The length of a tick. Short ticks make it unlikely that two followers miss their leader in the same tick.
+pub(crate) const TICK: Duration = Duration::from_millis(10);
+
 /// Settings of a node's server.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -18,8 +21,6 @@ pub struct Settings {
     pub begin: Begin,
     /// Whether the server starts although its disk fails, and opens the store as soon as it can.
     pub waits_for_disk: bool,
-    /// The length of a tick.
-    pub tick: Duration,
     /// The settings of each group. `id` and `seed` are set when a group is opened.
     pub group: Config,
     /// The length of the changes that each state remembers for watchers.
@@ -34,14 +35,6 @@ pub struct Settings {
     pub forget_empty_after: Duration,
     /// The rate limit for snapshots to all nodes together.
     pub snapshot_bytes_per_second: u64,
-    /// The limit for waiting messages and requests. Further ones are dropped or refused.
-    pub max_events: usize,
-    /// The limit for the total length of waiting messages.
-    pub max_event_bytes: usize,
-    /// The limit for open requests. Further ones are refused.
-    pub max_requests: usize,
-    /// The limit for watches. Further ones are refused.
-    pub max_watches: usize,
 }
 
 /// The behaviour of a node with a new store. A store that had a shard before and is empty now always waits to
@@ -65,8 +58,7 @@ pub enum Begin {
 }
 
 impl Settings {
-    /// Settings for a network within a building. Followers notice the loss of their leader after 200 to 400
-    /// ms. Short ticks make it unlikely that two of them notice in the same tick.
+    /// Settings for a network within a building. Followers notice the loss of their leader after 200 to 400 ms.
     pub fn new(node: NodeId, path: impl Into<PathBuf>, begin: Begin) -> Self {
         let group = Config {
             election_ticks: 20,
@@ -83,7 +75,6 @@ impl Settings {
             path: path.into(),
             begin,
             waits_for_disk: false,
-            tick: Duration::from_millis(10),
             group,
             history_bytes: 16 << 20,
             split_names: 1_000_000,
@@ -91,10 +82,6 @@ impl Settings {
             trusts_clients: false,
             forget_empty_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 64 << 20,
-            max_events: 1 << 14,
-            max_event_bytes: 128 << 20,
-            max_requests: 1 << 16,
-            max_watches: 1 << 12,
         }
     }
 }

@@ -7,13 +7,11 @@
 //! acknowledged, so the node can be started again.
 
 use std::any::Any;
-use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::thread::JoinHandle;
 
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 use crate::beginning::Refused;
@@ -84,15 +82,8 @@ impl Shared {
 
     /// Runs the task of the server. A panic is reported after everything that the task owned was dropped.
     pub(crate) async fn watch(self: Arc<Self>, task: &'static str, body: impl Future<Output = ()>) {
-        let outcome = {
-            let mut body = pin!(body);
-            // As in `spawn`, nobody else sees the state of the task.
-            poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| body.as_mut().poll(context))) {
-                Ok(poll) => poll.map(Ok),
-                Err(panic) => Poll::Ready(Err(panic)),
-            })
-            .await
-        };
+        // As in `spawn`, nobody else sees the state of the task.
+        let outcome = AssertUnwindSafe(body).catch_unwind().await;
         if let Err(panic) = outcome {
             self.panicked(task, &*panic);
         }

@@ -3,7 +3,7 @@
 use naming::NodeId;
 use naming_directory::ShardId;
 use naming_directory::catalog::snapshot::SnapshotWriter;
-use naming_directory_transport::wire::{self, Failure, FailureKind, response};
+use naming_directory_transport::wire::{self, Failure, FailureKind};
 
 use super::{Driver, queries};
 use crate::counters::count;
@@ -19,14 +19,7 @@ impl Driver {
         to: NodeId,
         shard: ShardId,
         begin: &wire::Snapshot,
-    ) -> response::Body {
-        match self.try_begin_fetch(to, shard, begin) {
-            Ok(()) => response::Body::SnapshotBegun(wire::SnapshotBegun {}),
-            Err(failure) => response::Body::Failure(failure),
-        }
-    }
-
-    fn try_begin_fetch(&mut self, to: NodeId, shard: ShardId, begin: &wire::Snapshot) -> Result<(), Failure> {
+    ) -> Result<(), Failure> {
         let no_replica = || Failure::new(FailureKind::NoReplica, "the replica of the shard has stopped");
         let state = self.replicas.get(&shard).ok_or_else(no_replica)?.state();
         queries::own_name(state, &begin.name)?;

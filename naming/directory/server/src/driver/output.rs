@@ -3,6 +3,7 @@
 use naming_directory::ShardId;
 use naming_directory::group::Outgoing;
 use naming_directory::replica::{Output, Replica};
+use naming_directory_transport::Channel;
 use naming_directory_transport::wire::FailureKind;
 
 use super::{Driver, MAX_SHARDS};
@@ -75,8 +76,9 @@ impl Driver {
                     self.snapshots.submit(Job::Send { shard, to, position, announcement });
                 }
                 None => {
-                    let (transport, counters) = (&*self.shared.transport, &self.shared.counters);
-                    self.outbox.push(message.to, shard, &message.bytes, transport, counters);
+                    if let Some(packet) = self.outbox.push(message.to, shard, &message.bytes) {
+                        self.shared.send(message.to, Channel::Raft, packet);
+                    }
                 }
             }
         }

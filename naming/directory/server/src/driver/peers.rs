@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use naming::NodeId;
 use naming_directory::group::Incoming;
 use naming_directory::{Bytes, ShardId};
-use naming_directory_transport::{Channel, Transport};
 
-use crate::counters::{Counters, count};
 use crate::store::MAX_SHARD;
 
 /// The length at which a packet is sent and a new one begins.
@@ -22,35 +20,20 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn push(
-        &mut self,
-        to: NodeId,
-        shard: ShardId,
-        message: &[u8],
-        transport: &dyn Transport,
-        counters: &Counters,
-    ) {
+    /// Adds a message. Returns the node's packet if it is full.
+    pub(crate) fn push(&mut self, to: NodeId, shard: ShardId, message: &[u8]) -> Option<Bytes> {
         let bytes = self.nodes.entry(to).or_default();
         bytes.extend(shard.0.to_be_bytes());
         bytes.extend((message.len() as u32).to_be_bytes());
         bytes.extend(message);
-        if bytes.len() >= ENOUGH {
-            send(to, std::mem::take(bytes), transport, counters);
-        }
+        (bytes.len() >= ENOUGH).then(|| std::mem::take(bytes).into())
     }
 
-    pub(crate) fn flush(&mut self, transport: &dyn Transport, counters: &Counters) {
-        for (to, bytes) in &mut self.nodes {
-            if !bytes.is_empty() {
-                send(*to, std::mem::take(bytes), transport, counters);
-            }
+    /// Calls `send` for each packet.
+    pub(crate) fn flush(&mut self, mut send: impl FnMut(NodeId, Bytes)) {
+        for (to, bytes) in self.nodes.iter_mut().filter(|(_, bytes)| !bytes.is_empty()) {
+            send(*to, std::mem::take(bytes).into());
         }
-    }
-}
-
-fn send(to: NodeId, bytes: Vec<u8>, transport: &dyn Transport, counters: &Counters) {
-    if !transport.send(to, Channel::Raft, bytes.into()) {
-        count(&counters.messages_unsent);
     }
 }
 
@@ -71,24 +54,12 @@ pub(crate) fn decode(from: NodeId, bytes: &Bytes) -> Option<Vec<(ShardId, Incomi
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
 
     use naming_directory::Position;
     use naming_directory::group::{Config, Group};
     use naming_directory::log::{Base, Log, Members};
 
     use super::*;
-
-    #[derive(Default)]
-    struct Wire(Mutex<Vec<Bytes>>);
-
-    impl Transport for Wire {
-        fn send(&self, _: NodeId, channel: Channel, message: Bytes) -> bool {
-            assert!(message.len() <= channel.max_bytes());
-            self.0.lock().unwrap().push(message);
-            true
-        }
-    }
 
     fn node(number: u64) -> NodeId {
         NodeId::new(number).unwrap()
@@ -108,14 +79,12 @@ mod tests {
 
     #[test]
     fn messages_of_several_groups_come_as_one() {
-        let (wire, counters, message) = (Arc::new(Wire::default()), Counters::default(), message());
-        let mut outbox = Outbox::default();
+        let (mut outbox, mut sent, message) = (Outbox::default(), Vec::new(), message());
         for shard in [5, 6] {
-            outbox.push(node(2), ShardId(shard), &message, &*wire, &counters);
+            assert_eq!(outbox.push(node(2), ShardId(shard), &message), None);
         }
-        outbox.flush(&*wire, &counters);
-        outbox.flush(&*wire, &counters);
-        let sent = wire.0.lock().unwrap();
+        outbox.flush(|_, packet| sent.push(packet));
+        outbox.flush(|_, packet| sent.push(packet));
         assert_eq!(sent.len(), 1);
         let decoded = decode(node(1), &sent[0]).unwrap();
         assert_eq!(decoded.iter().map(|(shard, _)| shard.0).collect::<Vec<_>>(), [5, 6]);

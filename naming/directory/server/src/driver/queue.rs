@@ -95,14 +95,11 @@ impl Events {
 
     /// The next received event.
     pub(crate) fn next(&mut self) -> Option<Event> {
-        self.batch.pop().map(|taken| self.taken(taken))
-    }
-
-    fn taken(&self, (event, bytes): (Event, usize)) -> Event {
+        let (event, bytes) = self.batch.pop()?;
         if !matches!(event, Event::Done { .. }) {
             self.load.remove(bytes);
         }
-        event
+        Some(event)
     }
 }
 

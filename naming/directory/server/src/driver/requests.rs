@@ -16,6 +16,9 @@ use super::{Driver, queries};
 use crate::counters::count;
 use crate::snapshots::{FetchId, Job};
 
+/// The limit for open requests. Further ones are refused.
+const MAX_REQUESTS: usize = 1 << 16;
+
 /// A request without an answer yet.
 struct Pending {
     from: NodeId,
@@ -26,17 +29,13 @@ struct Pending {
 }
 
 /// All requests without an answer yet.
+#[derive(Default)]
 pub(super) struct Requests {
     all: HashMap<u64, Pending>,
     next: u64,
-    max: usize,
 }
 
 impl Requests {
-    pub(super) fn new(max: usize) -> Self {
-        Self { all: HashMap::new(), next: 0, max }
-    }
-
     fn insert(&mut self, pending: Pending) -> u64 {
         self.next += 1;
         self.all.insert(self.next, pending);
@@ -81,7 +80,7 @@ impl Driver {
             let text = format!("node {} has no replica of shard {shard} {why}", self.shared.settings.node);
             return self.refuse(from, id, Failure::new(FailureKind::NoReplica, text.trim_end()));
         };
-        if self.requests.all.len() >= self.requests.max {
+        if self.requests.all.len() >= MAX_REQUESTS {
             count(&self.shared.counters.requests_refused);
             return self.refuse(from, id, Failure::new(FailureKind::Busy, "too many open requests"));
         }
@@ -180,7 +179,10 @@ impl Driver {
         let Some(pending) = self.requests.all.remove(&request) else { return };
         let (Some(replica), Some(query)) = (self.replicas.get(&shard), &pending.query) else { return };
         let answer = match query {
-            request::Body::Snapshot(begin) => self.begin_fetch(pending.from, shard, begin),
+            request::Body::Snapshot(begin) => match self.begin_fetch(pending.from, shard, begin) {
+                Ok(()) => response::Body::SnapshotBegun(wire::SnapshotBegun {}),
+                Err(failure) => response::Body::Failure(failure),
+            },
             query => queries::answer(replica.state(), query),
         };
         self.shared.respond(pending.from, pending.id, answer);
@@ -193,22 +195,13 @@ impl Driver {
     }
 
     pub(super) fn fail_all_of(&mut self, shard: ShardId) {
-        let all: Vec<u64> = self
-            .requests
-            .all
-            .iter()
-            .filter(|(_, pending)| pending.shard == shard)
-            .map(|(id, _)| *id)
-            .collect();
-        for request in all {
-            self.fail_request(request, FailureKind::Unknown, "the replica of the shard has stopped");
+        let stopped = |kind| Failure::new(kind, "the replica of the shard has stopped");
+        let open: Vec<_> = self.requests.all.extract_if(|_, pending| pending.shard == shard).collect();
+        for (_, pending) in open {
+            self.refuse(pending.from, pending.id, stopped(FailureKind::Unknown));
         }
         for (from, id) in self.watches.end_all_of(shard) {
-            self.refuse(
-                from,
-                id,
-                Failure::new(FailureKind::NoReplica, "the replica of the shard has stopped"),
-            );
+            self.refuse(from, id, stopped(FailureKind::NoReplica));
         }
     }
 

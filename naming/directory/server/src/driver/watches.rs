@@ -12,9 +12,8 @@ use naming::{Name, NameRef, NodeId};
 use naming_directory::replica::Replica;
 use naming_directory::{Bytes, Position, ShardId};
 use naming_directory_transport::Channel;
-use naming_directory_transport::wire::PROGRESS;
 use naming_directory_transport::wire::{
-    self, Failure, FailureKind, event_to, position_of, position_to, response,
+    self, Failure, FailureKind, PROGRESS, event_to, position_of, position_to, response,
 };
 use prost::Message;
 
@@ -23,6 +22,8 @@ use crate::counters::count;
 
 /// The approximate limit for the length of a message.
 const MESSAGE_BYTES: usize = 1 << 20;
+/// The limit for watches. Further ones are refused.
+const MAX_WATCHES: usize = 1 << 12;
 
 /// A node and the id of its request.
 type Watcher = (NodeId, u64);
@@ -36,13 +37,12 @@ struct Watch {
 
 pub(super) struct Watches {
     all: BTreeMap<Watcher, Watch>,
-    max: usize,
     next_progress: Instant,
 }
 
 impl Watches {
-    pub(super) fn new(max: usize) -> Self {
-        Self { all: BTreeMap::new(), max, next_progress: Instant::now() }
+    pub(super) fn new() -> Self {
+        Self { all: BTreeMap::new(), next_progress: Instant::now() }
     }
 
     pub(super) fn end(&mut self, from: NodeId, id: u64) {
@@ -63,7 +63,7 @@ impl Driver {
                 Failure::new(FailureKind::Refused, "the prefix is not a valid name"),
             );
         };
-        if self.watches.all.len() >= self.watches.max {
+        if self.watches.all.len() >= MAX_WATCHES {
             count(&self.shared.counters.watches_refused);
             return self.refuse(from, id, Failure::new(FailureKind::Busy, "too many watches"));
         }
@@ -115,9 +115,7 @@ impl Driver {
                 anyway = false;
                 *sent = next.sent;
                 let (to, id) = *watcher;
-                if !shared.transport.send(to, Channel::Response, next.response(id)) {
-                    count(&shared.counters.messages_unsent);
-                }
+                shared.send(to, Channel::Response, next.response(id));
                 if next.is_all {
                     break;
                 }

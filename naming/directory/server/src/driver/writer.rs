@@ -17,6 +17,7 @@ use crate::store::{Store, StoreError, Written};
 pub(crate) type Asker = (NodeId, u64);
 
 /// Changes that are written together.
+#[derive(Default)]
 struct Batch {
     records: Vec<(ShardId, Unsynced)>,
     /// Shards to delete, with the state of the former replica to keep, and the request to answer.
@@ -38,8 +39,7 @@ impl Writer {
         let (batches, receiver) = sync_channel(1);
         let queue = shared.queue.clone();
         let thread = shared.spawn("directory-write", move || run(&store, life, &receiver, &queue))?;
-        let waiting = Batch { records: Vec::new(), forget: Vec::new() };
-        Ok(Self { waiting, busy: false, batches: Some(batches), thread: Some(thread) })
+        Ok(Self { waiting: Batch::default(), busy: false, batches: Some(batches), thread: Some(thread) })
     }
 
     pub(crate) fn push(&mut self, shard: ShardId, unsynced: Unsynced) {
@@ -63,10 +63,7 @@ impl Writer {
         if self.waiting.forget.is_empty() && self.waiting.records.iter().all(empty) {
             return std::mem::take(&mut self.waiting.records);
         }
-        let batch = Batch {
-            records: std::mem::take(&mut self.waiting.records),
-            forget: std::mem::take(&mut self.waiting.forget),
-        };
+        let batch = std::mem::take(&mut self.waiting);
         self.busy = self.batches.as_ref().is_some_and(|batches| batches.send(batch).is_ok());
         Vec::new()
     }
