@@ -192,6 +192,7 @@ mod tests {
         assert!(refused(&file()).contains("unexpected end"));
         assert!(refused(&with(file(), Part::End(3))).contains("missing shards"));
         assert!(refused(&header()).contains("unexpected end"));
+        assert!(matches!(check(&mut &b"no backup"[..]), Err(BackupError::Damaged { .. })));
         assert!(refused(&with(header(), Part::End(0))).contains("lacks the shard that contains /"));
         let failed = refused(&with(file(), Part::Failed("node 3 is gone".to_owned())));
         assert_eq!(failed, "the backup is incomplete: node 3 is gone");

@@ -123,6 +123,7 @@ fn a_store_of_others_is_refused_and_says_what_to_do() {
     let dir = TempDir::new().unwrap();
     drop(begin(dir.path()));
     let error = Store::open(dir.path(), node(2)).err().unwrap();
+    assert!(error.to_string().contains("belongs to node 0000000000000001"), "{error}");
     assert!(
         matches!(error, StoreError::OtherNode { .. }) && error.to_string().contains("start this one as node")
     );

@@ -1,19 +1,18 @@
 //! Backups of a directory that no node has all of.
 
 use std::io::Cursor;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{Cluster, PATIENCE, connect, name, node, publish, until};
-use naming::{Digest, Name, NodeId};
+use crate::support::{Cluster, PATIENCE, connect, name, node, publish, raw, until};
+use naming::{Digest, Name};
 use naming_directory::Bytes;
 use naming_directory::catalog::Event;
 use naming_directory_client::client::{Backup, Copy};
 use naming_directory_client::{Client, Error, ShardId, client};
 use naming_directory_server::backup::{BackupError, check, restore};
-use naming_directory_transport::wire::{self, Freshness, Request, Response, request, response};
-use naming_directory_transport::{Channel, Receive};
+use naming_directory_transport::wire::{self, Freshness, Request, request, response};
 use prost::Message;
 use tokio::time::timeout;
 
@@ -91,8 +90,7 @@ fn restored(cluster: &mut Cluster, number: u64, file: &[u8]) -> Client {
     restore(&store, node(number), &mut Cursor::new(file)).unwrap();
     // Whoever had it is told nothing of it.
     for other in 1..=5 {
-        cluster.network.cut(node(other), node(number));
-        cluster.network.cut(node(number), node(other));
+        cluster.separate(number, other);
     }
     cluster.start(number);
     cluster.client_of(number)
@@ -118,7 +116,7 @@ async fn any_node_gives_all_shards() {
             "the backup that node {number} was made of has something else"
         );
     }
-    let lent = |number: u64| cluster.server(number).counters().snapshots_lent.load(Ordering::Relaxed);
+    let lent = |number: u64| cluster.count(number, "snapshots_lent");
     assert!(lent(1) > 0 && lent(4) > 0 && lent(5) == 0);
 }
 
@@ -152,8 +150,7 @@ async fn a_member_that_is_behind_sends_nothing() {
     cluster.agree(ShardId::FIRST).await;
     let behind = (1..=3).find(|number| *number != leader).unwrap();
     for other in (1..=3).filter(|other| *other != behind) {
-        cluster.network.cut(node(other), node(behind));
-        cluster.network.cut(node(behind), node(other));
+        cluster.separate(behind, other);
     }
     put(&writer, "/a", 2).await;
     // Whoever has this number asks that one first.
@@ -233,22 +230,13 @@ async fn a_snapshot_that_is_asked_for_again_is_the_same_one() {
     let client = cluster.client(100);
     let root = Name::root();
     let snapshot = client.snapshot(root.as_name()).await.unwrap();
-    let counters = cluster.server(1).counters();
-    let begun = || counters.snapshots_lent.load(Ordering::Relaxed);
+    let begun = || cluster.count(1, "snapshots_lent");
     assert_eq!(begun(), 1);
     // What the client sends, many times over: tries that are served late.
-    let asker = Arc::new(Answers::default());
-    cluster.network.attach(node(101), asker.clone());
-    let transport = cluster.network.transport(node(101));
-    let tries = 32;
-    for id in 1..=tries {
-        let body = request::Body::Snapshot(wire::Snapshot { name: Bytes::new(), snapshot: 9 });
-        let request = Request { id, shard: ShardId::FIRST.0, body: Some(body) };
-        transport.send(node(1), Channel::Request, request.encode_to_vec().into());
-    }
-    until("all tries are answered", || asker.0.lock().unwrap().len() == tries as usize).await;
-    let as_begun = |body: &response::Body| matches!(body, response::Body::SnapshotBegun(_));
-    assert!(asker.0.lock().unwrap().iter().all(as_begun));
+    let body = request::Body::Snapshot(wire::Snapshot { name: Bytes::new(), snapshot: 9 });
+    let request = |id| Request { id, shard: ShardId::FIRST.0, body: Some(body.clone()) }.encode_to_vec();
+    let answers: [_; 32] = raw::ask(&cluster, std::array::from_fn(|id| request(id as u64 + 1)));
+    assert!(answers.iter().all(|body| matches!(body, response::Body::SnapshotBegun(_))));
     assert_eq!(begun(), 2);
     // There is room for others.
     client.snapshot(root.as_name()).await.unwrap();
@@ -283,20 +271,9 @@ async fn who_fetches_fast_keeps_nobody_waiting() {
         assert!(!fetches.is_finished(), "a client got no chunks");
         fetches.abort();
     }
-    let counters = cluster.server(1).counters();
     // The last confirmation may arrive after the new member votes.
-    until("the snapshot is sent", || counters.snapshots_sent.load(Ordering::Relaxed) > 0).await;
-    assert_eq!(counters.snapshots_failed.load(Ordering::Relaxed), 0);
-}
-
-/// What came back.
-#[derive(Default)]
-struct Answers(Mutex<Vec<response::Body>>);
-
-impl Receive for Answers {
-    fn receive(&self, _: NodeId, _: Channel, message: Bytes) {
-        self.0.lock().unwrap().push(Response::decode(message).unwrap().body.unwrap());
-    }
+    until("the snapshot is sent", || cluster.count(1, "snapshots_sent") > 0).await;
+    assert_eq!(cluster.count(1, "snapshots_failed"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -313,7 +290,7 @@ async fn a_node_lends_so_many_snapshots_and_no_more() {
     }
     let error = client.snapshot(root.as_name()).await.map(drop).unwrap_err();
     assert!(error.to_string().contains("already serving 16 snapshots"), "{error}");
-    assert!(cluster.server(1).counters().snapshots_refused.load(Ordering::Relaxed) > 0);
+    assert!(cluster.count(1, "snapshots_refused") > 0);
     // Those that are there are fetched, and make room.
     let mut first = lent.remove(0);
     while first.next().await.unwrap().is_some() {}

@@ -1,7 +1,5 @@
 //! Servers with new stores that ask others first.
 
-use std::sync::atomic::Ordering;
-
 use crate::support::{Cluster, PATIENCE, node, publish, until};
 use naming_directory::log::{HardState, Record};
 use naming_directory_client::{Client, ShardId};
@@ -85,7 +83,7 @@ async fn before_others_have_answered_it_votes_for_nobody() {
     cluster.adjust = wait_to_be_added;
     [2, 3].iter().for_each(|number| cluster.start(*number));
     // Node 3 stands for election again and again.
-    let asked = || cluster.server(2).counters().messages_refused.load(Ordering::Relaxed);
+    let asked = || cluster.count(2, "messages_refused");
     until("it is asked for its vote", || asked() >= 5).await;
     let shard = cluster.shard(3, ShardId::FIRST).unwrap();
     assert!(!shard.leads && shard.leader == 0, "{shard:?}");

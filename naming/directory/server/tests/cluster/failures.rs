@@ -120,13 +120,10 @@ async fn a_node_that_was_away_for_long_gets_a_snapshot() {
         publish(&client, &format!("/p/{}", number % 40)).await.unwrap();
     }
     let leader = cluster.leader().await;
-    until("the log is compacted", || {
-        cluster.server(leader).counters().snapshots_taken.load(Ordering::Relaxed) >= 4
-    })
-    .await;
+    until("the log is compacted", || cluster.count(leader, "snapshots_taken") >= 4).await;
     cluster.start(3);
     cluster.agree(ShardId::FIRST).await;
-    assert!(cluster.server(3).counters().snapshots_received.load(Ordering::Relaxed) >= 1);
+    assert!(cluster.count(3, "snapshots_received") >= 1);
     // It stands on its own.
     cluster.kill(3);
     cluster.start(3);
@@ -149,9 +146,9 @@ async fn a_snapshot_is_sent_again_after_the_connection_was_lost() {
     }
     cluster.start(3);
     let leader = cluster.leader().await;
-    let sent = || cluster.server(leader).counters().snapshot_bytes_sent.load(Ordering::Relaxed);
+    let sent = || cluster.count(leader, "snapshot_bytes_sent");
     until("a snapshot is on its way", || sent() > 512 << 10).await;
-    let failed = || cluster.server(leader).counters().snapshots_failed.load(Ordering::Relaxed);
+    let failed = || cluster.count(leader, "snapshots_failed");
     cluster.network.cut(node(leader), node(3));
     until("the stream breaks", || failed() > 0).await;
     cluster.network.heal();
@@ -196,24 +193,18 @@ async fn a_dead_node_is_replaced() {
     cluster.kill(dead);
     cluster.start(4);
     client.members(ShardId::FIRST).replace(Some(node(dead)), node(4), PATIENCE).await.unwrap();
-    let mut expected: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|number| *number != dead).collect();
-    expected.sort_unstable();
+    let expected: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|number| *number != dead).collect();
     assert_eq!(client.members(ShardId::FIRST).status().await.unwrap().voters, expected);
     cluster.agree(ShardId::FIRST).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_directory_of_its_own_is_not_added_to_another_one() {
-    let (cluster, disk) = (Cluster::found(&[1]), TempDir::new().unwrap());
-    let network = &cluster.network;
-    let settings = Settings::new(node(2), disk.path().join("directory"), Begin::Found(vec![node(2)]));
-    let other = Arc::new(
-        crate::support::serve(Settings { trusts_clients: true, ..settings }, network.transport(node(2)))
-            .unwrap(),
-    );
-    network.attach(node(2), other);
+    let mut cluster = Cluster::found(&[1]);
+    cluster.adjust = |settings| settings.begin = Begin::Found(vec![node(2)]);
+    cluster.start(2);
     let settings = naming_directory_client::client::Settings::new([node(2)]);
-    let (ours, theirs) = (cluster.client(100), connect(network, 101, settings));
+    let (ours, theirs) = (cluster.client(100), connect(&cluster.network, 101, settings));
     let put = async |client: &Client| publish(client, "/p").await;
     put(&ours).await.unwrap();
     put(&theirs).await.unwrap();
@@ -247,19 +238,6 @@ async fn a_node_that_lost_its_disk_says_so_and_has_no_say() {
     let failure = || cluster.shard(lost, ShardId::FIRST).map(|shard| shard.failure).unwrap_or_default();
     until("it says so", || failure().contains("add it anew")).await;
     publish(&client, "/p").await.unwrap();
-}
-
-#[test]
-fn a_store_of_another_node_is_refused() {
-    let dir = TempDir::new().unwrap();
-    let network = naming_directory_transport::Network::default();
-    let start = |number: u64| {
-        let begin = Begin::Found(vec![node(number)]);
-        crate::support::serve(Settings::new(node(number), dir.path(), begin), network.transport(node(number)))
-    };
-    start(1).unwrap().stop();
-    let error = start(2).err().unwrap();
-    assert!(error.to_string().contains("0000000000000001"), "{error}");
 }
 
 /// A file system of its own, of a given size. Unmounted when dropped.

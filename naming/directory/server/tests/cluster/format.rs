@@ -5,7 +5,6 @@
 
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 
 use crate::archive::{OWNER, archive, check, tar};
 use crate::support::{Cluster, has, node, publish};
@@ -31,7 +30,7 @@ async fn a_server_has_all_that_was_acknowledged_and_goes_on() {
     check(&client).await;
 
     // On through another snapshot, and another start.
-    let taken = || cluster.server(OWNER).counters().snapshots_taken.load(Ordering::Relaxed);
+    let taken = || cluster.count(OWNER, "snapshots_taken");
     assert!(publish(&client, "/new").await.unwrap());
     let before = taken();
     while taken() == before {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, PATIENCE, connect, has, node, publish};
+use crate::support::{Cluster, PATIENCE, connect, has, node, publish, serve};
 use naming::NodeId;
 use naming_directory::Bytes;
 use naming_directory_client::{Client, Error, ShardId, client};
@@ -52,16 +52,16 @@ impl Transport for Mined {
     }
 }
 
-fn start(path: &Path, transport: Arc<dyn Transport>) -> Arc<Server> {
-    Arc::new(
-        crate::support::serve(Settings::new(node(1), path, Begin::Found(vec![node(1)])), transport).unwrap(),
-    )
+fn start(network: &Network, path: &Path, transport: Arc<dyn Transport>) -> Arc<Server> {
+    let settings = Settings::new(node(1), path, Begin::Found(vec![node(1)]));
+    let server = Arc::new(serve(settings, transport).unwrap());
+    network.attach(node(1), server.clone());
+    server
 }
 
 fn client(network: &Network) -> Client {
     let timeout = Duration::from_secs(1);
-    let settings = client::Settings { timeout, ..client::Settings::new([node(1)]) };
-    connect(network, 100, settings)
+    connect(network, 100, client::Settings { timeout, ..client::Settings::new([node(1)]) })
 }
 
 async fn panicked(server: &Server) -> Panicked {
@@ -75,8 +75,7 @@ async fn panicked(server: &Server) -> Panicked {
 async fn the_driver() {
     let (disk, network) = (TempDir::new().unwrap(), Network::default());
     let mined = Mined::new(network.transport(node(1)), Mine::Message(Channel::Response));
-    let server = start(disk.path(), Arc::clone(&mined) as Arc<dyn Transport>);
-    network.attach(node(1), server.clone());
+    let server = start(&network, disk.path(), mined.clone());
     let client = client(&network);
     publish(&client, "/acknowledged").await.unwrap();
     mined.arm();
@@ -88,8 +87,7 @@ async fn the_driver() {
     // It does not hold anyone up, nor its store.
     assert!(server.status().is_empty() && server.drain(PATIENCE));
     server.stop();
-    let server = start(disk.path(), network.transport(node(1)));
-    network.attach(node(1), server.clone());
+    let server = start(&network, disk.path(), network.transport(node(1)));
     assert!(has(&client, "/acknowledged").await);
     server.stop();
 }
@@ -98,8 +96,7 @@ async fn the_driver() {
 async fn the_thread_of_snapshots() {
     let (disk, network) = (TempDir::new().unwrap(), Network::default());
     let mined = Mined::new(network.transport(node(1)), Mine::Stream);
-    let server = start(disk.path(), Arc::clone(&mined) as Arc<dyn Transport>);
-    network.attach(node(1), server.clone());
+    let server = start(&network, disk.path(), mined.clone());
     let client = client(&network);
     publish(&client, "/p").await.unwrap();
     // Node 2 has nothing, and needs a snapshot.

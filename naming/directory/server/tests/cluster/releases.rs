@@ -1,7 +1,6 @@
 //! Nodes and clients of different releases: what the other one does not know yet.
 
-use crate::support::raw::Raw;
-use crate::support::{Cluster, has, name, node, publish, until};
+use crate::support::{Cluster, has, name, publish, raw, until};
 use naming_directory::catalog::VERSION;
 use naming_directory::proto::{Command, RaiseVersion, Withdraw, command::Action, reply::Outcome};
 use naming_directory_client::ShardId;
@@ -13,23 +12,8 @@ fn unknown(bytes: &[u8]) -> Vec<u8> {
     [&[0x82, 0xfa, 0x01, bytes.len() as u8], bytes].concat()
 }
 
-fn raw(cluster: &Cluster) -> Raw {
-    Raw::new(&cluster.network, node(50), node(1))
-}
-
 fn withdraw() -> Withdraw {
     Withdraw { node: 100, names: vec![name("/a").as_bytes().to_vec().into()] }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_is_not_known_is_answered_so() {
-    let cluster = Cluster::found(&[1]);
-    cluster.leader().await;
-    let request = Request { id: 7, shard: 1, body: None }.encode_to_vec();
-    let answer = raw(&cluster).ask([request, unknown(b"\x08\x01")].concat());
-    let Body::Failure(failure) = answer else { panic!("{answer:?}") };
-    assert_eq!(failure.kind(), FailureKind::Unsupported);
-    assert!(failure.text.contains("upgrade this node"), "{}", failure.text);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +27,7 @@ async fn fields_that_are_not_known_are_passed_over() {
     let command = [action, unknown(b"later")].concat();
     let body = [&[0x82, 0x01, command.len() as u8], &command[..]].concat();
     let request = [Request { id: 7, shard: 1, body: None }.encode_to_vec(), body, unknown(b"later")].concat();
-    let answer = raw(&cluster).ask(request);
+    let [answer] = raw::ask(&cluster, [request]);
     assert!(
         matches!(&answer, Body::Reply(reply) if matches!(reply.outcome, Some(Outcome::Withdrawn(_)))),
         "{answer:?}"
@@ -52,16 +36,18 @@ async fn fields_that_are_not_known_are_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_is_not_known_is_refused_and_its_leader_goes_on() {
+async fn a_request_or_a_command_that_is_not_known_is_refused_and_the_leader_goes_on() {
     let cluster = Cluster::found(&[1]);
     let client = cluster.client(100);
     publish(&client, "/a").await.unwrap();
-    let command = unknown(b"\x08\x01");
-    let body = [&[0x82, 0x01, command.len() as u8], &command[..]].concat();
-    let answer = raw(&cluster).ask([Request { id: 7, shard: 1, body: None }.encode_to_vec(), body].concat());
-    let Body::Failure(failure) = answer else { panic!("{answer:?}") };
-    assert_eq!(failure.kind(), FailureKind::Unsupported);
-    assert!(failure.text.contains("upgrade this node"), "{}", failure.text);
+    let field = unknown(b"\x08\x01");
+    let command = [&[0x82, 0x01, field.len() as u8], &field[..]].concat();
+    let request = |body| [Request { id: 7, shard: 1, body: None }.encode_to_vec(), body].concat();
+    for answer in raw::ask(&cluster, [request(field), request(command)]) {
+        let Body::Failure(failure) = answer else { panic!("{answer:?}") };
+        assert_eq!(failure.kind(), FailureKind::Unsupported);
+        assert!(failure.text.contains("upgrade this node"), "{}", failure.text);
+    }
     publish(&client, "/a").await.unwrap();
 }
 
@@ -76,7 +62,7 @@ async fn a_replica_that_is_too_old_for_its_shard_stops_and_says_so_and_others_go
     let raise = Action::RaiseVersion(RaiseVersion { version: VERSION + 1 });
     let command = Command { action: Some(raise), ..Default::default() };
     let request = Request { id: 7, shard: 1, body: Some(request::Body::Command(command)) };
-    let answer = raw(&cluster).ask(request.encode_to_vec());
+    let [answer] = raw::ask(&cluster, [request.encode_to_vec()]);
     // Whether it was done: other replicas may know it.
     assert!(
         matches!(&answer, Body::Failure(failure) if failure.kind() == FailureKind::Unknown),

@@ -1,17 +1,15 @@
 //! What clients get, from nodes that stay.
 
 use std::collections::BTreeMap;
-use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::support::{Cluster, copy, has, name, node, publish, until};
 use naming::{Digest, Location, Name};
 use naming_directory::catalog::{Change, Event};
-use naming_directory_client::client::{Backup, Copy};
+use naming_directory_client::client::Copy;
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Client, Error, ShardId};
-use naming_directory_server::backup::{BackupError, restore};
 use naming_directory_transport::wire::Freshness;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,47 +197,6 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
     until("changes of both shards are seen", || all(9)).await;
     for shard in shards(&cluster) {
         cluster.agree(shard).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_a_directory_again() {
-    let mut cluster = Cluster::found(&[1, 2, 3]);
-    let client = cluster.client(100);
-    publish(&client, "/a/1").await.unwrap();
-    client
-        .publish(node(7), 1, (0..5000).map(|number| copy(&format!("/b/{number}/v=1"))).collect())
-        .await
-        .unwrap();
-    client.split(name("/m").as_name()).await.unwrap();
-    publish(&client, "/z/1").await.unwrap();
-    let mut file = Vec::new();
-    let mut backup = Backup::begin(client.clone()).await.unwrap();
-    while let Some(part) = backup.next().await {
-        file.extend(part.unwrap());
-    }
-    [1, 2, 3].into_iter().for_each(|number| cluster.kill(number));
-    let store = cluster.empty_disk(9);
-    assert_eq!(restore(&store, node(9), &mut Cursor::new(&file)).unwrap(), 2);
-    cluster.start(9);
-    let client = cluster.client_of(9);
-    let (events, places) = client.list(name("/").as_name(), Freshness::Linearizable).await.unwrap();
-    assert_eq!((events.len(), places.len()), (5002, 2));
-    // Not over what is there, and not of what is not whole.
-    cluster.kill(9);
-    assert!(matches!(restore(&store, node(9), &mut Cursor::new(&file)), Err(BackupError::Used(_))));
-    for (number, damaged) in [
-        (10, file[..file.len() - 30].to_vec()),
-        (11, b"no backup".to_vec()),
-        (12, {
-            let mut flipped = file.clone();
-            flipped[file.len() / 2] ^= 1;
-            flipped
-        }),
-    ] {
-        let store = cluster.empty_disk(number);
-        let error = restore(&store, node(number), &mut Cursor::new(&damaged)).unwrap_err();
-        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
     }
 }
 

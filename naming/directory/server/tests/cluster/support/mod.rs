@@ -126,16 +126,26 @@ impl Cluster {
         &self.servers[&node(number)]
     }
 
+    /// A counter of a node's server.
+    pub fn count(&self, number: u64, counter: &str) -> u64 {
+        self.server(number).counters().all().find(|(name, ..)| *name == counter).expect(counter).2
+    }
+
+    /// Drops all messages between two nodes.
+    pub fn separate(&self, one: u64, other: u64) {
+        self.network.cut(node(one), node(other));
+        self.network.cut(node(other), node(one));
+    }
+
     /// A client of a node that has no server.
     pub fn client(&self, number: u64) -> Client {
-        let client = self.new_client(number);
-        self.network.attach(node(number), Arc::new(client.clone()));
-        client
+        connect(&self.network, number, self.client_settings(number))
     }
 
     /// A client of a node that has one.
     pub fn client_of(&self, number: u64) -> Client {
-        let client = self.new_client(number);
+        let client =
+            Client::new(node(number), self.network.transport(node(number)), self.client_settings(number));
         let server = Arc::clone(&self.servers[&node(number)]);
         let knows = client.clone();
         server.set_hints(Box::new(move |asked| knows.hints(asked)));
@@ -143,11 +153,11 @@ impl Cluster {
         client
     }
 
-    fn new_client(&self, number: u64) -> Client {
+    fn client_settings(&self, number: u64) -> client::Settings {
         let mut settings = client::Settings::new(self.founders.iter().copied());
         settings.try_timeout = Duration::from_millis(500);
         settings.servers.push(node(number));
-        Client::new(node(number), self.network.transport(node(number)), settings)
+        settings
     }
 
     pub fn running(&self) -> Vec<u64> {
@@ -172,10 +182,10 @@ impl Cluster {
 
     /// Waits until all running nodes have the same state of a shard.
     pub async fn agree(&self, shard: ShardId) {
-        let mut seen = Vec::new();
         until("all replicas are at the same entry, with the same state", || {
             let shards = self.running().into_iter().map(|number| self.shard(number, shard));
-            seen = shards.map(|shard| shard.map(|shard| (shard.applied, shard.checksum))).collect();
+            let seen: Vec<_> =
+                shards.map(|shard| shard.map(|shard| (shard.applied, shard.checksum))).collect();
             seen.iter().all(|one| one.is_some() && *one == seen[0])
         })
         .await;

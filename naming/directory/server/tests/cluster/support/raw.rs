@@ -1,44 +1,31 @@
 //! Requests byte by byte, as clients of other releases might make them.
 
-use std::sync::Mutex;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
 
 use naming::NodeId;
 use naming_directory::Bytes;
 use naming_directory_transport::wire::{Response, response::Body};
-use naming_directory_transport::{Channel, Network, Receive};
+use naming_directory_transport::{Channel, Receive};
 use prost::Message;
 
-use super::PATIENCE;
+use super::{Cluster, PATIENCE, node};
 
-/// A client that knows one server, and says to it what it is told.
-pub struct Raw {
-    network: Network,
-    own: NodeId,
-    server: NodeId,
-    answers: Receiver<Bytes>,
-}
-
-struct Answers(Mutex<Sender<Bytes>>);
+struct Answers(Sender<Bytes>);
 
 impl Receive for Answers {
     fn receive(&self, _: NodeId, _: Channel, message: Bytes) {
         // Who asked may have gone.
-        drop(self.0.lock().unwrap().send(message));
+        drop(self.0.send(message));
     }
 }
 
-impl Raw {
-    pub fn new(network: &Network, own: NodeId, server: NodeId) -> Self {
-        let (sender, answers) = channel();
-        network.attach(own, std::sync::Arc::new(Answers(Mutex::new(sender))));
-        Self { network: network.clone(), own, server, answers }
+/// Sends these requests at once from node 50 to node 1, and returns the answers.
+pub fn ask<const N: usize>(cluster: &Cluster, requests: [Vec<u8>; N]) -> [Body; N] {
+    let (sender, answers) = channel();
+    cluster.network.attach(node(50), Arc::new(Answers(sender)));
+    for request in requests {
+        assert!(cluster.network.transport(node(50)).send(node(1), Channel::Request, request.into()));
     }
-
-    /// What is answered to these bytes.
-    pub fn ask(&self, message: Vec<u8>) -> Body {
-        assert!(self.network.transport(self.own).send(self.server, Channel::Request, message.into()));
-        let answer = self.answers.recv_timeout(PATIENCE).unwrap();
-        Response::decode(answer).unwrap().body.unwrap()
-    }
+    [(); N].map(|()| Response::decode(answers.recv_timeout(PATIENCE).unwrap()).unwrap().body.unwrap())
 }
