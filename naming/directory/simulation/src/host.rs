@@ -18,10 +18,47 @@ use crate::clients::{Answer, Body, Request, read};
 use crate::disk::Disk;
 use crate::invariants::Seen;
 use crate::network::Micros;
-use crate::world::{Context, Event, Shard};
+use crate::world::{Context, Event, Shard, TICK_MICROS};
 
 /// The length of the changes that each state remembers.
 const HISTORY_BYTES: usize = 1 << 14;
+
+/// An event for a node.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a run has few events at a time")]
+pub(crate) enum HostEvent {
+    Tick,
+    /// A message from a peer, with the snapshot that it announces.
+    Deliver {
+        shard: Shard,
+        bytes: Vec<u8>,
+        chunks: Option<Vec<Vec<u8>>>,
+    },
+    /// The transfer of a snapshot to a peer has ended.
+    Report {
+        shard: Shard,
+        peer: NodeId,
+        delivered: bool,
+    },
+    /// The announced snapshot is durable.
+    Staged {
+        shard: Shard,
+        message: Option<Incoming>,
+        chunks: Vec<Vec<u8>>,
+    },
+    /// The first `batches` batches are synced.
+    Synced {
+        shard: Shard,
+        batches: usize,
+    },
+    /// The replica's own snapshot is durable.
+    SnapshotDurable {
+        shard: Shard,
+        position: Position,
+        chunks: Vec<Vec<u8>>,
+    },
+    Request(Request),
+}
 
 pub(crate) struct Host {
     pub(crate) id: NodeId,
@@ -90,15 +127,44 @@ impl Host {
         Duration::from_micros(self.clock_offset + now * self.clock_rate / 1000)
     }
 
-    /// The duration of a tick of the node's clock.
-    pub(crate) fn tick_micros(&self, ctx: &Context) -> Micros {
-        ctx.settings.tick_micros * 1000 / self.clock_rate
+    /// Plans an event for this life of the node.
+    fn after(&self, delay: Micros, event: HostEvent, ctx: &mut Context) {
+        ctx.after(delay, Event::Host { host: self.id, life: Some(self.life), event });
+    }
+
+    pub(crate) fn handle(&mut self, event: HostEvent, ctx: &mut Context) -> Result<(), String> {
+        match event {
+            HostEvent::Tick => self.tick(ctx),
+            HostEvent::Deliver { shard, bytes, chunks } => self.receive(shard, &bytes, chunks, ctx),
+            HostEvent::Report { shard, peer, delivered } => {
+                let Some(live) = self.live(shard) else { return Ok(()) };
+                live.replica.report_snapshot(peer, delivered);
+                self.drive(shard, ctx)
+            }
+            HostEvent::Staged { shard, message, chunks } => {
+                let Ok(state) = restore(&chunks) else { return Ok(()) };
+                if let Some(slot) = self.shards.get_mut(&shard) {
+                    slot.disk.keep_snapshot(state.position(), chunks);
+                }
+                message.map_or(Ok(()), |message| self.step(shard, message, Some(state), ctx))
+            }
+            HostEvent::Synced { shard, batches } => self.synced(shard, batches, ctx),
+            HostEvent::SnapshotDurable { shard, position, chunks } => {
+                let Some(Slot { disk, live }) = self.shards.get_mut(&shard) else { return Ok(()) };
+                disk.keep_snapshot(position, chunks);
+                let Some(live) = live else { return Ok(()) };
+                live.replica.snapshot_taken(position);
+                disk.drop_snapshots_before(position.index);
+                self.drive(shard, ctx)
+            }
+            HostEvent::Request(request) => self.serve(request, ctx),
+        }
     }
 
     pub(crate) fn start(&mut self, ctx: &mut Context) -> Result<(), String> {
         self.life += 1;
         self.up = true;
-        ctx.after(0, Event::Tick { host: self.id, life: self.life });
+        self.after(0, HostEvent::Tick, ctx);
         let shards: Vec<Shard> = self.shards.keys().copied().collect();
         shards.into_iter().try_for_each(|shard| self.open(shard, ctx))
     }
@@ -144,7 +210,8 @@ impl Host {
         ctx.tally.crashes += 1;
     }
 
-    pub(crate) fn tick(&mut self, ctx: &mut Context) -> Result<(), String> {
+    fn tick(&mut self, ctx: &mut Context) -> Result<(), String> {
+        self.after(TICK_MICROS * 1000 / self.clock_rate, HostEvent::Tick, ctx);
         let now = self.clock(ctx.now);
         let shards: Vec<Shard> = self.shards.keys().copied().collect();
         for shard in shards {
@@ -157,7 +224,7 @@ impl Host {
     }
 
     /// Receives a message from a peer. `chunks` is the snapshot that it announces.
-    pub(crate) fn receive(
+    fn receive(
         &mut self,
         shard: Shard,
         bytes: &[u8],
@@ -175,10 +242,9 @@ impl Host {
         let Some(chunks) = chunks else {
             return self.step(shard, message, None, ctx);
         };
-        let (host, life, peer) = (self.id, self.life, message.from());
         let Ok(state) = restore(&chunks) else {
             ctx.tally.snapshots_garbled += 1;
-            ctx.after(1_000, Event::Report { host: peer, shard, peer: host, delivered: false });
+            ctx.deliver(1_000, message.from(), HostEvent::Report { shard, peer: self.id, delivered: false });
             return Ok(());
         };
         let delay = ctx.random.below(200_000) as Micros;
@@ -186,23 +252,8 @@ impl Host {
         if early {
             self.step(shard, message.clone(), Some(state), ctx)?;
         }
-        ctx.after(delay, Event::Staged { host, life, shard, message: (!early).then_some(message), chunks });
+        self.after(delay, HostEvent::Staged { shard, message: (!early).then_some(message), chunks }, ctx);
         Ok(())
-    }
-
-    /// The announced snapshot is durable.
-    pub(crate) fn staged(
-        &mut self,
-        shard: Shard,
-        message: Option<Incoming>,
-        chunks: Vec<Vec<u8>>,
-        ctx: &mut Context,
-    ) -> Result<(), String> {
-        let Ok(state) = restore(&chunks) else { return Ok(()) };
-        if let Some(slot) = self.shards.get_mut(&shard) {
-            slot.disk.keep_snapshot(state.position(), chunks);
-        }
-        message.map_or(Ok(()), |message| self.step(shard, message, Some(state), ctx))
     }
 
     fn step(
@@ -226,18 +277,6 @@ impl Host {
         }
     }
 
-    pub(crate) fn report_snapshot(
-        &mut self,
-        shard: Shard,
-        peer: NodeId,
-        delivered: bool,
-        ctx: &mut Context,
-    ) -> Result<(), String> {
-        let Some(live) = self.live(shard) else { return Ok(()) };
-        live.replica.report_snapshot(peer, delivered);
-        self.drive(shard, ctx)
-    }
-
     /// Tells the node that entry `through` removed it. Returns whether it gave up its replica.
     pub(crate) fn retire(&mut self, shard: Shard, through: u64, ctx: &mut Context) -> bool {
         let id = self.id;
@@ -253,7 +292,7 @@ impl Host {
     }
 
     /// Handles a request from a client.
-    pub(crate) fn serve(&mut self, request: Request, ctx: &mut Context) -> Result<(), String> {
+    fn serve(&mut self, request: Request, ctx: &mut Context) -> Result<(), String> {
         let now = self.clock(ctx.now);
         self.next_request += 1;
         let (id, shard) = (self.next_request, request.shard);
@@ -280,7 +319,7 @@ impl Host {
     }
 
     /// Completes a sync of the first `batches` batches.
-    pub(crate) fn synced(&mut self, shard: Shard, batches: usize, ctx: &mut Context) -> Result<(), String> {
+    fn synced(&mut self, shard: Shard, batches: usize, ctx: &mut Context) -> Result<(), String> {
         let Some(slot) = self.shards.get_mut(&shard) else { return Ok(()) };
         slot.disk.sync(batches).map_err(|error| error.to_string())?;
         let Some(live) = &mut slot.live else { return Ok(()) };
@@ -294,22 +333,6 @@ impl Host {
             ctx.tally.snapshots_installed += u64::from(live.replica.state().position() != before);
             send_all(self.id, shard, &slot.disk, live, send, ctx);
         }
-        self.drive(shard, ctx)
-    }
-
-    /// The replica's own snapshot is durable.
-    pub(crate) fn snapshot_durable(
-        &mut self,
-        shard: Shard,
-        position: Position,
-        chunks: Vec<Vec<u8>>,
-        ctx: &mut Context,
-    ) -> Result<(), String> {
-        let Some(slot) = self.shards.get_mut(&shard) else { return Ok(()) };
-        slot.disk.keep_snapshot(position, chunks);
-        let Some(live) = &mut slot.live else { return Ok(()) };
-        live.replica.snapshot_taken(position);
-        slot.disk.drop_snapshots_before(position.index);
         self.drive(shard, ctx)
     }
 
@@ -327,7 +350,7 @@ impl Host {
     }
 
     fn obey(&mut self, shard: Shard, output: Output, ctx: &mut Context) -> Result<(), String> {
-        let (id, life) = (self.id, self.life);
+        let id = self.id;
         for begin in &output.split {
             ctx.tally.splits += 1;
             // The new shard must be durable before a snapshot of this shard.
@@ -353,15 +376,13 @@ impl Host {
                 live.replica.snapshot_taken(position);
             }
             let (delay, chunks) = (ctx.random.below(200_000) as Micros, snapshot.collect());
-            ctx.after(delay, Event::SnapshotDurable { host: id, life, shard, position, chunks });
+            self.after(delay, HostEvent::SnapshotDurable { shard, position, chunks }, ctx);
         }
         for (request, reply) in output.replies {
             self.answer(request.0, Answer::Reply(reply), ctx);
         }
-        for request in output.abandoned {
-            self.answer(request.0, Answer::Again(None), ctx);
-        }
-        for ReadId(request) in output.failed_reads {
+        let abandoned = output.abandoned.iter().map(|request| request.0);
+        for request in abandoned.chain(output.failed_reads.iter().map(|read| read.0)) {
             self.answer(request, Answer::Again(None), ctx);
         }
         for ReadId(request) in output.reads {
@@ -382,13 +403,12 @@ impl Host {
 
     /// Starts a sync of everything that was written so far, unless another one is in progress.
     fn begin_sync(&mut self, shard: Shard, ctx: &mut Context) -> Result<(), String> {
-        let (host, life, most) = (self.id, self.life, self.sync_micros);
         let Some(live) = self.live(shard) else { return Ok(()) };
         if let Some((_, batches)) = live.unsynced.back().filter(|_| !live.syncing) {
             let batches = *batches;
             live.syncing = true;
-            let delay = 50 + ctx.random.below(most as usize) as Micros;
-            ctx.after(delay, Event::Synced { host, life, shard, batches });
+            let delay = 50 + ctx.random.below(self.sync_micros as usize) as Micros;
+            self.after(delay, HostEvent::Synced { shard, batches }, ctx);
         }
         Ok(())
     }

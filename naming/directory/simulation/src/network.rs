@@ -8,7 +8,7 @@ use test_kit::random::Random;
 /// Microseconds.
 pub(crate) type Micros = u64;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
     /// Cut links, each from a sender to a receiver.
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -19,10 +19,6 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new() -> Self {
-        Self { cut: BTreeSet::new(), lost: 0, doubled: 0, late: 0 }
-    }
-
     /// The delays of the copies of a message. Empty if the message is lost.
     pub(crate) fn pass(&self, from: NodeId, to: NodeId, random: &mut Random) -> Vec<Micros> {
         if self.cut.contains(&(from, to)) {

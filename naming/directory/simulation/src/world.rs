@@ -1,11 +1,9 @@
 //! A run of the simulation.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use naming::NodeId;
-use naming_directory::Position;
 use naming_directory::group::{Config, Incoming, Outgoing, Role};
 use naming_directory::log::Members;
 use naming_directory::replica::Replica;
@@ -17,7 +15,7 @@ use crate::balancer::{self, Plan};
 use crate::broken::Broken;
 use crate::clients::{Answer, Client, NAMES, Request};
 use crate::faults;
-use crate::host::Host;
+use crate::host::{Host, HostEvent};
 use crate::invariants::{Invariants, Seen};
 pub(crate) use crate::network::Micros;
 use crate::network::Network;
@@ -28,6 +26,8 @@ const TROUBLE_MICROS: Micros = 8_000_000;
 const END_MICROS: Micros = 60_000_000;
 /// The number of clients. Each has one open command.
 const CLIENTS: usize = 5;
+/// The duration of a tick.
+pub(crate) const TICK_MICROS: Micros = 15_000;
 /// The number of nodes. A group begins with some of them.
 const NODES: u64 = 6;
 
@@ -46,14 +46,9 @@ impl Shard {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a run has few events at a time")]
 pub(crate) enum Event {
-    Tick { host: NodeId, life: u64 },
     Start { host: NodeId },
-    Deliver { to: NodeId, shard: Shard, bytes: Vec<u8>, chunks: Option<Vec<Vec<u8>>> },
-    Report { host: NodeId, shard: Shard, peer: NodeId, delivered: bool },
-    Staged { host: NodeId, life: u64, shard: Shard, message: Option<Incoming>, chunks: Vec<Vec<u8>> },
-    Synced { host: NodeId, life: u64, shard: Shard, batches: usize },
-    SnapshotDurable { host: NodeId, life: u64, shard: Shard, position: Position, chunks: Vec<Vec<u8>> },
-    Request { host: NodeId, request: Request },
+    // For a node that is up. With `life`, only if the node has not restarted since.
+    Host { host: NodeId, life: Option<u64>, event: HostEvent },
     Answer { client: usize, attempt: u64, answer: Answer },
     ClientAct { client: usize },
     ClientTimeout { client: usize, attempt: u64 },
@@ -70,7 +65,6 @@ pub(crate) struct Settings {
     pub(crate) broken: Broken,
     trace: bool,
     pub(crate) nodes: Vec<NodeId>,
-    pub(crate) tick_micros: Micros,
     snapshot_entries: u64,
     retained_entries: u64,
     max_committed_bytes: u64,
@@ -84,7 +78,6 @@ impl Settings {
             broken,
             trace,
             nodes: (1..=NODES).filter_map(NodeId::new).collect(),
-            tick_micros: 15_000,
             snapshot_entries: *random.pick(&[5, 40, 200]),
             retained_entries: *random.pick(&[0, 10, 100]),
             max_committed_bytes: *random.pick(&[1, 500, 1 << 20]),
@@ -178,16 +171,20 @@ pub(crate) struct Context {
     /// Whether the faults have ended.
     pub(crate) calm: bool,
     pub(crate) invariants: [Invariants; 2],
-    queue: BinaryHeap<Reverse<(Micros, u64)>>,
-    events: BTreeMap<u64, Event>,
+    /// The events by their time, and by their order among those of the same time.
+    events: BTreeMap<(Micros, u64), Event>,
     sequence: u64,
 }
 
 impl Context {
     pub(crate) fn after(&mut self, delay: Micros, event: Event) {
         self.sequence += 1;
-        self.queue.push(Reverse((self.now + delay, self.sequence)));
-        self.events.insert(self.sequence, event);
+        self.events.insert((self.now + delay, self.sequence), event);
+    }
+
+    /// Sends a node an event from outside. It also arrives after a restart.
+    pub(crate) fn deliver(&mut self, delay: Micros, host: NodeId, event: HostEvent) {
+        self.after(delay, Event::Host { host, life: None, event });
     }
 
     /// Prints an event if the run is traced.
@@ -218,7 +215,7 @@ impl Context {
             // The sender learns later whether the transfer was successful.
             let delivered = !arrivals.is_empty();
             let delay = if delivered { 30_000 } else { 200_000 };
-            self.after(delay, Event::Report { host: from, shard, peer: message.to, delivered });
+            self.deliver(delay, from, HostEvent::Report { shard, peer: message.to, delivered });
         }
         for delay in arrivals {
             let mut chunks = chunks.clone();
@@ -229,29 +226,36 @@ impl Context {
                 let at = self.random.below(chunks[chunk].len());
                 chunks[chunk][at] ^= 1 << self.random.below(8);
             }
-            self.after(delay, Event::Deliver { to: message.to, shard, bytes: message.bytes.clone(), chunks });
+            self.deliver(
+                delay,
+                message.to,
+                HostEvent::Deliver { shard, bytes: message.bytes.clone(), chunks },
+            );
         }
     }
 
     /// Drops all messages and events of a replica that was given up. They would be too old for a later
     /// replica on the node.
     pub(crate) fn forget(&mut self, node: NodeId, of: Shard) {
-        self.events.retain(|_, event| match event {
-            Event::Deliver { to, shard, bytes, .. } => {
-                let from = || Incoming::decode(bytes).map(|message| message.from());
-                *shard != of || (*to != node && from() != Ok(node))
+        self.events.retain(|_, event| {
+            let Event::Host { host, event, .. } = event else { return true };
+            match event {
+                HostEvent::Deliver { shard, bytes, .. } => {
+                    let from = || Incoming::decode(bytes).map(|message| message.from());
+                    *shard != of || (*host != node && from() != Ok(node))
+                }
+                HostEvent::Report { shard, .. }
+                | HostEvent::Staged { shard, .. }
+                | HostEvent::Synced { shard, .. }
+                | HostEvent::SnapshotDurable { shard, .. } => (*host, *shard) != (node, of),
+                HostEvent::Tick | HostEvent::Request(_) => true,
             }
-            Event::Report { host, shard, .. }
-            | Event::Staged { host, shard, .. }
-            | Event::Synced { host, shard, .. }
-            | Event::SnapshotDurable { host, shard, .. } => (*host, *shard) != (node, of),
-            _ => true,
         });
     }
 
     pub(crate) fn request(&mut self, host: NodeId, request: Request) {
         for delay in self.network.pass_client(&mut self.random) {
-            self.after(delay, Event::Request { host, request: request.clone() });
+            self.deliver(delay, host, HostEvent::Request(request.clone()));
         }
     }
 
@@ -316,13 +320,12 @@ impl World {
         let ctx = Context {
             now: 0,
             random,
-            network: Network::new(),
+            network: Network::default(),
             settings,
             history: History::default(),
             tally: Report::default(),
             calm: false,
             invariants: Default::default(),
-            queue: BinaryHeap::new(),
             events: BTreeMap::new(),
             sequence: 0,
         };
@@ -339,12 +342,10 @@ impl World {
         self.ctx.after(500_000, Event::Fault);
         self.ctx.after(600_000, Event::Look);
         while !self.is_over()? {
-            let Some(Reverse((at, sequence))) = self.ctx.queue.pop() else { break };
+            let Some(((at, _), event)) = self.ctx.events.pop_first() else { break };
             self.ctx.now = at;
             self.ctx.tally.events += 1;
-            if let Some(event) = self.ctx.events.remove(&sequence) {
-                self.handle(event)?;
-            }
+            self.handle(event)?;
         }
         self.ctx.history.check()?;
         self.ctx.tally.answered = self.ctx.history.answered() as u64;
@@ -355,46 +356,15 @@ impl World {
     fn handle(&mut self, event: Event) -> Result<(), String> {
         let ctx = &mut self.ctx;
         match event {
-            Event::Tick { host, life } => {
-                if let Some(host) = alive(&mut self.hosts, host, Some(life)) {
-                    let tick = host.tick_micros(ctx);
-                    ctx.after(tick, Event::Tick { host: host.id, life });
-                    host.tick(ctx)?;
-                }
-            }
             Event::Start { host } => {
                 if let Some(host) = self.hosts.get_mut(&host).filter(|host| !host.up) {
                     host.start(ctx)?;
                 }
             }
-            Event::Deliver { to, shard, bytes, chunks } => {
-                if let Some(host) = alive(&mut self.hosts, to, None) {
-                    host.receive(shard, &bytes, chunks, ctx)?;
-                }
-            }
-            Event::Report { host, shard, peer, delivered } => {
-                if let Some(host) = alive(&mut self.hosts, host, None) {
-                    host.report_snapshot(shard, peer, delivered, ctx)?;
-                }
-            }
-            Event::Staged { host, life, shard, message, chunks } => {
-                if let Some(host) = alive(&mut self.hosts, host, Some(life)) {
-                    host.staged(shard, message, chunks, ctx)?;
-                }
-            }
-            Event::Synced { host, life, shard, batches } => {
-                if let Some(host) = alive(&mut self.hosts, host, Some(life)) {
-                    host.synced(shard, batches, ctx)?;
-                }
-            }
-            Event::SnapshotDurable { host, life, shard, position, chunks } => {
-                if let Some(host) = alive(&mut self.hosts, host, Some(life)) {
-                    host.snapshot_durable(shard, position, chunks, ctx)?;
-                }
-            }
-            Event::Request { host, request } => {
-                if let Some(host) = alive(&mut self.hosts, host, None) {
-                    host.serve(request, ctx)?;
+            Event::Host { host, life, event } => {
+                let is_alive = |host: &&mut Host| host.up && life.is_none_or(|life| life == host.life);
+                if let Some(host) = self.hosts.get_mut(&host).filter(is_alive) {
+                    host.handle(event, ctx)?;
                 }
             }
             Event::Answer { client, attempt, answer } => {
@@ -479,8 +449,4 @@ impl World {
         }
         text
     }
-}
-
-fn alive(hosts: &mut BTreeMap<NodeId, Host>, id: NodeId, life: Option<u64>) -> Option<&mut Host> {
-    hosts.get_mut(&id).filter(|host| host.up && life.is_none_or(|life| life == host.life))
 }
