@@ -74,7 +74,7 @@ async fn open(
     let connection = shared.connection(&peer).await?;
     let (send, recv) = connection.quic.open_bi().await.map_err(|error| StreamError::lost(&error))?;
     let hold = connection.hold(None);
-    let sender = ChunkSender::opened(send, number, outbound, Arc::clone(&hold));
-    sender.set_priority(priority);
+    let _ = send.set_priority(priority);
+    let sender = ChunkSender::new(send, Some(number), outbound, Arc::clone(&hold));
     Ok((sender, ChunkReceiver::new(recv, inbound, hold)))
 }

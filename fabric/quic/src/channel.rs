@@ -17,8 +17,6 @@ pub struct Messages {
     pub(crate) max_bytes: usize,
     pub(crate) queue_messages: usize,
     pub(crate) queue_bytes: usize,
-    pub(crate) inbox_messages: usize,
-    pub(crate) inbox_bytes: usize,
 }
 
 impl Messages {
@@ -28,15 +26,7 @@ impl Messages {
     /// If the number is 0.
     pub const fn new(number: u8, name: &'static str) -> Self {
         assert!(number != CONTROL, "channel 0 is the endpoint's own");
-        Self {
-            number,
-            name,
-            max_bytes: 1 << 20,
-            queue_messages: 4096,
-            queue_bytes: 16 << 20,
-            inbox_messages: 4096,
-            inbox_bytes: 16 << 20,
-        }
+        Self { number, name, max_bytes: 1 << 20, queue_messages: 4096, queue_bytes: 16 << 20 }
     }
 
     /// With messages of `bytes` at most, and queues that hold at least one.
@@ -49,13 +39,11 @@ impl Messages {
         if self.queue_bytes < bytes {
             self.queue_bytes = bytes;
         }
-        if self.inbox_bytes < bytes {
-            self.inbox_bytes = bytes;
-        }
         self
     }
 
-    /// With so much waiting for each peer; beyond it the newest is dropped.
+    /// With so much waiting for each peer; beyond it the newest is dropped. The inbox holds as much of all peers
+    /// together; beyond it peers have to wait.
     ///
     /// # Panics
     /// If that cannot hold the largest message.
@@ -63,18 +51,6 @@ impl Messages {
         assert!(messages > 0 && bytes >= self.max_bytes, "the queue cannot hold the largest message");
         self.queue_messages = messages;
         self.queue_bytes = bytes;
-        self
-    }
-
-    /// With so much waiting here, of all peers together; beyond it peers have to wait.
-    ///
-    /// # Panics
-    /// If that cannot hold the largest message, or is 4 GiB or more.
-    pub const fn inbox(mut self, messages: usize, bytes: usize) -> Self {
-        assert!(messages > 0 && bytes >= self.max_bytes, "the inbox cannot hold the largest message");
-        assert!(bytes <= u32::MAX as usize, "an inbox is below 4 GiB");
-        self.inbox_messages = messages;
-        self.inbox_bytes = bytes;
         self
     }
 }

@@ -51,14 +51,9 @@ enum State {
 }
 
 impl ChunkSender {
-    /// Of a stream that this node opened on channel `number`.
-    pub(crate) fn opened(stream: SendStream, number: u8, bounds: Bounds, hold: Hold) -> Self {
-        Self { stream, bounds, announce: Some(number), state: State::Whole, _hold: hold }
-    }
-
-    /// Of a stream that the peer opened.
-    pub(crate) fn accepted(stream: SendStream, bounds: Bounds, hold: Hold) -> Self {
-        Self { stream, bounds, announce: None, state: State::Whole, _hold: hold }
+    /// `announce` is the channel's number if this node opened the stream.
+    pub(crate) fn new(stream: SendStream, announce: Option<u8>, bounds: Bounds, hold: Hold) -> Self {
+        Self { stream, bounds, announce, state: State::Whole, _hold: hold }
     }
 
     /// Sends a chunk; waits while the other end is slow. If the future is dropped before it is done, the stream is
@@ -107,10 +102,6 @@ impl ChunkSender {
     pub(crate) fn refuse(mut self, refusal: Refusal) {
         self.state = State::Finished;
         let _ = self.stream.reset(refusal.code());
-    }
-
-    pub(crate) fn set_priority(&self, priority: i32) {
-        let _ = self.stream.set_priority(priority);
     }
 }
 

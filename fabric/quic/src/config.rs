@@ -1,7 +1,5 @@
 //! What an endpoint may use, and how long it waits.
 
-use std::time::Duration;
-
 /// Limits and times of an endpoint. [`Config::default`] suits nodes of a data center.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -38,15 +36,5 @@ impl Default for Config {
             unused_ms: 300_000,
             stream_window_bytes: 4 << 20,
         }
-    }
-}
-
-impl Config {
-    pub(crate) fn dial(&self) -> Duration {
-        Duration::from_millis(self.dial_ms)
-    }
-
-    pub(crate) fn unused(&self) -> Duration {
-        Duration::from_millis(self.unused_ms)
     }
 }

@@ -88,11 +88,6 @@ impl Connection {
         age.saturating_sub(self.used_at_ms.load(Ordering::Relaxed))
     }
 
-    /// Tells the peer something about the connection.
-    pub(crate) async fn tell(&self, control: Control) -> Result<(), ConnectionError> {
-        tell(&self.quic, control).await
-    }
-
     pub(crate) fn close(&self, farewell: Farewell) {
         farewell.say(&self.quic);
     }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use naming::NodeId;
 use quinn::ConnectionError;
@@ -71,7 +71,8 @@ async fn any_address(shared: &Shared, peer: &Peer) -> Result<Introduced, String>
     let mut failures = Vec::new();
     for address in peer.addresses() {
         let introduced = introduce(shared, &identity, peer.node, address);
-        let error = match tokio::time::timeout(shared.config.dial(), introduced).await {
+        let error = match tokio::time::timeout(Duration::from_millis(shared.config.dial_ms), introduced).await
+        {
             Ok(Ok(introduced)) => return Ok(introduced),
             Ok(Err(error)) => error,
             Err(_) => DialError::Timeout(shared.config.dial_ms),

@@ -14,7 +14,7 @@ use crate::ask;
 use crate::channel::{Calls, Messages, Streams};
 use crate::chunks::{Bounds, ChunkReceiver, ChunkSender};
 use crate::config::Config;
-use crate::counters::{Counters, add, one};
+use crate::counters::{Counters, one};
 use crate::error::{CallError, Farewell, SendError, StreamError, Unreachable};
 use crate::herald;
 use crate::housekeeping;
@@ -45,7 +45,6 @@ pub struct BookFull;
 ///
 /// # Panics
 /// Its methods, if a channel's number is served already: the channels of a program are constants.
-#[derive(Debug)]
 pub struct Builder {
     identity: Identity,
     config: Config,
@@ -131,7 +130,7 @@ impl Builder {
 /// it is closed.
 ///
 /// Nothing here but [`Builder::bind`] has to be called on a tokio runtime's thread; what is `async` may run on any.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Endpoint {
     handle: Arc<LastOne>,
     local: SocketAddr,
@@ -142,12 +141,6 @@ struct LastOne(Arc<Shared>);
 impl Drop for LastOne {
     fn drop(&mut self) {
         self.0.close();
-    }
-}
-
-impl std::fmt::Debug for LastOne {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Node").field(&self.0.node).finish()
     }
 }
 
@@ -174,13 +167,8 @@ impl Endpoint {
     pub fn set_addresses(&self, node: NodeId, addresses: &[SocketAddr]) -> Result<(), BookFull> {
         let peer = self.shared().peer_or_new(node).ok_or(BookFull)?;
         let addresses = &addresses[..addresses.len().min(MAX_ADDRESSES)];
-        let changed = {
-            let mut known = guard(&peer.addresses);
-            let changed = *known != addresses;
-            *known = addresses.to_vec();
-            changed
-        };
-        if changed {
+        let before = std::mem::replace(&mut *guard(&peer.addresses), addresses.to_vec());
+        if before != addresses {
             peer.change(|link| link.wake());
         }
         Ok(())
@@ -222,7 +210,7 @@ impl Endpoint {
                 SendError::Full { channel: name, node }
             }
             Rejected::Refused => {
-                add(&counters.messages_dropped_lost, 1);
+                one(&counters.messages_dropped_lost);
                 SendError::Refused { channel: name, node }
             }
         })?;

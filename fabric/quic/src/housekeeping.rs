@@ -15,8 +15,8 @@ const LAST: Duration = Duration::from_secs(1);
 
 /// Looks after the endpoint until it is closed.
 pub(crate) async fn keep(shared: Arc<Shared>) {
-    let mut rounds =
-        tokio::time::interval(ROUND.min(shared.config.unused() / 4).max(Duration::from_millis(1)));
+    let unused = Duration::from_millis(shared.config.unused_ms);
+    let mut rounds = tokio::time::interval((unused / 4).clamp(Duration::from_millis(1), ROUND));
     while !shared.is_closed() {
         rounds.tick().await;
         let (now, date) = (Instant::now(), SystemTime::now());

@@ -51,7 +51,9 @@ pub enum IdentityError {
     Expired { path: PathBuf, node: NodeId, at: SystemTime },
     #[error("the certificate in {} is no node's: {reason}", path.display())]
     NoNode { path: PathBuf, reason: NoNode },
-    #[error("the certificate in {} is for node {found}, but this is node {own}", path.display())]
+    #[error(
+        "the certificate in {} is for node {found}, but this is node {own}; use the files that `smartswitch pki node DIR --id {own}` makes, or run this node as {found}", path.display()
+    )]
     OtherNode { path: PathBuf, found: NodeId, own: NodeId },
 }
 
@@ -116,8 +118,11 @@ impl Identity {
         Ok((node, expiry(chain)?))
     }
 
-    /// Complains if this is not `own`'s.
-    pub(crate) fn must_be(&self, own: NodeId) -> Result<(), IdentityError> {
+    /// Checks that the certificate names `own`.
+    ///
+    /// # Errors
+    /// If it names another node.
+    pub fn must_be(&self, own: NodeId) -> Result<(), IdentityError> {
         if self.node == own {
             return Ok(());
         }
@@ -137,15 +142,6 @@ impl Identity {
         let mut key = [0; 32];
         key.copy_from_slice(hmac::sign(&self.secret, purpose.as_bytes()).as_ref());
         key
-    }
-}
-
-impl std::fmt::Debug for Identity {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Identity")
-            .field("node", &self.node)
-            .field("expires", &self.expires)
-            .finish_non_exhaustive()
     }
 }
 

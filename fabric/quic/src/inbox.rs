@@ -42,12 +42,6 @@ enum Taker {
     Function(Box<dyn Fn(Message) + Send + Sync>),
 }
 
-impl std::fmt::Debug for MessageSink {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MessageSink").field("max_bytes", &self.max_bytes).finish_non_exhaustive()
-    }
-}
-
 /// Room for a message.
 pub(crate) enum Room<'a> {
     Inbox(&'a mpsc::Sender<(Message, OwnedSemaphorePermit)>, OwnedSemaphorePermit),
@@ -59,17 +53,14 @@ pub(crate) enum Room<'a> {
 pub(crate) struct Abandoned;
 
 pub(crate) fn messages(channel: &Messages) -> (MessageSink, MessageInbox) {
-    let (queue, inbox) = mpsc::channel(channel.inbox_messages);
-    let room = Arc::new(Semaphore::new(channel.inbox_bytes));
+    let (queue, inbox) = mpsc::channel(channel.queue_messages);
+    let room = Arc::new(Semaphore::new(channel.queue_bytes));
     let taker = Taker::Inbox { queue, room };
     (MessageSink { taker, max_bytes: channel.max_bytes }, MessageInbox { queue: inbox })
 }
 
-pub(crate) fn messages_to(
-    channel: &Messages,
-    taker: impl Fn(Message) + Send + Sync + 'static,
-) -> MessageSink {
-    MessageSink { taker: Taker::Function(Box::new(taker)), max_bytes: channel.max_bytes }
+pub(crate) fn messages_to(channel: &Messages, take: impl Fn(Message) + Send + Sync + 'static) -> MessageSink {
+    MessageSink { taker: Taker::Function(Box::new(take)), max_bytes: channel.max_bytes }
 }
 
 impl MessageSink {
@@ -83,10 +74,7 @@ impl MessageSink {
         let len = u32::try_from(len).map_err(|_| Abandoned)?;
         tokio::select! {
             biased;
-            room = Arc::clone(room).acquire_many_owned(len) => match room {
-                Ok(room) => Ok(Room::Inbox(queue, room)),
-                Err(_) => Err(Abandoned),
-            },
+            room = Arc::clone(room).acquire_many_owned(len) => Ok(Room::Inbox(queue, room.map_err(|_| Abandoned)?)),
             () = queue.closed() => Err(Abandoned),
         }
     }

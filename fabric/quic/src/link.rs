@@ -96,10 +96,8 @@ impl<C: Clone> Link<C> {
         if self.dialing_since.is_some() {
             return Want::Wait;
         }
-        if let Some((until, why)) = &self.resting
-            && now < *until
-        {
-            return Want::Resting { until: *until, why: Arc::clone(why) };
+        if let Some((until, why)) = self.resting(now) {
+            return Want::Resting { until, why };
         }
         self.dialing_since = Some(now);
         Want::Dial

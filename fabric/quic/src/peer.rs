@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use naming::NodeId;
 use tokio::sync::watch;
@@ -12,7 +12,7 @@ use crate::channel::Messages;
 use crate::connection::Connection;
 use crate::lane::{self, Lane};
 use crate::link::{Backoff, Link};
-use crate::shared::Shared;
+use crate::shared::{Shared, guard};
 
 /// Addresses of a peer that are tried at most, the first ones.
 pub(crate) const MAX_ADDRESSES: usize = 8;
@@ -46,16 +46,16 @@ impl Peer {
     }
 
     pub(crate) fn link(&self) -> MutexGuard<'_, Link<Arc<Connection>>> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+        guard(&self.link)
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        guard(&self.addresses).clone()
     }
 
     /// The lane of a channel, with a task that writes it.
     pub(crate) fn lane(self: &Arc<Self>, shared: &Arc<Shared>, channel: &Messages) -> Arc<Lane> {
-        let mut lanes = self.lanes();
+        let mut lanes = guard(&self.lanes);
         let (lane, _) = lanes.entry(channel.number).or_insert_with(|| {
             let lane = Arc::new(Lane::new(*channel));
             let writer = lane::write(Arc::clone(shared), Arc::clone(self), Arc::clone(&lane));
@@ -66,12 +66,8 @@ impl Peer {
 
     /// Ends the tasks of all lanes.
     pub(crate) fn stop(&self) {
-        for (_, (_, writer)) in std::mem::take(&mut *self.lanes()) {
+        for (_, (_, writer)) in std::mem::take(&mut *guard(&self.lanes)) {
             writer.abort();
         }
-    }
-
-    fn lanes(&self) -> MutexGuard<'_, BTreeMap<u8, (Arc<Lane>, AbortHandle)>> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -25,14 +25,12 @@ const STALL: Duration = Duration::from_secs(10);
 const OPENING: Duration = Duration::from_secs(30);
 
 /// Who takes what comes on a channel.
-#[derive(Debug)]
 pub(crate) enum Service {
     Messages(MessageSink),
     BothWays(BothWays),
 }
 
 /// Calls or streams.
-#[derive(Debug)]
 pub(crate) struct BothWays {
     /// How many are served at a time.
     pub(crate) slots: Arc<Semaphore>,
@@ -185,7 +183,7 @@ async fn both_ways(
         return refuse(Refusal::Busy, &mut recv);
     };
     let hold = connection.hold(Some(slot));
-    let sender = ChunkSender::accepted(send, service.outbound, Arc::clone(&hold));
+    let sender = ChunkSender::new(send, None, service.outbound, Arc::clone(&hold));
     let receiver = ChunkReceiver::new(recv, service.inbound, hold);
     serve(shared, connection.peer, service, sender, receiver).await;
 }

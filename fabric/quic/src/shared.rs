@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::Config;
-use crate::connection::{Connection, Control};
+use crate::connection::{Connection, Control, tell};
 use crate::counters::{Counters, one};
 use crate::dial;
 use crate::error::{Farewell, Unreachable};
@@ -206,7 +206,7 @@ impl Shared {
     fn retire(self: &Arc<Self>, connection: Arc<Connection>) {
         one(&self.counters.connections_retired);
         self.runtime.spawn(async move {
-            let told = tokio::time::timeout(RETIREMENT, connection.tell(Control::Retired));
+            let told = tokio::time::timeout(RETIREMENT, tell(&connection.quic, Control::Retired));
             if matches!(told.await, Ok(Ok(()))) {
                 tokio::time::sleep(RETIREMENT).await;
             }

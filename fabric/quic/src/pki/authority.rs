@@ -187,10 +187,7 @@ fn params(name: &str, names: Vec<String>, validity: Validity) -> Result<Certific
 
 /// Never the same twice, even for the same key.
 fn serial() -> Result<SerialNumber, PkiError> {
-    let mut bytes = [0; SERIAL_LEN];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .map_err(|_| PkiError::Unmade("the system has no randomness".to_owned()))?;
+    let mut bytes = random::<SERIAL_LEN>()?;
     // Positive, and without a leading zero.
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))

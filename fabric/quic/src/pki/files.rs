@@ -7,22 +7,13 @@ use std::path::Path;
 
 use super::PkiError;
 
-/// Who may read a file.
+/// The mode of a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Readers {
     /// Keys.
-    Owner,
+    Owner = 0o600,
     /// Certificates.
-    All,
-}
-
-impl Readers {
-    fn mode(self) -> u32 {
-        match self {
-            Readers::Owner => 0o600,
-            Readers::All => 0o644,
-        }
-    }
+    All = 0o644,
 }
 
 /// Makes a directory for its owner only, with those above it; one that is there is left as it is.
@@ -59,7 +50,7 @@ pub(super) fn read(path: &Path) -> Result<String, PkiError> {
 }
 
 fn create(path: &Path, readers: Readers) -> io::Result<File> {
-    OpenOptions::new().write(true).create_new(true).mode(readers.mode()).open(path)
+    OpenOptions::new().write(true).create_new(true).mode(readers as u32).open(path)
 }
 
 fn fill(file: &mut File, text: &str) -> io::Result<()> {

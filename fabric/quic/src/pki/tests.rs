@@ -125,7 +125,7 @@ fn an_identity_that_others_would_refuse_is_refused_here() {
     let dir = Dir::new("refused");
     let made = authority(&dir);
     let good = made.issue(node(1), &[], Validity::days(1).unwrap()).unwrap();
-    let refused = |files: Files| Identity::open(&files).unwrap_err().to_string();
+    let refused = |files: Files| Identity::open(&files).err().unwrap().to_string();
 
     let other = Dir::new("refused-other");
     authority(&other);

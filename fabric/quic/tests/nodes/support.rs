@@ -17,8 +17,7 @@ use tokio::sync::mpsc;
 /// Ordinary messages.
 pub(crate) const NEWS: Messages = Messages::new(1, "news");
 /// Messages with little room.
-pub(crate) const TIGHT: Messages =
-    Messages::new(2, "tight").max_bytes(1 << 20).queue(16, 1 << 20).inbox(4, 1 << 20);
+pub(crate) const TIGHT: Messages = Messages::new(2, "tight").max_bytes(1 << 20).queue(16, 1 << 20);
 /// Ordinary calls.
 pub(crate) const ASK: Calls = Calls::new(3, "ask").max_bytes(64 << 20, 64 << 20);
 /// One call at a time.

@@ -162,7 +162,7 @@ async fn authorities_change_while_nodes_talk() {
     answered(&a).await;
 
     let error = a.endpoint.reload(open(new.files(id(3)))).unwrap_err().to_string();
-    assert!(error.ends_with("is for node 0000000000000003, but this is node 0000000000000001"), "{error}");
+    assert!(error.contains("is for node 0000000000000003, but this is node 0000000000000001"), "{error}");
     ask().await.unwrap();
 }
 

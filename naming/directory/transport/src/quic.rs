@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
 use crate::stream::MAX_CHUNK_BYTES;
@@ -37,10 +36,6 @@ pub struct Place {
 pub enum LinkError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error(
-        "the certificate in {} is for node {found}, but this is node {own}; use the files that `smartswitch pki node DIR --id {own}` makes, or run this node as {found}", path.display()
-    )]
-    OtherNode { path: PathBuf, found: NodeId, own: NodeId },
     #[error(transparent)]
     Bind(#[from] BindError),
     #[error(transparent)]
@@ -115,10 +110,7 @@ impl Link {
 /// If other nodes would not believe it.
 pub fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
     let identity = Identity::open(&place.files)?;
-    if identity.node() != node {
-        let (path, found) = (place.files.certificate.clone(), identity.node());
-        return Err(LinkError::OtherNode { path, found, own: node });
-    }
+    identity.must_be(node)?;
     Ok(identity)
 }
 
