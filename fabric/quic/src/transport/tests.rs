@@ -1,4 +1,3 @@
-use std::path::Path;
 use std::time::Instant;
 
 use naming::NodeId;
@@ -9,15 +8,8 @@ use crate::pki::{Authority, Validity};
 
 /// A node's identity, whose files are gone again.
 fn identity(node: u64) -> Identity {
-    let directory = std::env::temp_dir().join(format!("quic-transport-{node}-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&directory);
-    let identity = made(&directory, NodeId::new(node).unwrap());
-    std::fs::remove_dir_all(directory).unwrap();
-    identity
-}
-
-fn made(directory: &Path, node: NodeId) -> Identity {
-    let authority = Authority::create(directory, "test", Validity::days(30).unwrap()).unwrap();
+    let (directory, node) = (tempfile::tempdir().unwrap(), NodeId::new(node).unwrap());
+    let authority = Authority::create(directory.path(), "test", Validity::days(30).unwrap()).unwrap();
     Identity::open(&authority.issue(node, &[], Validity::days(1).unwrap()).unwrap()).unwrap()
 }
 

@@ -7,7 +7,7 @@ use fabric_quic::{Config, SendError};
 
 use crate::relay::{Relay, Weather};
 use crate::stranger::Stranger;
-use crate::support::{ASK, Ca, FLOW, NEWS, Node, PATIENCE, TIGHT, answered, config, id, soon, until};
+use crate::support::{Ca, FLOW, NEWS, TIGHT, answered, config, id, pair, soon, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_peer_fills_its_own_queue_and_no_other() {
@@ -35,7 +35,7 @@ async fn a_slow_peer_fills_its_own_queue_and_no_other() {
     // Other channels to the same peer, and the same channel to another, go on.
     a.endpoint.send(b.id(), &NEWS, Bytes::from_static(b"news")).unwrap();
     assert_eq!(soon("the news", b.news.recv()).await.unwrap().bytes, "news");
-    a.endpoint.call(b.id(), &ASK, Bytes::from(vec![0; 10 << 20]), PATIENCE).await.unwrap();
+    a.call(&b, vec![0; 10 << 20]).await.unwrap();
     a.endpoint.send(c.id(), &TIGHT, Bytes::from_static(b"other")).unwrap();
     assert_eq!(soon("the other", c.tight.recv()).await.unwrap().bytes, "other");
 
@@ -49,10 +49,7 @@ async fn a_slow_peer_fills_its_own_queue_and_no_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_that_nobody_reads_hold_up_nothing_else() {
-    let ca = Ca::new();
-    let (a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
-    b.echo();
+    let (a, mut b) = pair();
     let mut unread = Vec::new();
     for _ in 0..8 {
         let (mut sender, receiver) = a.endpoint.open(b.id(), &FLOW, Bytes::new()).await.unwrap();
@@ -74,7 +71,7 @@ async fn streams_that_nobody_reads_hold_up_nothing_else() {
         let window = config().stream_window_bytes as usize >> 20;
         assert!(sent <= 2 * window + 1, "{sent} MiB sent to who reads nothing");
     }
-    a.endpoint.call(b.id(), &ASK, Bytes::from(vec![0; 10 << 20]), PATIENCE).await.unwrap();
+    a.call(&b, vec![0; 10 << 20]).await.unwrap();
     a.endpoint.send(b.id(), &NEWS, Bytes::from_static(b"news")).unwrap();
     assert_eq!(soon("the news", b.news.recv()).await.unwrap().bytes, "news");
 }
@@ -82,19 +79,16 @@ async fn streams_that_nobody_reads_hold_up_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_are_bounded_on_both_sides() {
     let ca = Ca::new();
-    let single = |number| {
-        let config = Config { max_connections: 1, ..config() };
-        Node::start(ca.identity(id(number)), config, "127.0.0.1:0".parse().unwrap())
-    };
-    let (a, mut full, other) = (ca.node(1), single(2), ca.node(3));
+    let single = Config { max_connections: 1, ..config() };
+    let (a, mut full, other) = (ca.node(1), ca.node_with(2, single), ca.node(3));
     full.echo();
     a.knows(&full);
     other.knows(&full);
     full.knows(&other);
-    a.endpoint.call(full.id(), &ASK, Bytes::new(), PATIENCE).await.unwrap();
-    let refused = other.endpoint.call(full.id(), &ASK, Bytes::new(), PATIENCE).await.unwrap_err().to_string();
+    a.call(&full, "").await.unwrap();
+    let refused = other.call(&full, "").await.unwrap_err().to_string();
     assert!(refused.contains("the node has as many connections as it may"), "{refused}");
-    let refused = full.endpoint.call(other.id(), &ASK, Bytes::new(), PATIENCE).await.unwrap_err().to_string();
+    let refused = full.call(&other, "").await.unwrap_err().to_string();
     assert!(refused.contains("this node has as many connections as it may"), "{refused}");
     assert_eq!(full.count("connections_full"), 2);
     // A place that is free again is given again.
@@ -159,8 +153,7 @@ async fn bytes_that_are_none_of_the_protocol_cost_their_stream_only() {
 #[tokio::test(flavor = "multi_thread")]
 async fn handshakes_from_forged_addresses_leave_room_for_others() {
     let ca = Ca::new();
-    let narrow = Config { max_handshakes: 4, ..config() };
-    let node = Node::start(ca.identity(id(1)), narrow, "127.0.0.1:0".parse().unwrap());
+    let node = ca.node_with(1, Config { max_handshakes: 4, ..config() });
     let relay = Relay::before(node.address(), Weather::FAIR).await;
     relay.one_way();
     let files = ca.files(id(2));

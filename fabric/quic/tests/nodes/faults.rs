@@ -1,16 +1,17 @@
 //! Networks that lose, peers that die, and two that dial at once.
 
 use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster_tests::loopback::free_address;
 use fabric_quic::{Config, Files, Identity, SendError, Unreachable};
 
 use crate::relay::{Relay, Weather};
-use crate::support::{ASK, Ca, FLOW, NEWS, Node, PATIENCE, answered, config, id, impatient, soon, until};
+use crate::support::{
+    ASK, Ca, FLOW, LOOPBACK, NEWS, Node, PATIENCE, answered, config, id, impatient, soon, until,
+};
 
 /// A node in a process of its own, killed with it.
 struct Process {
@@ -20,9 +21,10 @@ struct Process {
 
 const CHILD: &str = "FABRIC_QUIC_TEST_NODE";
 
-/// An address that no other test is given while the process that had it is down.
+/// An address that no other test is given while the process that had it is down: a loopback address made of this
+/// process's id, with any port.
 fn lasting_address() -> SocketAddr {
-    free_address().unwrap().into()
+    (Ipv4Addr::from_bits(0x7f80_0000 | std::process::id()), 0).into()
 }
 
 /// No test: what [`Process::start`] runs.
@@ -55,11 +57,6 @@ impl Process {
         let address = addresses.next().expect("the node says where it listens");
         Self { child, address }
     }
-
-    fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
 }
 
 impl Drop for Process {
@@ -73,11 +70,12 @@ impl Drop for Process {
 async fn a_peer_that_was_killed_is_back_when_it_is_back() {
     let ca = Ca::new();
     let files = ca.files(id(2));
-    let mut b = Process::start(&files, lasting_address(), &impatient());
-    let a = Node::start(ca.identity(id(1)), impatient(), "127.0.0.1:0".parse().unwrap());
+    let b = Process::start(&files, lasting_address(), &impatient());
+    let a = ca.node_with(1, impatient());
     a.endpoint.set_addresses(id(2), &[b.address]).unwrap();
     answered(&a).await;
-    b.kill();
+    let address = b.address;
+    drop(b);
 
     // Sending goes on without waiting, and what cannot go is counted; the peer is not dialed in a storm.
     let down = Instant::now();
@@ -97,7 +95,7 @@ async fn a_peer_that_was_killed_is_back_when_it_is_back() {
     let most = 2 + down.elapsed().as_millis() as u64 / u64::from(impatient().dial_ms as u32);
     assert!(a.count("dials_failed") <= most, "{} dials in {:?}", a.count("dials_failed"), down.elapsed());
 
-    let _b = Process::start(&files, b.address, &impatient());
+    let _b = Process::start(&files, address, &impatient());
     answered(&a).await;
 }
 
@@ -107,12 +105,13 @@ async fn a_peer_that_started_anew_says_that_it_forgot_the_connection() {
     let files = ca.files(id(2));
     // So patient, both, that only the peer itself can tell that the connection is gone.
     let patient = Config { idle_timeout_ms: 600_000, ..config() };
-    let mut b = Process::start(&files, lasting_address(), &patient);
-    let a = Node::start(ca.identity(id(1)), patient.clone(), "127.0.0.1:0".parse().unwrap());
+    let b = Process::start(&files, lasting_address(), &patient);
+    let a = ca.node_with(1, patient.clone());
     a.endpoint.set_addresses(id(2), &[b.address]).unwrap();
     answered(&a).await;
-    b.kill();
-    let _b = Process::start(&files, b.address, &patient);
+    let address = b.address;
+    drop(b);
+    let _b = Process::start(&files, address, &patient);
     answered(&a).await;
     assert_eq!(a.count("connections_lost"), 1);
 }
@@ -123,8 +122,7 @@ async fn two_that_dial_at_once_come_to_share_one_connection() {
     let identities = [1, 2].map(|number| ca.identity(id(number)));
     let mut pairs = Vec::new();
     for _ in 0..20 {
-        let address = "127.0.0.1:0".parse().unwrap();
-        let [mut a, mut b] = identities.clone().map(|identity| Node::start(identity, config(), address));
+        let [mut a, mut b] = identities.clone().map(|identity| Node::start(identity, config(), LOOPBACK));
         a.knows(&b);
         b.knows(&a);
         a.echo();
@@ -189,8 +187,7 @@ async fn a_bad_network_delays_and_breaks_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_is_noticed_and_over_when_it_is_over() {
     let ca = Ca::new();
-    let node = |number| Node::start(ca.identity(id(number)), impatient(), "127.0.0.1:0".parse().unwrap());
-    let (a, mut b) = (node(1), node(2));
+    let (a, mut b) = (ca.node_with(1, impatient()), ca.node_with(2, impatient()));
     b.echo();
     let relay = Relay::before(b.address(), Weather::FAIR).await;
     a.endpoint.set_addresses(b.id(), &[relay.address]).unwrap();
@@ -207,9 +204,7 @@ async fn a_partition_is_noticed_and_over_when_it_is_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_nobody_uses_is_closed_and_made_again() {
     let ca = Ca::new();
-    let brief = Config { unused_ms: 400, ..config() };
-    let a = Node::start(ca.identity(id(1)), brief, "127.0.0.1:0".parse().unwrap());
-    let mut b = ca.node(2);
+    let (a, mut b) = (ca.node_with(1, Config { unused_ms: 400, ..config() }), ca.node(2));
     a.knows(&b);
     b.echo();
     // A stream on which nothing is said is a use, too: a watch may have nothing to tell for long.

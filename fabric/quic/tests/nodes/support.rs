@@ -1,17 +1,17 @@
 //! Nodes with certificates of their own, and waiting for what is to come.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use fabric_quic::pki::{Authority, Validity};
 use fabric_quic::{
-    Builder, Calls, Config, Endpoint, Files, Identity, IncomingCall, IncomingStream, MessageInbox, Messages,
-    Streams,
+    Builder, CallError, Calls, Config, Endpoint, Files, Identity, IncomingCall, IncomingStream, MessageInbox,
+    Messages, Streams,
 };
 use naming::NodeId;
+use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 /// Ordinary messages.
@@ -29,6 +29,9 @@ pub(crate) const NOBODY: Calls = Calls::new(99, "nobody");
 /// What no node serves.
 pub(crate) const SILENCE: Messages = Messages::new(98, "silence");
 
+/// Any free port of the loopback interface.
+pub(crate) const LOOPBACK: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
+
 /// What takes longer than this does not come any more.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Between two looks whether it has come.
@@ -40,17 +43,14 @@ pub(crate) fn id(number: u64) -> NodeId {
 
 /// An authority, in a directory that is gone with it.
 pub(crate) struct Ca {
-    dir: PathBuf,
+    dir: TempDir,
     authority: Authority,
 }
 
 impl Ca {
     pub(crate) fn new() -> Self {
-        static SERIAL: AtomicU64 = AtomicU64::new(0);
-        let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
-        let dir = std::env::temp_dir().join(format!("quic-{}-{serial}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
-        let authority = Authority::create(&dir, "test", Validity::days(30).unwrap()).unwrap();
+        let dir = TempDir::new().unwrap();
+        let authority = Authority::create(dir.path(), "test", Validity::days(30).unwrap()).unwrap();
         Self { dir, authority }
     }
 
@@ -71,11 +71,11 @@ impl Ca {
     }
 
     pub(crate) fn certificate(&self) -> PathBuf {
-        self.dir.join("ca.crt")
+        self.dir.path().join("ca.crt")
     }
 
     pub(crate) fn key(&self) -> PathBuf {
-        self.dir.join("ca.key")
+        self.dir.path().join("ca.key")
     }
 
     pub(crate) fn identity(&self, node: NodeId) -> Identity {
@@ -83,14 +83,21 @@ impl Ca {
     }
 
     pub(crate) fn node(&self, number: u64) -> Node {
-        Node::start(self.identity(id(number)), config(), "127.0.0.1:0".parse().unwrap())
+        self.node_with(number, config())
+    }
+
+    pub(crate) fn node_with(&self, number: u64, config: Config) -> Node {
+        Node::start(self.identity(id(number)), config, LOOPBACK)
     }
 }
 
-impl Drop for Ca {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
+/// Nodes 1 and 2 of one authority. The first knows where the second is, and the second [echoes](Node::echo).
+pub(crate) fn pair() -> (Node, Node) {
+    let ca = Ca::new();
+    let (a, mut b) = (ca.node(1), ca.node(2));
+    a.knows(&b);
+    b.echo();
+    (a, b)
 }
 
 /// So patient that it is no fault of anybody if the machine is busy, or stands still.
@@ -133,6 +140,10 @@ impl Node {
     /// Tells it where `other` is.
     pub(crate) fn knows(&self, other: &Node) {
         self.endpoint.set_addresses(other.id(), &[other.address()]).unwrap();
+    }
+
+    pub(crate) async fn call(&self, other: &Node, request: impl Into<Bytes>) -> Result<Bytes, CallError> {
+        self.endpoint.call(other.id(), &ASK, request.into(), PATIENCE).await
     }
 
     pub(crate) fn count(&self, counter: &str) -> u64 {

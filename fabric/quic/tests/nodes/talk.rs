@@ -5,25 +5,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use fabric_quic::{Builder, CallFailure, Messages, Refusal, SendError, StreamError, Thread};
 
-use crate::support::{ASK, Ca, FLOW, NEWS, NOBODY, ONE, PATIENCE, SILENCE, config, id, soon, until};
+use crate::support::{
+    ASK, Ca, FLOW, LOOPBACK, NEWS, NOBODY, ONE, PATIENCE, SILENCE, config, id, pair, soon, until,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_arrive_in_order_from_who_sent_them() {
-    let ca = Ca::new();
-    let (a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
-    for number in 0..2000u32 {
-        // Of all sizes: within a packet, over several, none at all.
-        let message = number.to_be_bytes().repeat(if number % 100 == 7 { 5000 } else { number as usize % 3 });
-        a.endpoint.send(b.id(), &NEWS, message.into()).unwrap();
+    let (a, mut b) = pair();
+    // Of all sizes: within a packet, over several, none at all.
+    let bytes =
+        |number: u32| number.to_be_bytes().repeat(if number % 100 == 7 { 5000 } else { number as usize % 3 });
+    for number in 0..2000 {
+        a.endpoint.send(b.id(), &NEWS, bytes(number).into()).unwrap();
     }
-    for number in 0..2000u32 {
+    for number in 0..2000 {
         let message = soon("a message", b.news.recv()).await.unwrap();
-        let expected =
-            number.to_be_bytes().repeat(if number % 100 == 7 { 5000 } else { number as usize % 3 });
-        assert_eq!((message.from, &message.bytes[..]), (a.id(), &expected[..]), "message {number}");
+        assert_eq!((message.from, &message.bytes[..]), (a.id(), &bytes(number)[..]), "message {number}");
     }
     assert_eq!((a.count("messages_sent"), b.count("messages_received")), (2000, 2000));
     assert_eq!(a.count("messages_sent_bytes"), b.count("messages_received_bytes"));
@@ -38,7 +37,7 @@ fn an_endpoint_has_a_thread_and_gives_messages_to_a_function() {
         let _on = thread.enter();
         let mut builder = Builder::new(ca.identity(id(2)), config());
         builder.messages_to(&NEWS, move |message| taken.send(message).unwrap());
-        (ca.node(1), builder.bind("127.0.0.1:0".parse().unwrap()).unwrap())
+        (ca.node(1), builder.bind(LOOPBACK).unwrap())
     };
     a.endpoint.set_addresses(b.node(), &[b.local_address()]).unwrap();
     for number in 0..1000u32 {
@@ -56,14 +55,11 @@ fn an_endpoint_has_a_thread_and_gives_messages_to_a_function() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_directions_and_all_channels_share_one_connection() {
-    let ca = Ca::new();
-    let (mut a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
+    let (mut a, b) = pair();
     a.echo();
-    b.echo();
-    a.endpoint.call(b.id(), &ASK, Bytes::from_static(b"there"), PATIENCE).await.unwrap();
+    a.call(&b, "there").await.unwrap();
     // b was never told where a is.
-    let reply = b.endpoint.call(a.id(), &ASK, Bytes::from_static(b"and back"), PATIENCE).await.unwrap();
+    let reply = b.call(&a, "and back").await.unwrap();
     assert_eq!(reply, "and back");
     b.endpoint.send(a.id(), &NEWS, Bytes::from_static(b"news")).unwrap();
     assert_eq!(soon("a message", a.news.recv()).await.unwrap().bytes, "news");
@@ -72,23 +68,17 @@ async fn both_directions_and_all_channels_share_one_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_of_all_sizes_are_answered() {
-    let ca = Ca::new();
-    let (a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
-    b.echo();
+    let (a, b) = pair();
     for len in [0, 1, 1000, 100_000, 20 << 20] {
         let request = Bytes::from((0..len).map(|byte| byte as u8).collect::<Vec<_>>());
-        let reply = a.endpoint.call(b.id(), &ASK, request.clone(), PATIENCE).await.unwrap();
+        let reply = a.call(&b, request.clone()).await.unwrap();
         assert!(reply == request, "{len} bytes");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_calls_go_beside_one_another() {
-    let ca = Ca::new();
-    let (a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
-    b.echo();
+    let (a, b) = pair();
     let calls = (0..500u32).map(|number| {
         let (endpoint, node) = (a.endpoint.clone(), b.id());
         tokio::spawn(async move {
@@ -145,9 +135,7 @@ async fn calls_that_fail_say_why() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_carries_chunks_both_ways_to_its_end() {
-    let ca = Ca::new();
-    let (a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
+    let (a, mut b) = pair();
     let (mut sender, mut receiver) =
         a.endpoint.open(b.id(), &FLOW, Bytes::from_static(b"from 7 on")).await.unwrap();
     let mut served = soon("the stream", b.flow.recv()).await.unwrap();
@@ -172,9 +160,7 @@ async fn a_stream_carries_chunks_both_ways_to_its_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_given_up_is_not_taken_for_whole() {
-    let ca = Ca::new();
-    let (a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
+    let (a, mut b) = pair();
     let (mut sender, _receiver) = a.endpoint.open(b.id(), &FLOW, Bytes::new()).await.unwrap();
     let mut served = soon("the stream", b.flow.recv()).await.unwrap();
     sender.send(Bytes::from_static(b"the first half")).await.unwrap();
@@ -207,11 +193,8 @@ async fn messages_that_nobody_takes_are_refused_and_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_endpoint_says_so_to_all() {
-    let ca = Ca::new();
-    let (mut a, mut b) = (ca.node(1), ca.node(2));
-    a.knows(&b);
-    b.echo();
-    a.endpoint.call(b.id(), &ASK, Bytes::new(), PATIENCE).await.unwrap();
+    let (mut a, mut b) = pair();
+    a.call(&b, "").await.unwrap();
     let (_sender, mut receiver) = a.endpoint.open(b.id(), &FLOW, Bytes::new()).await.unwrap();
     let _served = soon("the stream", b.flow.recv()).await.unwrap();
     soon("closing", b.endpoint.close()).await;
@@ -227,11 +210,10 @@ async fn a_closed_endpoint_says_so_to_all() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_channels_share_a_connection() {
     let ca = Ca::new();
-    let loopback = "127.0.0.1:0".parse().unwrap();
     let channels: Vec<Messages> = (1..=250).map(|number| Messages::new(number, "one of many")).collect();
     let mut builder = Builder::new(ca.identity(id(2)), config());
     let inboxes: Vec<_> = channels.iter().map(|channel| builder.messages(channel)).collect();
-    let (a, b) = (ca.node(1), builder.bind(loopback).unwrap());
+    let (a, b) = (ca.node(1), builder.bind(LOOPBACK).unwrap());
     a.endpoint.set_addresses(id(2), &[b.local_address()]).unwrap();
     for number in 0..100u8 {
         for channel in &channels {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fabric_quic::{CallFailure, Files, Identity, StreamError};
 
 use crate::stranger::Stranger;
-use crate::support::{ASK, Ca, Node, PATIENCE, answered, config, id, until};
+use crate::support::{ASK, Ca, LOOPBACK, Node, PATIENCE, answered, config, id, until};
 
 /// Why `a` cannot reach the node `number`.
 async fn failure(a: &Node, number: u64) -> String {
@@ -16,24 +16,18 @@ async fn failure(a: &Node, number: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_shows_no_certificate_is_refused() {
+async fn no_certificate_an_expired_one_and_another_protocol_are_refused() {
     let ca = Ca::new();
     let node = ca.node(1);
-    let refusal = Stranger::nobody(&ca).refusal(node.id(), node.address()).await;
-    assert!(refusal.contains("error 116"), "{refusal}");
-    until("the count", || node.count("handshakes_failed") == 1).await;
-    assert_eq!(node.connections(), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn who_shows_a_certificate_that_expired_is_refused() {
-    let ca = Ca::new();
-    let node = ca.node(1);
-    ca.files(id(2));
-    let expired = ca.renew(id(2), SystemTime::now() - Duration::from_secs(1));
-    let refusal = Stranger::with(&ca, &expired).refusal(node.id(), node.address()).await;
-    assert!(refusal.contains("error 45"), "{refusal}");
-    until("the count", || node.count("handshakes_failed") == 1).await;
+    let other_protocol = Stranger::with(&ca, &ca.files(id(2))).speaking(b"h3");
+    let expired = Stranger::with(&ca, &ca.renew(id(2), SystemTime::now() - Duration::from_secs(1)));
+    let strangers =
+        [(Stranger::nobody(&ca), "error 116"), (expired, "error 45"), (other_protocol, "error 120")];
+    for ((stranger, alert), count) in strangers.iter().zip(1..) {
+        let refusal = stranger.refusal(node.id(), node.address()).await;
+        assert!(refusal.contains(alert), "{refusal}");
+        until("the count", || node.count("handshakes_failed") == count).await;
+    }
     assert_eq!(node.connections(), 0);
 }
 
@@ -56,16 +50,6 @@ async fn who_shows_a_certificate_of_nobody_or_of_the_node_itself_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_speaks_another_protocol_is_refused() {
-    let ca = Ca::new();
-    let node = ca.node(1);
-    let other = Stranger::with(&ca, &ca.files(id(2))).speaking(b"h3");
-    let refusal = other.refusal(node.id(), node.address()).await;
-    assert!(refusal.contains("error 120"), "{refusal}");
-    until("the count", || node.count("handshakes_failed") == 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_different_authorities_do_not_talk() {
     let (ours, theirs) = (Ca::new(), Ca::new());
     let (a, b) = (ours.node(1), theirs.node(2));
@@ -80,7 +64,7 @@ async fn nodes_of_different_authorities_do_not_talk() {
 async fn a_node_that_is_not_believed_is_told_so() {
     let (ours, theirs) = (Ca::new(), Ca::new());
     let credulous = bundle(&ours, [&ours, &theirs], 1);
-    let a = Node::start(Identity::open(&credulous).unwrap(), config(), "127.0.0.1:0".parse().unwrap());
+    let a = Node::start(Identity::open(&credulous).unwrap(), config(), LOOPBACK);
     let b = theirs.node(2);
     a.knows(&b);
     let why = failure(&a, 2).await;
@@ -107,10 +91,10 @@ async fn a_connection_does_not_outlive_its_certificates() {
     // Until then both nodes have to be there, and one to have asked the other.
     let expires = SystemTime::now() + Duration::from_secs(6);
     let short = Identity::open(&ca.renew(id(2), expires)).unwrap();
-    let (a, mut b) = (ca.node(1), Node::start(short, config(), "127.0.0.1:0".parse().unwrap()));
+    let (a, mut b) = (ca.node(1), Node::start(short, config(), LOOPBACK));
     a.knows(&b);
     b.echo();
-    a.endpoint.call(b.id(), &ASK, Bytes::new(), PATIENCE).await.unwrap();
+    a.call(&b, "").await.unwrap();
     until("the end", || a.count("connections_expired") == 1).await;
     assert!(SystemTime::now() >= short_of(expires));
     until("the end", || !a.is_connected()).await;
@@ -120,11 +104,7 @@ async fn a_connection_does_not_outlive_its_certificates() {
     // A new certificate, and all is well.
     let renewed = ca.renew(id(2), SystemTime::now() + Duration::from_secs(3600));
     b.endpoint.reload(Identity::open(&renewed).unwrap()).unwrap();
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while let Err(error) = a.endpoint.call(b.id(), &ASK, Bytes::new(), PATIENCE).await {
-        assert!(std::time::Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    answered(&a).await;
 }
 
 /// Certificates count whole seconds.
@@ -140,7 +120,7 @@ async fn authorities_change_while_nodes_talk() {
     a.echo();
     b.echo();
     let open = |files: Files| Identity::open(&files).unwrap();
-    let ask = async || a.endpoint.call(b.id(), &ASK, Bytes::new(), PATIENCE).await;
+    let ask = async || a.call(&b, "").await;
     ask().await.unwrap();
 
     // First both are believed, ...
