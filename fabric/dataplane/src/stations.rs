@@ -58,21 +58,6 @@ pub enum Learned {
     Ignored,
 }
 
-/// One line of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Station {
-    /// The VLAN it was heard in; 0 is untagged.
-    pub vlan: u16,
-    /// Its address.
-    pub mac: MacAddr,
-    /// The port that leads to it.
-    pub port: PortId,
-    /// How long ago it was heard of, in whole seconds; zero if pinned.
-    pub idle: Duration,
-    /// Whether it never moves and is never forgotten.
-    pub pinned: bool,
-}
-
 /// All four ways of the bucket are taken by pinned stations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no room to pin station {mac} in VLAN {vlan}; raise the capacity of the station table")]
@@ -250,11 +235,6 @@ impl Stations {
         }
     }
 
-    /// How many stations fit at most.
-    pub fn capacity(&self) -> usize {
-        self.buckets.len() * WAYS
-    }
-
     /// Notes that a frame from `mac` in `vlan` came in by `port`.
     pub fn learn(&self, vlan: u16, mac: MacAddr, port: PortId, now: Nanos) -> Learned {
         self.learn_key(Key::new(vlan, mac.to_u64()), port, Second::of(now))
@@ -288,17 +268,11 @@ impl Stations {
         }
     }
 
-    /// The stations of the table, in no order. Those that come or go meanwhile may be missing.
-    pub fn snapshot(&self, now: Nanos) -> impl Iterator<Item = Station> + '_ {
+    /// The addresses of all stations, in no order. Those that come or go meanwhile may be missing.
+    pub fn snapshot(&self, now: Nanos) -> impl Iterator<Item = MacAddr> + '_ {
         let now = Second::of(now);
         let ways = self.buckets.iter().flat_map(|bucket| (0..WAYS).filter_map(|way| bucket.read(way)));
-        ways.filter(move |(_, value)| !self.is_expired(*value, now)).map(move |(key, value)| Station {
-            vlan: (key.0 >> 48) as u16,
-            mac: MacAddr::from_u64(key.0),
-            port: value.port(),
-            idle: Duration::from_secs(if value.has(PINNED) { 0 } else { value.age(now).into() }),
-            pinned: value.has(PINNED),
-        })
+        ways.filter(move |(_, value)| !self.is_expired(*value, now)).map(|(key, _)| MacAddr::from_u64(key.0))
     }
 
     #[inline]

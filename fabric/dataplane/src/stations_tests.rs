@@ -61,7 +61,7 @@ fn a_pinned_station_stays() {
     assert_eq!(stations.learn(0, A, PortId(3), at(9)), Learned::Known);
     assert_eq!(stations.find(0, A, at(100_000)), Some(PortId(3)));
     let all: Vec<_> = stations.snapshot(at(100_000)).collect();
-    assert_eq!(all, [Station { vlan: 0, mac: A, port: PortId(3), idle: Duration::ZERO, pinned: true }]);
+    assert_eq!(all, [A]);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn nearly_all_stations_of_a_half_full_table_stay() {
     }
     let found = (0..8192).filter(|number| stations.find(0, mac(*number), at(0)).is_some()).count();
     assert!(found > 8192 * 90 / 100, "{found}");
-    let distinct: HashSet<_> = stations.snapshot(at(0)).map(|station| station.mac).collect();
+    let distinct: HashSet<_> = stations.snapshot(at(0)).collect();
     assert_eq!(distinct.len(), found);
 }
 
@@ -182,7 +182,7 @@ fn a_reader_never_gets_the_port_of_another_station() {
             });
         }
     });
-    let macs: Vec<_> = stations.snapshot(at(300)).map(|station| station.mac).collect();
+    let macs: Vec<_> = stations.snapshot(at(300)).collect();
     let distinct: HashSet<_> = macs.iter().collect();
     assert_eq!(distinct.len(), macs.len(), "no station has two ways");
 }

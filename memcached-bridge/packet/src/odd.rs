@@ -131,7 +131,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 let Some(packet) = burst.take(slot) else { return };
                 let Network::Ipv4(ipv4) = headers.network else { return };
                 let from = client(packet.bytes(), u32::from(ipv4.src), udp.src_port);
-                let valid = headers.transport_checksum_ok(packet.bytes());
+                let valid = udp.checksum_ok(&ipv4, packet.bytes());
                 self.datagram(from, packet, (udp.payload.start, udp.payload.end), valid, view, context);
             }
             _ => {}

@@ -8,8 +8,6 @@ use std::time::Duration;
 use fabric_dataplane::fragments::{FragmentError, FragmentLimits, Offer};
 use fabric_dataplane::function::Context;
 use fabric_dataplane::io::PacketBuf;
-use fabric_dataplane::packet::checksum::pseudo_v4;
-use fabric_dataplane::packet::ipv4::Ipv4;
 use fabric_dataplane::packet::udp::{self, Udp};
 use fabric_dataplane::packet::{Headers, Network};
 use fabric_dataplane::time::Nanos;
@@ -72,7 +70,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             // None of the pool's: it goes on unharmed.
             return self.packets.drain(..).for_each(|packet| context.emit(packet));
         }
-        if !checksum_ok(&udp, ipv4, &self.payload) {
+        if !udp.checksum_ok(ipv4, &self.payload) {
             self.counters.drop_fragment_bad_checksum += self.packets.len() as u64;
             return self.packets.clear();
         }
@@ -103,13 +101,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         self.counters.drop_fragment_expired += expired;
         self.counters.drop_datagram_expired += self.datagrams.expire(now) as u64;
     }
-}
-
-/// Whether the UDP checksum over `payload`, a datagram put together, is right or absent.
-fn checksum_ok(udp: &Udp, ipv4: &Ipv4, payload: &[u8]) -> bool {
-    let datagram = &payload[udp.datagram()];
-    let pseudo = pseudo_v4(ipv4.src, ipv4.dst, udp::PROTOCOL, datagram.len() as u16);
-    udp.checksum == 0 || pseudo.then_bytes(datagram).value() == 0xffff
 }
 
 fn count(counters: &mut super::PoolCounters, reason: FragmentError) {

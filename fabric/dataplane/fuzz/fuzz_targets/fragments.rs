@@ -9,7 +9,6 @@ use std::time::Duration;
 use fabric_dataplane::fragments::{FragmentLimits, Fragments, Offer};
 use fabric_dataplane::memory::MemoryPool;
 use fabric_dataplane::packet::Headers;
-use fabric_dataplane::packet::ipv4::{Fragmentation, HEADER_LEN, Ipv4};
 use fabric_dataplane::time::Nanos;
 use libfuzzer_sys::fuzz_target;
 
@@ -42,24 +41,11 @@ fuzz_target!(|bytes: &[u8]| {
 
 fn frame(record: &[u8; 8]) -> Vec<u8> {
     let [id, high, low, more, len, _, byte, _] = *record;
-    let ipv4 = Ipv4 {
-        src: [10, 0, 0, 1].into(),
-        dst: [10, 0, 0, 2].into(),
-        // For experiments (RFC 3692): no transport header that could be wrong.
-        protocol: 253,
-        ttl: 64,
-        header_len: HEADER_LEN,
-        total_len: HEADER_LEN + usize::from(len),
-        dont_fragment: false,
-        fragment: Fragmentation {
-            id: u32::from(id % 5),
-            offset: u32::from(u16::from_be_bytes([high & 0x1f, low])) * 8,
-            more: more % 4 != 0,
-        },
-    };
-    let mut frame = vec![2; 14 + HEADER_LEN];
-    frame[12..14].copy_from_slice(&[0x08, 0x00]);
-    ipv4.write(&mut frame[14..]);
+    let mut frame = vec![2, 2, 2, 2, 2, 2, 2, 2, 2, 2, 2, 2, 0x08, 0x00, 0x45, 0];
+    let flags = u16::from(more % 4 != 0) << 13 | u16::from_be_bytes([high & 0x1f, low]);
+    frame.extend([20 + u16::from(len), u16::from(id % 5), flags].into_iter().flat_map(u16::to_be_bytes));
+    // Protocol 253 is for experiments (RFC 3692): no transport header that could be wrong.
+    frame.extend([64, 253, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2]);
     frame.resize(frame.len() + usize::from(len), byte);
     frame
 }

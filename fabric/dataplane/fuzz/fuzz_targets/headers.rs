@@ -28,15 +28,14 @@ fuzz_target!(|frame: &[u8]| {
 });
 
 fn check(frame: &[u8], headers: &Headers) {
-    if let Some(payload) = headers.ip_payload() {
-        let _ = &frame[payload];
-    }
     match &headers.transport {
         Transport::Udp(udp) => assert!(frame.get(udp.payload.clone()).is_some()),
         Transport::Tcp(tcp) => assert!(frame.get(tcp.payload.clone()).is_some()),
         Transport::Fragment | Transport::Other => {}
     }
-    headers.transport_checksum_ok(frame);
+    if let (Network::Ipv4(ipv4), Transport::Udp(udp)) = (&headers.network, &headers.transport) {
+        udp.checksum_ok(ipv4, frame);
+    }
     if let Network::Arp(request) = &headers.network {
         arp::reply_in_place(&mut frame.to_vec(), headers.l3_offset, request, request.target_mac);
     }

@@ -1,7 +1,5 @@
 use super::*;
 use crate::memory::{MemoryPacket, MemoryPool};
-use crate::packet::ipv4::{self, Fragmentation, Ipv4};
-use crate::packet::{EtherType, MacAddr, ethernet::Ethernet};
 use crate::time::Nanos;
 use proptest::prelude::*;
 
@@ -10,27 +8,11 @@ const SECOND: Nanos = Nanos(1_000_000_000);
 
 /// A frame that carries `payload` at `offset` of datagram `id`.
 fn fragment(id: u32, offset: u32, more: bool, payload: &[u8]) -> Vec<u8> {
-    let mut frame = vec![0; 14 + ipv4::HEADER_LEN];
-    let ethernet = Ethernet {
-        dst: MacAddr([2, 0, 0, 0, 0, 2]),
-        src: MacAddr([2, 0, 0, 0, 0, 1]),
-        vlan: None,
-        ethertype: EtherType::IPV4,
-        l3_offset: 14,
-    };
-    let ipv4 = Ipv4 {
-        src: [10, 0, 0, 1].into(),
-        dst: [10, 0, 0, 2].into(),
-        // For experiments (RFC 3692): no transport header that could be wrong.
-        protocol: 253,
-        ttl: 64,
-        header_len: ipv4::HEADER_LEN,
-        total_len: ipv4::HEADER_LEN + payload.len(),
-        dont_fragment: false,
-        fragment: Fragmentation { id, offset, more },
-    };
-    ethernet.write(&mut frame);
-    ipv4.write(&mut frame[14..]);
+    let mut frame = vec![2, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 1, 0x08, 0x00, 0x45, 0];
+    let flags = u16::from(more) << 13 | (offset / 8) as u16;
+    frame.extend([20 + payload.len() as u16, id as u16, flags].into_iter().flat_map(u16::to_be_bytes));
+    // Protocol 253 is for experiments (RFC 3692): no transport header that could be wrong.
+    frame.extend([64, 253, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2]);
     frame.extend_from_slice(payload);
     frame
 }

@@ -1,6 +1,6 @@
 //! The Internet checksum: of a whole, and from its parts (RFC 1071).
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 
 /// The ones' complement sum of a run of bytes, taken as big-endian 16-bit words.
 ///
@@ -70,12 +70,6 @@ impl Sum {
     pub fn checksum(self) -> u16 {
         !self.value
     }
-
-    /// The checksum to put into a UDP header, where 0 means "none" and is sent as `0xffff` (RFC 768).
-    #[inline]
-    pub fn udp_checksum(self) -> u16 {
-        or_all_ones(!self.value)
-    }
 }
 
 /// Folds a sum of words to 16 bits, carries added back in. A number plus itself with its halves swapped has the sum of
@@ -92,6 +86,7 @@ fn add(a: u16, b: u16) -> u16 {
     sum + u16::from(carry)
 }
 
+/// In a UDP header 0 means "no checksum", so a checksum of 0 is sent as `0xffff` (RFC 768).
 #[inline]
 pub(super) fn or_all_ones(checksum: u16) -> u16 {
     if checksum == 0 { 0xffff } else { checksum }
@@ -101,12 +96,6 @@ pub(super) fn or_all_ones(checksum: u16) -> u16 {
 pub fn pseudo_v4(src: Ipv4Addr, dst: Ipv4Addr, protocol: u8, l4_len: u16) -> Sum {
     let addresses = Sum::of(&src.octets()).then_bytes(&dst.octets());
     addresses.then(Sum::of_word(u16::from(protocol))).then(Sum::of_word(l4_len))
-}
-
-/// The sum of the IPv6 pseudo header (RFC 8200, section 8.1).
-pub fn pseudo_v6(src: Ipv6Addr, dst: Ipv6Addr, protocol: u8, l4_len: u32) -> Sum {
-    let addresses = Sum::of(&src.octets()).then_bytes(&dst.octets());
-    addresses.then_bytes(&l4_len.to_be_bytes()).then(Sum::of_word(u16::from(protocol)))
 }
 
 #[cfg(test)]
@@ -141,7 +130,7 @@ mod tests {
     #[test]
     fn a_udp_checksum_is_never_zero() {
         assert_eq!(Sum::of_word(0xffff).checksum(), 0);
-        assert_eq!(Sum::of_word(0xffff).udp_checksum(), 0xffff);
+        assert_eq!(or_all_ones(0), 0xffff);
     }
 
     #[test]

@@ -159,23 +159,6 @@ impl Ethernet {
         }
         Ok(ethernet)
     }
-
-    /// Writes the header with an 802.1Q tag if there is a VLAN, and returns where the next header begins.
-    ///
-    /// # Panics
-    /// If `frame` is too short: 14 bytes, or 18 with a VLAN.
-    pub fn write(&self, frame: &mut [u8]) -> usize {
-        set_destination(frame, self.dst);
-        set_source(frame, self.src);
-        let Some(vlan) = self.vlan else {
-            frame[12..14].copy_from_slice(&self.ethertype.0.to_be_bytes());
-            return HEADER_LEN;
-        };
-        frame[12..14].copy_from_slice(&EtherType::VLAN.0.to_be_bytes());
-        frame[14..16].copy_from_slice(&(vlan & 0x0fff).to_be_bytes());
-        frame[16..18].copy_from_slice(&self.ethertype.0.to_be_bytes());
-        HEADER_LEN + TAG_LEN
-    }
 }
 
 #[cfg(test)]
@@ -212,6 +195,7 @@ mod tests {
     #[test]
     fn tags() {
         let mut frame = [0_u8; 26];
+        frame[..12].copy_from_slice(&[2, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 2]);
         frame[12..14].copy_from_slice(&[0x88, 0xa8]);
         frame[14..16].copy_from_slice(&[0xe0, 0x05]);
         frame[16..18].copy_from_slice(&[0x81, 0x00]);
@@ -219,6 +203,7 @@ mod tests {
         frame[20..22].copy_from_slice(&[0x08, 0x00]);
         let ethernet = Ethernet::parse(&frame).unwrap();
         assert_eq!((ethernet.vlan, ethernet.ethertype, ethernet.l3_offset), (Some(5), EtherType::IPV4, 22));
+        assert_eq!([ethernet.dst.0, ethernet.src.0].concat(), frame[..12]);
 
         frame[20..22].copy_from_slice(&[0x81, 0x00]);
         let ethernet = Ethernet::parse(&frame).unwrap();
@@ -227,24 +212,5 @@ mod tests {
         assert_eq!(Ethernet::parse(&frame[..13]), Err(Malformed::Runt));
         assert_eq!(Ethernet::parse(&frame[..17]), Err(Malformed::VlanTagTruncated));
         assert_eq!(Ethernet::parse(&frame[..21]), Err(Malformed::VlanTagTruncated));
-    }
-
-    #[test]
-    fn written_is_read() {
-        for vlan in [None, Some(0), Some(4095)] {
-            let l3_offset = if vlan.is_some() { 18 } else { 14 };
-            let ethernet = Ethernet {
-                dst: MacAddr([2, 0, 0, 0, 0, 1]),
-                src: MacAddr([2, 0, 0, 0, 0, 2]),
-                vlan,
-                ethertype: EtherType::IPV6,
-                l3_offset,
-            };
-            let mut frame = [0; 18];
-            assert_eq!(ethernet.write(&mut frame), l3_offset);
-            assert_eq!(Ethernet::parse(&frame), Ok(ethernet));
-            assert_eq!(frame[..6], ethernet.dst.0);
-            assert_eq!(source(&frame), Some(ethernet.src));
-        }
     }
 }

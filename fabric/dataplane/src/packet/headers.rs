@@ -1,9 +1,6 @@
 //! All headers of a frame, in one pass.
 
-use std::ops::Range;
-
 use super::arp::Arp;
-use super::checksum::{Sum, pseudo_v4, pseudo_v6};
 use super::ethernet::Ethernet;
 use super::ipv4::Ipv4;
 use super::ipv6::Ipv6;
@@ -75,35 +72,6 @@ impl Headers {
             transport,
         })
     }
-
-    /// The IP payload: what follows the IP headers, without Ethernet padding. `None` if this is not IP.
-    pub fn ip_payload(&self) -> Option<Range<usize>> {
-        match &self.network {
-            Network::Ipv4(ipv4) => Some(ipv4.payload(self.l3_offset)),
-            Network::Ipv6(ipv6) => Some(ipv6.payload(self.l3_offset)),
-            Network::Arp(_) | Network::Other => None,
-        }
-    }
-
-    /// Whether the UDP or TCP checksum is right. A UDP datagram over IPv4 without a checksum is taken as right
-    /// (RFC 768), over IPv6 as wrong (RFC 8200, section 8.1). What has no such header is right.
-    ///
-    /// # Panics
-    /// If `frame` is shorter than the frame these headers were read from.
-    pub fn transport_checksum_ok(&self, frame: &[u8]) -> bool {
-        let (protocol, l4) = match &self.transport {
-            Transport::Udp(udp) if udp.checksum == 0 => return matches!(self.network, Network::Ipv4(_)),
-            Transport::Udp(udp) => (udp::PROTOCOL, udp.datagram()),
-            Transport::Tcp(_) => (tcp::PROTOCOL, self.ip_payload().unwrap_or_default()),
-            Transport::Fragment | Transport::Other => return true,
-        };
-        let pseudo = match &self.network {
-            Network::Ipv4(ipv4) => pseudo_v4(ipv4.src, ipv4.dst, protocol, l4.len() as u16),
-            Network::Ipv6(ipv6) => pseudo_v6(ipv6.src, ipv6.dst, protocol, l4.len() as u32),
-            Network::Arp(_) | Network::Other => Sum::EMPTY,
-        };
-        pseudo.then_bytes(&frame[l4]).value() == 0xffff
-    }
 }
 
 impl Transport {
@@ -125,7 +93,7 @@ impl Transport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packet::ipv4::{Fragmentation, header_checksum_ok};
+    use crate::packet::ipv4::Fragmentation;
     use proptest::prelude::*;
 
     /// A TCP SYN from Linux, from 192.168.1.10:51234 to 192.168.1.20:11211, tagged with VLAN 100.
@@ -146,9 +114,6 @@ mod tests {
             frame.extend([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         }
         frame.extend([0x9c, 0x40, 0x00, 0x35, 0, 12, 0, 0, 1, 2, 3, 4, 0, 0, 0, 0]);
-        let sum = pseudo_v6(std::net::Ipv6Addr::LOCALHOST, std::net::Ipv6Addr::LOCALHOST, 17, 12);
-        let checksum = sum.then_bytes(&frame[54..66]).udp_checksum();
-        frame[60..62].copy_from_slice(&checksum.to_be_bytes());
         frame
     }
 
@@ -162,25 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn the_tcp_checksum() {
-        let mut frame = SYN;
-        let headers = Headers::parse(&frame).unwrap();
-        assert!(header_checksum_ok(&frame[18..]));
-        assert!(headers.transport_checksum_ok(&frame));
-        frame[77] ^= 1;
-        assert!(!headers.transport_checksum_ok(&frame));
-    }
-
-    #[test]
     fn udp_over_ipv6_with_padding() {
-        let mut frame = udp6();
-        let headers = Headers::parse(&frame).unwrap();
+        let headers = Headers::parse(&udp6()).unwrap();
         let Transport::Udp(udp) = &headers.transport else { panic!("{headers:?}") };
         assert_eq!((udp.src_port, udp.dst_port, udp.payload.clone()), (40000, 53, 62..66));
-        assert!(headers.transport_checksum_ok(&frame));
-        frame[60..62].fill(0);
-        let headers = Headers::parse(&frame).unwrap();
-        assert!(!headers.transport_checksum_ok(&frame), "IPv6 has no header checksum to do without");
     }
 
     #[test]
@@ -243,16 +193,12 @@ mod tests {
         fn whatever_is_read_lies_inside(frame in frames()) {
             if let Ok(headers) = Headers::parse(&frame) {
                 prop_assert!(headers.l3_offset <= frame.len());
-                if let Some(payload) = headers.ip_payload() {
-                    prop_assert!(payload.start <= payload.end && payload.end <= frame.len());
-                }
                 match &headers.transport {
                     Transport::Udp(Udp { payload, .. }) | Transport::Tcp(Tcp { payload, .. }) => {
                         prop_assert!(payload.start <= payload.end && payload.end <= frame.len());
                     }
                     Transport::Fragment | Transport::Other => {}
                 }
-                headers.transport_checksum_ok(&frame);
             }
         }
     }

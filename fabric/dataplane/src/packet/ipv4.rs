@@ -39,14 +39,10 @@ pub struct Ipv4 {
     pub dst: Ipv4Addr,
     /// What follows: the IANA protocol number.
     pub protocol: u8,
-    /// Time to live.
-    pub ttl: u8,
     /// Bytes of the header, options included: 20 to 60.
     pub header_len: usize,
     /// Bytes of the datagram from the header on; Ethernet padding is not part of it.
     pub total_len: usize,
-    /// Whether it may not be fragmented.
-    pub dont_fragment: bool,
     /// Which part of the datagram this is.
     pub fragment: Fragmentation,
 }
@@ -76,41 +72,14 @@ impl Ipv4 {
             src: address(12),
             dst: address(16),
             protocol: header[9],
-            ttl: header[8],
             header_len,
             total_len,
-            dont_fragment: flags & 0x4000 != 0,
             fragment: Fragmentation {
                 id: u32::from(word(4)),
                 offset: u32::from(flags & 0x1fff) * 8,
                 more: flags & 0x2000 != 0,
             },
         })
-    }
-
-    /// Writes the header with its checksum; options, if `header_len` has room for them, are no-operations.
-    ///
-    /// # Panics
-    /// If `bytes` are fewer than `header_len`, or `header_len` is not one of 20, 24, to 60.
-    pub fn write(&self, bytes: &mut [u8]) {
-        assert!((HEADER_LEN..=60).contains(&self.header_len) && self.header_len.is_multiple_of(4));
-        let header = &mut bytes[..self.header_len];
-        header.fill(1);
-        let flags = (self.fragment.offset / 8) as u16
-            | u16::from(self.fragment.more) << 13
-            | u16::from(self.dont_fragment) << 14;
-        header[0] = 0x40 | (self.header_len / 4) as u8;
-        header[1] = 0;
-        header[2..4].copy_from_slice(&(self.total_len as u16).to_be_bytes());
-        header[4..6].copy_from_slice(&(self.fragment.id as u16).to_be_bytes());
-        header[6..8].copy_from_slice(&flags.to_be_bytes());
-        header[8] = self.ttl;
-        header[9] = self.protocol;
-        header[10..12].fill(0);
-        header[12..16].copy_from_slice(&self.src.octets());
-        header[16..20].copy_from_slice(&self.dst.octets());
-        let checksum = Sum::of(header).checksum();
-        header[10..12].copy_from_slice(&checksum.to_be_bytes());
     }
 
     /// Where the payload lies in a frame whose IPv4 header is at `l3_offset`.
@@ -148,12 +117,9 @@ mod tests {
         let ipv4 = Ipv4::parse(&with_room()).unwrap();
         assert_eq!(ipv4.src, Ipv4Addr::new(192, 168, 0, 1));
         assert_eq!(ipv4.dst, Ipv4Addr::new(192, 168, 0, 199));
-        assert_eq!((ipv4.protocol, ipv4.ttl, ipv4.header_len, ipv4.total_len), (17, 64, 20, 0x73));
-        assert!(ipv4.dont_fragment && !ipv4.fragment.is_fragment());
+        assert_eq!((ipv4.protocol, ipv4.header_len, ipv4.total_len), (17, 20, 0x73));
+        assert!(!ipv4.fragment.is_fragment());
         assert!(header_checksum_ok(&HEADER));
-        let mut written = [0; 20];
-        ipv4.write(&mut written);
-        assert_eq!(written, HEADER);
     }
 
     #[test]

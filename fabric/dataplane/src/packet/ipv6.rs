@@ -25,8 +25,6 @@ pub struct Ipv6 {
     pub dst: Ipv6Addr,
     /// What follows the extension headers: the IANA protocol number.
     pub protocol: u8,
-    /// Hop limit.
-    pub hop_limit: u8,
     /// Bytes up to what follows: 40 and the extension headers.
     pub header_len: usize,
     /// Bytes from the fixed header on; Ethernet padding is not part of it.
@@ -51,7 +49,6 @@ impl Ipv6 {
             src: Ipv6Addr::from(std::array::from_fn::<u8, 16, _>(|byte| header[8 + byte])),
             dst: Ipv6Addr::from(std::array::from_fn::<u8, 16, _>(|byte| header[24 + byte])),
             protocol: header[6],
-            hop_limit: header[7],
             header_len: HEADER_LEN,
             total_len,
             fragment: None,
@@ -90,19 +87,6 @@ impl Ipv6 {
         self.fragment.is_some_and(Fragmentation::is_fragment)
     }
 
-    /// Writes the fixed header, with `protocol` right behind it.
-    ///
-    /// # Panics
-    /// If `bytes` are fewer than [`HEADER_LEN`], or there are extension headers.
-    pub fn write(&self, bytes: &mut [u8]) {
-        assert_eq!(self.header_len, HEADER_LEN, "extension headers are not written");
-        bytes[..4].copy_from_slice(&[0x60, 0, 0, 0]);
-        bytes[4..6].copy_from_slice(&((self.total_len - HEADER_LEN) as u16).to_be_bytes());
-        bytes[6..8].copy_from_slice(&[self.protocol, self.hop_limit]);
-        bytes[8..24].copy_from_slice(&self.src.octets());
-        bytes[24..40].copy_from_slice(&self.dst.octets());
-    }
-
     /// Where the payload lies in a frame whose IPv6 header is at `l3_offset`.
     pub fn payload(&self, l3_offset: usize) -> Range<usize> {
         l3_offset + self.header_len..l3_offset + self.total_len
@@ -124,19 +108,8 @@ mod tests {
     use super::*;
 
     fn datagram(protocol: u8, payload: &[u8]) -> Vec<u8> {
-        let header = Ipv6 {
-            src: Ipv6Addr::LOCALHOST,
-            dst: "fe80::1".parse().unwrap(),
-            protocol,
-            hop_limit: 64,
-            header_len: HEADER_LEN,
-            total_len: HEADER_LEN + payload.len(),
-            fragment: None,
-        };
-        let mut bytes = vec![0; HEADER_LEN];
-        header.write(&mut bytes);
-        bytes.extend_from_slice(payload);
-        bytes
+        let fixed = [0x60, 0, 0, 0, 0, payload.len() as u8, protocol, 64];
+        [&fixed[..], &Ipv6Addr::LOCALHOST.octets(), &[0xfe; 16], payload].concat()
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use super::Malformed;
+use super::checksum::pseudo_v4;
+use super::ipv4::Ipv4;
 
 /// Bytes of a header.
 pub const HEADER_LEN: usize = 8;
@@ -46,8 +48,13 @@ impl Udp {
         })
     }
 
-    /// Header and payload, as a place in the bytes that were read.
-    pub fn datagram(&self) -> Range<usize> {
-        self.payload.start - HEADER_LEN..self.payload.end
+    /// Whether the checksum is right or absent, in a datagram over IPv4.
+    ///
+    /// # Panics
+    /// If `bytes` are fewer than those that were read.
+    pub fn checksum_ok(&self, ipv4: &Ipv4, bytes: &[u8]) -> bool {
+        let datagram = &bytes[self.payload.start - HEADER_LEN..self.payload.end];
+        let pseudo = pseudo_v4(ipv4.src, ipv4.dst, PROTOCOL, datagram.len() as u16);
+        self.checksum == 0 || pseudo.then_bytes(datagram).value() == 0xffff
     }
 }

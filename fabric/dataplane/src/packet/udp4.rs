@@ -402,7 +402,7 @@ mod tests {
             prop_assert_eq!((fast.src, fast.dst), (ipv4.src.into(), ipv4.dst.into()));
             prop_assert_eq!((fast.src_port, fast.dst_port), (udp.src_port, udp.dst_port));
             prop_assert_eq!(fast.payload..fast.end, udp.payload.clone());
-            prop_assert_eq!(fast.udp_checksum_ok(&frame), slow.transport_checksum_ok(&frame));
+            prop_assert_eq!(fast.udp_checksum_ok(&frame), udp.checksum_ok(ipv4, &frame));
         }
 
         #[test]
