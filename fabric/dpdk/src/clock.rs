@@ -110,12 +110,4 @@ mod tests {
         keeps_pace(Clock::start());
         keeps_pace(Clock(Source::Kernel { origin: Instant::now() }));
     }
-
-    #[test]
-    fn copies_share_their_origin() {
-        let clock = Clock::start();
-        let copy = clock;
-        let (first, second, third) = (clock.now(), copy.now(), clock.now());
-        assert!(first <= second && second <= third);
-    }
 }

@@ -39,7 +39,6 @@ pub enum LcoreError {
 /// The calling thread is one of DPDK's lcores until this is dropped.
 #[derive(Debug)]
 pub struct Lcore {
-    id: u32,
     /// It belongs to its thread.
     _not_send: PhantomData<*const ()>,
 }
@@ -62,13 +61,8 @@ impl Lcore {
         if returned < 0 {
             return Err(LcoreError::Register(Errno::last()));
         }
-        let id = lcore_id().ok_or(LcoreError::Register(Errno(nix::Error::ENOMEM as i32)))?;
-        Ok(Self { id, _not_send: PhantomData })
-    }
-
-    /// DPDK's number of the thread.
-    pub fn id(&self) -> u32 {
-        self.id
+        lcore_id().ok_or(LcoreError::Register(Errno(nix::Error::ENOMEM as i32)))?;
+        Ok(Self { _not_send: PhantomData })
     }
 }
 
@@ -90,11 +84,6 @@ impl<T> LcoreThread<T> {
     /// As [`JoinHandle::join`].
     pub fn join(self) -> thread::Result<T> {
         self.0.join().map(|result| result.expect("a thread that registered runs its body"))
-    }
-
-    /// Whether the thread has ended.
-    pub fn is_finished(&self) -> bool {
-        self.0.is_finished()
     }
 }
 

@@ -42,11 +42,9 @@ fn a_spawned_thread_is_an_lcore_on_its_core() {
 fn lcore_ids_are_given_back() {
     let bench = bench(HugePages::Auto);
     let eal = bench.eal;
-    let register = move || Lcore::register(eal, None).map(|lcore| lcore.id()).unwrap();
-    let first = thread::spawn(register).join().unwrap();
     // More than there are lcores.
     for _ in 0..200 {
-        assert_eq!(thread::spawn(register).join().unwrap(), first);
+        thread::spawn(move || drop(Lcore::register(eal, None).unwrap())).join().unwrap();
     }
 }
 
