@@ -33,12 +33,16 @@ pub fn hdfs_chunk(
     name.as_name().numbered(ComponentType::SEGMENT, chunk)
 }
 
+/// The prefix of the names of all nodes.
+pub fn nodes() -> Name {
+    // The name is never too long.
+    generic([b"node"]).unwrap_or_default()
+}
+
 /// What a node itself answers for.
-///
-/// # Errors
-/// Never: a node id is short.
-pub fn node(id: NodeId) -> Result<Name, NameError> {
-    generic([b"node", id.to_string().as_bytes()])
+pub fn node(id: NodeId) -> Name {
+    // The name is never too long.
+    generic([b"node", id.to_string().as_bytes()]).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -50,6 +54,6 @@ mod tests {
         let chunk = hdfs_chunk("c1", "BP-1", 17, Version(1001), 3).unwrap();
         assert_eq!(chunk.to_string(), "/hdfs/c1/BP-1/17/v=1001/seg=3");
         let id = NodeId::new(1).unwrap();
-        assert_eq!(node(id).unwrap().to_string(), "/node/0000000000000001");
+        assert_eq!(node(id).to_string(), "/node/0000000000000001");
     }
 }

@@ -33,7 +33,7 @@ pub struct Neighbour {
 
 /// Watches the registrations of nodes.
 pub(super) async fn watch(directory: Arc<Directory>) {
-    let Ok(prefix) = "/node".parse::<Name>() else { return };
+    let prefix = space::nodes();
     // What this node's own replica knows, before there is a leader: members need the addresses to elect one.
     if let Ok((events, _)) = directory.client.list(prefix.as_name(), Freshness::Local).await {
         directory.nodes.send_modify(|nodes| events.iter().for_each(|event| note(nodes, event)));
@@ -62,7 +62,8 @@ pub(super) async fn watch(directory: Arc<Directory>) {
 
 /// Whether the registration of `node` is among the names from `from` to `until`.
 fn is_within(node: NodeId, from: &Name, until: Option<&Name>) -> bool {
-    space::node(node).is_ok_and(|name| *from <= name && until.is_none_or(|until| name < *until))
+    let name = space::node(node);
+    *from <= name && until.is_none_or(|until| name < *until)
 }
 
 fn note(nodes: &mut Nodes, event: &Event) {

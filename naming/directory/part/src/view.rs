@@ -166,7 +166,7 @@ pub struct Copies {
 pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<Item = NodeId>) -> Overview {
     let (answers, silent) = client.describe_with_members(peers.into_iter().chain([node]).collect()).await;
     let told = answers.into_iter().map(|(node, answer)| (node, answer.shards)).collect();
-    let prefix: naming::Name = "/node".parse().unwrap_or_default();
+    let prefix = naming::space::nodes();
     let nodes = client.list(prefix.as_name(), Freshness::Local);
     let nodes = tokio::time::timeout(NODES_TIMEOUT, nodes).await;
     let nodes = nodes.ok().and_then(Result::ok).map(|(events, _)| events).unwrap_or_default();

@@ -1,13 +1,13 @@
 //! Executes commands.
 
-use naming::{Name, NameRef};
+use naming::{Name, NameRef, space};
 use prost::bytes::Bytes;
 
 use super::command::{self, Action};
 use super::event::{Change, Event};
 use super::refusal::{self, Reason};
 use super::sessions::Admission;
-use super::{ApplyError, Catalog, ReplicatedTime, VERSION, nodes};
+use super::{ApplyError, Catalog, ReplicatedTime, VERSION};
 use crate::proto::reply::Outcome;
 use crate::{Position, proto};
 
@@ -94,17 +94,17 @@ impl Catalog {
                 Ok(done())
             }
             Action::RegisterNode(request) => {
-                let name = self.own(nodes::name_of(request.location.node).as_name())?;
+                let name = self.own(space::node(request.location.node).as_name())?;
                 self.nodes.register(name, request, now, index, events)
             }
             Action::RenewNodes { nodes, lease_ms } => {
                 for (id, _) in &nodes {
-                    self.own(nodes::name_of(*id).as_name())?;
+                    self.own(space::node(*id).as_name())?;
                 }
                 Ok(self.nodes.renew(&nodes, lease_ms, now, events))
             }
             Action::RemoveNode(id) => {
-                let name = self.own(nodes::name_of(id).as_name())?;
+                let name = self.own(space::node(id).as_name())?;
                 self.nodes.remove(&name, events)
             }
             Action::Publish(publish) => {

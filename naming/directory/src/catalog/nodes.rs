@@ -70,7 +70,7 @@ impl Node {
     }
 
     pub(super) fn name(&self) -> Name {
-        name_of(self.location.node)
+        space::node(self.location.node)
     }
 }
 
@@ -154,7 +154,7 @@ impl Nodes {
     ) -> Outcome {
         let mut stale = Vec::new();
         for &(id, epoch) in nodes {
-            let name = name_of(id);
+            let name = space::node(id);
             let Some(node) = self.table.get(&name).filter(|node| node.epoch == epoch) else {
                 stale.push(id.get());
                 continue;
@@ -179,14 +179,14 @@ impl Nodes {
     pub(super) fn expire(&mut self, now: ReplicatedTime, events: &mut Vec<Event>) {
         while let Some((_, id)) = self.deadlines.first().copied().filter(|(expires, _)| *expires <= now) {
             self.deadlines.pop_first();
-            let name = name_of(id);
+            let name = space::node(id);
             let epoch = self.table.get(&name).map_or(0, |node| node.epoch);
             events.push(Event::new(&name, Change::NodeDown { node: id, epoch }));
         }
     }
 
     fn lives(&self, id: NodeId, now: ReplicatedTime) -> bool {
-        self.table.get(&name_of(id)).is_some_and(|node| node.expires > now)
+        self.table.get(&space::node(id)).is_some_and(|node| node.expires > now)
     }
 
     fn put(&mut self, name: Name, node: Node, now: ReplicatedTime) {
@@ -198,10 +198,4 @@ impl Nodes {
         }
         self.table.put(name, node);
     }
-}
-
-/// The name of a node.
-pub(super) fn name_of(id: NodeId) -> Name {
-    // The name of a node is never too long.
-    space::node(id).unwrap_or_default()
 }

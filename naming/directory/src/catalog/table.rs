@@ -3,6 +3,7 @@
 //! Items that change often, such as sessions, are not hashed each time. The sum leaves out the recently
 //! changed items. They are hashed when the checksum is needed, or when there are too many of them.
 
+use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -84,11 +85,7 @@ impl<K: Key, V: Value> Table<K, V> {
         sum
     }
 
-    pub(super) fn get<Q>(&self, key: &Q) -> Option<&V>
-    where
-        K: std::borrow::Borrow<Q>,
-        Q: Ord + ?Sized,
-    {
+    pub(super) fn get(&self, key: &K) -> Option<&V> {
         self.items.get(key)
     }
 
@@ -97,15 +94,8 @@ impl<K: Key, V: Value> Table<K, V> {
     }
 
     /// The items from `first` on.
-    pub(super) fn from<'a, Q>(
-        &'a self,
-        first: Bound<&Q>,
-    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
-    where
-        K: std::borrow::Borrow<Q>,
-        Q: Ord + ?Sized,
-    {
-        self.items.range::<Q, _>((first, Bound::Unbounded))
+    pub(super) fn from(&self, first: Bound<&K>) -> Range<'_, K, V> {
+        self.items.range((first, Bound::Unbounded))
     }
 
     /// Checks that there is room for an item with this key.

@@ -134,7 +134,7 @@ fn a_node_that_does_not_renew_is_down() {
     shard.events.clear();
     shard.pass(600);
     let down = |node, epoch| Event {
-        name: nodes::name_of(id(node)),
+        name: naming::space::node(id(node)),
         change: Change::NodeDown { node: id(node), epoch },
     };
     assert_eq!(shard.events, [down(8, 2)]);

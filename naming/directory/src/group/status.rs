@@ -26,8 +26,6 @@ pub struct Status {
     pub term: u64,
     /// The known leader.
     pub leader: Option<NodeId>,
-    /// The first index in the log.
-    pub first_index: u64,
     /// The last index in the log.
     pub last_index: u64,
     /// The last known committed index.
@@ -69,7 +67,6 @@ impl Group {
             role,
             term: raft.term,
             leader: self.leader(),
-            first_index: self.log().first_index(),
             last_index: raft.raft_log.last_index(),
             committed: raft.raft_log.committed,
             applied: self.applied,

@@ -24,17 +24,10 @@ pub(crate) struct Calls {
     sinks: Mutex<HashMap<u64, Sink>>,
 }
 
-/// The responses to one request. Dropping the stream ends the request.
-pub(crate) struct Stream<'a> {
+/// An open request, and the channel of its responses. Dropping the call ends the request.
+pub(crate) struct Call<'a, R> {
     pub(crate) id: u64,
-    answers: mpsc::Receiver<Body>,
-    calls: &'a Calls,
-}
-
-/// The response to one request. Dropping the call ends the request.
-pub(crate) struct Call<'a> {
-    pub(crate) id: u64,
-    answer: oneshot::Receiver<Body>,
+    answers: R,
     calls: &'a Calls,
 }
 
@@ -46,15 +39,15 @@ impl Calls {
     }
 
     /// Expects one response from this server.
-    pub(crate) fn one(&self, asked: NodeId) -> Call<'_> {
-        let (sink, answer) = oneshot::channel();
-        Call { id: self.enter(Sink::One(asked, sink)), answer, calls: self }
+    pub(crate) fn one(&self, asked: NodeId) -> Call<'_, oneshot::Receiver<Body>> {
+        let (sink, answers) = oneshot::channel();
+        self.enter(Sink::One(asked, sink), answers)
     }
 
     /// Expects any number of responses from these servers.
-    pub(crate) fn many(&self, asked: impl IntoIterator<Item = NodeId>) -> Stream<'_> {
+    pub(crate) fn many(&self, asked: impl IntoIterator<Item = NodeId>) -> Call<'_, mpsc::Receiver<Body>> {
         let (sink, answers) = mpsc::channel(STREAM_LEN);
-        Stream { id: self.enter(Sink::Many(asked.into_iter().collect(), sink)), answers, calls: self }
+        self.enter(Sink::Many(asked.into_iter().collect(), sink), answers)
     }
 
     /// Takes a response. Returns whether a call was waiting for it.
@@ -81,10 +74,10 @@ impl Calls {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn enter(&self, sink: Sink) -> u64 {
+    fn enter<R>(&self, sink: Sink, answers: R) -> Call<'_, R> {
         let id = self.number();
         self.sinks().insert(id, sink);
-        id
+        Call { id, answers, calls: self }
     }
 
     fn sinks(&self) -> MutexGuard<'_, HashMap<u64, Sink>> {
@@ -92,25 +85,19 @@ impl Calls {
     }
 }
 
-impl Call<'_> {
+impl Call<'_, oneshot::Receiver<Body>> {
     pub(crate) async fn answer(mut self) -> Option<Body> {
-        (&mut self.answer).await.ok()
+        (&mut self.answers).await.ok()
     }
 }
 
-impl Stream<'_> {
+impl Call<'_, mpsc::Receiver<Body>> {
     pub(crate) async fn next(&mut self) -> Option<Body> {
         self.answers.recv().await
     }
 }
 
-impl Drop for Call<'_> {
-    fn drop(&mut self) {
-        self.calls.sinks().remove(&self.id);
-    }
-}
-
-impl Drop for Stream<'_> {
+impl<R> Drop for Call<'_, R> {
     fn drop(&mut self) {
         self.calls.sinks().remove(&self.id);
     }

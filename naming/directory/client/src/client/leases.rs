@@ -44,7 +44,7 @@ impl Client {
             incarnation,
             lease_ms: millis(lease),
         };
-        let name = name_of(node)?;
+        let name = space::node(node);
         match self.execute(Target::Name(name.as_name()), Action::RegisterNode(register)).await? {
             Outcome::Registered(registered) => {
                 Ok(Liveness { node, epoch: registered.epoch, until: asked + lease, lease })
@@ -58,7 +58,7 @@ impl Client {
     /// # Errors
     /// If the node is not registered, or if the directory refuses the command or does not answer.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), Error> {
-        let (name, remove) = (name_of(node)?, proto::RemoveNode { node: node.get() });
+        let (name, remove) = (space::node(node), proto::RemoveNode { node: node.get() });
         self.execute(Target::Name(name.as_name()), Action::RemoveNode(remove)).await.map(drop)
     }
 
@@ -67,8 +67,7 @@ impl Client {
     /// # Errors
     /// If the directory does not answer.
     pub async fn nodes(&self) -> Result<Vec<Event>, Error> {
-        let prefix = "/node".parse::<naming::Name>().map_err(|_| unexpected())?;
-        Ok(self.list(prefix.as_name(), Freshness::Linearizable).await?.0)
+        Ok(self.list(space::nodes().as_name(), Freshness::Linearizable).await?.0)
     }
 }
 
@@ -89,7 +88,7 @@ impl Liveness {
             nodes: vec![proto::NodeEpoch { node: self.node.get(), epoch: self.epoch }],
             lease_ms: millis(self.lease),
         };
-        let name = name_of(self.node)?;
+        let name = space::node(self.node);
         match client.execute(Target::Name(name.as_name()), Action::RenewNodes(renew)).await? {
             Outcome::Renewed(renewed) if renewed.stale.is_empty() => {
                 self.until = asked + self.lease;
@@ -121,8 +120,4 @@ impl Liveness {
 
 fn millis(lease: Duration) -> u64 {
     u64::try_from(lease.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn name_of(node: NodeId) -> Result<naming::Name, Error> {
-    space::node(node).map_err(|_| unexpected())
 }
