@@ -50,7 +50,7 @@ mod table;
 pub mod time;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use changes::{Changes, Gap};
 pub use checksum::Checksum;

@@ -41,10 +41,7 @@ impl Shard {
     }
 
     pub(super) fn refused(&mut self, action: Action) -> Reason {
-        match self.run(action) {
-            Outcome::Refused(refused) => refused.reason.unwrap(),
-            outcome => panic!("not refused: {outcome:?}"),
-        }
+        reason(self.run(action))
     }
 
     pub(super) fn pass(&mut self, milliseconds: u64) {
@@ -65,7 +62,14 @@ impl Shard {
     }
 }
 
-pub(super) fn name(text: &str) -> Name {
+fn reason(outcome: Outcome) -> Reason {
+    match outcome {
+        Outcome::Refused(refused) => refused.reason.unwrap(),
+        outcome => panic!("not refused: {outcome:?}"),
+    }
+}
+
+pub(crate) fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
@@ -87,7 +91,7 @@ pub(super) fn register(node: u64, incarnation: u64) -> Action {
     })
 }
 
-pub(super) fn publish(node: u64, epoch: u64, names: &[&str]) -> Action {
+pub(crate) fn publish(node: u64, epoch: u64, names: &[&str]) -> Action {
     let copy = |text: &&str| proto::Copy { name: bytes(text), digest: vec![7; 32].into(), length: 5 };
     Action::Publish(proto::Publish { node, epoch, copies: names.iter().map(copy).collect() })
 }
@@ -100,7 +104,7 @@ pub(super) fn retire(node: u64, epoch: u64) -> Action {
     Action::RetireHolder(proto::RetireHolder { node, epoch })
 }
 
-pub(super) fn split(at: &str) -> Action {
+pub(crate) fn split(at: &str) -> Action {
     Action::Split(proto::Split { at: bytes(at) })
 }
 
@@ -214,10 +218,7 @@ fn a_retry_is_answered_and_not_executed() {
     assert_eq!(shard.in_session(client, 1, publish(1, 1, &["/a"])), first);
     assert_eq!(shard.state.copies(name("/a").as_name()), None);
     shard.in_session(client, 3, publish(1, 1, &["/a"]));
-    let refused = |reply: proto::Reply| match reply.outcome {
-        Some(Outcome::Refused(refused)) => refused.reason.unwrap(),
-        outcome => panic!("{outcome:?}"),
-    };
+    let refused = |reply: proto::Reply| reason(reply.outcome.unwrap());
     let passed = Reason::SequencePassed(proto::SequencePassed { last: 3 });
     assert_eq!(refused(shard.in_session(client, 1, publish(1, 1, &["/a"]))), passed);
     assert_eq!(refused(shard.in_session(client, 0, publish(1, 1, &["/a"]))), passed);
@@ -257,10 +258,7 @@ fn what_is_not_understood_has_a_reply_and_changes_nothing() {
     let action = |shard: &mut Shard, data: &[u8]| {
         let index = shard.state.position().index + 1;
         let applied = shard.state.apply(Position::new(1, index), Bytes::copy_from_slice(data)).unwrap();
-        match applied.reply.outcome.unwrap() {
-            Outcome::Refused(refused) => refused.reason.unwrap(),
-            outcome => panic!("{outcome:?}"),
-        }
+        reason(applied.reply.outcome.unwrap())
     };
     let before = shard.state.sessions.table.checksum();
     // Field 4000, a message: an action of a later release, in a session.
@@ -392,16 +390,7 @@ fn a_shard_is_divided_in_its_middle_and_no_block_of_it() {
     // 31 of 62 stand before the fifth chunk of the block.
     assert_eq!(divided(&shard), Some(("/h/15".to_owned(), 27)));
     // Half as many again behind them: what is under a prefix stays together if that is not more than a quarter.
-    shard.run(publish(
-        1,
-        1,
-        &(100..130)
-            .map(|number| format!("/zz/{number}"))
-            .collect::<Vec<_>>()
-            .iter()
-            .map(String::as_str)
-            .collect::<Vec<_>>(),
-    ));
+    (100..130).for_each(|number| drop(shard.run(publish(1, 1, &[&format!("/zz/{number}")]))));
     assert_eq!(divided(&shard), Some(("/h/18".to_owned(), 42)));
 }
 

@@ -45,7 +45,11 @@ struct Cluster {
 
 impl Cluster {
     fn new(voters: &[u64]) -> Self {
-        let groups = voters.iter().map(|number| (id(*number), open(*number, voters, |_| {}))).collect();
+        Self::adjusted(voters, |_| {})
+    }
+
+    fn adjusted(voters: &[u64], adjust: fn(&mut Config)) -> Self {
+        let groups = voters.iter().map(|number| (id(*number), open(*number, voters, adjust))).collect();
         let mut cluster = Self { groups, ..Self::default() };
         cluster.until(|cluster| cluster.leader().is_some());
         cluster
@@ -130,6 +134,14 @@ impl Cluster {
     }
 }
 
+/// Returns three voters, their leader and one of the followers.
+fn three() -> (Cluster, NodeId, NodeId) {
+    let cluster = Cluster::new(&[1, 2, 3]);
+    let leader = cluster.leader().unwrap();
+    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
+    (cluster, leader, follower)
+}
+
 #[test]
 fn what_is_proposed_is_handed_out_everywhere() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
@@ -148,10 +160,7 @@ fn what_is_proposed_is_handed_out_everywhere() {
 #[test]
 fn quiet_ticks_bring_no_heartbeat_and_no_election() {
     let slow = |config: &mut Config| (config.election_ticks, config.heartbeat_ticks) = (21, 5);
-    let groups = [1, 2, 3].map(|number| (id(number), open(number, &[1, 2, 3], slow))).into();
-    let mut cluster = Cluster { groups, ..Cluster::default() };
-    cluster.until(|cluster| cluster.leader().is_some());
-    for mut group in cluster.groups.into_values() {
+    for mut group in Cluster::adjusted(&[1, 2, 3], slow).groups.into_values() {
         // No message arrives: the leader resigns, and all campaign.
         let mut slept = 0;
         for _ in 0..100 {
@@ -172,10 +181,8 @@ fn quiet_ticks_bring_no_heartbeat_and_no_election() {
 
 #[test]
 fn promises_wait_for_the_disk() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
+    let (mut cluster, _, follower) = three();
     cluster.lead().propose(&command("a")).unwrap();
-    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
     let mut actions = cluster.lead().ready();
     // The leader's appends need not wait for its own disk.
     let append = actions.send.iter().find(|message| message.to == follower).unwrap();
@@ -248,9 +255,7 @@ fn response(from: u64, to: u64, term: u64, index: u64) -> Vec<u8> {
 
 #[test]
 fn the_commit_index_is_written_with_the_entries_it_came_with() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
-    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
+    let (mut cluster, _, follower) = three();
     cluster.lead().propose(&command("a")).unwrap();
     cluster.settle();
     cluster.tick();
@@ -264,9 +269,7 @@ fn the_commit_index_is_written_with_the_entries_it_came_with() {
 
 #[test]
 fn what_is_committed_is_told_once_nothing_else_is_under_way() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
-    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
+    let (mut cluster, leader, follower) = three();
     let leading = cluster.lead();
     let mut appends_after = |step: &mut dyn FnMut(&mut Group)| {
         step(leading);
@@ -297,9 +300,7 @@ fn what_is_committed_is_told_once_nothing_else_is_under_way() {
 
 #[test]
 fn proposals_are_refused_with_a_reason() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
-    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
+    let (mut cluster, leader, follower) = three();
     let refused = cluster.groups.get_mut(&follower).unwrap().propose(&command("a"));
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(leader) }));
     let mut alone = open(1, &[1, 2, 3], |_| {});
@@ -309,12 +310,9 @@ fn proposals_are_refused_with_a_reason() {
         "this member is not the leader, and knows no leader; try again in a moment"
     );
 
-    let mut group = open(1, &[1], |config| {
+    let mut group = run_leader(|config| {
         (config.max_proposal_bytes, config.max_uncommitted_bytes, config.max_append_bytes) = (10, 15, 10);
     });
-    while !group.leads() {
-        group.tick();
-    }
     let large = Bytes::from(vec![1; 11]);
     assert_eq!(group.propose(&large), Err(ProposeError::TooLarge { len: 11, limit: 10 }));
     group.propose(&command("0123456789")).unwrap();
@@ -434,9 +432,7 @@ fn members_change_by_joint_consensus() {
 
 #[test]
 fn leadership_is_handed_over() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
-    let to = *cluster.groups.keys().find(|node| **node != leader).unwrap();
+    let (mut cluster, leader, to) = three();
     assert_eq!(cluster.lead().transfer_leader(id(9)), Err(TransferError::NotAVoter(id(9))));
     cluster.lead().transfer_leader(to).unwrap();
     assert_eq!(cluster.lead().propose(&command("a")), Err(ProposeError::Transferring));
@@ -447,9 +443,7 @@ fn leadership_is_handed_over() {
 
 #[test]
 fn reads_are_confirmed_or_fail_but_never_hang() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
-    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
+    let (mut cluster, leader, follower) = three();
     cluster.lead().propose(&command("a")).unwrap();
     for node in [leader, follower] {
         cluster.groups.get_mut(&node).unwrap().read_index(ReadId(1)).unwrap();
@@ -494,12 +488,10 @@ fn a_log_and_a_state_that_do_not_belong_together_are_refused() {
 
 #[test]
 fn a_member_that_lost_its_log_is_told_so() {
-    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let (mut cluster, _, follower) = three();
     cluster.lead().propose(&command("a")).unwrap();
     cluster.settle();
     cluster.tick();
-    let leader = cluster.leader().unwrap();
-    let follower = *cluster.groups.keys().find(|node| **node != leader).unwrap();
     // Its disk is as it was in the beginning.
     cluster.groups.insert(follower, open(follower.get(), &[1, 2, 3], |_| {}));
     cluster.lead().tick();

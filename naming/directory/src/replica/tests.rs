@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::catalog::snapshot::Restore;
+use crate::catalog::tests::{self, name};
 use crate::catalog::{NameRange, ReplicatedTime};
 use crate::log::{Members, Record};
 use crate::proto::command::Action;
@@ -24,17 +25,8 @@ fn command(action: Action) -> proto::Command {
     proto::Command { action: Some(action), ..Default::default() }
 }
 
-fn name(text: &str) -> naming::Name {
-    text.parse().unwrap()
-}
-
-fn bytes(text: &str) -> Bytes {
-    name(text).as_bytes().to_vec().into()
-}
-
 fn publish(at: &str) -> proto::Command {
-    let copy = proto::Copy { name: bytes(at), digest: vec![7; 32].into(), length: 1 };
-    command(Action::Publish(proto::Publish { node: 1, epoch: 1, copies: vec![copy] }))
+    command(tests::publish(1, 1, &[at]))
 }
 
 /// Does what there is to do, with a disk that is at once durable; all of it together, and what was sent.
@@ -63,7 +55,11 @@ fn at(milliseconds: u64) -> Duration {
 }
 
 fn leading() -> Replica {
-    let mut replica = begin(1, &[1]);
+    elected(begin(1, &[1]))
+}
+
+/// Lets time pass until a single voter leads.
+fn elected(mut replica: Replica) -> Replica {
     while replica.group().term_led().is_none() {
         replica.tick(at(0));
         let _ = settle(&mut replica);
@@ -141,11 +137,7 @@ fn a_restarted_replica_goes_on_from_its_snapshot_and_its_log() {
     chunks.iter().for_each(|chunk| restore.push(chunk).unwrap());
     let mut log = Log::default();
     replica.group().log().records().for_each(|record| log.take(record).unwrap());
-    let mut again = Replica::open(Config::new(id(1), 8), log, restore.finish().unwrap()).unwrap();
-    while again.group().term_led().is_none() {
-        again.tick(at(0));
-        let _ = settle(&mut again);
-    }
+    let again = elected(Replica::open(Config::new(id(1), 8), log, restore.finish().unwrap()).unwrap());
     assert!(again.state().copies(name("/b").as_name()).is_some());
 }
 
@@ -153,7 +145,7 @@ fn a_restarted_replica_goes_on_from_its_snapshot_and_its_log() {
 fn a_shard_that_is_split_off_begins_where_it_was_split() {
     let mut replica = leading();
     replica.propose(RequestId(1), publish("/z"), at(0)).unwrap();
-    let split = command(Action::Split(proto::Split { at: bytes("/m") }));
+    let split = command(tests::split("/m"));
     replica.propose(RequestId(2), split, at(0)).unwrap();
     let output = settle(&mut replica);
     let [SplitOff { state, log }] = <[SplitOff; 1]>::try_from(output.split).unwrap();
@@ -162,11 +154,7 @@ fn a_shard_that_is_split_off_begins_where_it_was_split() {
         (replica.state().position(), replica.group().members())
     );
     assert!(state.copies(name("/z").as_name()).is_some());
-    let mut right = Replica::open(Config::new(id(1), 8), log, state).unwrap();
-    while right.group().term_led().is_none() {
-        right.tick(at(0));
-        let _ = settle(&mut right);
-    }
+    let mut right = elected(Replica::open(Config::new(id(1), 8), log, state).unwrap());
     right.propose(RequestId(1), publish("/zz"), at(0)).unwrap();
     assert!(matches!(settle(&mut right).replies[0].1.outcome, Some(Outcome::Published(_))));
 }
