@@ -3,7 +3,7 @@
 use crate::support::{IN_TIME, ping, smart};
 use cluster_tests::RackError;
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient};
-use cluster_tests::rack::{Driver, Host, LINK, MEMCACHED_PORT, Rack, SwitchProgram};
+use cluster_tests::rack::{Driver, Host, LINK, MEMCACHED_PORT, Rack, RackBuilder, SwitchProgram};
 use cluster_tests::random::Random;
 use cluster_tests::wire::{Capture, Ethernet, FrameSender, Mac, ethertype};
 use std::io::{Read, Write};
@@ -13,6 +13,10 @@ use std::thread;
 use std::time::Duration;
 
 const BROADCAST: Mac = Mac([0xff; 6]);
+
+fn bridged() -> RackBuilder {
+    Rack::builder("bridge").clients(2).servers(2).host("other").switch(SwitchProgram::Bridge)
+}
 
 #[test]
 fn over_af_xdp() {
@@ -29,13 +33,7 @@ fn over_af_packet() {
 /// The control: the same checks with the kernel's bridge.
 #[test]
 fn over_a_bridge() {
-    let rack = Rack::builder("bridge")
-        .clients(2)
-        .servers(2)
-        .host("other")
-        .switch(SwitchProgram::Bridge)
-        .build()
-        .unwrap();
+    let rack = bridged().build().unwrap();
     passes(&rack, SocketAddrV4::new(rack.server(0).host.address, MEMCACHED_PORT));
 }
 
@@ -47,9 +45,7 @@ fn jumbo_frames_over_af_packet() {
 
 #[test]
 fn jumbo_frames_over_a_bridge() {
-    let rack =
-        Rack::builder("bridge").clients(2).servers(2).host("other").mtu(9000).switch(SwitchProgram::Bridge);
-    let rack = rack.build().unwrap();
+    let rack = bridged().mtu(9000).build().unwrap();
     jumbo(&rack, SocketAddrV4::new(rack.server(0).host.address, MEMCACHED_PORT));
 }
 

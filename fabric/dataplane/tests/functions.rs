@@ -171,8 +171,8 @@ fn more_emitted_packets_than_wait_are_not_lost() {
 fn packets_are_handed_over() {
     let mailboxes = Mailboxes::new(2, 4);
     let base = rig();
-    let mut one = Rig::working(&base, mailboxes.clone(), 0, vec![obedient()]);
-    let mut other = Rig::working(&base, mailboxes, 1, vec![obedient()]);
+    let mut one = base.beside(mailboxes.clone(), 0, vec![obedient()]);
+    let mut other = base.beside(mailboxes, 1, vec![obedient()]);
     for _ in 0..6 {
         assert_eq!(one.pass(0, &frame(A, B, b"h")), []);
     }

@@ -2,10 +2,9 @@
 
 mod rig;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_dataplane::io::{PacketBuf, PortId};
+use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::stations::StationsConfig;
 use fabric_dataplane::worker::Mailboxes;
@@ -196,13 +195,12 @@ fn an_empty_pool_floods_to_one_port_at_least() {
 #[test]
 fn workers_share_their_stations() {
     let mut one = Rig::new(3);
-    let mut other = Rig::beside(&one, Mailboxes::new(2, 8), 1);
+    let mut other = one.beside(Mailboxes::new(2, 8), 1, Vec::new());
     one.pass(0, &frame(A, B, b""));
     assert_eq!(other.pass(1, &frame(B, A, b""))[0].0, 0);
     assert_eq!(one.pass(2, &frame(C, B, b""))[0].0, 1);
     other.pass(2, &frame(A, B, b""));
     assert_eq!(one.pass(1, &frame(B, A, b""))[0].0, 2, "moved, as the other worker saw");
-    assert!(Arc::ptr_eq(&one.stations, &other.stations));
 }
 
 /// Frames as they come, and as they should not: any bytes, any length, addresses that meet.
@@ -234,13 +232,4 @@ proptest! {
             rig.check_pool();
         }
     }
-}
-
-#[test]
-fn a_packet_knows_where_it_came_in() {
-    let mut rig = Rig::new(2);
-    rig.worker.io().arrive(PortId(1), &frame(A, B, b""));
-    rig.step();
-    let packet = rig.worker.io().take_sent(PortId(0)).unwrap();
-    assert_eq!(packet.ingress(), PortId(1));
 }

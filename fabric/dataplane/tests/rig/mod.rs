@@ -44,35 +44,16 @@ impl Rig {
 
     fn build(ports: u16, pool: MemoryPool, stations: StationsConfig, functions: Vec<Function>) -> Rig {
         let stations = Arc::new(Stations::new(stations));
-        Rig::assemble(ports, pool, stations, Mailboxes::new(1, 8), WorkerId(0), functions)
-    }
-
-    /// Another worker with the same stations.
-    pub fn beside(other: &Rig, mailboxes: Mailboxes<MemoryPacket>, id: u16) -> Rig {
-        Rig::working(other, mailboxes, id, Vec::new())
-    }
-
-    /// Another worker with the same stations and with functions.
-    pub fn working(
-        other: &Rig,
-        mailboxes: Mailboxes<MemoryPacket>,
-        id: u16,
-        functions: Vec<Function>,
-    ) -> Rig {
-        let stations = Arc::clone(&other.stations);
-        Rig::assemble(3, other.pool.clone(), stations, mailboxes, WorkerId(id), functions)
-    }
-
-    pub fn assemble(
-        ports: u16,
-        pool: MemoryPool,
-        stations: Arc<Stations>,
-        mailboxes: Mailboxes<MemoryPacket>,
-        id: WorkerId,
-        functions: Vec<Function>,
-    ) -> Rig {
         let io = MemoryIo::with_pool(ports, pool.clone());
-        let worker = Worker::new(id, io, Arc::clone(&stations), mailboxes, functions);
+        let worker = Worker::new(WorkerId(0), io, Arc::clone(&stations), Mailboxes::new(1, 8), functions);
+        Rig { worker, stations, now: Nanos(0), pool }
+    }
+
+    /// Another worker with the same stations and the same pool.
+    pub fn beside(&self, mailboxes: Mailboxes<MemoryPacket>, id: u16, functions: Vec<Function>) -> Rig {
+        let (stations, pool) = (Arc::clone(&self.stations), self.pool.clone());
+        let io = MemoryIo::with_pool(3, pool.clone());
+        let worker = Worker::new(WorkerId(id), io, Arc::clone(&stations), mailboxes, functions);
         Rig { worker, stations, now: Nanos(0), pool }
     }
 
