@@ -140,26 +140,10 @@ impl MemoryIo {
     /// # Panics
     /// If there is no such port.
     pub fn arrive(&mut self, port: PortId, frame: &[u8]) -> bool {
-        let Some(packet) = self.pool.packet(frame) else { return false };
-        self.arrive_packet(port, packet);
-        true
-    }
-
-    /// Lets `packet` arrive at `port`.
-    ///
-    /// # Panics
-    /// If there is no such port.
-    pub fn arrive_packet(&mut self, port: PortId, mut packet: MemoryPacket) {
+        let Some(mut packet) = self.pool.packet(frame) else { return false };
         packet.set_ingress(port);
         self.ports[usize::from(port.0)].arriving.push_back(packet);
-    }
-
-    /// Frames that have arrived at `port` and were not received yet.
-    ///
-    /// # Panics
-    /// If there is no such port.
-    pub fn arriving(&self, port: PortId) -> usize {
-        self.ports[usize::from(port.0)].arriving.len()
+        true
     }
 
     /// The oldest frame sent out of `port`.
@@ -235,7 +219,7 @@ mod tests {
         io.receive(PortId(0), &mut packets);
         assert!(packets.is_empty());
         io.receive(PortId(1), &mut packets);
-        assert_eq!((packets.len(), io.arriving(PortId(1))), (64, 36));
+        assert_eq!(packets.len(), 64);
         assert_eq!(packets[0].ingress(), PortId(1));
 
         io.limit_sent(PortId(0), 60);
