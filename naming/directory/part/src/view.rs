@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
-use naming_directory::catalog::{Change, Event};
+use naming_directory::catalog::{self, Change, Event};
 use naming_directory_client::watch::Seen;
-use naming_directory_client::{Client, Resolution, ShardId};
+use naming_directory_client::{Client, ShardId};
 use naming_directory_transport::wire::{self, Freshness};
 use serde::{Deserialize, Serialize};
 
@@ -166,7 +166,7 @@ pub struct Copies {
 pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<Item = NodeId>) -> Overview {
     let (answers, silent) = client.describe_with_members(peers.into_iter().chain([node]).collect()).await;
     let told = answers.into_iter().map(|(node, answer)| (node, answer.shards)).collect();
-    let prefix: naming::Name = "/node".parse().unwrap_or_default();
+    let prefix = naming::space::nodes();
     let nodes = client.list(prefix.as_name(), Freshness::Local);
     let nodes = tokio::time::timeout(NODES_TIMEOUT, nodes).await;
     let nodes = nodes.ok().and_then(Result::ok).map(|(events, _)| events).unwrap_or_default();
@@ -182,23 +182,20 @@ pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<It
 impl Overview {
     /// What is wrong with it, if anything is.
     pub fn trouble(&self) -> Option<String> {
-        let headless = self.shards.iter().find(|shard| shard.leader.is_none());
-        match headless {
-            _ if self.shards.is_empty() && self.waits.is_some() => {
-                let waits = self.waits.as_deref().unwrap_or_default();
-                Some(format!("no shard is known; of node {}: {waits}", self.node))
-            }
-            _ if self.shards.is_empty() => Some(format!(
-                "no shard is known: node {} waits to be added (`smartswitch directory add-node {}` at a member), or \
-                 reaches none of its peers",
-                self.node, self.node
-            )),
-            Some(shard) => Some(format!(
-                "shard {} has no leader: see that a majority of its members runs and that they reach one another",
-                shard.id
-            )),
-            None => None,
+        let node = &self.node;
+        if self.shards.is_empty() {
+            return Some(match &self.waits {
+                Some(waits) => format!("no shard is known; of node {node}: {waits}"),
+                None => format!(
+                    "no shard is known: node {node} waits to be added (`smartswitch directory add-node {node}` at a member), or \
+                     reaches none of its peers"
+                ),
+            });
         }
+        let Shard { id, .. } = self.shards.iter().find(|shard| shard.leader.is_none())?;
+        Some(format!(
+            "shard {id} has no leader: see that a majority of its members runs and that they reach one another"
+        ))
     }
 }
 
@@ -258,7 +255,7 @@ pub(super) fn members_of(shard: &wire::Shard) -> Vec<(u64, Role)> {
 pub fn told(seen: Seen) -> Told {
     let entries = |events: Vec<Event>| events.iter().map(entry).collect();
     match seen {
-        Seen::Listing { from, until, events, .. } => Told::Listing {
+        Seen::Listing { from, until, events } => Told::Listing {
             from: from.to_string(),
             until: until.map(|until| until.to_string()),
             entries: entries(events),
@@ -288,14 +285,13 @@ pub fn entry(event: &Event) -> Entry {
 }
 
 /// What is known of a name, as it is shown.
-pub fn resolved(name: NameRef<'_>, resolution: &Resolution) -> Resolved {
-    let text_of = |node: &NodeId| node.to_string();
+pub fn resolved(name: NameRef<'_>, copies: Option<catalog::Copies>) -> Resolved {
     Resolved {
         name: name.to_string(),
-        copies: resolution.copies.as_ref().map(|copies| Copies {
+        copies: copies.map(|copies| Copies {
             digest: copies.digest.to_string(),
             length: copies.length,
-            holders: copies.holders.iter().map(text_of).collect(),
+            holders: copies.holders.iter().map(NodeId::to_string).collect(),
         }),
         authority: (),
         route: (),

@@ -1,7 +1,5 @@
 //! Servers with new stores that ask others first.
 
-use std::sync::atomic::Ordering;
-
 use crate::support::{Cluster, PATIENCE, node, publish, until};
 use naming_directory::log::{HardState, Record};
 use naming_directory_client::{Client, ShardId};
@@ -85,7 +83,7 @@ async fn before_others_have_answered_it_votes_for_nobody() {
     cluster.adjust = wait_to_be_added;
     [2, 3].iter().for_each(|number| cluster.start(*number));
     // Node 3 stands for election again and again.
-    let asked = || cluster.server(2).counters().messages_refused.load(Ordering::Relaxed);
+    let asked = || cluster.count(2, "messages_refused");
     until("it is asked for its vote", || asked() >= 5).await;
     let shard = cluster.shard(3, ShardId::FIRST).unwrap();
     assert!(!shard.leads && shard.leader == 0, "{shard:?}");
@@ -117,7 +115,7 @@ async fn a_node_that_waits_is_added_once_it_has_asked() {
     cluster.start(2);
     let waiting = ask(&cluster, &client, 2).await.unwrap();
     assert!(waiting.joins && waiting.text.contains("waits to be added"), "{}", waiting.text);
-    client.members(ShardId::FIRST).add(node(2), PATIENCE).await.unwrap();
+    client.members(ShardId::FIRST).replace(None, node(2), PATIENCE).await.unwrap();
     assert_eq!(ask(&cluster, &client, 2).await, None);
     cluster.agree(ShardId::FIRST).await;
 }

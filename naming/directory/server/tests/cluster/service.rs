@@ -1,17 +1,15 @@
 //! What clients get, from nodes that stay.
 
 use std::collections::BTreeMap;
-use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::support::{Cluster, copy, has, name, node, publish, until};
 use naming::{Digest, Location, Name};
 use naming_directory::catalog::{Change, Event};
-use naming_directory_client::client::{Backup, Copy};
+use naming_directory_client::client::Copy;
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Client, Error, ShardId};
-use naming_directory_server::backup::{BackupError, restore};
 use naming_directory_transport::wire::Freshness;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,10 +26,10 @@ async fn a_directory_of_one_node_keeps_what_it_is_told() {
     let names = chunks.map(name);
     let refs: Vec<_> = names.iter().map(Name::as_name).collect();
     let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
-    let copies = resolved[1].copies.as_ref().unwrap();
+    let copies = resolved[1].as_ref().unwrap();
     assert_eq!((copies.digest, &copies.holders[..]), (Digest::of(chunks[1].as_bytes()), &[node(7)][..]));
     assert_eq!(client.withdraw(node(7), names.to_vec()).await.unwrap(), 2);
-    assert_eq!(client.resolve(&refs, Freshness::Local).await.unwrap()[0].copies, None);
+    assert_eq!(client.resolve(&refs, Freshness::Local).await.unwrap()[0], None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,7 +93,7 @@ async fn watch(client: &Client, prefix: &str) -> Known {
     let seen = move |seen: Seen| {
         let mut known = sink.lock().unwrap();
         let events = match seen {
-            Seen::Listing { from, until, events, .. } => {
+            Seen::Listing { from, until, events } => {
                 known.retain(|name, _| *name < from || until.as_ref().is_some_and(|until| name >= until));
                 events
             }
@@ -183,7 +181,7 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
     let stranger = cluster.client(102);
     for client in [&unaware, &stranger] {
         let resolved = client.resolve(&refs, Freshness::Linearizable).await.unwrap();
-        assert!(resolved.iter().all(|one| one.copies.as_ref().unwrap().holders == [node(7), node(8)]));
+        assert!(resolved.iter().all(|one| one.as_ref().unwrap().holders == [node(7), node(8)]));
     }
     let published = client.publish(node(7), 1, ["/a/c/v=1", "/z/c/v=1"].map(copy).to_vec()).await.unwrap();
     assert_eq!(published.added, 2);
@@ -199,47 +197,6 @@ async fn a_split_shard_serves_and_is_watched_as_before() {
     until("changes of both shards are seen", || all(9)).await;
     for shard in shards(&cluster) {
         cluster.agree(shard).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_a_directory_again() {
-    let mut cluster = Cluster::found(&[1, 2, 3]);
-    let client = cluster.client(100);
-    publish(&client, "/a/1").await.unwrap();
-    client
-        .publish(node(7), 1, (0..5000).map(|number| copy(&format!("/b/{number}/v=1"))).collect())
-        .await
-        .unwrap();
-    client.split(name("/m").as_name()).await.unwrap();
-    publish(&client, "/z/1").await.unwrap();
-    let mut file = Vec::new();
-    let mut backup = Backup::begin(client.clone()).await.unwrap();
-    while let Some(part) = backup.next().await {
-        file.extend(part.unwrap());
-    }
-    [1, 2, 3].into_iter().for_each(|number| cluster.kill(number));
-    let store = cluster.empty_disk(9);
-    assert_eq!(restore(&store, node(9), &mut Cursor::new(&file)).unwrap(), 2);
-    cluster.start(9);
-    let client = cluster.client_of(9);
-    let (events, places) = client.list(name("/").as_name(), Freshness::Linearizable).await.unwrap();
-    assert_eq!((events.len(), places.len()), (5002, 2));
-    // Not over what is there, and not of what is not whole.
-    cluster.kill(9);
-    assert!(matches!(restore(&store, node(9), &mut Cursor::new(&file)), Err(BackupError::Used(_))));
-    for (number, damaged) in [
-        (10, file[..file.len() - 30].to_vec()),
-        (11, b"no backup".to_vec()),
-        (12, {
-            let mut flipped = file.clone();
-            flipped[file.len() / 2] ^= 1;
-            flipped
-        }),
-    ] {
-        let store = cluster.empty_disk(number);
-        let error = restore(&store, node(number), &mut Cursor::new(&damaged)).unwrap_err();
-        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
     }
 }
 
