@@ -28,7 +28,6 @@
 //! | [`random`] | a small seeded generator |
 //! | [`routed`] | the same with several pools and a route over them |
 //! | [`scratch`] | a directory that goes when it is no longer needed |
-//! | `streams` | random memcached commands, and the comparison of two servers' replies (feature `streams`) |
 //! | [`wait`] | waiting for a condition, with a deadline |
 
 pub mod admin;
@@ -53,8 +52,6 @@ pub mod proxied;
 pub mod rack;
 pub mod routed;
 pub mod scratch;
-#[cfg(feature = "streams")]
-pub mod streams;
 pub mod wait;
 pub mod wire;
 

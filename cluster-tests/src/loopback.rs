@@ -1,9 +1,8 @@
 //! Programs that serve on the loopback interface, without namespaces and without root.
 
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddrV4, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -168,28 +167,12 @@ pub fn tied(program: &Path, arguments: &[String]) -> Result<Command, RackError> 
     Ok(command)
 }
 
-/// Returns an address of the loopback interface with a port that is free over TCP and UDP. No other call in this process returns it.
-///
-/// The port is below those that the kernel gives to outgoing connections, because one of those could be taken again before the program
-/// binds it.
+/// Returns [a free address](test_kit::ports::free_address) of the loopback interface.
 ///
 /// # Errors
 /// [`RackError::Io`] if there is none.
 pub fn free_address() -> Result<SocketAddrV4, RackError> {
-    const PORTS: std::ops::Range<u32> = 20_000..32_768;
-    static CALLS: AtomicU32 = AtomicU32::new(0);
-    // Each process begins somewhere else.
-    let start = std::process::id().wrapping_mul(61);
-    let mut outcome = Err(std::io::ErrorKind::AddrInUse.into());
-    for _ in PORTS {
-        let offset = start.wrapping_add(CALLS.fetch_add(1, Ordering::Relaxed)) % PORTS.len() as u32;
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, (PORTS.start + offset) as u16);
-        outcome = TcpListener::bind(address).and_then(|_tcp| UdpSocket::bind(address)).map(|_udp| address);
-        if outcome.is_ok() {
-            break;
-        }
-    }
-    outcome.map_err(RackError::io("find a free port on 127.0.0.1"))
+    test_kit::ports::free_address().map_err(RackError::io("find a free port on 127.0.0.1"))
 }
 
 #[cfg(test)]

@@ -9,11 +9,11 @@ use cluster_tests::memcached::{Command, Encoding, Item, Outcome, RequestId, TcpC
 use cluster_tests::rack::{Driver, Rack, VIP};
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
-use cluster_tests::streams::datagrams::are_whole;
-use cluster_tests::streams::{DETERMINISTIC, Reply, binary, difference, seed, text as streams_text, unix};
 use cluster_tests::wait;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
+use test_kit::streams::datagrams::are_whole;
+use test_kit::streams::{DETERMINISTIC, Reply, binary, difference, seed, text as streams_text, unix};
 
 const CLIENTS: &str = "10.77.0.0/24";
 const REQUESTS: usize = 1000;

@@ -6,7 +6,7 @@
 use cluster_tests::loopback::Service;
 use cluster_tests::proxied::{Pool, Proxied};
 use cluster_tests::random::Random;
-use cluster_tests::streams::{DETERMINISTIC, binary, converse, cuts, same, seed, text, unix};
+use test_kit::streams::{DETERMINISTIC, binary, converse, cuts, same, seed, text, unix};
 
 const STREAMS: usize = 300;
 /// Replies leave after two commands at the latest: what the streams need for memcached to count alike.

@@ -4,11 +4,11 @@
 use std::net::{SocketAddrV4, UdpSocket};
 use std::time::{Duration, Instant};
 
-use cluster_tests::streams::datagrams::are_whole;
 use memcached_bridge::protocol::udp::{FRAME_LEN, Frame};
 use memcached_server::session::datagram::{Exchange, Request};
 use memcached_server::session::{Server, Session};
 use memcached_server::store::Now;
+use test_kit::streams::datagrams::are_whole;
 
 /// The longest commands that are sent, in bytes.
 const MAX_COMMANDS_LEN: usize = 8000;

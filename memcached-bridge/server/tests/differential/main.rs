@@ -9,14 +9,12 @@ mod datagrams;
 mod memcached;
 mod ours;
 
-use cluster_tests::random::Random;
-use cluster_tests::streams::{
-    DETERMINISTIC, Reply, binary, converse, cuts, difference, same, seed, text, unix,
-};
 use memcached::Memcached;
 use memcached_server::session::Server;
 use memcached_server::session::stats::ServerFacts;
 use memcached_server::store::{Limits, Now, Store};
+use test_kit::random::Random;
+use test_kit::streams::{DETERMINISTIC, Reply, binary, converse, cuts, difference, same, seed, text, unix};
 
 const STREAMS: usize = 400;
 const DATAGRAMS: usize = 4000;

@@ -4,8 +4,8 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use cluster_tests::loopback::free_address;
-use cluster_tests::streams::DETERMINISTIC;
+use test_kit::ports::free_address;
+use test_kit::streams::DETERMINISTIC;
 
 const MEMCACHED: &str = "/usr/bin/memcached";
 

@@ -1,8 +1,8 @@
 //! The embedded server, without sockets.
 
-use cluster_tests::streams::pieces;
 use memcached_server::session::{Needs, Server, Session};
 use memcached_server::store::Now;
+use test_kit::streams::pieces;
 
 /// The whole reply to `input`, handed over in pieces.
 pub fn converse(server: &Server, now: Now, input: &[u8], cuts: &[usize]) -> Vec<u8> {
