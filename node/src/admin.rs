@@ -45,7 +45,7 @@ const STYLE: &str = include_str!("admin/page.css");
 /// The frame of the page, and the script of each part in a scope of its own.
 static SCRIPT: LazyLock<String> = LazyLock::new(|| {
     let frame = include_str!("admin/page.js").to_owned();
-    parts::all().iter().fold(frame, |script, kind| script + "{\n" + kind.script() + "}\n")
+    parts::all().iter().fold(frame, |script, kind| script + "{\n" + kind.about().script + "}\n")
 });
 const ICON: &str = include_str!("admin/icon.svg");
 /// The page takes everything from this server, and nothing that stands in a status is ever run.
@@ -135,8 +135,8 @@ async fn check_request(
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
     let path = request.uri().path();
-    let only_reads =
-        request.method().is_safe() || parts::all().iter().any(|kind| kind.reading_routes().contains(&path));
+    let only_reads = request.method().is_safe()
+        || parts::all().iter().any(|kind| kind.about().reading_routes.contains(&path));
     if !only_reads && !admin.reloader.rights.may_change(peer, request.headers(), path == RELOAD).await {
         let reason = format!(
             "you may read this node, but not change it: run the command on its machine as root or as its user, or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"

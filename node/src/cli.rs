@@ -149,7 +149,7 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 fn commands_of_parts() -> impl Iterator<Item = Commands> {
-    parts::all().into_iter().filter_map(|kind| kind.commands())
+    parts::all().into_iter().filter_map(|kind| kind.about().commands)
 }
 
 /// Returns the whole command line, with the commands of all parts.

@@ -38,7 +38,7 @@ impl Config {
         let telemetry = document.table("telemetry").map(telemetry).unwrap_or_default();
         let kinds = parts::all();
         kinds.iter().for_each(|kind| drop(kind.read(document)));
-        let sections: Vec<&str> = kinds.iter().flat_map(|kind| kind.main_sections()).copied().collect();
+        let sections: Vec<&str> = kinds.iter().flat_map(|kind| kind.about().main_sections).copied().collect();
         if !sections.iter().any(|section| document.has(section)) {
             let remedy = format!(
                 "add one of the sections {}; `smartswitch help config` explains them",

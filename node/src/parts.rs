@@ -41,16 +41,8 @@ pub(crate) fn all() -> Vec<Box<dyn Kind>> {
 
 /// A kind of part: how the program makes it, and what the program shows of it.
 pub(crate) trait Kind: Send {
-    /// Returns the name in the status, in metrics, and in the routes `/api/NAME/...`.
-    fn name(&self) -> &'static str;
-
-    /// Returns the sections that [`open`](Self::open) takes its settings from.
-    fn sections(&self) -> &'static [&'static str];
-
-    /// Returns those of the sections that are enough for a node to serve something.
-    fn main_sections(&self) -> &'static [&'static str] {
-        self.sections().get(..1).unwrap_or_default()
-    }
+    /// Returns the part's name, its sections, and what the program shows of it.
+    fn about(&self) -> About;
 
     /// Reads the part's sections, so that the document knows their problems. Returns the settings, for people to look at.
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug>;
@@ -74,25 +66,30 @@ pub(crate) trait Kind: Send {
     fn is_strict(&self) -> bool {
         false
     }
+}
 
-    /// Returns the part's `POST` routes that only fill the cache, as a read does. They need no right to change the node.
-    fn reading_routes(&self) -> &'static [&'static str] {
-        &[]
-    }
+/// The facts about a kind of part. Only the name is needed.
+#[derive(Default)]
+pub(crate) struct About {
+    /// The name in the status, in metrics, and in the routes `/api/NAME/...`.
+    pub(crate) name: &'static str,
+    /// The sections that are enough for a node to serve something.
+    pub(crate) main_sections: &'static [&'static str],
+    /// The other sections that [`Kind::open`] takes its settings from.
+    pub(crate) other_sections: &'static [&'static str],
+    /// The `POST` routes that only fill the cache, as a read does. They need no right to change the node.
+    pub(crate) reading_routes: &'static [&'static str],
+    /// The part's commands of `smartswitch`.
+    pub(crate) commands: Option<Commands>,
+    /// The script that draws the part on the admin page. It adds an item to `views` of `admin/page.js`.
+    pub(crate) script: &'static str,
+    /// The numbers that `smartswitch top` shows: a label, a unit, and a JSON pointer into the part's status.
+    pub(crate) figures: &'static [(&'static str, Unit, &'static str)],
+}
 
-    /// Returns the part's commands of `smartswitch`.
-    fn commands(&self) -> Option<Commands> {
-        None
-    }
-
-    /// Returns the script that draws the part on the admin page. It adds an item to `views` of `admin/page.js`.
-    fn script(&self) -> &'static str {
-        ""
-    }
-
-    /// Returns the numbers that `smartswitch top` shows: a label, a unit, and a JSON pointer into the part's status.
-    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
-        &[]
+impl About {
+    pub(crate) fn sections(&self) -> impl Iterator<Item = &'static str> {
+        self.main_sections.iter().chain(self.other_sections).copied()
     }
 }
 

@@ -41,7 +41,7 @@ impl Starter {
             if kind.is_strict() || self.wiring.is_default {
                 return Err(error);
             }
-            failures.push((kind.name(), error));
+            failures.push((kind.about().name, error));
             self.waiting.push(kind);
         }
         if !failures.is_empty() && registry.describe().is_empty() {
@@ -60,11 +60,11 @@ impl Starter {
         }
         for mut kind in std::mem::take(&mut self.waiting) {
             match self.open(&mut *kind, file, registry) {
-                Ok(()) => self.late.extend(kind.sections().iter().map(|section| (*section, file.clone()))),
+                Ok(()) => self.late.extend(kind.about().sections().map(|section| (section, file.clone()))),
                 Err(error) => {
                     // The attempt may have opened a port, at which no client must wait.
                     systemd::release_closed();
-                    registry.set_troubles(kind.name(), vec![error.to_string()]);
+                    registry.set_troubles(kind.about().name, vec![error.to_string()]);
                     self.waiting.push(kind);
                 }
             }
@@ -74,18 +74,18 @@ impl Starter {
     fn open(&mut self, kind: &mut dyn Kind, file: &File, registry: &Registry) -> Result<(), BoxError> {
         match kind.open(&file.document(), &mut self.wiring)? {
             Some(part) => {
-                registry.add(kind.name(), &part);
+                registry.add(kind.about().name, &part);
                 // Fails if the node stops.
-                _ = self.opened.send((kind.name(), part));
+                _ = self.opened.send((kind.about().name, part));
             }
-            None => registry.remove(kind.name()),
+            None => registry.remove(kind.about().name),
         }
         Ok(())
     }
 
     /// Returns whether the part of a section waits. It will start with the newest configuration.
     pub(crate) fn waits(&self, section: &str) -> bool {
-        self.waiting.iter().any(|kind| kind.sections().contains(&section))
+        self.waiting.iter().any(|kind| kind.about().sections().any(|own| own == section))
     }
 
     /// Returns the sections of the parts that have started late, each with the configuration of that time.

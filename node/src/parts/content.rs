@@ -11,7 +11,7 @@ use node_part::BoxError;
 use node_part::config::Document;
 use tokio::runtime::Handle;
 
-use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
 #[derive(Default)]
 pub(super) struct Content {
@@ -22,16 +22,23 @@ pub(super) struct Content {
 }
 
 impl Kind for Content {
-    fn name(&self) -> &'static str {
-        "content"
-    }
-
-    fn script(&self) -> &'static str {
-        include_str!("content.js")
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &["content", "origin"]
+    fn about(&self) -> About {
+        About {
+            name: "content",
+            main_sections: &["content"],
+            other_sections: &["origin"],
+            reading_routes: &["/api/content/get"],
+            commands: Some(Commands::of::<Command>()),
+            script: include_str!("content.js"),
+            figures: &[
+                ("from memory", Unit::Traffic, "/memory_bytes"),
+                ("from disk", Unit::Traffic, "/disk_bytes"),
+                ("from other nodes", Unit::Traffic, "/nodes_bytes"),
+                ("from origins", Unit::Traffic, "/origin_bytes"),
+                ("in memory", Unit::Bytes, "/store/memory/bytes"),
+                ("on disk", Unit::Bytes, "/store/disk/bytes"),
+            ],
+        }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
@@ -68,25 +75,6 @@ impl Kind for Content {
         let part = Arc::new(part.inspect_err(|error| self.failure = error.to_string())?);
         wiring.shared.content = Some(Arc::clone(&part));
         Ok(Some(part))
-    }
-
-    fn reading_routes(&self) -> &'static [&'static str] {
-        &["/api/content/get"]
-    }
-
-    fn commands(&self) -> Option<Commands> {
-        Some(Commands::of::<Command>())
-    }
-
-    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
-        &[
-            ("from memory", Unit::Traffic, "/memory_bytes"),
-            ("from disk", Unit::Traffic, "/disk_bytes"),
-            ("from other nodes", Unit::Traffic, "/nodes_bytes"),
-            ("from origins", Unit::Traffic, "/origin_bytes"),
-            ("in memory", Unit::Bytes, "/store/memory/bytes"),
-            ("on disk", Unit::Bytes, "/store/disk/bytes"),
-        ]
     }
 }
 

@@ -8,21 +8,20 @@ use node_part::config::Document;
 use node_part::node::Node;
 use tokio::runtime::Handle;
 
-use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
 pub(super) struct Directory;
 
 impl Kind for Directory {
-    fn name(&self) -> &'static str {
-        "directory"
-    }
-
-    fn script(&self) -> &'static str {
-        include_str!("directory.js")
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &["directory"]
+    fn about(&self) -> About {
+        About {
+            name: "directory",
+            main_sections: &["directory"],
+            commands: Some(Commands::of::<Command>()),
+            script: include_str!("directory.js"),
+            figures: &[("replicas of shards", Unit::Count, "/replicas")],
+            ..About::default()
+        }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
@@ -48,14 +47,6 @@ impl Kind for Directory {
     /// The part itself waits for its disk and its certificate. It fails only with data that it must not vote with.
     fn is_strict(&self) -> bool {
         true
-    }
-
-    fn commands(&self) -> Option<Commands> {
-        Some(Commands::of::<Command>())
-    }
-
-    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
-        &[("replicas of shards", Unit::Count, "/replicas")]
     }
 }
 

@@ -7,17 +7,13 @@ use node_part::BoxError;
 use node_part::config::Document;
 use stream_part::filters::{self, FilterConfig};
 
-use super::{Kind, Opening, Wiring};
+use super::{About, Kind, Opening, Wiring};
 
 pub(super) struct Filters;
 
 impl Kind for Filters {
-    fn name(&self) -> &'static str {
-        "filters"
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &[]
+    fn about(&self) -> About {
+        About { name: "filters", ..About::default() }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {

@@ -7,18 +7,14 @@ use fabric_switch::external::{ExternalFunctions, cli};
 use node_part::BoxError;
 use node_part::config::Document;
 
-use super::{Commands, Execute, Kind, Opening, Outcome, Wiring};
+use super::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
 
 #[derive(Default)]
 pub(super) struct Functions(Option<Arc<ExternalFunctions>>);
 
 impl Kind for Functions {
-    fn name(&self) -> &'static str {
-        "functions"
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &[]
+    fn about(&self) -> About {
+        About { name: "functions", commands: Some(Commands::of::<Command>()), ..About::default() }
     }
 
     /// The packet path reads `[[function]]`, because it opens their ports.
@@ -39,10 +35,6 @@ impl Kind for Functions {
             part.join(directory);
         }
         Ok(Some(part))
-    }
-
-    fn commands(&self) -> Option<Commands> {
-        Some(Commands::of::<Command>())
     }
 }
 

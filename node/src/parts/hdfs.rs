@@ -6,21 +6,25 @@ use std::sync::Arc;
 use hdfs_part::{Config, HdfsPart, Opened, cli};
 use node_part::config::Document;
 
-use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
 pub(super) struct Hdfs;
 
 impl Kind for Hdfs {
-    fn name(&self) -> &'static str {
-        "hdfs"
-    }
-
-    fn script(&self) -> &'static str {
-        include_str!("hdfs.js")
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &["hdfs"]
+    fn about(&self) -> About {
+        About {
+            name: "hdfs",
+            main_sections: &["hdfs"],
+            reading_routes: &["/api/hdfs/prefetch"],
+            commands: Some(Commands::of::<Command>()),
+            script: include_str!("hdfs.js"),
+            figures: &[
+                ("connections", Unit::Count, "/connections"),
+                ("to clients", Unit::Traffic, "/served_bytes"),
+                ("from DataNodes", Unit::Traffic, "/origin_bytes"),
+            ],
+            ..About::default()
+        }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
@@ -35,22 +39,6 @@ impl Kind for Hdfs {
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
         Ok(Some(Arc::new(HdfsPart::new(Opened::open(config)?, content.content(), content.store()))))
-    }
-
-    fn reading_routes(&self) -> &'static [&'static str] {
-        &["/api/hdfs/prefetch"]
-    }
-
-    fn commands(&self) -> Option<Commands> {
-        Some(Commands::of::<Command>())
-    }
-
-    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
-        &[
-            ("connections", Unit::Count, "/connections"),
-            ("to clients", Unit::Traffic, "/served_bytes"),
-            ("from DataNodes", Unit::Traffic, "/origin_bytes"),
-        ]
     }
 }
 

@@ -7,7 +7,7 @@ use node_part::BoxError;
 use node_part::config::Document;
 use stream_part::{Channels, Config, KafkaPart, Opened, cli};
 
-use super::{Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
 #[derive(Default)]
 pub(super) struct Kafka {
@@ -15,16 +15,21 @@ pub(super) struct Kafka {
 }
 
 impl Kind for Kafka {
-    fn name(&self) -> &'static str {
-        "kafka"
-    }
-
-    fn script(&self) -> &'static str {
-        include_str!("kafka.js")
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &["kafka"]
+    fn about(&self) -> About {
+        About {
+            name: "kafka",
+            main_sections: &["kafka"],
+            commands: Some(Commands::of::<Command>()),
+            script: include_str!("kafka.js"),
+            figures: &[
+                ("connections", Unit::Count, "/connections"),
+                ("brokers", Unit::Count, "/brokers"),
+                ("from brokers", Unit::Traffic, "/broker_bytes"),
+                ("from other nodes", Unit::Traffic, "/node_bytes"),
+                ("in memory", Unit::Bytes, "/memory_bytes"),
+            ],
+            ..About::default()
+        }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
@@ -41,20 +46,6 @@ impl Kind for Kafka {
         let Some((opened, channels)) = opened.zip(self.channels.take()) else { return Ok(None) };
         let topics = wiring.shared.filters.as_ref().map_or_else(Vec::new, |filters| filters.topics());
         Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, wiring.shared.directory(), channels, topics))))
-    }
-
-    fn commands(&self) -> Option<Commands> {
-        Some(Commands::of::<Command>())
-    }
-
-    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
-        &[
-            ("connections", Unit::Count, "/connections"),
-            ("brokers", Unit::Count, "/brokers"),
-            ("from brokers", Unit::Traffic, "/broker_bytes"),
-            ("from other nodes", Unit::Traffic, "/node_bytes"),
-            ("in memory", Unit::Bytes, "/memory_bytes"),
-        ]
     }
 }
 

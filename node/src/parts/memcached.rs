@@ -13,7 +13,7 @@ use node_part::BoxError;
 use node_part::config::Document;
 use tokio::runtime::Handle;
 
-use super::{Kind, Opening, Unit, Wiring};
+use super::{About, Kind, Opening, Unit, Wiring};
 
 #[derive(Default)]
 pub(super) struct Memcached {
@@ -23,20 +23,18 @@ pub(super) struct Memcached {
 }
 
 impl Kind for Memcached {
-    fn name(&self) -> &'static str {
-        "memcached"
-    }
-
-    fn script(&self) -> &'static str {
-        include_str!("memcached.js")
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &["embedded", "pool", "route", "proxy"]
-    }
-
-    fn main_sections(&self) -> &'static [&'static str] {
-        &["embedded", "pool"]
+    fn about(&self) -> About {
+        About {
+            name: "memcached",
+            main_sections: &["embedded", "pool"],
+            other_sections: &["route", "proxy"],
+            script: include_str!("memcached.js"),
+            figures: &[
+                ("clients in kernel", Unit::Count, "/kernel_path/connections"),
+                ("answered in kernel", Unit::Count, "/kernel_path/answered"),
+            ],
+            ..About::default()
+        }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
@@ -45,13 +43,6 @@ impl Kind for Memcached {
 
     fn notes(&self, document: &Document<'_>) -> Vec<String> {
         config(document).kernel_settings().forecast()
-    }
-
-    fn figures(&self) -> &'static [(&'static str, Unit, &'static str)] {
-        &[
-            ("clients in kernel", Unit::Count, "/kernel_path/connections"),
-            ("answered in kernel", Unit::Count, "/kernel_path/answered"),
-        ]
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {

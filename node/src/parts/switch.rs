@@ -7,22 +7,19 @@ use fabric_switch::Config;
 use node_part::BoxError;
 use node_part::config::Document;
 
-use super::{Kind, Opening, Wiring};
+use super::{About, Kind, Opening, Wiring};
 
 #[derive(Default)]
 pub(super) struct Switch(Option<Arc<fabric_switch::Switch>>);
 
 impl Kind for Switch {
-    fn name(&self) -> &'static str {
-        "dataplane"
-    }
-
-    fn script(&self) -> &'static str {
-        include_str!("switch.js")
-    }
-
-    fn sections(&self) -> &'static [&'static str] {
-        &["dataplane"]
+    fn about(&self) -> About {
+        About {
+            name: "dataplane",
+            main_sections: &["dataplane"],
+            script: include_str!("switch.js"),
+            ..About::default()
+        }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {

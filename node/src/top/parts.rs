@@ -10,12 +10,12 @@ const MIB: f64 = (1 << 20) as f64;
 /// Returns the bytes per second of all parts, by their place in the status, such as `hdfs/served_bytes`.
 pub(super) fn traffic(before: &Status, after: &Status, seconds: f64) -> BTreeMap<String, f64> {
     let mut rates = BTreeMap::new();
-    for kind in parts::all() {
-        for (_, unit, pointer) in kind.figures() {
+    for about in parts::all().iter().map(|kind| kind.about()) {
+        for (_, unit, pointer) in about.figures {
             if let (Unit::Traffic, [Some(before), Some(after)]) =
-                (unit, [before, after].map(|status| number(status, kind.name(), pointer)))
+                (unit, [before, after].map(|status| number(status, about.name, pointer)))
             {
-                rates.insert(format!("{}{pointer}", kind.name()), (after - before).max(0.0) / seconds);
+                rates.insert(format!("{}{pointer}", about.name), (after - before).max(0.0) / seconds);
             }
         }
     }
@@ -25,8 +25,8 @@ pub(super) fn traffic(before: &Status, after: &Status, seconds: f64) -> BTreeMap
 /// Returns the lines of all parts.
 pub(super) fn lines(status: &Status, traffic: &BTreeMap<String, f64>) -> Vec<String> {
     let mut lines = Vec::new();
-    for kind in parts::all() {
-        let Some(part) = status.parts.iter().find(|part| part.name == kind.name()) else { continue };
+    for about in parts::all().iter().map(|kind| kind.about()) {
+        let Some(part) = status.parts.iter().find(|part| part.name == about.name) else { continue };
         let show = |(label, unit, pointer): &(&str, Unit, &str)| {
             let value = number(status, &part.name, pointer)?;
             let rate = traffic.get(&format!("{}{pointer}", part.name)).unwrap_or(&0.0);
@@ -37,7 +37,7 @@ pub(super) fn lines(status: &Status, traffic: &BTreeMap<String, f64>) -> Vec<Str
             })
         };
         lines.extend(part.lines());
-        lines.extend(kind.figures().iter().filter_map(show));
+        lines.extend(about.figures.iter().filter_map(show));
     }
     lines
 }

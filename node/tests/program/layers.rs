@@ -1,7 +1,9 @@
 //! Each crate may use the layers below its own, and nothing beside or above it. ARCHITECTURE.md has the picture.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
 
 /// Folders of crates by layer, the highest first. A crate may also use crates of its own folder, such as `naming/directory/client`
 /// in `naming/directory/part`.
@@ -34,30 +36,28 @@ fn violation(folder: &str, used: &str) -> Option<String> {
 
 #[test]
 fn crates_use_only_layers_below_them() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let read = |folder: &str| -> toml::Table {
-        std::fs::read_to_string(root.join(folder).join("Cargo.toml")).unwrap().parse().unwrap()
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .output()
+        .unwrap();
+    let workspace: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let root = workspace["workspace_root"].as_str().unwrap();
+    // Crates of other people have no folder, and what tests share is in no layer.
+    let folder = |path: &Value| {
+        let folder =
+            Path::new(path.as_str()?).strip_prefix(root).ok()?.to_str()?.trim_end_matches("/Cargo.toml");
+        (!folder.starts_with("cluster-tests")).then(|| folder.to_owned())
     };
-    let workspace = read("");
-    let folders: BTreeMap<&String, &str> = workspace["workspace"]["dependencies"]
-        .as_table()
-        .unwrap()
-        .iter()
-        .filter_map(|(name, dependency)| Some((name, dependency.get("path")?.as_str()?)))
-        .collect();
-    let members = workspace["workspace"]["members"].as_array().unwrap();
-    let members =
-        members.iter().filter_map(toml::Value::as_str).filter(|member| !member.starts_with("cluster-tests"));
-    let mut violations = Vec::new();
-    for member in members {
-        let manifest = read(member);
-        let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
-        let used = dependencies.into_iter().flatten().filter_map(|(name, _)| folders.get(name));
-        // Programs that only test may use what tests share.
-        let used = used.filter(|used| !used.starts_with("cluster-tests"));
-        violations.extend(used.filter_map(|used| violation(member, used)));
+    let mut uses = Vec::new();
+    for member in workspace["packages"].as_array().unwrap() {
+        let dependencies =
+            member["dependencies"].as_array().unwrap().iter().filter(|used| used["kind"].is_null());
+        uses.extend(
+            dependencies.filter_map(|used| folder(&member["manifest_path"]).zip(folder(&used["path"]))),
+        );
     }
-    assert!(violations.is_empty(), "{violations:#?}");
+    let violations: Vec<_> = uses.iter().filter_map(|(member, used)| violation(member, used)).collect();
+    assert!(!uses.is_empty() && violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
