@@ -24,9 +24,8 @@
 //! | [`loopback`] | programs that serve on the loopback interface |
 //! | [`nginx`] | nginx, as an origin and to compare with |
 //! | [`open_files`] | how many files this process and its children may open |
-//! | [`proxied`] | memcached servers and a node that serves them over TCP, on the loopback interface |
+//! | [`proxied`] | memcached servers and a node that serves them over TCP, as a pool or by a route, on the loopback interface |
 //! | [`random`] | a small seeded generator |
-//! | [`routed`] | the same with several pools and a route over them |
 //! | [`scratch`] | a directory that goes when it is no longer needed |
 //! | [`wait`] | waiting for a condition, with a deadline |
 
@@ -50,7 +49,6 @@ pub mod nginx;
 pub mod open_files;
 pub mod proxied;
 pub mod rack;
-pub mod routed;
 pub mod scratch;
 pub mod wait;
 pub mod wire;

@@ -135,10 +135,9 @@ impl Service {
     /// # Errors
     /// [`RackError::Io`] if it does not answer within two seconds.
     pub fn stat(&self, name: &str) -> Result<Option<u64>, RackError> {
-        let ask = || TcpClient::connect(self.address)?.ask(b"stats\r\n", |reply| reply.ends_with(b"END\r\n"));
+        let ask = || TcpClient::connect(self.address)?.ask_text("stats\r\n", "END\r\n");
         let stats = ask().map_err(RackError::io(format!("ask {} for its stats", self.address)))?;
         let prefix = format!("STAT {name} ");
-        let stats = String::from_utf8_lossy(&stats);
         Ok(stats.lines().find_map(|line| line.strip_prefix(&prefix)?.trim().parse().ok()))
     }
 }
@@ -195,13 +194,8 @@ mod tests {
     fn a_server_comes_back_empty_where_it_was() {
         let scratch = Scratch::new("comes-back").unwrap();
         let mut server = Service::memcached("mc1", scratch.path()).unwrap();
-        let ask = |request: &[u8]| {
-            TcpClient::connect(server.address())
-                .unwrap()
-                .ask(request, |reply| reply.ends_with(b"\r\n"))
-                .unwrap()
-        };
-        assert_eq!(ask(b"set a 0 0 1\r\n1\r\n"), b"STORED\r\n");
+        let mut client = TcpClient::connect(server.address()).unwrap();
+        assert_eq!(client.ask_text("set a 0 0 1\r\n1\r\n", "\r\n").unwrap(), "STORED\r\n");
         server.kill();
         server.restart().unwrap();
         let mut client = TcpClient::connect(server.address()).unwrap();

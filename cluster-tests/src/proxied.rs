@@ -3,40 +3,17 @@
 use std::net::SocketAddrV4;
 use std::path::Path;
 
-use serde::Serialize;
-
 use crate::RackError;
 use crate::admin::AdminClient;
 use crate::loopback::{Service, free_address};
 use crate::scratch::Scratch;
-
-/// The pool. What is not set has the node's default.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct Pool {
-    /// The hash of the keys, such as `murmur`.
-    pub hash: Option<&'static str>,
-    /// Bytes of the cache of each thread, such as `16MiB`; `0` is off.
-    pub cache: Option<&'static str>,
-    /// Lease of a cached value, in milliseconds.
-    pub lease_ms: Option<u64>,
-    /// Requests within a second that make a key hot.
-    pub hot_threshold: Option<u32>,
-    /// Time between probes of an ejected server, in milliseconds.
-    pub probe_interval_ms: Option<u64>,
-    /// Whether servers are ejected at all.
-    pub auto_eject: Option<bool>,
-    /// Clients at a time.
-    pub max_connections: Option<u32>,
-    /// How long a server may take to answer, in milliseconds.
-    pub reply_timeout_ms: Option<u64>,
-}
 
 /// Servers, and a node in front of them. All are killed when this is dropped, and when the thread that made it ends.
 #[derive(Debug)]
 pub struct Proxied {
     /// The node.
     pub node: Service,
-    /// The servers; the pool calls them `mc1`, `mc2`, ...
+    /// The servers, pool by pool.
     pub servers: Vec<Service>,
     admin: SocketAddrV4,
     /// Dropped after the processes that write to it.
@@ -44,37 +21,59 @@ pub struct Proxied {
 }
 
 impl Proxied {
-    /// So many empty servers behind a node with the pool as `configure` leaves it. `name` tells it from others of this
-    /// process.
+    /// So many empty servers behind a node with the pool `web`, which calls them `mc1`, `mc2`, ... `keys` are further lines of its
+    /// `[[pool]]`. `name` tells it from others of this process.
     ///
     /// # Errors
     /// As [`Service::start`].
-    pub fn start(name: &str, servers: usize, configure: impl FnOnce(&mut Pool)) -> Result<Self, RackError> {
-        Self::start_with(name, servers, &[], configure)
+    pub fn start(name: &str, servers: usize, keys: &str) -> Result<Self, RackError> {
+        Self::start_with(name, servers, &[], keys)
     }
 
     /// The same with `arguments` to each memcached besides its own.
     ///
     /// # Errors
     /// As [`Service::start`].
-    pub fn start_with(
-        name: &str,
-        servers: usize,
-        arguments: &[&str],
-        configure: impl FnOnce(&mut Pool),
-    ) -> Result<Self, RackError> {
-        let scratch = Scratch::new(name)?;
+    pub fn start_with(name: &str, servers: usize, arguments: &[&str], keys: &str) -> Result<Self, RackError> {
+        let (scratch, listen) = (Scratch::new(name)?, free_address()?);
         let start = |number| Service::memcached_with(&format!("mc{number}"), scratch.path(), arguments);
         let servers = (1..=servers).map(start).collect::<Result<Vec<_>, _>>()?;
-        let (listen, admin) = (free_address()?, free_address()?);
-        let mut pool = Pool::default();
-        configure(&mut pool);
-        let config = config(listen, admin, &pool, servers.iter().map(Service::address));
-        let node = Service::node("node", scratch.path(), listen, &(config + "[proxy]\nthreads = 2\n"))?;
+        let keys = format!("listen = \"{listen}\"\n{keys}");
+        let sections = pool("web", &keys, "mc", servers.iter().map(Service::address));
+        Self::with_node(scratch, servers, listen, &sections)
+    }
+
+    /// Empty servers behind a node with a route over `pools`. Each pool has a name, a number of servers, and further lines of its
+    /// `[[pool]]`. `route` are the lines of `[[route]]` besides its name and address.
+    ///
+    /// # Errors
+    /// As [`Service::start`].
+    pub fn routed(name: &str, pools: &[(&str, usize, &str)], route: &str) -> Result<Self, RackError> {
+        let (scratch, listen) = (Scratch::new(name)?, free_address()?);
+        let (mut servers, mut sections) = (Vec::new(), String::new());
+        for (name, count, keys) in pools {
+            let start = |number| Service::memcached(&format!("{name}{number}"), scratch.path());
+            let of_pool = (1..=*count).map(start).collect::<Result<Vec<_>, _>>()?;
+            sections += &pool(name, keys, name, of_pool.iter().map(Service::address));
+            servers.extend(of_pool);
+        }
+        sections += &format!("[[route]]\nname = \"front\"\nlisten = \"{listen}\"\n{route}\n");
+        Self::with_node(scratch, servers, listen, &sections)
+    }
+
+    fn with_node(
+        scratch: Scratch,
+        servers: Vec<Service>,
+        listen: SocketAddrV4,
+        sections: &str,
+    ) -> Result<Self, RackError> {
+        let admin = free_address()?;
+        let config = format!("[admin]\nlisten = \"{admin}\"\n[proxy]\nthreads = 2\n{sections}");
+        let node = Service::node("node", scratch.path(), listen, &config)?;
         Ok(Self { node, servers, admin, scratch })
     }
 
-    /// Where the node serves the pool.
+    /// Where the node serves the pool or the route.
     pub fn address(&self) -> SocketAddrV4 {
         self.node.address()
     }
@@ -90,18 +89,11 @@ impl Proxied {
     }
 }
 
-/// Returns the configuration of a node that serves `pool` in front of `servers`: `mc1`, `mc2`, ...
-pub fn config(
-    listen: SocketAddrV4,
-    admin: SocketAddrV4,
-    pool: &Pool,
-    servers: impl Iterator<Item = SocketAddrV4>,
-) -> String {
-    let keys = toml::to_string(pool).expect("strings and numbers always have a TOML form");
-    let mut config =
-        format!("[admin]\nlisten = \"{admin}\"\n[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\n{keys}");
+/// Returns the section of a pool with further `keys`. Its servers are called `<prefix>1`, `<prefix>2`, ...
+pub fn pool(name: &str, keys: &str, prefix: &str, servers: impl Iterator<Item = SocketAddrV4>) -> String {
+    let mut section = format!("[[pool]]\nname = \"{name}\"\n{keys}\n");
     for (number, address) in (1..).zip(servers) {
-        config += &format!("[[pool.server]]\nname = \"mc{number}\"\naddress = \"{address}\"\n");
+        section += &format!("[[pool.server]]\nname = \"{prefix}{number}\"\naddress = \"{address}\"\n");
     }
-    config
+    section
 }

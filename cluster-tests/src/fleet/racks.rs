@@ -6,14 +6,11 @@
 //!  rack c: nodes 5 and 6 ──┘
 //! ```
 
-use std::net::{Ipv4Addr, Ipv6Addr};
-
 use serde_json::Value;
 
 use super::{CLIENT, Fleet, address};
 use crate::RackError;
 use crate::rack::{Ground, Host, ip_batch};
-use crate::wire::Mac;
 
 /// The names of the racks.
 pub const RACKS: [&str; 3] = ["a", "b", "c"];
@@ -41,10 +38,8 @@ impl Racks {
     /// tests are gone.
     fn build(alone: bool) -> Result<Self, RackError> {
         let mut ground = Ground::new(alone)?;
-        let mut namespace = |name: &str| {
-            let (none, none6) = (Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED);
-            ground.namespace(name, none, none6, format!("rack-{name}"), Mac::default())
-        };
+        let mut namespace =
+            |name: &str| ground.namespace(name).map(|host| Host { port: format!("rack-{name}"), ..host });
         let spine = namespace("spine")?;
         let bridge = ["link add spine type bridge", "link set spine up"].map(String::from);
         ip_batch(&spine.namespace, &bridge)?;

@@ -222,9 +222,9 @@ impl<'a> Client<'a> {
     fn flush(&mut self, stream: &mut TcpClient) -> io::Result<()> {
         let names = self.workload.key_names();
         let calls: Vec<CallId> = names.iter().map(|name| self.recorder.flush(self.number, name)).collect();
-        let reply = stream.ask(b"flush_all\r\n", |reply| reply.ends_with(b"\r\n"))?;
-        if reply != b"OK\r\n" {
-            self.tally.errors.push(String::from_utf8_lossy(&reply).trim_end().to_owned());
+        let reply = stream.ask_text("flush_all\r\n", "\r\n")?;
+        if reply != "OK\r\n" {
+            self.tally.errors.push(reply.trim_end().to_owned());
             return Ok(());
         }
         calls.into_iter().for_each(|call| self.recorder.returned(call, Outcome::Done));

@@ -2,14 +2,13 @@
 
 mod cable;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4, TcpStream};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::RackError;
 use crate::admin::AdminClient;
 use crate::rack::{Ground, Host, LINK, Process, ip_batch, smartswitch_binary};
-use crate::wire::Mac;
 use cable::Cable;
 
 /// The network of both hosts.
@@ -36,13 +35,7 @@ impl Linked {
     pub fn build(faults: Option<u64>) -> Result<Self, RackError> {
         let mut ground = Ground::new(true)?;
         let mut host = |name, last| {
-            ground.namespace(
-                name,
-                Ipv4Addr::new(10, 78, 0, last),
-                Ipv6Addr::UNSPECIFIED,
-                String::new(),
-                Mac::default(),
-            )
+            ground.namespace(name).map(|host| Host { address: Ipv4Addr::new(10, 78, 0, last), ..host })
         };
         let (clients, nodes) = (host("clients", 1)?, host("nodes", 2)?);
         let wire = |from: &Host, name: &str, to: &Host| {

@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn replies_and_losses_are_counted_over_udp() {
-        let (target, order) = (udp_server(Duration::ZERO, 10), Order::zipf(KEYS, 0.99, 1));
+        let (target, order) = (udp_server(10), Order::zipf(KEYS, 0.99, 1));
         let mut load = Closed::open(&target, &order, 2).unwrap();
         let measured = load.run(Duration::from_millis(600)).unwrap();
         assert_eq!(measured.replies, 10);

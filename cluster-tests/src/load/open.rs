@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn every_request_is_answered_or_lost() {
-        let target = udp_server(Duration::ZERO, 100);
+        let target = udp_server(100);
         let order = Order::zipf(Keys { count: 16, value_bytes: 8 }, 0.99, 1);
         let measured = open(&target, &order, &run()).unwrap();
         assert_eq!(measured.replies + measured.lost, 49, "{measured:?}");

@@ -5,19 +5,17 @@ use std::net::{SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use super::{Keys, Target, Transport};
 
-/// A server that takes `pause` for each request and answers `replies` of them.
-pub(super) fn udp_server(pause: Duration, replies: usize) -> Target {
+/// A server that answers so many requests.
+pub(super) fn udp_server(replies: usize) -> Target {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = v4(socket.local_addr().unwrap());
     thread::spawn(move || {
         let mut buffer = [0; 2048];
         for _ in 0..replies {
             let (_, from) = socket.recv_from(&mut buffer).unwrap();
-            thread::sleep(pause);
             let reply = [&buffer[..8], b"VALUE v00008-000000000 0 8\r\nabcdefgh\r\nEND\r\n"].concat();
             socket.send_to(&reply, from).unwrap();
         }

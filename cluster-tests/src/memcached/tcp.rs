@@ -43,6 +43,15 @@ impl TcpClient {
         Ok(reply)
     }
 
+    /// Sends a request in text, and reads until its reply ends with `end`.
+    ///
+    /// # Errors
+    /// As [`ask`](TcpClient::ask).
+    pub fn ask_text(&mut self, request: &str, end: &str) -> io::Result<String> {
+        let reply = self.ask(request.as_bytes(), |reply| reply.ends_with(end.as_bytes()))?;
+        Ok(String::from_utf8_lossy(&reply).into_owned())
+    }
+
     /// Runs one command.
     ///
     /// # Errors

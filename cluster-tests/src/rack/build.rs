@@ -120,13 +120,7 @@ impl RackBuilder {
     }
 
     fn build_on(mut self, mut ground: Ground) -> Result<Rack, RackError> {
-        let switch = ground.namespace(
-            "sw",
-            Ipv4Addr::UNSPECIFIED,
-            Ipv6Addr::UNSPECIFIED,
-            String::new(),
-            Mac::default(),
-        )?;
+        let switch = ground.namespace("sw")?;
         prepare_switch(&switch)?;
         let mut plan = self.plan().into_iter();
         let mut attach = |count: usize| -> Result<Vec<Host>, RackError> {
@@ -181,7 +175,7 @@ impl RackBuilder {
         let address = Ipv4Addr::new(10, 77, 0, last);
         let address6 = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, u16::from(last));
         let mac = Mac([0x02, 0, 0, 0x77, 0, last]);
-        let host = ground.namespace(&name, address, address6, port, mac)?;
+        let host = Host { port, address, address6, mac, ..ground.namespace(&name)? };
         connect(&host, switch, self.mtu)?;
         Ok(host)
     }
@@ -261,14 +255,8 @@ impl Ground {
         Ok(Self { namespaces: Vec::new(), directory, is_built: false, _turn: turn })
     }
 
-    pub(crate) fn namespace(
-        &mut self,
-        name: &str,
-        address: Ipv4Addr,
-        address6: Ipv6Addr,
-        port: String,
-        mac: Mac,
-    ) -> Result<Host, RackError> {
+    /// Makes the namespace of a host that has no link and no addresses yet.
+    pub(crate) fn namespace(&mut self, name: &str) -> Result<Host, RackError> {
         let namespace = format!("{}{}-{name}", janitor::PREFIX, std::process::id());
         ip(&format!("netns add {namespace}"))?;
         self.namespaces.push(namespace.clone());
@@ -277,7 +265,17 @@ impl Ground {
         ip_batch(&namespace, &["link set lo up".to_owned()])?;
         let directory = self.directory.clone();
         let handle = Arc::new(handle);
-        Ok(Host { name: name.to_owned(), namespace, port, address, address6, mac, directory, handle })
+        let (address, address6, mac) = (Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED, Mac::default());
+        Ok(Host {
+            name: name.to_owned(),
+            namespace,
+            port: String::new(),
+            address,
+            address6,
+            mac,
+            directory,
+            handle,
+        })
     }
 }
 

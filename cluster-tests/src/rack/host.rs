@@ -31,7 +31,7 @@ pub struct Host {
     /// Its MAC address.
     pub mac: Mac,
     pub(crate) directory: PathBuf,
-    pub(super) handle: Arc<File>,
+    pub(crate) handle: Arc<File>,
 }
 
 impl Host {

@@ -79,7 +79,8 @@ impl Server {
     /// # Errors
     /// [`RackError::Io`] if the server does not answer within two seconds.
     pub fn ask(&self, command: &str) -> Result<String, RackError> {
-        let asked = self.host.run(|| ask(command));
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, MEMCACHED_PORT);
+        let asked = self.host.run(|| TcpClient::connect(address)?.ask_text(command, "END\r\n"));
         asked.map_err(RackError::io(format!("ask {} `{}`", self.host.name, command.trim_end())))
     }
 
@@ -108,10 +109,4 @@ impl Server {
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn ask(command: &str) -> std::io::Result<String> {
-    let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, MEMCACHED_PORT);
-    let reply = TcpClient::connect(address)?.ask(command.as_bytes(), |reply| reply.ends_with(b"END\r\n"))?;
-    Ok(String::from_utf8_lossy(&reply).into_owned())
 }

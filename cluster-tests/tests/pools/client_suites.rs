@@ -56,7 +56,7 @@ fn has_the_same_outcomes(suite: &Suite) {
     let passed = expected.values().filter(|outcome| *outcome == "PASSED").count();
     assert!(passed >= suite.least, "only {passed} tests passed at memcached:\n{log}");
 
-    let pool = Proxied::start(&format!("{}-pool", suite.name), 3, |_| ()).unwrap();
+    let pool = Proxied::start(&format!("{}-pool", suite.name), 3, "").unwrap();
     let run = |address| suite.run(address, scratch.path());
     for (found, log) in [run(pool.address()), crate::in_kernel::over_faulty_link(run)] {
         let differs = |(test, outcome): &(&String, &String)| found.get(*test) != Some(*outcome);

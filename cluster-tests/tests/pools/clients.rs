@@ -14,104 +14,93 @@ use cluster_tests::scratch::Scratch;
 /// For all of a script; the first time, Go compiles its library.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A script of `clients`.
-struct Client {
-    /// The script, below `clients`.
-    script: &'static str,
-    /// What runs it. Debian's libraries belong to Debian's interpreters.
-    program: &'static str,
-    /// What comes before the script on the command line.
-    arguments: &'static [&'static str],
-    environment: &'static [(&'static str, &'static str)],
-    /// The Debian packages that have its parts.
+/// A language with client libraries.
+pub(crate) struct Language {
+    /// The program that runs a script, and its arguments. Debian's libraries belong to Debian's interpreters.
+    command: &'static [&'static str],
+    /// The Debian packages that the scripts need.
     packages: &'static str,
 }
 
 /// The library is where Debian puts it; nothing is downloaded.
-pub(crate) const GO_ENVIRONMENT: &[(&str, &str)] =
-    &[("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("GOFLAGS", ""), ("GOTOOLCHAIN", "local")];
-const GO: Client = Client {
-    script: "go/client.go",
-    program: "go",
-    arguments: &["run"],
-    environment: GO_ENVIRONMENT,
+pub(crate) const GO: Language = Language {
+    command: &[
+        "env",
+        "GO111MODULE=off",
+        "GOPATH=/usr/share/gocode",
+        "GOFLAGS=",
+        "GOTOOLCHAIN=local",
+        "go",
+        "run",
+    ],
     packages: "golang-go golang-github-bradfitz-gomemcache-dev",
 };
-const JAVA: Client = Client {
-    script: "java/Client.java",
-    program: "java",
-    arguments: &["-cp", "/usr/share/java/spymemcached.jar"],
-    environment: &[],
+pub(crate) const JAVA: Language = Language {
+    command: &["java", "-cp", "/usr/share/java/spymemcached.jar"],
     packages: "default-jdk-headless libspymemcached-java",
 };
-const PERL: Client = Client {
-    script: "perl/client.pl",
-    program: "/usr/bin/perl",
-    arguments: &[],
-    environment: &[],
-    packages: "perl libcache-memcached-perl",
+pub(crate) const PERL: Language =
+    Language { command: &["/usr/bin/perl"], packages: "libcache-memcached-perl" };
+pub(crate) const PHP: Language =
+    Language { command: &["/usr/bin/php"], packages: "php-cli php-memcache php-memcached" };
+pub(crate) const PYTHON: Language = Language {
+    command: &["/usr/bin/python3"],
+    packages: "python3-pymemcache python3-memcache python3-pylibmc",
 };
-const PHP: Client = Client {
-    script: "php/client.php",
-    program: "/usr/bin/php",
-    arguments: &[],
-    environment: &[],
-    packages: "php-cli php-memcached",
-};
-const PYTHON: Client = Client {
-    script: "python/client.py",
-    program: "/usr/bin/python3",
-    arguments: &[],
-    environment: &[],
-    packages: "python3 python3-pymemcache",
-};
+pub(crate) const RUBY: Language = Language { command: &["/usr/bin/ruby"], packages: "ruby ruby-dalli" };
 
 #[test]
 fn gomemcache() {
-    serves(&GO, "text");
+    serves(&GO, "go/client.go", "text");
 }
 
 #[test]
 fn spymemcached() {
-    serves(&JAVA, "text");
+    serves(&JAVA, "java/Client.java", "text");
 }
 
 #[test]
 fn spymemcached_binary() {
-    serves(&JAVA, "binary");
+    serves(&JAVA, "java/Client.java", "binary");
 }
 
 #[test]
 fn cache_memcached() {
-    serves(&PERL, "text");
+    serves(&PERL, "perl/client.pl", "text");
 }
 
 #[test]
 fn php_memcached() {
-    serves(&PHP, "text");
+    serves(&PHP, "php/client.php", "text");
 }
 
 #[test]
 fn php_memcached_binary() {
-    serves(&PHP, "binary");
+    serves(&PHP, "php/client.php", "binary");
 }
 
 #[test]
 fn pymemcache() {
-    serves(&PYTHON, "text");
+    serves(&PYTHON, "python/client.py", "text");
 }
 
 /// Runs the client against memcached, which shows that the script is right, and against the node in both its roles.
-fn serves(client: &Client, protocol: &str) {
-    let name = format!("clients-{}-{protocol}", client.script.replace('/', "-"));
+fn serves(language: &Language, script: &str, protocol: &str) {
+    let name = format!("clients-{}-{protocol}", script.replace('/', "-"));
     let scratch = Scratch::new(&name).unwrap();
+    let run = |what: &str, service: &Service| {
+        println!("against {what}");
+        let variables =
+            [("MEMCACHED_ADDRESS", &*service.address().to_string()), ("MEMCACHED_PROTOCOL", protocol)];
+        language.run(script, &variables, scratch.path());
+    };
     let memcached = Service::memcached("memcached", scratch.path()).unwrap();
-    client.run("memcached", &memcached, protocol, scratch.path());
+    run("memcached", &memcached);
     let embedded = embedded(scratch.path()).unwrap();
-    client.run("the embedded node", &embedded, protocol, scratch.path());
+    run("the embedded node", &embedded);
     // Every key that is read twice is hot.
-    let pool = Proxied::start(&format!("{name}-pool"), 2, |pool| pool.hot_threshold = Some(2)).unwrap();
-    client.run("a pool of two servers", &pool.node, protocol, scratch.path());
+    let pool = Proxied::start(&format!("{name}-pool"), 2, "hot_threshold = 2").unwrap();
+    run("a pool of two servers", &pool.node);
     for server in &pool.servers {
         assert!(server.stat("cmd_set").unwrap() > Some(0), "a server was not asked: {}", server.address());
     }
@@ -124,20 +113,20 @@ fn embedded(directory: &Path) -> Result<Service, RackError> {
     Service::start("embedded", directory, listen, &smartswitch_binary()?, &arguments)
 }
 
-impl Client {
-    fn run(&self, what: &str, service: &Service, protocol: &str, directory: &Path) {
+impl Language {
+    /// Runs a script below `clients` with these environment variables. It has to end well.
+    pub(crate) fn run(&self, script: &str, variables: &[(&str, &str)], directory: &Path) {
+        let mut command = Command::new(find_program(self.command[0]).unwrap());
         // Cargo runs tests where their package is.
-        let script = Path::new("clients").join(self.script);
-        let mut command = Command::new(find_program(self.program).unwrap());
-        command.args(self.arguments).arg(script).envs(self.environment.iter().copied());
-        command.env("MEMCACHED_ADDRESS", service.address().to_string()).env("MEMCACHED_PROTOCOL", protocol);
+        command
+            .args(&self.command[1..])
+            .arg(Path::new("clients").join(script))
+            .envs(variables.iter().copied());
         let mut process = Process::start("client", directory, &mut command).unwrap();
-        let status = process.wait_end(DEADLINE).unwrap();
+        let (status, log) = (process.wait_end(DEADLINE).unwrap(), process.log_tail());
         assert!(
             status.success(),
-            "{} ({protocol}) against {what}: {status}\n{}\nit needs: apt-get install {}",
-            self.script,
-            process.log_tail(),
+            "{command:?}: {status}\n{log}\nit needs: apt-get install {}",
             self.packages
         );
     }

@@ -4,7 +4,7 @@
 //! `MEMCACHED_SEED` repeats a run.
 
 use cluster_tests::loopback::Service;
-use cluster_tests::proxied::{Pool, Proxied};
+use cluster_tests::proxied::Proxied;
 use cluster_tests::random::Random;
 use test_kit::streams::{DETERMINISTIC, binary, converse, cuts, same, seed, text, unix};
 
@@ -14,26 +14,22 @@ const ONE_BY_ONE: [&str; 2] = ["-R", "1"];
 
 #[test]
 fn text_streams() {
-    let stream = text_stream(true);
-    compare("text", |pool| pool.cache = Some("0"), text::LAST_REPLY, text::without_unsteady, stream);
+    compare("text", "cache = 0", text::LAST_REPLY, text::without_unsteady, text_stream(true));
 }
 
 #[test]
 fn text_streams_of_hot_keys() {
-    let configure = |pool: &mut Pool| pool.hot_threshold = Some(2);
-    compare("text-hot", configure, text::LAST_REPLY, text::without_unsteady, text_stream(false));
+    compare("text-hot", "hot_threshold = 2", text::LAST_REPLY, text::without_unsteady, text_stream(false));
 }
 
 #[test]
 fn binary_streams() {
-    let configure = |pool: &mut Pool| pool.cache = Some("0");
-    compare("binary", configure, binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
+    compare("binary", "cache = 0", binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
 }
 
 #[test]
 fn binary_streams_of_hot_keys() {
-    let configure = |pool: &mut Pool| pool.hot_threshold = Some(2);
-    compare("binary-hot", configure, binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
+    compare("binary-hot", "hot_threshold = 2", binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
 }
 
 /// Requests about a whole server, and how their replies end. `mn` is sent behind those that memcached answers in turn.
@@ -72,7 +68,7 @@ const ABOUT_SERVERS: &[(&str, &str)] = &[
 fn requests_about_a_server() {
     // `stats cachedump` would list an item only after this thread of memcached has moved it.
     let arguments = ["-o", "no_lru_maintainer"];
-    let pool = Proxied::start_with("differential-servers", 1, &arguments, |_| {}).unwrap();
+    let pool = Proxied::start_with("differential-servers", 1, &arguments, "").unwrap();
     let memcached = Service::memcached_with("memcached", pool.directory(), &arguments).unwrap();
     for (number, (request, last)) in ABOUT_SERVERS.iter().enumerate() {
         let marker = if *last == "MN\r\n" { "mn\r\n" } else { "" };
@@ -107,7 +103,7 @@ fn binary_stream(random: &mut Random, unix: u64) -> Vec<u8> {
 /// Sends the streams that `stream` makes to both. Each reply ends with `last` or with the connection.
 fn compare(
     name: &str,
-    configure: impl FnOnce(&mut Pool),
+    keys: &str,
     last: &'static [u8],
     normalized: impl Fn(&[u8]) -> Vec<u8>,
     stream: impl Fn(&mut Random, u64) -> Vec<u8>,
@@ -115,7 +111,7 @@ fn compare(
     let unix = unix();
     let mut random = Random::new(seed(unix));
     let arguments = [&DETERMINISTIC[..], &ONE_BY_ONE].concat();
-    let pool = Proxied::start_with(&format!("differential-{name}"), 1, &arguments, configure).unwrap();
+    let pool = Proxied::start_with(&format!("differential-{name}"), 1, &arguments, keys).unwrap();
     let memcached = Service::memcached_with("memcached", pool.directory(), &arguments).unwrap();
     for number in 0..STREAMS {
         let input = stream(&mut random, unix);

@@ -20,14 +20,11 @@ const IN_TIME: Duration = Duration::from_secs(40);
 const TRIES: usize = 5;
 
 fn pool(name: &str, auto_eject: bool) -> Proxied {
-    let pool = Proxied::start(name, 3, |pool| {
-        // All requests go to the servers.
-        pool.cache = Some("0");
-        pool.auto_eject = Some(auto_eject);
-        pool.reply_timeout_ms = Some(REPLY_TIMEOUT_MS);
-        pool.probe_interval_ms = Some(50);
-    });
-    pool.unwrap()
+    // All requests go to the servers.
+    let keys = format!(
+        "cache = 0\nauto_eject = {auto_eject}\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 50"
+    );
+    Proxied::start(name, 3, &keys).unwrap()
 }
 
 #[test]
@@ -67,7 +64,7 @@ fn survives(
 
     let load = Load::default();
     let (broken, whole, back) = thread::scope(|scope| {
-        let _stop = Stop(&load);
+        let _stop = Stop(&load.stop);
         for client in 0..CLIENTS {
             let load = &load;
             scope.spawn(move || load.run(client, address));
@@ -178,12 +175,12 @@ struct Load {
     clean: Mutex<[Option<Instant>; CLIENTS]>,
 }
 
-/// Stops the load when dropped, so also when something fails beside it.
-struct Stop<'a>(&'a Load);
+/// Stops a load when dropped, so also when something fails beside it.
+pub(crate) struct Stop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 

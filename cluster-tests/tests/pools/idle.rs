@@ -19,8 +19,7 @@ const AT_ONCE: Duration = Duration::from_millis(200);
 fn ten_thousand_idle_connections_cost_little() {
     // Besides the connections: logs, listeners, servers.
     open_files::allow(CONNECTIONS as u64 + 200).unwrap();
-    let pool =
-        Proxied::start("many", 2, |pool| pool.max_connections = Some(CONNECTIONS as u32 + 10)).unwrap();
+    let pool = Proxied::start("many", 2, &format!("max_connections = {}", CONNECTIONS + 10)).unwrap();
     let value = vec![b'v'; 4000];
     let set = [&b"set k 0 0 4000\r\n"[..], &value, b"\r\n"].concat();
     let get = |client: &mut TcpClient| client.ask(b"get k\r\n", |reply| reply.ends_with(b"END\r\n")).unwrap();
@@ -94,11 +93,8 @@ fn the_first_request_after_idle_does_not_fail() {
 
 impl Request {
     fn is_answered_after_idle(&self) {
-        let pool =
-            Proxied::start_with(&format!("idle-{}", self.name), 2, &["-o", "idle_timeout=1"], |pool| {
-                pool.cache = Some("0");
-            });
-        let pool = pool.unwrap();
+        let name = format!("idle-{}", self.name);
+        let pool = Proxied::start_with(&name, 2, &["-o", "idle_timeout=1"], "cache = 0").unwrap();
         let kicks =
             || pool.servers.iter().map(|server| server.stat("idle_kicks").unwrap().unwrap()).sum::<u64>();
         let mut client = TcpClient::connect(pool.address()).unwrap();

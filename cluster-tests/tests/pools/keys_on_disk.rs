@@ -10,7 +10,6 @@ use std::time::Duration;
 use crate::support::seeds;
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::memcached::TcpClient;
-use cluster_tests::rack::smartswitch_binary;
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -41,10 +40,7 @@ fn start(folder: &Path, disk: &Path, address: SocketAddrV4) -> Service {
          max_item = \"64KiB\"\ndisk = \"{}\"\ncapacity = \"64MiB\"\n",
         disk.display()
     );
-    let file = folder.join("node.toml");
-    fs::write(&file, config).unwrap();
-    let arguments = ["run", "--config", &file.display().to_string()];
-    Service::start("node", folder, address, &smartswitch_binary().unwrap(), &arguments).unwrap()
+    Service::node("node", folder, address, &config).unwrap()
 }
 
 impl Node {
@@ -70,25 +66,21 @@ impl Node {
         self.version += 1;
         let value = format!("{:0VALUE_BYTES$}", self.version);
         let request = format!("set k{key} 0 0 {VALUE_BYTES}\r\n{value}\r\n");
-        let reply = self.client.ask(request.as_bytes(), |reply| reply.ends_with(b"\r\n")).unwrap();
-        assert_eq!(reply, b"STORED\r\n");
+        assert_eq!(self.client.ask_text(&request, "\r\n").unwrap(), "STORED\r\n");
         self.newest[key] = Some(self.version);
     }
 
     fn delete(&mut self, key: usize) {
-        let request = format!("delete k{key}\r\n");
-        self.client.ask(request.as_bytes(), |reply| reply.ends_with(b"\r\n")).unwrap();
+        self.client.ask_text(&format!("delete k{key}\r\n"), "\r\n").unwrap();
         self.newest[key] = None;
     }
 
     /// Reads a key. Returns whether it was there, which it may be only with its newest value.
     fn get(&mut self, key: usize) -> bool {
-        let request = format!("get k{key}\r\n");
-        let reply = self.client.ask(request.as_bytes(), |reply| reply.ends_with(b"END\r\n")).unwrap();
-        if reply == b"END\r\n" {
+        let reply = self.client.ask_text(&format!("get k{key}\r\n"), "END\r\n").unwrap();
+        if reply == "END\r\n" {
             return false;
         }
-        let reply = String::from_utf8(reply).unwrap();
         let version = reply.lines().nth(1).and_then(|value| value.parse().ok());
         assert_eq!(version, self.newest[key], "key {key}");
         true
@@ -146,8 +138,7 @@ fn all_keys_are_listed_wherever_they_are() {
     let (mut node, mut random) = (Node::start("listed", None), Random::new(1));
     (0..KEYS).for_each(|key| node.set(key));
     node.work(&mut random, 3000);
-    let list = node.client.ask(b"lru_crawler mgdump all\r\n", |reply| reply.ends_with(b"EN\r\n")).unwrap();
-    let list = String::from_utf8(list).unwrap();
+    let list = node.client.ask_text("lru_crawler mgdump all\r\n", "EN\r\n").unwrap();
     let mut listed: Vec<&str> = list.lines().filter_map(|line| line.strip_prefix("mg ")).collect();
     listed.sort_unstable();
     let mut expected: Vec<String> =

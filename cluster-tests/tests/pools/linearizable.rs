@@ -2,6 +2,7 @@
 //! restarted: one register per key must explain every outcome. `SEEDS=100` runs more seeds than the few of every day,
 //! `SEEDS=7..8` one of them again.
 
+use std::net::SocketAddrV4;
 use std::thread;
 use std::time::Duration;
 
@@ -17,18 +18,14 @@ const LEASE_MS: u64 = 100;
 const REPLY_TIMEOUT_MS: u64 = 150;
 
 fn hot_pool(name: &str) -> Proxied {
-    let pool = Proxied::start(name, 2, |pool| {
-        pool.lease_ms = Some(LEASE_MS);
-        pool.hot_threshold = Some(2);
-        // What an ejected server comes back with is old.
-        pool.auto_eject = Some(false);
-        pool.reply_timeout_ms = Some(REPLY_TIMEOUT_MS);
-        pool.probe_interval_ms = Some(20);
-    });
-    pool.unwrap()
+    // No server is ejected, because it would come back with old values.
+    let keys = format!(
+        "lease_ms = {LEASE_MS}\nhot_threshold = 2\nauto_eject = false\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 20"
+    );
+    Proxied::start(name, 2, &keys).unwrap()
 }
 
-fn workload(pool: &Proxied, seed: u64) -> Workload {
+pub(crate) fn workload(address: SocketAddrV4, seed: u64) -> Workload {
     Workload {
         seed,
         clients: 16,
@@ -40,12 +37,12 @@ fn workload(pool: &Proxied, seed: u64) -> Workload {
         expiring_one_in: 4,
         flush_one_in: 200,
         encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
-        routes: vec![Route::Tcp(pool.address())],
+        routes: vec![Route::Tcp(address)],
     }
 }
 
 /// Runs `workload` with `meanwhile` beside it; returns the errors that clients saw.
-fn run(workload: &Workload, meanwhile: impl FnOnce(&Recorder)) -> Vec<String> {
+pub(crate) fn run(workload: &Workload, meanwhile: impl FnOnce(&Recorder)) -> Vec<String> {
     let report = workload.run(&[], meanwhile).unwrap();
     let (seed, history) = (workload.seed, report.history);
     // What failed may or may not have been carried out: too much of it explains everything.
@@ -70,7 +67,7 @@ fn while_all_is_well() {
     let pool = hot_pool("linearizable-well");
     let seeds = seeds(2);
     for seed in seeds.clone() {
-        assert_eq!(run(&workload(&pool, seed), |_| ()), Vec::<String>::new(), "seed {seed}");
+        assert_eq!(run(&workload(pool.address(), seed), |_| ()), Vec::<String>::new(), "seed {seed}");
     }
     assert_hits(&pool, seeds.count());
 }
@@ -80,7 +77,7 @@ fn while_servers_are_paused() {
     let mut pool = hot_pool("linearizable-paused");
     let seeds = seeds(3);
     for seed in seeds.clone() {
-        let workload = workload(&pool, seed);
+        let workload = workload(pool.address(), seed);
         let mut random = Random::new(seed);
         run(&workload, |_| {
             for _ in 0..6 {
@@ -101,7 +98,7 @@ fn while_servers_are_killed_and_restarted() {
     let mut pool = hot_pool("linearizable-killed");
     let seeds = seeds(3);
     for seed in seeds.clone() {
-        let workload = workload(&pool, seed);
+        let workload = workload(pool.address(), seed);
         let held: Vec<Vec<String>> = held(&pool, &workload.key_names());
         let mut random = Random::new(seed);
         run(&workload, |recorder| {
@@ -123,20 +120,19 @@ fn while_servers_are_killed_and_restarted() {
 
 /// Which of `keys` each server has, by asking the pool to store them. They are deleted again.
 fn held(pool: &Proxied, keys: &[String]) -> Vec<Vec<String>> {
-    let line = |reply: &[u8]| reply.ends_with(b"\r\n");
-    let ask = |client: &mut TcpClient, request: String| client.ask(request.as_bytes(), line).unwrap();
+    let ask = |client: &mut TcpClient, request: String| client.ask_text(&request, "\r\n").unwrap();
     let mut client = TcpClient::connect(pool.address()).unwrap();
     for key in keys {
-        assert_eq!(ask(&mut client, format!("set {key} 0 0 1\r\n1\r\n")), b"STORED\r\n");
+        assert_eq!(ask(&mut client, format!("set {key} 0 0 1\r\n1\r\n")), "STORED\r\n");
     }
     let held = pool.servers.iter().map(|server| {
         let mut server = TcpClient::connect(server.address()).unwrap();
-        let holds = |key: &&String| ask(&mut server, format!("touch {key} 0\r\n")) == b"TOUCHED\r\n";
+        let holds = |key: &&String| ask(&mut server, format!("touch {key} 0\r\n")) == "TOUCHED\r\n";
         keys.iter().filter(holds).cloned().collect()
     });
     let held = held.collect();
     for key in keys {
-        assert_eq!(ask(&mut client, format!("delete {key}\r\n")), b"DELETED\r\n");
+        assert_eq!(ask(&mut client, format!("delete {key}\r\n")), "DELETED\r\n");
     }
     held
 }

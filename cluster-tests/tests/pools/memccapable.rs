@@ -1,7 +1,5 @@
 //! libmemcached's `memccapable`, which tries every command of a protocol, through the node.
 
-use std::net::SocketAddrV4;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -31,17 +29,11 @@ fn binary_with_two_servers() {
 }
 
 fn passes(protocol: &str, servers: usize) {
-    let pool = Proxied::start(&format!("memccapable{protocol}-{servers}"), servers, |_| ()).unwrap();
-    let report = memccapable(pool.address(), protocol, pool.directory());
-    let report = report.unwrap_or_else(|report| panic!("{protocol}, {servers} servers:\n{report}"));
-    assert!(report.contains("All tests passed"), "{report}");
-}
-
-/// What it prints; as an error, if it says so.
-fn memccapable(to: SocketAddrV4, protocol: &str, directory: &Path) -> Result<String, String> {
+    let pool = Proxied::start(&format!("memccapable{protocol}-{servers}"), servers, "").unwrap();
+    let (host, port) = (pool.address().ip().to_string(), pool.address().port().to_string());
     let mut command = Command::new(find_program("memccapable").unwrap());
-    command.args(["-h", &to.ip().to_string(), "-p", &to.port().to_string(), "-t", "5", "-v", protocol]);
-    let mut process = Process::start("memccapable", directory, &mut command).unwrap();
-    let status = process.wait_end(DEADLINE).unwrap();
-    if status.success() { Ok(process.log_tail()) } else { Err(process.log_tail()) }
+    command.args(["-h", &host, "-p", &port, "-t", "5", "-v", protocol]);
+    let mut process = Process::start("memccapable", pool.directory(), &mut command).unwrap();
+    let (status, report) = (process.wait_end(DEADLINE).unwrap(), process.log_tail());
+    assert!(status.success() && report.contains("All tests passed"), "{report}");
 }

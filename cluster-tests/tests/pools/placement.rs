@@ -11,23 +11,16 @@ use std::time::Duration;
 
 use cluster_tests::loopback::{Service, free_address, tied};
 use cluster_tests::memcached::TcpClient;
-use cluster_tests::rack::{Process, find_program, smartswitch_binary};
+use cluster_tests::rack::{Process, find_program, run, smartswitch_binary};
 use cluster_tests::scratch::Scratch;
 
-/// For all of a script; the first time, Go compiles its library.
-const DEADLINE: Duration = Duration::from_secs(120);
+use crate::clients::{GO, JAVA, Language, PERL, PHP, PYTHON, RUBY};
+
+/// The time for a memcached to start.
+const DEADLINE: Duration = Duration::from_secs(20);
 /// Keys that are stored with each setting.
 const KEYS: usize = 200;
 const WEIGHTS: [u32; 4] = [1, 2, 1, 4];
-
-/// A client library.
-struct Client {
-    /// The program and its arguments. Cargo runs tests where their package is.
-    command: &'static [&'static str],
-    environment: &'static [(&'static str, &'static str)],
-    /// The Debian packages that have its parts.
-    packages: &'static str,
-}
 
 /// A setting of a client, and the pool that puts keys on the same servers.
 struct Setting {
@@ -51,117 +44,72 @@ const fn weighted(placement: &'static str, pool: &'static str) -> Setting {
 
 #[test]
 fn php_memcached() {
-    let client = Client {
-        command: &["/usr/bin/php", "clients/php/placement.php"],
-        environment: &[],
-        packages: "php-cli php-memcached",
-    };
     let prefix = "distribution = 'ketama_libmemcached'\nhash = 'md5'\nhash_skip = ['app:']";
-    finds_keys_of(
-        &client,
-        &[
-            setting("memcached default", "distribution = 'modula'\nhash = 'one_at_a_time'"),
-            setting("memcached crc", "distribution = 'modula'\nhash = 'crc32'"),
-            setting(
-                "memcached consistent",
-                "distribution = 'ketama_libmemcached_unweighted'\nhash = 'one_at_a_time'",
-            ),
-            weighted("memcached compatible", "distribution = 'ketama_libmemcached'\nhash = 'md5'"),
-            Setting { placement: "memcached prefix", pool: prefix, prefix: "app:", weighted: true },
-        ],
-    );
+    let settings = [
+        setting("memcached default", "distribution = 'modula'\nhash = 'one_at_a_time'"),
+        setting("memcached crc", "distribution = 'modula'\nhash = 'crc32'"),
+        setting(
+            "memcached consistent",
+            "distribution = 'ketama_libmemcached_unweighted'\nhash = 'one_at_a_time'",
+        ),
+        weighted("memcached compatible", "distribution = 'ketama_libmemcached'\nhash = 'md5'"),
+        Setting { placement: "memcached prefix", pool: prefix, prefix: "app:", weighted: true },
+    ];
+    finds_keys_of(&PHP, "php/placement.php", &settings);
 }
 
 #[test]
 fn php_memcache() {
-    let client = Client {
-        command: &["/usr/bin/php", "clients/php/placement.php"],
-        environment: &[],
-        packages: "php-cli php-memcache",
-    };
-    finds_keys_of(
-        &client,
-        &[
-            weighted("memcache standard crc32", "distribution = 'modula_php'\nhash = 'crc32a'"),
-            weighted("memcache standard fnv", "distribution = 'modula_php'\nhash = 'fnv1a_32'"),
-            weighted("memcache consistent crc32", "distribution = 'ketama_php'\nhash = 'crc32a'"),
-            weighted("memcache consistent fnv", "distribution = 'ketama_php'\nhash = 'fnv1a_32'"),
-        ],
-    );
+    let settings = [
+        weighted("memcache standard crc32", "distribution = 'modula_php'\nhash = 'crc32a'"),
+        weighted("memcache standard fnv", "distribution = 'modula_php'\nhash = 'fnv1a_32'"),
+        weighted("memcache consistent crc32", "distribution = 'ketama_php'\nhash = 'crc32a'"),
+        weighted("memcache consistent fnv", "distribution = 'ketama_php'\nhash = 'fnv1a_32'"),
+    ];
+    finds_keys_of(&PHP, "php/placement.php", &settings);
 }
 
 #[test]
 fn python() {
-    let client = Client {
-        command: &["/usr/bin/python3", "clients/python/placement.py"],
-        environment: &[],
-        packages: "python3-pymemcache python3-memcache python3-pylibmc",
-    };
     let prefix = "distribution = 'rendezvous_pymemcache'\nhash_skip = ['app:']";
-    finds_keys_of(
-        &client,
-        &[
-            setting("pymemcache", "distribution = 'rendezvous_pymemcache'"),
-            Setting { placement: "pymemcache prefix", pool: prefix, prefix: "app:", weighted: false },
-            weighted("python-memcached", "distribution = 'modula_php'\nhash = 'crc32a'"),
-            setting("pylibmc", "distribution = 'modula'\nhash = 'one_at_a_time'"),
-            setting(
-                "pylibmc ketama",
-                "distribution = 'ketama_libmemcached_unweighted'\nhash = 'one_at_a_time'",
-            ),
-            setting("pylibmc ketama_weighted", "distribution = 'ketama_libmemcached'\nhash = 'md5'"),
-        ],
-    );
+    let settings = [
+        setting("pymemcache", "distribution = 'rendezvous_pymemcache'"),
+        Setting { placement: "pymemcache prefix", pool: prefix, prefix: "app:", weighted: false },
+        weighted("python-memcached", "distribution = 'modula_php'\nhash = 'crc32a'"),
+        setting("pylibmc", "distribution = 'modula'\nhash = 'one_at_a_time'"),
+        setting("pylibmc ketama", "distribution = 'ketama_libmemcached_unweighted'\nhash = 'one_at_a_time'"),
+        setting("pylibmc ketama_weighted", "distribution = 'ketama_libmemcached'\nhash = 'md5'"),
+    ];
+    finds_keys_of(&PYTHON, "python/placement.py", &settings);
 }
 
 #[test]
 fn dalli() {
-    let client = Client {
-        command: &["/usr/bin/ruby", "clients/ruby/placement.rb"],
-        environment: &[],
-        packages: "ruby ruby-dalli",
-    };
-    finds_keys_of(&client, &[weighted("", "distribution = 'ketama_dalli'\nhash = 'crc32a'")]);
+    let settings = [weighted("", "distribution = 'ketama_dalli'\nhash = 'crc32a'")];
+    finds_keys_of(&RUBY, "ruby/placement.rb", &settings);
 }
 
 #[test]
 fn cache_memcached() {
-    let client = Client {
-        command: &["/usr/bin/perl", "clients/perl/placement.pl"],
-        environment: &[],
-        packages: "libcache-memcached-perl",
-    };
-    finds_keys_of(&client, &[weighted("", "distribution = 'modula'\nhash = 'crc32'")]);
+    finds_keys_of(&PERL, "perl/placement.pl", &[weighted("", "distribution = 'modula'\nhash = 'crc32'")]);
 }
 
 #[test]
 fn gomemcache() {
-    let client = Client {
-        command: &["go", "run", "clients/go/placement.go"],
-        environment: crate::clients::GO_ENVIRONMENT,
-        packages: "golang-go golang-github-bradfitz-gomemcache-dev",
-    };
-    finds_keys_of(&client, &[setting("", "distribution = 'modula'\nhash = 'crc32a'")]);
+    finds_keys_of(&GO, "go/placement.go", &[setting("", "distribution = 'modula'\nhash = 'crc32a'")]);
 }
 
 #[test]
 fn spymemcached() {
-    let client = Client {
-        command: &["java", "-cp", "/usr/share/java/spymemcached.jar", "clients/java/Placement.java"],
-        environment: &[],
-        packages: "default-jdk-headless libspymemcached-java",
-    };
-    finds_keys_of(
-        &client,
-        &[
-            setting("default", "distribution = 'modula'\nhash = 'java'"),
-            setting("ketama", "distribution = 'ketama_java'\nhash = 'md5'"),
-        ],
-    );
+    let settings = [
+        setting("default", "distribution = 'modula'\nhash = 'java'"),
+        setting("ketama", "distribution = 'ketama_java'\nhash = 'md5'"),
+    ];
+    finds_keys_of(&JAVA, "java/Placement.java", &settings);
 }
 
 /// Lets the client store keys with each setting, and fetches them through a pool for each.
-fn finds_keys_of(client: &Client, settings: &[Setting]) {
+fn finds_keys_of(language: &Language, script: &str, settings: &[Setting]) {
     let scratch = Scratch::new(&format!("placement-{}", settings[0].placement.replace(' ', "-"))).unwrap();
     let servers: Vec<Service> =
         (0..4).map(|number| Service::memcached(&format!("mc{number}"), scratch.path()).unwrap()).collect();
@@ -173,7 +121,14 @@ fn finds_keys_of(client: &Client, settings: &[Setting]) {
         let weighted = servers.iter().zip(weights);
         let addresses: Vec<String> =
             weighted.map(|(server, weight)| format!("{}:{weight}", server.address())).collect();
-        client.store(setting.placement, &addresses.join(" "), &keys, scratch.path());
+        let file = scratch.path().join("keys.txt");
+        std::fs::write(&file, keys.join("\n") + "\n").unwrap();
+        let variables = [
+            ("MEMCACHED_PLACEMENT", setting.placement),
+            ("MEMCACHED_SERVERS", &addresses.join(" ")),
+            ("MEMCACHED_KEYS", file.to_str().unwrap()),
+        ];
+        language.run(script, &variables, scratch.path());
         let listen = free_address().unwrap();
         write!(config, "[[pool]]\nname = 'pool{number}'\nlisten = '{listen}'\n{}\n", setting.pool).unwrap();
         for (server, weight) in servers.iter().zip(weights) {
@@ -184,39 +139,11 @@ fn finds_keys_of(client: &Client, settings: &[Setting]) {
     for server in &servers {
         assert!(server.stat("curr_items").unwrap() > Some(0), "{} has no keys", server.address());
     }
-    let _node = start_node(&config, pools[0].0, scratch.path());
+    let _node = Service::node("node", scratch.path(), pools[0].0, &config).unwrap();
     for (setting, (listen, keys)) in settings.iter().zip(&pools) {
         let missing = missing(*listen, keys);
         assert!(missing.is_empty(), "{}: {} of {KEYS} keys are not found", setting.placement, missing.len());
     }
-}
-
-impl Client {
-    fn store(&self, placement: &str, servers: &str, keys: &[String], directory: &Path) {
-        let file = directory.join("keys.txt");
-        std::fs::write(&file, keys.join("\n") + "\n").unwrap();
-        let mut command = Command::new(find_program(self.command[0]).unwrap());
-        command.args(&self.command[1..]).envs(self.environment.iter().copied());
-        command
-            .env("MEMCACHED_PLACEMENT", placement)
-            .env("MEMCACHED_SERVERS", servers)
-            .env("MEMCACHED_KEYS", &file);
-        let mut process = Process::start("client", directory, &mut command).unwrap();
-        let status = process.wait_end(DEADLINE).unwrap();
-        let log = process.log_tail();
-        assert!(
-            status.success(),
-            "{placement}: {status}\n{log}\nit needs: apt-get install {}",
-            self.packages
-        );
-    }
-}
-
-fn start_node(config: &str, listen: SocketAddrV4, directory: &Path) -> Service {
-    let file = directory.join("node.toml");
-    std::fs::write(&file, config).unwrap();
-    let arguments = ["run", "--config", file.to_str().unwrap()];
-    Service::start("node", directory, listen, &smartswitch_binary().unwrap(), &arguments).unwrap()
 }
 
 /// The keys that are not found at an address.
@@ -291,7 +218,7 @@ mod twemproxy {
         store_through_twemproxy(&file, &pools, scratch.path());
 
         let admin = format!("[admin]\nlisten = '{}'\n", free_address().unwrap());
-        let _node = start_node(&(admin + &import(&file)), pools[0].0, scratch.path());
+        let _node = Service::node("node", scratch.path(), pools[0].0, &(admin + &import(&file))).unwrap();
         for (listen, keys) in &pools {
             let missing = missing(*listen, keys);
             assert!(
@@ -321,16 +248,13 @@ mod twemproxy {
         for (listen, keys) in pools {
             let mut client = TcpClient::connect(*listen).unwrap();
             for key in keys {
-                let request = format!("set {key} 0 0 1\r\nx\r\n");
-                let reply = client.ask(request.as_bytes(), |reply| reply.ends_with(b"\r\n")).unwrap();
-                assert_eq!(reply, b"STORED\r\n", "{key}");
+                let reply = client.ask_text(&format!("set {key} 0 0 1\r\nx\r\n"), "\r\n").unwrap();
+                assert_eq!(reply, "STORED\r\n", "{key}");
             }
         }
     }
 
     fn import(file: &Path) -> String {
-        let output = Command::new(smartswitch_binary().unwrap()).arg("import").arg(file).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
+        run(Command::new(smartswitch_binary().unwrap()).arg("import").arg(file), "").unwrap()
     }
 }

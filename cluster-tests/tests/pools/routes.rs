@@ -5,11 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use cluster_tests::linearizability::{Route as Way, Workload, check};
+use cluster_tests::linearizability::Workload;
 use cluster_tests::loopback::Service;
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, TcpClient};
-use cluster_tests::routed::{Routed, RoutedPool};
+use cluster_tests::proxied::Proxied;
 use cluster_tests::wait;
+
+use crate::failures::Stop;
+use crate::linearizable::{run, workload};
 
 const CLIENTS: usize = 6;
 const KEYS: usize = 40;
@@ -19,24 +22,19 @@ const ROUNDS: u64 = 5;
 /// Nothing of a pool is answered from a cache, and no key moves within it.
 const BARE: &str = "cache = 0\nauto_eject = false\nprobe_interval_ms = 50\nreply_timeout_ms = 300\n";
 
-fn pool(name: &'static str, servers: usize, keys: &'static str) -> RoutedPool {
-    RoutedPool { name, servers, keys }
-}
-
 fn client(address: SocketAddrV4) -> TcpClient {
     TcpClient::connect(address).unwrap()
 }
 
 fn ask(client: &mut TcpClient, request: &str, end: &str) -> String {
-    let reply = client.ask(request.as_bytes(), |reply| reply.ends_with(end.as_bytes())).unwrap();
-    String::from_utf8(reply).unwrap()
+    client.ask_text(request, end).unwrap()
 }
 
 fn items(server: &Service) -> u64 {
     server.stat("curr_items").unwrap().unwrap()
 }
 
-fn counter(routed: &Routed, name: &str) -> f64 {
+fn counter(routed: &Proxied, name: &str) -> f64 {
     routed.admin().metrics().unwrap().sum(&format!("smartswitch_route_{name}"))
 }
 
@@ -44,8 +42,8 @@ fn counter(routed: &Routed, name: &str) -> f64 {
 fn a_get_of_keys_of_three_pools_finds_all_of_them() {
     let route = "pool = \"web\"\n[[route.prefix]]\nprefix = \"user:\"\npool = \"users\"\n\
                  [[route.prefix]]\nprefix = \"user:vip:\"\npool = \"vips\"";
-    let pools = [pool("web", 2, ""), pool("users", 2, ""), pool("vips", 1, "")];
-    let routed = Routed::start("split", &pools, route).unwrap();
+    let pools = [("web", 2, ""), ("users", 2, ""), ("vips", 1, "")];
+    let routed = Proxied::routed("split", &pools, route).unwrap();
     let mut client = client(routed.address());
     let names: Vec<String> =
         (0..300).map(|number| format!("{}{number}-key", ["", "user:", "user:vip:"][number % 3])).collect();
@@ -67,8 +65,8 @@ fn a_get_of_keys_of_three_pools_finds_all_of_them() {
 #[test]
 fn no_request_fails_while_copies_die_one_after_another() {
     let route = "pool = \"a\"\nreplicas = [\"b\", \"c\"]";
-    let pools = [pool("a", 1, BARE), pool("b", 1, BARE), pool("c", 1, BARE)];
-    let mut routed = Routed::start("copies", &pools, route).unwrap();
+    let pools = [("a", 1, BARE), ("b", 1, BARE), ("c", 1, BARE)];
+    let mut routed = Proxied::routed("copies", &pools, route).unwrap();
     under_load(routed.address(), |load| {
         for dead in 0..3 {
             routed.servers[dead].kill();
@@ -91,27 +89,17 @@ fn no_request_fails_while_copies_die_one_after_another() {
 fn reads_of_the_fastest_copy_are_linearizable() {
     let route = "pool = \"a\"\nreplicas = [\"b\"]\nreads = \"fastest\"";
     for (name, keys) in [("fastest-hot", "hot_threshold = 20"), ("fastest-cold", "hot_threshold = 65535")] {
-        let routed = Routed::start(name, &[pool("a", 2, keys), pool("b", 2, keys)], route).unwrap();
+        let routed = Proxied::routed(name, &[("a", 2, keys), ("b", 2, keys)], route).unwrap();
         for seed in 1..=3 {
             let workload = Workload {
-                seed,
-                clients: 16,
                 commands: 400,
-                keys: 6,
                 write_one_in: 8,
-                patience: Duration::ZERO,
                 rest: Duration::from_millis(2),
                 // Copies do not agree on the moment in which an item expires.
                 expiring_one_in: 0,
-                flush_one_in: 200,
-                encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
-                routes: vec![Way::Tcp(routed.address())],
+                ..workload(routed.address(), seed)
             };
-            let report = workload.run(&[], |_| ()).unwrap();
-            assert_eq!(report.errors, Vec::<String>::new(), "{name}, seed {seed}");
-            if let Err(violation) = check(&report.history) {
-                panic!("{name}, seed {seed}: {violation}");
-            }
+            assert_eq!(run(&workload, |_| ()), Vec::<String>::new(), "{name}, seed {seed}");
         }
         let elsewhere = counter(&routed, "read_elsewhere");
         assert!(elsewhere > 100.0, "{name}: the second copy was asked {elsewhere} times");
@@ -121,8 +109,8 @@ fn reads_of_the_fastest_copy_are_linearizable() {
 #[test]
 fn no_request_fails_while_another_pool_stands_in() {
     let route = "pool = \"home\"\nfailover = [\"spare\"]";
-    let pools = [pool("home", 2, BARE), pool("spare", 1, BARE)];
-    let mut routed = Routed::start("failover", &pools, route).unwrap();
+    let pools = [("home", 2, BARE), ("spare", 1, BARE)];
+    let mut routed = Proxied::routed("failover", &pools, route).unwrap();
     under_load(routed.address(), |load| {
         assert_eq!(items(&routed.servers[2]), 0);
         routed.servers[0].kill();
@@ -143,7 +131,7 @@ fn no_request_fails_while_another_pool_stands_in() {
 #[test]
 fn a_cold_pool_fills_from_the_warm_one() {
     let route = "pool = \"cold\"\nwarm_from = \"warm\"";
-    let routed = Routed::start("warming", &[pool("cold", 2, ""), pool("warm", 1, "")], route).unwrap();
+    let routed = Proxied::routed("warming", &[("cold", 2, ""), ("warm", 1, "")], route).unwrap();
     let mut warm = client(routed.servers[2].address());
     for number in 0..500 {
         let life = if number % 2 == 0 { 0 } else { 1000 };
@@ -173,7 +161,7 @@ fn a_cold_pool_fills_from_the_warm_one() {
 #[test]
 fn a_shadow_gets_its_share_and_slows_nobody() {
     let route = "pool = \"web\"\nshadow = \"shadow\"\nshadow_share = 0.2";
-    let mut routed = Routed::start("shadow", &[pool("web", 1, ""), pool("shadow", 1, "")], route).unwrap();
+    let mut routed = Proxied::routed("shadow", &[("web", 1, ""), ("shadow", 1, "")], route).unwrap();
     let mut client = client(routed.address());
     let mut set = |number: usize| {
         assert_eq!(ask(&mut client, &format!("set {number}-key 0 0 2\r\nok\r\n"), "\r\n"), "STORED\r\n");
@@ -196,20 +184,11 @@ struct Load {
     failures: std::sync::Mutex<Vec<String>>,
 }
 
-/// Stops the load when dropped, so also when something fails beside it.
-struct Stop<'a>(&'a Load);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Does something while clients ask, round after round; no request may fail.
 fn under_load(address: SocketAddrV4, act: impl FnOnce(&Load)) {
     let load = Load::default();
     thread::scope(|scope| {
-        let _stop = Stop(&load);
+        let _stop = Stop(&load.stop);
         for index in 0..CLIENTS {
             let load = &load;
             scope.spawn(move || load.run(index, address));

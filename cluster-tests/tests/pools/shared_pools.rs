@@ -5,11 +5,12 @@ use std::net::SocketAddrV4;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::linearizable::{run, workload};
 use crate::support::seeds;
 use cluster_tests::fleet::{Fleet, address};
-use cluster_tests::linearizability::{Route, Workload, check};
+use cluster_tests::linearizability::{Route, Workload};
 use cluster_tests::loopback::Service;
-use cluster_tests::memcached::{Encoding, TcpClient};
+use cluster_tests::memcached::TcpClient;
 use cluster_tests::rack::Process;
 use cluster_tests::random::Random;
 
@@ -50,38 +51,33 @@ impl Shared {
         Self { fleet, servers }
     }
 
-    /// A counter of the pool at a node.
-    fn count(&self, node: u64, counter: &str) -> u64 {
-        let status = self.fleet.admin(node).status().unwrap();
-        status["pools"][0]["counters"][counter].as_u64().unwrap()
-    }
-
     /// Waits until a node answers for a key itself.
     fn wait_hit(&self, node: u64, key: &str) {
         let mut client = TcpClient::connect(at(node)).unwrap();
         let request = format!("get {key}\r\n");
         self.fleet.wait("a cached key", |_| {
-            let before = self.count(node, "hits");
+            let before = count(&self.fleet, node, "hits");
             for _ in 0..20 {
                 client.ask(request.as_bytes(), |reply| reply.ends_with(b"END\r\n")).unwrap();
             }
-            (self.count(node, "hits") > before).then_some(())
+            (count(&self.fleet, node, "hits") > before).then_some(())
         });
     }
 }
 
+/// A counter of the pool at a node.
+fn count(fleet: &Fleet, node: u64, counter: &str) -> u64 {
+    fleet.admin(node).status().unwrap()["pools"][0]["counters"][counter].as_u64().unwrap()
+}
+
 fn set(node: u64, key: &str, value: &str) {
     let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
-    let reply =
-        TcpClient::connect(at(node)).unwrap().ask(request.as_bytes(), |reply| reply.ends_with(b"\r\n"));
-    assert_eq!(reply.unwrap(), b"STORED\r\n");
+    assert_eq!(TcpClient::connect(at(node)).unwrap().ask_text(&request, "\r\n").unwrap(), "STORED\r\n");
 }
 
 fn get(node: u64, key: &str) -> String {
-    let request = format!("get {key}\r\n");
-    let reply =
-        TcpClient::connect(at(node)).unwrap().ask(request.as_bytes(), |reply| reply.ends_with(b"END\r\n"));
-    String::from_utf8(reply.unwrap()).unwrap().lines().nth(1).unwrap_or_default().to_owned()
+    let reply = TcpClient::connect(at(node)).unwrap().ask_text(&format!("get {key}\r\n"), "END\r\n").unwrap();
+    reply.lines().nth(1).unwrap_or_default().to_owned()
 }
 
 #[test]
@@ -111,9 +107,7 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
     }
     fleet.wait("the server", |_| TcpClient::connect(server).ok());
     set(1, "hot", &"v".repeat(VALUE));
-    let count = |node: u64, counter: &str| {
-        fleet.admin(node).status().unwrap()["pools"][0]["counters"][counter].as_u64().unwrap()
-    };
+    let count = |node, counter| count(&fleet, node, counter);
     let read = |node: u64, length: Duration| {
         fleet.host(node).run(|| {
             let (until, mut client) = (Instant::now() + length, TcpClient::connect(at(node)).unwrap());
@@ -187,20 +181,16 @@ fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
     for seed in seeds(3) {
         let mut shared = Shared::start(&format!("shared-{seed}"));
         let workload = Workload {
-            seed,
             clients: 12,
             commands: 500,
-            keys: 6,
             write_one_in: 12,
-            patience: Duration::ZERO,
             rest: Duration::from_millis(15),
-            expiring_one_in: 4,
             flush_one_in: 400,
-            encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
             routes: NODES.map(|node| Route::Tcp(at(node))).to_vec(),
+            ..workload(at(1), seed)
         };
         let mut random = Random::new(seed);
-        let report = workload.run(&[], |_| {
+        run(&workload, |_| {
             for _ in 0..5 {
                 let node = random.choose(&NODES);
                 let others = NODES.iter().filter(|other| **other != node);
@@ -225,13 +215,7 @@ fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
                 thread::sleep(Duration::from_millis(random.below(600) as u64));
             }
         });
-        let history = report.unwrap().history;
-        let (pending, all) = (history.pending(), history.len());
-        assert!(pending * 4 < all, "seed {seed}: {pending} of {all} pending");
-        if let Err(violation) = check(&history) {
-            panic!("seed {seed}: {violation}");
-        }
-        let hits: u64 = NODES.iter().map(|node| shared.count(*node, "hits")).sum();
+        let hits: u64 = NODES.iter().map(|node| count(&shared.fleet, *node, "hits")).sum();
         assert!(hits > 100, "seed {seed}: {hits} hits");
     }
 }

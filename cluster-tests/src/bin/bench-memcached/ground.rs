@@ -95,10 +95,10 @@ fn start_middle_box(
     servers: &[SocketAddrV4],
 ) -> Result<Option<Service>, RackError> {
     let (listen, side) = (free_address()?, free_address()?);
-    let node = |name, cache, hot_threshold| {
-        let pool =
-            proxied::Pool { hash: Some(HASH), cache: Some(cache), hot_threshold, ..Default::default() };
-        Service::node(name, directory, listen, &proxied::config(listen, side, &pool, servers.iter().copied()))
+    let node = |name, keys| {
+        let keys = format!("listen = \"{listen}\"\nhash = \"{HASH}\"\n{keys}");
+        let pool = proxied::pool("web", &keys, "mc", servers.iter().copied());
+        Service::node(name, directory, listen, &format!("[admin]\nlisten = \"{side}\"\n{pool}"))
     };
     let service = match arm {
         Arm::Direct => return Ok(None),
@@ -110,9 +110,9 @@ fn start_middle_box(
             let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &side.port().to_string()];
             Service::start("twemproxy", directory, listen, &find_program("nutcracker")?, &arguments)
         }
-        Arm::Miss => node("miss", "0", None),
+        Arm::Miss => node("miss", "cache = 0"),
         // Every key turns hot at its second request.
-        Arm::Hit => node("hit", "256MiB", Some(2)),
+        Arm::Hit => node("hit", "cache = \"256MiB\"\nhot_threshold = 2"),
     };
     service.map(Some)
 }
