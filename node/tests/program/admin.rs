@@ -1,10 +1,10 @@
 //! Who may ask the admin server: the built program, real sockets.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, connect, said, write_config};
+use crate::support::{DEADLINE, Node, assert_has, connect, line, said, smartswitch, write_config};
 use socket2::{Domain, Socket, Type};
 
 /// Status and body of the answer to a request with these lines.
@@ -46,19 +46,13 @@ fn commands_show_why_a_node_refuses() {
     let refusing = std::thread::spawn(move || {
         for stream in listener.incoming().take(3) {
             let mut stream = BufReader::new(stream.unwrap());
-            let mut line = String::new();
-            while line != "\r\n" {
-                line.clear();
-                stream.read_line(&mut line).unwrap();
-            }
+            while line(&mut stream) != "\r\n" {}
             let answer = b"HTTP/1.1 421 Misdirected Request\r\ncontent-length: 6\r\n\r\nreason";
             stream.get_mut().write_all(answer).unwrap();
         }
     });
     for command in [&["top", "--once"][..], &["reload"], &["directory", "status"]] {
-        let output = Command::new(SMARTSWITCH).args(command).args(["--admin", &admin]).output().unwrap();
-        let message = String::from_utf8(output.stderr).unwrap();
-        assert!(message.contains("reason") && !output.status.success(), "{command:?}: {message}");
+        assert_has(&smartswitch(&[command, &["--admin", &admin]].concat(), 1), &["reason"]);
     }
     refusing.join().unwrap();
 }
@@ -109,8 +103,8 @@ fn root_and_the_token_change_the_node_and_other_users_only_read() {
     assert_eq!(ask_as("root", "POST /api/reload", "x-forwarded-for: 10.0.0.1"), "401");
     assert_eq!([old, new, ""].map(reload_with), ["200", "401", "401"]);
     std::fs::write(&file, new).unwrap();
-    said(&mut node.command("reload"), 0);
+    node.run("reload", 0);
     assert_eq!([old, new].map(reload_with), ["401", "200"]);
     std::fs::write(&file, "short").unwrap();
-    assert!(said(&mut node.command("reload"), 1).contains("at least 16"));
+    assert!(node.run("reload", 1).contains("at least 16"));
 }

@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, write_config};
+use crate::support::{DEADLINE, Node, assert_has, fresh_directory, make_authority, write_config};
 use fabric_quic::{Builder, Config, Files, Identity, Messages, SendError, Unreachable};
 use naming::NodeId;
 
@@ -15,11 +14,7 @@ const REQUEST: Messages = Messages::new(3, "directory-request");
 /// Makes an authority with certificates for nodes 1 and 2.
 fn authority() -> PathBuf {
     let dir = fresh_directory().join("pki");
-    let at = dir.to_str().unwrap();
-    for arguments in [&["init", at][..], &["node", at, "--id", "1"], &["node", at, "--id", "2"]] {
-        let output = Command::new(SMARTSWITCH).arg("pki").args(arguments).output().unwrap();
-        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    }
+    make_authority(&dir);
     dir
 }
 
@@ -47,10 +42,6 @@ fn configuration(place: &Path) -> String {
         "[admin]\nlisten = \"127.0.0.1:0\"\n[node]\nid = \"1\"\ndata = \"{at}/data\"\n[directory]\n\
          [fabric]\nlisten = \"127.0.0.1:0\"\nca = \"{at}/ca.crt\"\ncertificate = \"{at}/node.crt\"\nkey = \"{at}/node.key\"\n"
     )
-}
-
-fn reload(node: &Node) -> Output {
-    Command::new(SMARTSWITCH).args(["reload", "--admin", &node.admin.to_string()]).output().unwrap()
 }
 
 /// Connects to the node as node 2 of this authority; why not, if it does not come about.
@@ -81,23 +72,19 @@ async fn connect(authority: &Path, address: SocketAddr) -> Result<(), String> {
 async fn a_reload_takes_on_what_is_in_the_files_unless_it_is_of_no_use() {
     let (old, new, place) = (authority(), authority(), fresh_directory());
     install(&old, &place);
-    let file = write_config("certificates", &configuration(&place));
-    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
-    let address = node.ready.split_once("directory ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    let node = Node::start_file(&write_config("certificates", &configuration(&place)));
+    let address = node.address("directory ");
     connect(&old, address).await.unwrap();
     let why = connect(&new, address).await.unwrap_err();
     assert!(why.contains("UnknownIssuer"), "{why}");
 
     // What is half there changes nothing.
     std::fs::write(place.join("node.crt"), "-----BEGIN CERTIFICATE-----\n").unwrap();
-    let output = reload(&node);
-    let message = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(!output.status.success() && message.contains("node.crt"), "{message}");
+    assert_has(&node.run("reload", 1), &["node.crt"]);
     connect(&old, address).await.unwrap();
 
     install(&new, &place);
-    let output = reload(&node);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    node.run("reload", 0);
     connect(&new, address).await.unwrap();
     let why = connect(&old, address).await.unwrap_err();
     assert!(why.contains("UnknownIssuer"), "{why}");
@@ -109,18 +96,12 @@ fn a_reload_takes_on_new_peers_and_founders() {
     install(&authority, &place);
     let text = configuration(&place);
     let file = write_config("peers", &text);
-    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    let node = Node::start_file(&file);
     node.wait_metric("smartswitch_directory_leads", 1.0);
 
     let text = text.replace("[directory]", "[directory]\nfounders = [\"1\"]");
     std::fs::write(&file, text + "[[fabric.peer]]\nid = \"2\"\naddress = \"127.0.0.1:1\"\n").unwrap();
-    let output = reload(&node);
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("changes that took effect: 3\n"), "{said}");
-
-    let admin = node.admin.to_string();
-    let status =
-        Command::new(SMARTSWITCH).args(["directory", "--admin", &admin, "status", "--json"]).output();
-    let status: serde_json::Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
+    assert_has(&node.run("reload", 0), &["changes that took effect: 3\n"]);
+    let status: serde_json::Value = serde_json::from_str(&node.run("directory status --json", 0)).unwrap();
     assert_eq!(status["silent"], serde_json::json!(["0000000000000002"]));
 }

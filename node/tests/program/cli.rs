@@ -1,43 +1,51 @@
 //! The command line: what it says, and how it ends.
 
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::support::{Node, SMARTSWITCH, wait, write_config};
+use crate::support::{Node, SMARTSWITCH, assert_has, refusal, wait, write_config};
+use serde_json::Value;
 
-fn smartswitch(arguments: &[&str]) -> Output {
-    Command::new(SMARTSWITCH).args(arguments).output().unwrap()
+/// What a command has printed.
+struct Printed {
+    stdout: String,
+    stderr: String,
 }
 
-fn stdout(output: &Output) -> String {
-    String::from_utf8(output.stdout.clone()).unwrap()
+/// Runs `smartswitch`, which has to end with `code`.
+#[track_caller]
+fn run(arguments: &[&str], code: i32) -> Printed {
+    let output = Command::new(SMARTSWITCH).args(arguments).output().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {stdout}{stderr}");
+    Printed { stdout, stderr }
 }
 
-fn stderr(output: &Output) -> String {
-    String::from_utf8(output.stderr.clone()).unwrap()
+/// Writes a file, and returns its path. `name` is unique among the tests.
+fn file(name: &str, text: &str) -> String {
+    write_config(name, text).to_str().unwrap().to_owned()
 }
 
 #[test]
 fn help_teaches_by_example() {
-    let help = stdout(&smartswitch(&["--help"]));
-    for expected in [
-        "Examples:",
-        "smartswitch run",
-        "smartswitch check node.toml",
-        "smartswitch --config node.toml",
-        "smartswitch top",
-        "/metrics",
-    ] {
-        assert!(help.contains(expected), "{expected} is not in\n{help}");
-    }
-    let help = stdout(&smartswitch(&["run", "--help"]));
-    assert!(help.contains("--listen") && help.contains("ready:") && help.contains("SIGTERM"), "{help}");
-    assert!(stdout(&smartswitch(&["--version"])).starts_with("smartswitch "));
+    assert_has(
+        &run(&["--help"], 0).stdout,
+        &[
+            "Examples:",
+            "smartswitch run",
+            "smartswitch check node.toml",
+            "smartswitch --config node.toml",
+            "smartswitch top",
+            "/metrics",
+        ],
+    );
+    assert_has(&run(&["run", "--help"], 0).stdout, &["--listen", "ready:", "SIGTERM"]);
+    assert!(run(&["--version"], 0).stdout.starts_with("smartswitch "));
 }
 
 /// The examples of `check --help` are configurations without a problem.
 #[test]
 fn the_configurations_that_help_shows_are_good() {
-    let help = stdout(&smartswitch(&["check", "--help"]));
+    let help = run(&["check", "--help"], 0).stdout;
     let blocks: Vec<String> = help
         .split("\nA configuration")
         .nth(1)
@@ -52,134 +60,90 @@ fn the_configurations_that_help_shows_are_good() {
         if block.contains("[dataplane]") && !cfg!(feature = "dpdk") {
             continue;
         }
-        let file = write_config(&format!("help-{index}"), &block);
-        let output = smartswitch(&["check", "--config", file.to_str().unwrap()]);
-        assert!(stdout(&output).ends_with("no problems\n"), "{block}\n{}", stdout(&output));
+        let report = run(&["check", "--config", &file(&format!("help-{index}"), &block)], 0).stdout;
+        assert!(report.ends_with("no problems\n"), "{block}\n{report}");
     }
 }
 
 #[test]
 fn an_unknown_option_is_refused_with_a_hint() {
-    let output = smartswitch(&["run", "--lisen", "127.0.0.1:1"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).contains("--listen"), "{}", stderr(&output));
-    assert_eq!(smartswitch(&["run", "--memory", "lots"]).status.code(), Some(2));
-    let output = smartswitch(&["run", "--memory", "10"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).contains("give at least 64KiB"), "{}", stderr(&output));
-    assert_eq!(smartswitch(&["fly"]).status.code(), Some(2));
+    assert_has(&run(&["run", "--lisen", "127.0.0.1:1"], 2).stderr, &["--listen"]);
+    run(&["run", "--memory", "lots"], 2);
+    assert_has(&run(&["run", "--memory", "10"], 2).stderr, &["give at least 64KiB"]);
+    run(&["fly"], 2);
 }
 
 #[test]
 fn check_says_what_is_wrong_and_ends_with_1() {
-    let file = write_config(
+    let path = file(
         "bad",
         "[embedded]\nlisten = \"127.0.0.1:11211\"\nmemroy = \"64MiB\"\nclients = [\"0.0.0.0/0\"]\n",
     );
-    let path = file.to_str().unwrap();
-    let output = smartswitch(&["check", "--config", path]);
-    assert_eq!(output.status.code(), Some(1));
-    let text = stdout(&output);
-    assert!(
-        text.contains(&format!(
-            "{path}:3:1: error: unknown key `memroy` in [embedded]\n  remedy: did you mean `memory`?"
-        )),
-        "{text}"
-    );
-    assert!(text.contains(&format!("{path}:4:12: warning: `clients` is open to all addresses")), "{text}");
+    let text = run(&["check", "--config", &path], 1).stdout;
+    let error =
+        format!("{path}:3:1: error: unknown key `memroy` in [embedded]\n  remedy: did you mean `memory`?");
+    assert_has(&text, &[&error, &format!("{path}:4:12: warning: `clients` is open to all addresses")]);
     assert!(text.ends_with("errors: 1, warnings: 1\n"), "{text}");
 
-    let output = smartswitch(&["check", "--config", path, "--json"]);
-    assert_eq!(output.status.code(), Some(1));
-    let report: serde_json::Value = serde_json::from_str(&stdout(&output)).unwrap();
+    let report: Value =
+        serde_json::from_str(&run(&["check", "--config", &path, "--json"], 1).stdout).unwrap();
     assert_eq!((&report["ok"], &report["problems"][0]["line"]), (&false.into(), &3.into()));
     assert_eq!(report["problems"][1]["severity"], "warning");
 
-    let output = smartswitch(&["run", "--config", path]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("did you mean `memory`?") && output.stdout.is_empty());
+    assert_has(&refusal(path.as_ref()), &["did you mean `memory`?"]);
 }
 
 #[test]
 fn check_takes_the_file_with_and_without_an_option() {
-    let file = write_config("positional", "[embedded]\n");
-    let path = file.to_str().unwrap();
-    for arguments in [&["check", path][..], &["check", "--config", path], &["check", "-c", path]] {
-        let output = smartswitch(arguments);
-        assert_eq!(stdout(&output), format!("{path}: no problems\n"), "{}", stderr(&output));
+    let path = file("positional", "[embedded]\n");
+    for arguments in [&["check", &path][..], &["check", "--config", &path], &["check", "-c", &path]] {
+        assert_eq!(run(arguments, 0).stdout, format!("{path}: no problems\n"));
     }
-    for arguments in [&["check"][..], &["check", path, "--config", path]] {
-        assert_eq!(smartswitch(arguments).status.code(), Some(2), "{arguments:?}");
-    }
+    run(&["check"], 2);
+    run(&["check", &path, "--config", &path], 2);
 }
 
 #[test]
 fn check_and_run_find_missing_files_beside_other_errors() {
-    let file = write_config("missing-files", "[embedded]\nudp = 1\npassword_file = \"/nonexistent/users\"\n");
-    let path = file.to_str().unwrap();
+    let path = file("missing-files", "[embedded]\nudp = 1\npassword_file = \"/nonexistent/users\"\n");
     let missing =
         format!("{path}:3:17: error: cannot read /nonexistent/users, the `password_file` in [embedded]");
-    let output = smartswitch(&["check", path]);
-    assert!(stdout(&output).contains(&missing), "{}", stdout(&output));
-    assert!(stdout(&output).ends_with("errors: 2, warnings: 0\n"), "{}", stdout(&output));
-    let output = smartswitch(&["run", "--config", path]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains(&missing), "{}", stderr(&output));
+    let report = run(&["check", &path], 1).stdout;
+    assert!(report.contains(&missing) && report.ends_with("errors: 2, warnings: 0\n"), "{report}");
+    assert_has(&refusal(path.as_ref()), &[&missing]);
 }
 
 #[test]
 fn a_node_runs_without_a_command() {
-    let file = write_config("no-command", "[embedded]\nlisten = \"nowhere\"\n");
-    let path = file.to_str().unwrap();
-    let output = smartswitch(&["-c", path]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains(&format!("{path}:2:10: error: `listen`")), "{}", stderr(&output));
-
-    let output = smartswitch(&["-c", path, "check", path]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).contains("write them after it"), "{}", stderr(&output));
-    let output = smartswitch(&["--log", "warn", "check", path]);
-    assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    let path = file("no-command", "[embedded]\nlisten = \"nowhere\"\n");
+    assert_has(&run(&["-c", &path], 1).stderr, &[&format!("{path}:2:10: error: `listen`")]);
+    assert_has(&run(&["-c", &path, "check", &path], 2).stderr, &["write them after it"]);
+    run(&["--log", "warn", "check", &path], 1);
 }
 
 #[test]
-fn check_of_a_good_file_ends_with_0() {
-    let file = write_config("good", "[embedded]\n");
-    let output = smartswitch(&["check", "--config", file.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(0));
-    assert!(stdout(&output).ends_with("no problems\n"));
-    let output = smartswitch(&["check", "--config", "/nonexistent/node.toml"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("cannot read /nonexistent/node.toml"));
-    std::fs::write(&file, b"\xff\xfe").unwrap();
-    let output = smartswitch(&["check", "--config", file.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("TOML in UTF-8"), "{}", stderr(&output));
+fn check_of_a_file_that_cannot_be_read_ends_with_1() {
+    assert_has(&run(&["check", "/nonexistent/node.toml"], 1).stderr, &["cannot read /nonexistent/node.toml"]);
+    let path = file("no-text", "");
+    std::fs::write(&path, b"\xff\xfe").unwrap();
+    assert_has(&run(&["check", &path], 1).stderr, &["TOML in UTF-8"]);
 }
 
 #[test]
 fn top_shows_a_node_once_and_says_if_there_is_none() {
     let node = Node::start();
     let admin = node.admin.to_string();
-    let output = smartswitch(&["top", "--admin", &admin, "--once", "--json", "--interval", "0.1"]);
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let shown: serde_json::Value = serde_json::from_str(&stdout(&output)).unwrap();
+    let shown = run(&["top", "--admin", &admin, "--once", "--json", "--interval", "0.1"], 0).stdout;
+    let shown: Value = serde_json::from_str(&shown).unwrap();
     assert_eq!(shown["status"]["embedded"]["listen"], node.memcached.to_string());
     assert!(shown["rates"]["seconds"].as_f64().unwrap() >= 0.1);
-    let output = smartswitch(&["top", "--admin", &format!("http://{admin}/"), "--once", "--interval", "0.1"]);
-    for line in ["embedded memcached", "answered in kernel"] {
-        assert!(stdout(&output).contains(line), "{}", stdout(&output));
-    }
+    let shown =
+        run(&["top", "--admin", &format!("http://{admin}/"), "--once", "--interval", "0.1"], 0).stdout;
+    assert_has(&shown, &["embedded memcached", "answered in kernel"]);
 
     drop(node);
-    let output = smartswitch(&["top", "--admin", &admin, "--once"]);
-    assert_eq!(output.status.code(), Some(1));
-    let message = stderr(&output);
-    assert!(
-        message.contains(&format!("no node answers at http://{admin}/api/status"))
-            && message.contains("--admin"),
-        "{message}"
-    );
+    let message = run(&["top", "--admin", &admin, "--once"], 1).stderr;
+    assert_has(&message, &[&format!("no node answers at http://{admin}/api/status"), "--admin"]);
 }
 
 #[test]
@@ -189,63 +153,45 @@ fn top_shows_how_long_the_servers_of_a_pool_take() {
         "[[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n[[pool.server]]\nname = \"{}\"\n",
         server.memcached
     );
-    let node = Node::start_beside("top-latency", "", &pool);
-    let admin = node.admin.to_string();
+    let node = Node::start_configured("top-latency", "", &pool);
     let latency = wait("a request while `top` looks", || {
-        let mut command = Command::new(SMARTSWITCH);
-        command.args(["top", "--admin", &admin, "--once", "--json", "--interval", "0.5"]);
-        let mut top = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut top =
+            node.command("top --once --json --interval 0.5").stdout(Stdio::piped()).spawn().unwrap();
         // The output is larger than a pipe may hold: it is read while requests go on.
         let mut output = top.stdout.take().unwrap();
         let read = std::thread::spawn(move || std::io::read_to_string(&mut output).unwrap());
         while top.try_wait().unwrap().is_none() {
             assert_eq!(node.ask("set key 0 0 1\r\n1\r\n"), "STORED\r\n");
         }
-        let shown: serde_json::Value = serde_json::from_str(&read.join().unwrap()).unwrap();
+        let shown: Value = serde_json::from_str(&read.join().unwrap()).unwrap();
         shown["rates"]["latency"].get("web").cloned()
     });
     let [p50, p99] = ["p50_us", "p99_us"].map(|name| latency[name].as_f64().unwrap());
     assert!(0.0 < p50 && p50 <= p99, "{latency}");
-    let output = smartswitch(&["top", "--admin", &admin, "--once", "--interval", "0.1"]);
-    assert!(stdout(&output).contains("servers answer in "), "{}", stdout(&output));
-}
-
-/// Converts a `nutcracker.yml`. `name` is unique among the tests.
-fn import(name: &str, yaml: &str) -> Output {
-    let file = write_config(name, yaml);
-    smartswitch(&["import", file.to_str().unwrap()])
+    assert_has(&node.run("top --once --interval 0.1", 0), &["servers answer in "]);
 }
 
 #[test]
 fn import_leaves_out_what_a_node_cannot_serve() {
     let cache = "cache:\n  listen: 127.0.0.1:22121\n  timeout: 400\n  servers:\n    - 10.0.0.1:11211:1\n";
     let redis = "queue:\n  listen: 127.0.0.1:22122\n  redis: true\n  servers:\n    - 10.0.0.1:6379:1\n";
-    let output = import("import-some", &format!("{cache}{redis}"));
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let file = write_config("imported", &stdout(&output));
-    assert!(stdout(&smartswitch(&["check", file.to_str().unwrap()])).ends_with("no problems\n"));
-    assert!(stdout(&output).contains("name = \"cache\"") && !stdout(&output).contains("name = \"queue\""));
-    assert!(
-        stderr(&output).contains("note: pool `queue` is left out: it is a pool of Redis"),
-        "{}",
-        stderr(&output)
-    );
+    let Printed { stdout: toml, stderr: notes } =
+        run(&["import", &file("import-some", &format!("{cache}{redis}"))], 0);
+    assert!(run(&["check", &file("imported", &toml)], 0).stdout.ends_with("no problems\n"));
+    assert!(toml.contains("name = \"cache\"") && !toml.contains("name = \"queue\""));
+    assert_has(&notes, &["note: pool `queue` is left out: it is a pool of Redis"]);
 
-    let output = import("import-none", redis);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("Redis") && output.stdout.is_empty(), "{}", stderr(&output));
+    let Printed { stdout, stderr } = run(&["import", &file("import-none", redis)], 1);
+    assert!(stderr.contains("Redis") && stdout.is_empty(), "{stderr}");
 }
 
 #[cfg(not(feature = "dpdk"))]
 #[test]
 fn a_build_without_the_packet_path_says_so() {
     let port = "[[dataplane.port]]\nname = \"p\"\ndevice = \"net_null0\"\n";
-    let file = write_config("dataplane", &format!("[dataplane]\ncores = [0]\n{port}"));
-    let output = smartswitch(&["run", "--config", file.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("built with the feature `dpdk`"), "{}", stderr(&output));
-    let output = smartswitch(&["check", file.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
+    let path = file("dataplane", &format!("[dataplane]\ncores = [0]\n{port}"));
+    assert_has(&refusal(path.as_ref()), &["built with the feature `dpdk`"]);
+    run(&["check", &path], 1);
 }
 
 #[cfg(feature = "dpdk")]
@@ -263,7 +209,6 @@ fn check_finds_what_the_packet_path_would_refuse() {
         for (index, device) in devices.iter().enumerate() {
             text += &format!("[[dataplane.port]]\nname = \"p{index}\"\ndevice = \"{device}\"\n");
         }
-        let output = smartswitch(&["check", write_config("packet-path", &text).to_str().unwrap()]);
-        assert!(!output.status.success() && stdout(&output).contains(cause), "{text}{}", stdout(&output));
+        assert_has(&run(&["check", &file("packet-path", &text)], 1).stdout, &[cause]);
     }
 }

@@ -1,37 +1,28 @@
 //! The directory of one node: its configuration, its data, and the command line.
 
+use std::io::BufReader;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Stdio;
 
-use crate::support::{Node, SMARTSWITCH, fresh_directory, wait, write_config};
+use crate::support::{
+    Node, assert_has, fresh_directory, line, refusal, said, smartswitch, wait, write_config,
+};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-fn directory(node: &Node, arguments: &[&str]) -> Output {
-    let admin = node.admin.to_string();
-    let arguments = [&["directory", "--admin", &admin], arguments].concat();
-    Command::new(SMARTSWITCH).args(arguments).output().unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).unwrap()
-}
-
-/// What a command prints, which has to end well.
-fn said(node: &Node, arguments: &[&str]) -> String {
-    let output = directory(node, arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
-    text(&output.stdout)
+/// Runs `smartswitch directory`, which has to end with `code`. Returns all that it prints.
+fn directory(node: &Node, arguments: &[&str], code: i32) -> String {
+    said(node.command("directory").args(arguments), code)
 }
 
 fn json(node: &Node, arguments: &[&str]) -> Value {
-    serde_json::from_str(&said(node, &[arguments, &["--json"]].concat())).unwrap()
+    serde_json::from_str(&directory(node, &[arguments, &["--json"]].concat(), 0)).unwrap()
 }
 
 /// Waits until the node is registered: then everything else is there, too.
 fn registered(node: &Node) -> Value {
     wait("the node's registration", || {
-        let listed = directory(node, &["ls", "/node", "--json"]);
+        let listed = node.command("directory ls /node --json").output().unwrap();
         let entries: Value = serde_json::from_slice(&listed.stdout).ok()?;
         entries.get(0).cloned()
     })
@@ -53,16 +44,16 @@ fn a_node_without_a_configuration_is_a_directory_of_its_own() {
     assert_eq!((&shard["from"], &shard["until"]), (&"/".into(), &Value::Null));
     assert_eq!(shard["leader"], "0000000000000001");
     assert_eq!(shard["members"][0]["role"], "leader");
-    let shown = said(&node, &["status"]);
+    let shown = directory(&node, &["status"], 0);
     assert!(shown.contains("/ to the end  1 name  led by 0000000000000001"), "{shown}");
     assert!(shown.contains("knows nodes 1"), "{shown}");
-    let members = said(&node, &["members"]);
+    let members = directory(&node, &["members"], 0);
     assert!(members.contains("node 0000000000000001  leads 1 shard  rack default  alone"), "{members}");
-    let resolved = said(&node, &["resolve", "/a/b"]);
+    let resolved = directory(&node, &["resolve", "/a/b"], 0);
     assert!(resolved.starts_with("/a/b\n") && resolved.contains("copies     none"), "{resolved}");
     assert_eq!(json(&node, &["resolve", "/a/b", "--local"])["authority"], Value::Null);
 
-    let status: Value = serde_json::from_str(&node.http("/api/status").1).unwrap();
+    let status = node.status();
     assert_eq!(status["directory"]["node"], "0000000000000001");
     node.wait_metric("smartswitch_directory_leads", 1.0);
     assert!(node.metric("smartswitch_directory_syncs_total") > 0.0);
@@ -87,20 +78,13 @@ fn what_the_directory_knows_outlives_the_node() {
 
 #[test]
 fn a_watch_tells_what_is_there() {
-    use std::io::{BufRead, BufReader};
     let node = Node::start();
     registered(&node);
-    let admin = node.admin.to_string();
-    let mut watch = Command::new(SMARTSWITCH)
-        .args(["directory", "--admin", &admin, "watch", "/node", "--json"])
-        .stdout(std::process::Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut line = String::new();
-    BufReader::new(watch.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let mut watch = node.command("directory watch /node --json").stdout(Stdio::piped()).spawn().unwrap();
+    let told = line(&mut BufReader::new(watch.stdout.take().unwrap()));
     _ = watch.kill();
     _ = watch.wait();
-    let told: Value = serde_json::from_str(&line).unwrap();
+    let told: Value = serde_json::from_str(&told).unwrap();
     assert_eq!(told["listing"]["entries"][0]["name"], "/node/0000000000000001");
 }
 
@@ -113,25 +97,20 @@ fn a_backup_becomes_the_data_of_another_node() {
     let file = file.to_str().unwrap();
     let backup = json(&node, &["backup", file]);
     assert_eq!((&backup["shards"], backup["bytes"].as_u64().unwrap() > 100), (&1.into(), true));
-    let again = directory(&node, &["backup", file]);
-    assert!(text(&again.stderr).contains("give a file that is not there yet"), "{}", text(&again.stderr));
+    assert_has(&directory(&node, &["backup", file], 1), &["give a file that is not there yet"]);
 
-    let restore = |file: &str, data: &Path| {
-        let data = data.to_str().unwrap();
-        Command::new(SMARTSWITCH).args(["directory", "restore", file, "--data", data]).output().unwrap()
+    let restore = |data: &Path, code| {
+        smartswitch(&["directory", "restore", file, "--data", data.to_str().unwrap()], code)
     };
-    let restored = restore(file, &data);
-    assert!(restored.status.success(), "{}", text(&restored.stderr));
+    restore(&data, 0);
     let other = restarted(&data);
     assert_eq!(json(&other, &["ls", "/node", "--local"])[0]["name"], "/node/0000000000000001");
     drop(other);
-    let twice = restore(file, &data);
-    assert!(!twice.status.success() && text(&twice.stderr).contains("already has a directory"));
+    assert_has(&restore(&data, 1), &["already has a directory"]);
     let bytes = std::fs::read(file).unwrap();
     std::fs::write(file, &bytes[..bytes.len() - 1]).unwrap();
     let data = fresh_directory();
-    let cut = restore(file, &data);
-    assert!(text(&cut.stderr).contains("unexpected end"), "{}", text(&cut.stderr));
+    assert_has(&restore(&data, 1), &["unexpected end"]);
     assert!(!data.join("directory").exists(), "nothing is made of half a backup");
 }
 
@@ -144,60 +123,39 @@ fn data_that_cannot_be_used_is_told_with_a_remedy() {
         let text = format!(
             "[node]\nid = \"{id}\"\ndata = {data:?}\n[admin]\nlisten = \"127.0.0.1:0\"\n[directory]\n"
         );
-        let file = write_config(&format!("directory-{id}"), &text);
-        Command::new(SMARTSWITCH).args(["run", "--config", file.to_str().unwrap()]).output().unwrap()
+        refusal(&write_config(&format!("directory-{id}"), &text))
     };
-    let in_use = start("1");
-    assert_eq!(in_use.status.code(), Some(1));
-    assert!(text(&in_use.stderr).contains("stop that one first"), "{}", text(&in_use.stderr));
+    assert_has(&start("1"), &["stop that one first"]);
     // Who did not ask for a directory does without.
     let other = restarted(&data);
-    let output = directory(&other, &["status"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(
-        text(&output.stderr).contains("has no part in a directory") && !other.ready.contains("directory")
-    );
+    assert_has(&directory(&other, &["status"], 1), &["has no part in a directory"]);
+    assert!(!other.ready.contains("directory"));
 
     drop(node);
-    let output = start("2");
-    assert!(text(&output.stderr).contains("give each node a place of its own"), "{}", text(&output.stderr));
+    assert_has(&start("2"), &["give each node a place of its own"]);
     let identity = data.join("directory/IDENTITY");
     std::fs::write(&identity, "smartswitch directory\nformat 9\nnode 0000000000000001\n").unwrap();
-    assert!(text(&start("1").stderr).contains("upgrade this node"));
+    assert_has(&start("1"), &["upgrade this node"]);
     std::fs::write(&identity, "nonsense").unwrap();
-    assert!(text(&start("1").stderr).contains("empty the directory"));
+    assert_has(&start("1"), &["empty the directory"]);
 }
 
 #[test]
 fn what_cannot_be_asked_is_said() {
-    let node = Node::start_beside("no-directory", "", "");
-    let output = directory(&node, &["ls", "/"]);
-    assert!(
-        text(&output.stderr).contains("add [directory] to its configuration"),
-        "{}",
-        text(&output.stderr)
-    );
+    let node = Node::start_configured("no-directory", "", "");
+    assert_has(&directory(&node, &["ls", "/"], 1), &["add [directory] to its configuration"]);
     let (status, body) = node.http("/api/directory");
     assert_eq!((status, body.contains("[directory]")), (404, true));
 
     let node = Node::start();
     registered(&node);
-    let output = directory(&node, &["resolve", "no name"]);
-    assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
-    let output = directory(&node, &["add-node", "2"]);
-    let message = text(&output.stderr);
-    assert!(message.contains("node 0000000000000002 is not registered"), "{message}");
-    let output = directory(&node, &["remove-node", "1"]);
-    assert_eq!(output.status.code(), Some(1));
-    // By a page of another site, say.
-    let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
-    let url = format!("http://{}/api/directory/remove-node?node=1", node.admin);
-    assert_eq!(agent.post(&url).send_empty().unwrap().status(), 403);
-    let output = Command::new(SMARTSWITCH).args(["directory", "--help"]).output().unwrap();
-    let help = text(&output.stdout);
-    for expected in ["add-node 2", "From one node to three", "pki node DIR --id 1", "backup"] {
-        assert!(help.contains(expected), "{expected} is not in\n{help}");
-    }
+    directory(&node, &["resolve", "no name"], 2);
+    assert_has(&directory(&node, &["add-node", "2"], 1), &["node 0000000000000002 is not registered"]);
+    directory(&node, &["remove-node", "1"], 1);
+    assert_eq!(node.post_as_page("/api/directory/remove-node?node=1"), 403);
+
+    let help = smartswitch(&["directory", "--help"], 0);
+    assert_has(&help, &["add-node 2", "From one node to three", "pki node DIR --id 1", "backup"]);
 }
 
 #[test]
@@ -219,7 +177,7 @@ fn a_shard_is_split_by_hand() {
             (split["new"].clone(), "/hdfs".into(), Value::Null)
         ]
     );
-    let said = said(&node, &["split", "/mc"]);
+    let said = directory(&node, &["split", "/mc"], 0);
     // In the order of names a shorter component is before a longer one.
     let expected = "shard 0000000000000001 keeps the names before /mc; those from it on are shard ";
     assert!(said.starts_with(expected) && said.contains("led by 0000000000000001"), "{said}");
@@ -228,12 +186,7 @@ fn a_shard_is_split_by_hand() {
         ("/", "shard 0000000000000001 begins with / already"),
         ("/node/1", "names of nodes"),
     ] {
-        let output = directory(&node, &["split", prefix]);
-        let message = text(&output.stderr);
-        assert!(output.status.code() == Some(1) && message.contains(expected), "{prefix}: {message}");
+        assert_has(&directory(&node, &["split", prefix], 1), &[expected]);
     }
-    // Not by a page of another site.
-    let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
-    let url = format!("http://{}/api/directory/split?prefix=/x", node.admin);
-    assert_eq!(agent.post(&url).send_empty().unwrap().status(), 403);
+    assert_eq!(node.post_as_page("/api/directory/split?prefix=/x"), 403);
 }

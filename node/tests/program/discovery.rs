@@ -4,13 +4,12 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use crate::support::daemon::Daemon;
-use crate::support::{DEADLINE, Node, SMARTSWITCH, ask, fresh_directory, wait, write_config};
+use crate::support::{Node, ask, ask_line, connect, fresh_directory, wait, write_config};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -79,17 +78,22 @@ fn addresses(numbers: &[u8]) -> String {
     numbers.iter().map(|number| format!("127.0.0.{number} mc.example\n")).collect()
 }
 
+fn configuration(listen: impl std::fmt::Display, pool: &str) -> String {
+    format!("[admin]\nlisten = \"127.0.0.1:0\"\n[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\n{pool}\n")
+}
+
 fn start(name: &str, pool: &str) -> Node {
-    let text = format!(
-        "[admin]\nlisten = \"127.0.0.1:0\"\n[[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n{pool}\n"
-    );
-    Node::start_with(&["--config", write_config(name, &text).to_str().unwrap()])
+    Node::start_file(&write_config(name, &configuration("127.0.0.1:0", pool)))
+}
+
+/// Returns what is wrong with the list of the pool's servers.
+fn problem(node: &Node) -> Option<String> {
+    pool(node)["list"]["problem"].as_str().map(str::to_owned)
 }
 
 /// The pool as `/api/status` has it.
 fn pool(node: &Node) -> Value {
-    let status: Value = serde_json::from_str(&node.http("/api/status").1).unwrap();
-    status["pools"][0].clone()
+    node.status()["pools"][0].clone()
 }
 
 fn wait_servers(node: &Node, expected: &[String]) {
@@ -117,15 +121,11 @@ impl Client {
         let (stop, stored) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&stored));
         let thread = thread::spawn(move || {
-            let mut connection = BufReader::new(TcpStream::connect(address).unwrap());
-            connection.get_ref().set_read_timeout(Some(DEADLINE)).unwrap();
+            let mut connection = BufReader::new(connect(address));
             while !stopped.load(Ordering::Relaxed) {
                 let number = count.load(Ordering::Relaxed) % 100;
                 let request = format!("set k{number} 0 0 1\r\nx\r\n");
-                connection.get_mut().write_all(request.as_bytes()).unwrap();
-                let mut reply = String::new();
-                connection.read_line(&mut reply).unwrap();
-                assert_eq!(reply, "STORED\r\n");
+                assert_eq!(ask_line(&mut connection, &request), "STORED\r\n");
                 count.fetch_add(1, Ordering::Relaxed);
             }
         });
@@ -169,7 +169,6 @@ fn a_pool_follows_the_addresses_of_a_name() {
 
     // Neither an empty answer nor a lost server empties the pool.
     dns.change("");
-    let problem = |node: &Node| pool(node)["list"]["problem"].as_str().map(str::to_owned);
     wait("the problem", || problem(&node).filter(|problem| problem.contains("does not know `mc.example`")));
     dns.process = None;
     wait("another problem", || problem(&node).filter(|problem| !problem.contains("does not know")));
@@ -258,35 +257,20 @@ fn a_memcached_is_no_configuration_endpoint() {
     let servers = Servers::start(1);
     let node =
         start("discovery-memcached", &format!("servers = \"elasticache://127.0.0.1:{}\"", servers.port));
-    wait("the cause", || {
-        let pool = pool(&node);
-        pool["list"]["problem"]
-            .as_str()
-            .filter(|problem| problem.contains("no configuration endpoint"))
-            .map(drop)
-    });
+    wait("the cause", || problem(&node).filter(|problem| problem.contains("no configuration endpoint")));
 }
 
 #[test]
 fn a_pool_keeps_its_servers_until_its_first_list_has_come() {
     let (servers, mut dns) = (Servers::start(2), Dns::new());
-    let listen = SocketAddr::from(free_address().unwrap());
-    let text = |pool: &str| {
-        format!(
-            "[admin]\nlisten = \"127.0.0.1:0\"\n[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\n{pool}\n"
-        )
-    };
-    let named = text(&format!("server = [{{ name = \"{}\" }}]", servers.names(&[1])[0]));
+    let listen = free_address().unwrap();
+    let named = configuration(listen, &format!("server = [{{ name = \"{}\" }}]", servers.names(&[1])[0]));
     let file = write_config("discovery-moves", &named);
-    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    let node = Node::start_file(&file);
     let client = Client::start(node.memcached);
-    fs::write(
-        &file,
-        text(&format!("servers = \"dns://mc.example:{}\"\ndns = \"127.0.0.1:{}\"", servers.port, dns.port)),
-    )
-    .unwrap();
-    let admin = node.admin.to_string();
-    assert!(Command::new(SMARTSWITCH).args(["reload", "--admin", &admin]).status().unwrap().success());
+    let listed = format!("servers = \"dns://mc.example:{}\"\ndns = \"127.0.0.1:{}\"", servers.port, dns.port);
+    fs::write(&file, configuration(listen, &listed)).unwrap();
+    node.run("reload", 0);
     client.wait_more();
     wait_servers(&node, &servers.names(&[1]));
     dns.serve(&addresses(&[1, 2]), "");

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::Command;
 
 use crate::support::binary::{ask_binary, binary};
-use crate::support::{DEADLINE, Node, SMARTSWITCH, resident_bytes, wait};
+use crate::support::{DEADLINE, Node, SMARTSWITCH, refusal, resident_bytes, wait, write_config};
 use nix::sys::signal::Signal;
 
 /// One request over UDP, and the datagrams of the reply: sequence, total, payload.
@@ -45,13 +45,8 @@ fn it_serves_over_tcp_and_udp_and_ends_when_told() {
     assert_eq!(reply, [(0, 1, b"VALUE a 7 5\r\nhello\r\nEND\r\n".to_vec())]);
     assert!(node.ask(&format!("set big 0 0 10000\r\n{}\r\n", "v".repeat(10_000))).starts_with("STORED"));
     let reply = ask_udp(&node, &socket, b"get big\r\n");
-    assert_eq!(reply.iter().map(|(sequence, total, _)| (*sequence, *total)).collect::<Vec<_>>().len(), 8);
-    assert!(
-        reply
-            .iter()
-            .enumerate()
-            .all(|(index, (sequence, total, _))| (usize::from(*sequence), *total) == (index, 8))
-    );
+    let numbers: Vec<_> = reply.iter().map(|(sequence, total, _)| (*sequence, *total)).collect();
+    assert_eq!(numbers, Vec::from_iter((0..8).map(|sequence| (sequence, 8))));
     let whole: Vec<u8> = reply.into_iter().flat_map(|(_, _, payload)| payload).collect();
     assert_eq!(whole.len(), "VALUE big 0 10000\r\n".len() + 10_000 + "\r\nEND\r\n".len());
 
@@ -71,17 +66,14 @@ fn the_admin_server_shows_what_happens() {
         let name = name.split('{').next().unwrap();
         assert!(value.parse::<f64>().is_ok() && text.contains(&format!("# TYPE {name} ")), "{line}");
     }
-    let status: serde_json::Value = serde_json::from_str(&node.http("/api/status").1).unwrap();
+    let status = node.status();
     assert_eq!(status["embedded"]["hits"], 1);
     assert_eq!(status["embedded"]["commands"]["cmd_get"], 2);
     let (code, page) = node.http("/");
     assert_eq!(code, 200);
     assert!(!page.contains("://"), "the page must load nothing from elsewhere");
     let parts: Vec<&str> = page.split('"').filter(|part| part.starts_with('/')).collect();
-    assert!(
-        parts.contains(&"/page.css") && parts.contains(&"/page.js") && parts.contains(&"/api/status"),
-        "{page}"
-    );
+    assert!(["/page.css", "/page.js", "/api/status"].iter().all(|part| parts.contains(part)), "{page}");
     for part in parts {
         assert_eq!(node.http(part).0, 200, "{part}");
     }
@@ -94,7 +86,7 @@ fn every_command_is_counted() {
     let node = Node::start();
     node.ask("set a 0 0 1\r\n1\r\nadd a 0 0 1\r\n1\r\nget a b\r\nmg a\r\ngat 0 a\r\ntouch b 0\r\nincr a 1\r\ndecr b 1\r\n");
     node.ask("me a\r\nms b 1\r\n1\r\nma a\r\nmd b\r\ndelete b\r\nflush_all\r\n");
-    let status: serde_json::Value = serde_json::from_str(&node.http("/api/status").1).unwrap();
+    let status = node.status();
     let expected = serde_json::json!({
         "cmd_get": 3, "cmd_set": 3, "cmd_touch": 2, "cmd_incr": 2, "cmd_decr": 1, "cmd_delete": 2, "cmd_meta": 1, "cmd_flush": 1
     });
@@ -178,47 +170,6 @@ fn clients_that_never_pause_leave_others_their_turn() {
 }
 
 #[test]
-fn one_connection_too_many_is_told_so() {
-    let node = Node::start_configured("connections", "", "max_connections = 2");
-    let mut first = node.connect();
-    let mut second = node.connect();
-    for stream in [&mut first, &mut second] {
-        stream.write_all(b"mn\r\n").unwrap();
-        stream.read_exact(&mut [0; 4]).unwrap();
-    }
-    let mut reply = String::new();
-    node.connect().read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "ERROR Too many open connections\r\n");
-    drop(first);
-    wait("a free connection", || {
-        let mut stream = node.connect();
-        stream.write_all(b"mn\r\n").ok()?;
-        let mut reply = [0; 4];
-        stream.read_exact(&mut reply).ok()?;
-        (reply == *b"MN\r\n").then_some(())
-    });
-}
-
-#[test]
-fn a_command_in_flight_is_finished_before_the_end() {
-    let mut node = Node::start();
-    let mut idle = node.connect();
-    idle.write_all(b"mn\r\n").unwrap();
-    idle.read_exact(&mut [0; 4]).unwrap();
-    let mut busy = node.connect();
-    busy.write_all(b"mn\r\nset k 0 0 5\r\nhe").unwrap();
-    busy.read_exact(&mut [0; 4]).unwrap();
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(node.pid() as i32), Signal::SIGTERM).unwrap();
-    // The idle connection is closed; that tells that the node drains.
-    assert_eq!(idle.read(&mut [0; 16]).unwrap_or(0), 0);
-    busy.write_all(b"llo\r\n").unwrap();
-    let mut reply = String::new();
-    busy.read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "STORED\r\n");
-    assert_eq!(node.stop(Signal::SIGTERM).code(), Some(0));
-}
-
-#[test]
 fn memccapable_finds_nothing_wrong() {
     for protocol in ["-a", "-b"] {
         let node = Node::start();
@@ -231,7 +182,6 @@ fn memccapable_finds_nothing_wrong() {
     }
 }
 
-/// A binary request; its reply's status and value.
 #[test]
 fn memcached_tool_shows_and_dumps_the_items() {
     let node = Node::start();
@@ -249,7 +199,7 @@ fn memcached_tool_shows_and_dumps_the_items() {
 
 #[test]
 fn with_a_password_file_strangers_are_not_served() {
-    let users = crate::support::write_config("users", "alice:wonderland\n");
+    let users = write_config("users", "alice:wonderland\n");
     let node = Node::start_configured("passwords", "", &format!("password_file = {users:?}"));
     assert!(node.ready.contains(" (tcp), "), "{}: a datagram cannot authenticate", node.ready);
     let mut stranger = node.connect();
@@ -272,19 +222,15 @@ fn with_a_password_file_strangers_are_not_served() {
 #[test]
 fn a_password_file_that_cannot_be_used_is_named_with_a_remedy() {
     let fails = |name: &str, path: &str| {
-        let config = format!("[embedded]\nlisten = \"127.0.0.1:0\"\npassword_file = {path:?}\n");
-        let config = crate::support::write_config(name, &config);
-        let output = Command::new(SMARTSWITCH)
-            .args(["run", "--admin", "127.0.0.1:0", "--config"])
-            .arg(config)
-            .output();
-        let output = output.unwrap();
-        assert_eq!(output.status.code(), Some(1));
-        String::from_utf8(output.stderr).unwrap()
+        let listen = "listen = \"127.0.0.1:0\"";
+        refusal(&write_config(
+            name,
+            &format!("[admin]\n{listen}\n[embedded]\n{listen}\npassword_file = {path:?}\n"),
+        ))
     };
     let message = fails("no-users", "/nonexistent/users");
     assert!(message.contains("/nonexistent/users") && message.contains("`password_file`"), "{message}");
-    let bad = crate::support::write_config("bad-users", "alice:wonderland\nnonsense\n");
+    let bad = write_config("bad-users", "alice:wonderland\nnonsense\n");
     let message = fails("wrong-users", bad.to_str().unwrap());
     assert!(message.contains("line 2: write `user:password`"), "{message}");
 }

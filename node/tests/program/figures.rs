@@ -1,23 +1,21 @@
 //! The figures that a node shows of its pools: one for each server and each hot key, however many threads there are.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::process::Command;
+use std::io::BufReader;
 
 use crate::support::fleet::Fleet;
-use crate::support::{SMARTSWITCH, wait};
+use crate::support::{ask_line, line, wait};
 use serde_json::Value;
 
 /// Lets 16 clients ask for each of `keys`, so that each thread of the node has some of them.
 fn read_all(fleet: &Fleet, keys: &[String]) {
     for _ in 0..16 {
-        let mut client = fleet.node.connect();
+        let mut client = BufReader::new(fleet.node.connect());
         for key in keys {
-            client.write_all(format!("get {key}\r\n").as_bytes()).unwrap();
-            let (mut reply, mut end) = (Vec::new(), [0; 512]);
-            while !reply.ends_with(b"END\r\n") {
-                let len = client.read(&mut end).unwrap();
-                reply.extend_from_slice(&end[..len]);
+            let mut reply = ask_line(&mut client, &format!("get {key}\r\n"));
+            while reply != "END\r\n" {
+                assert_ne!(reply, "", "the connection was closed");
+                reply = line(&mut client);
             }
         }
     }
@@ -32,7 +30,7 @@ fn a_key_stands_once_among_the_hot_keys() {
     }
     let shown = wait("all hot keys to be shown", || {
         read_all(&fleet, &keys);
-        let status: Value = serde_json::from_str(&fleet.node.http("/api/status").1).unwrap();
+        let status = fleet.node.status();
         let shown = status["pools"][0]["hot_keys"].as_array().unwrap().clone();
         (shown.len() >= keys.len()).then_some(shown)
     });
@@ -59,9 +57,7 @@ fn a_server_has_one_figure_for_all_threads() {
     let answers = samples(&fleet, "smartswitch_proxy_server_answer_seconds_count");
     assert_eq!(answers, requests(), "all requests were answered");
 
-    let top = ["top", "--once", "--json", "--admin", &fleet.node.admin.to_string()];
-    let top = Command::new(SMARTSWITCH).args(top).output().unwrap();
-    let top: Value = serde_json::from_slice(&top.stdout).unwrap();
+    let top: Value = serde_json::from_str(&fleet.node.run("top --once --json", 0)).unwrap();
     let servers = top["status"]["pools"][0]["servers"].as_array().unwrap();
     let shown: Vec<_> = servers.iter().map(|server| (&server["name"], server["requests"].as_f64())).collect();
     assert_eq!(shown, [(&"mc0".into(), Some(before[0].1)), (&"mc1".into(), Some(before[1].1 + 16.0))]);

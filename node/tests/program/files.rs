@@ -1,20 +1,13 @@
 //! Files over HTTP, as readers and scripts see them.
 
-use std::process::{Command, Output};
-
 use crate::support::pair::Pair;
-use crate::support::{Node, SMARTSWITCH, fresh_directory};
+use crate::support::{Node, agent, assert_has, fresh_directory, said, smartswitch};
 use serde_json::Value;
-
-fn smartswitch(node: &Node, arguments: &[&str]) -> Output {
-    let admin = node.admin.to_string();
-    Command::new(SMARTSWITCH).args(arguments).args(["--admin", &admin]).output().unwrap()
-}
 
 /// Status, body, and a header of a reply.
 fn get(url: &str, headers: &[(&str, &str)], header: &str) -> (u16, String, String) {
-    let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
-    let request = headers.iter().fold(agent.get(url), |request, (name, value)| request.header(*name, *value));
+    let request =
+        headers.iter().fold(agent().get(url), |request, (name, value)| request.header(*name, *value));
     let mut response = request.call().unwrap();
     let header = response.headers().get(header).map(|value| value.to_str().unwrap().to_owned());
     (response.status().as_u16(), response.body_mut().read_to_string().unwrap(), header.unwrap_or_default())
@@ -41,18 +34,16 @@ fn a_second_node_serves_the_files_of_the_first() {
     assert_eq!(get(&format!("{url}x"), &[], "").0, 404);
     assert_eq!(get(&format!("{}/other/x", pair.files()), &[], "").1, "no node has an origin `other`\n");
 
-    let folder = fresh_directory();
-    std::fs::create_dir_all(&folder).unwrap();
-    let copy = folder.join("copy");
-    let read = smartswitch(&pair.second, &["get", "shared/a b/numbers.txt", "-o", copy.to_str().unwrap()]);
-    let told = String::from_utf8(read.stderr).unwrap();
-    assert!(read.status.success() && told.contains("memory 100 %"), "{told}");
+    let copy = fresh_directory().join("copy");
+    let told = said(pair.second.command("get").args(["shared/a b/numbers.txt", "-o"]).arg(&copy), 0);
+    assert_has(&told, &["memory 100 %"]);
     assert!(std::fs::read_to_string(copy).unwrap() == content);
-    let listed = smartswitch(&pair.second, &["ls", "shared/a b", "--json"]).stdout;
-    let listed: Value = serde_json::from_slice(&listed).unwrap();
+    let json = |command, path| -> Value {
+        serde_json::from_str(&said(pair.second.command(command).arg(path), 0)).unwrap()
+    };
+    let listed = json("ls --json", "shared/a b");
     assert_eq!((&listed[0]["name"], &listed[0]["size"]), (&"numbers.txt".into(), &content.len().into()));
-    let found = smartswitch(&pair.second, &["where", "shared/a b/numbers.txt", "--json"]).stdout;
-    let found: Value = serde_json::from_slice(&found).unwrap();
+    let found = json("where --json", "shared/a b/numbers.txt");
     assert_eq!((&found["chunks"], &found["origins"][0]), (&2.into(), &"0000000000000001".into()));
 }
 
@@ -61,17 +52,10 @@ fn a_folder_is_served_without_a_configuration() {
     let folder = fresh_directory().join("here");
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("a<b>.txt"), "hello").unwrap();
-    let status = Command::new(SMARTSWITCH).args(["run", "--serve", "/"]).output().unwrap();
-    assert!(String::from_utf8(status.stderr).unwrap().contains("the root folder has no name"));
-    let node = Node::start_with(&[
-        "--listen",
-        "127.0.0.1:0",
-        "--admin",
-        "127.0.0.1:0",
-        "--serve",
-        folder.to_str().unwrap(),
-    ]);
-    let url = node.ready.split_once("files ").unwrap().1.split(',').next().unwrap().to_owned();
+    assert_has(&smartswitch(&["run", "--serve", "/"], 1), &["the root folder has no name"]);
+    let options = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--serve", folder.to_str().unwrap()];
+    let node = Node::start_with(&options);
+    let url = format!("http://{}/", node.address("files http://"));
     assert_eq!(get(&format!("{url}here/a%3Cb%3E.txt"), &[], "content-type").1, "hello");
     let (_, page, kind) = get(&format!("{url}here"), &[], "content-type");
     assert!(kind.starts_with("text/html") && page.contains("a&lt;b&gt;.txt"), "{page}");

@@ -2,13 +2,13 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::process::Stdio;
 
 use crate::support::binary::{ask_binary, binary};
-use crate::support::{DEADLINE, Node, ask, connect, wait, write_config};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use crate::support::fleet::Fleet;
+use crate::support::{DEADLINE, Node, ask, connect, is_served, wait, write_config};
+use nix::sys::signal::Signal;
 
 /// A node with a pool `web` in front of another one.
 fn behind(server: &Node, name: &str, keys: &str) -> Node {
@@ -16,7 +16,7 @@ fn behind(server: &Node, name: &str, keys: &str) -> Node {
         "[[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n{keys}\n[[pool.server]]\nname = \"{}\"\n",
         server.memcached
     );
-    Node::start_beside(name, "", &pool)
+    Node::start_configured(name, "", &pool)
 }
 
 /// Whether the other side closes the connection.
@@ -41,31 +41,47 @@ fn a_pools_limits_hold_for_all_connections_of_a_client() {
     node.wait_metric("smartswitch_proxy_refused_too_large_total", 1.0);
 }
 
+/// Checks that a listener serves so many connections, tells one more that it is full, and serves again once one has left.
+fn assert_admits(address: SocketAddr, connections: usize) {
+    let mut clients: Vec<TcpStream> = (0..connections).map(|_| connect(address)).collect();
+    assert!(clients.iter().all(is_served));
+    assert_eq!(std::io::read_to_string(connect(address)).unwrap(), "ERROR Too many open connections\r\n");
+    clients.pop();
+    wait("a free connection", || is_served(connect(address)).then_some(()));
+}
+
+#[test]
+fn one_connection_too_many_is_told_so() {
+    let embedded = Node::start_configured("connections", "", "max_connections = 2");
+    assert_admits(embedded.memcached, 2);
+    let fleet = Fleet::start("full", 1, "max_connections = 1");
+    assert_admits(fleet.node.memcached, 1);
+}
+
 #[test]
 fn a_client_has_so_many_connections_and_no_more() {
     let server = Node::start_configured("crowd-embedded", "", "max_connections_per_client = 2");
     let node = behind(&server, "crowd", "max_connections_per_client = 2");
-    for (address, metric) in [
-        (server.memcached, "smartswitch_embedded_crowded_clients_total"),
-        (node.pool("web"), "smartswitch_proxy_crowded_clients_total"),
-    ] {
-        let clients = [connect(address), connect(address)];
-        for mut client in &clients {
-            client.write_all(b"mn\r\n").unwrap();
-            client.read_exact(&mut [0; 4]).unwrap();
-        }
-        let mut reply = String::new();
-        connect(address).read_to_string(&mut reply).unwrap();
-        assert_eq!(reply, "ERROR Too many open connections\r\n");
-        let counts = if address == server.memcached { &server } else { &node };
-        counts.wait_metric(metric, 1.0);
-        drop(clients);
-        wait("a free connection", || {
-            let mut client = connect(address);
-            let mut reply = [0; 4];
-            client.write_all(b"mn\r\n").and_then(|()| client.read_exact(&mut reply)).ok()?;
-            (reply == *b"MN\r\n").then_some(())
-        });
+    assert_admits(server.memcached, 2);
+    server.wait_metric("smartswitch_embedded_crowded_clients_total", 1.0);
+    assert_admits(node.pool("web"), 2);
+    node.wait_metric("smartswitch_proxy_crowded_clients_total", 1.0);
+}
+
+#[test]
+fn a_command_in_flight_is_finished_before_the_end() {
+    let (mut embedded, mut fleet) = (Node::start(), Fleet::start("drain", 2, ""));
+    for node in [&mut embedded, &mut fleet.node] {
+        let (mut idle, mut busy) = (node.connect(), node.connect());
+        assert!(is_served(&idle));
+        busy.write_all(b"mn\r\nset k 0 0 5\r\nhe").unwrap();
+        busy.read_exact(&mut [0; 4]).unwrap();
+        node.signal(Signal::SIGTERM);
+        // The idle connection is closed; that tells that the node drains.
+        assert_eq!(idle.read(&mut [0; 16]).unwrap_or(0), 0);
+        busy.write_all(b"llo\r\n").unwrap();
+        assert_eq!(std::io::read_to_string(busy).unwrap(), "STORED\r\n");
+        assert_eq!(node.stop(Signal::SIGTERM).code(), Some(0));
     }
 }
 
@@ -77,13 +93,12 @@ fn who_does_not_finish_a_command_is_cut() {
         (server.memcached, &server, "smartswitch_embedded_stalled_clients_total"),
         (node.pool("web"), &node, "smartswitch_proxy_cut_stalled_total"),
     ] {
-        let (mut idle, mut begins, mut sends) = (connect(address), connect(address), connect(address));
+        let (idle, mut begins, mut sends) = (connect(address), connect(address), connect(address));
         begins.write_all(b"get k").unwrap();
         sends.write_all(b"set k 0 0 1000\r\nv").unwrap();
         assert!(is_closed(&begins) && is_closed(&sends));
         node.wait_metric(metric, 2.0);
-        idle.write_all(b"mn\r\n").unwrap();
-        idle.read_exact(&mut [0; 4]).unwrap();
+        assert!(is_served(&idle));
     }
 }
 
@@ -146,20 +161,15 @@ fn without_open_files_clients_wait_and_the_log_says_so_once() {
     let file = File::create(&log).unwrap();
     let node = Node::start_after("ulimit -n 100", &["--config", config.to_str().unwrap()], file.into());
     let told = |what: &str| std::fs::read_to_string(&log).unwrap().matches(what).count();
-    let is_served = |mut client: &TcpStream| {
-        let mut reply = [0; 4];
-        client.write_all(b"mn\r\n").and_then(|()| client.read_exact(&mut reply)).unwrap();
-        assert_eq!(reply, *b"MN\r\n");
-    };
     for address in [node.memcached, node.pool("far")] {
         let clients: Vec<TcpStream> = (0..200).map(|_| connect(address)).collect();
         wait("a failure", || (told("connections cannot be accepted") > 0).then_some(()));
         // Each client that leaves lets one in.
-        clients.into_iter().for_each(|client| is_served(&client));
+        assert!(clients.into_iter().all(is_served));
     }
     // On a busy machine a failure may come so late that it is told as a new one.
     wait("the end of the failures", || {
-        is_served(&connect(node.memcached));
+        assert!(is_served(connect(node.memcached)));
         (told("connections are accepted again") == told("connections cannot be accepted")).then_some(())
     });
 }
@@ -168,7 +178,7 @@ fn without_open_files_clients_wait_and_the_log_says_so_once() {
 fn many_clients_may_connect_at_once() {
     let node = Node::start();
     // While it stands still, the system accepts connections for it.
-    kill(Pid::from_raw(node.pid() as i32), Signal::SIGSTOP).unwrap();
+    node.signal(Signal::SIGSTOP);
     for address in [node.memcached, node.admin] {
         let connect = |_| TcpStream::connect_timeout(&address, DEADLINE).unwrap();
         let clients: Vec<TcpStream> = (0..500).map(connect).collect();

@@ -25,15 +25,11 @@ fn start(name: &str, server: SocketAddr, login: &str, more: &str) -> Node {
     let pool = format!(
         "[[pool]]\nname = \"web\"\n{listen}\nserver_password_file = \"{login}\"\n{more}\nserver = [{{ name = \"{server}\" }}]"
     );
-    Node::start_with(&[
-        "--config",
-        write_config(name, &format!("[admin]\n{listen}\n{pool}\n")).to_str().unwrap(),
-    ])
+    Node::start_file(&write_config(name, &format!("[admin]\n{listen}\n{pool}\n")))
 }
 
 fn server(node: &Node) -> Value {
-    let status: Value = serde_json::from_str(&node.http("/api/status").1).unwrap();
-    status["pools"][0]["servers"][0].clone()
+    node.status()["pools"][0]["servers"][0].clone()
 }
 
 fn wait_down(node: &Node, why: &str) {
@@ -112,13 +108,9 @@ fn clients_log_in_by_both_protocols() {
     let text = format!(
         "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\n{listen}\n[[pool]]\nname = \"web\"\n{listen}\nserver = [{{ name = \"{address}\" }}]\n[[route]]\nname = \"front\"\npool = \"web\"\n{listen}\n"
     );
-    let node = Node::start_with(&["--config", write_config("login-clients", &text).to_str().unwrap()]);
-    let place = |owner: &str| -> SocketAddr {
-        let rest = node.ready.split_once(owner).unwrap().1;
-        rest.split([' ', ',']).next().unwrap().parse().unwrap()
-    };
+    let node = Node::start_file(&write_config("login-clients", &text));
     for owner in ["memcached ", "pool web ", "route front "] {
-        let place = place(owner);
+        let place = node.address(owner);
         assert_eq!(ask(place, &format!("{LOGIN}get a\r\n")), "STORED\r\nEND\r\n", "{owner}");
         let refused = "CLIENT_ERROR unauthenticated\r\n";
         let wrong = LOGIN.replace("secret", "wrong!");

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
 
-use crate::support::{Node, SMARTSWITCH, fresh_directory, write_config};
+use crate::support::{Node, fresh_directory, make_authority, write_config};
 
 /// Returns the names of metrics in a text, without the suffixes of histograms.
 fn metrics(text: &str) -> BTreeSet<String> {
@@ -15,12 +14,8 @@ fn metrics(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
-    let place = fresh_directory();
-    let pki = place.join("pki");
-    for arguments in [["init"].as_slice(), &["node", "--id", "1"]] {
-        let output = Command::new(SMARTSWITCH).arg("pki").args(arguments).arg(&pki).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+    let pki = fresh_directory().join("pki");
+    make_authority(&pki);
     let pki = pki.display();
     let config = format!(
         "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n\
@@ -30,8 +25,7 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
          [kafka]\nlisten = \"127.0.0.1:0\"\nbrokers = [\"127.0.0.1:1\"]\n\
          [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n[[pool.server]]\nname = \"127.0.0.1:1\"\n"
     );
-    let file = write_config("monitoring", &config);
-    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    let node = Node::start_file(&write_config("monitoring", &config));
     // Metrics of requests exist after the first one, and those of shards once the node leads one.
     node.wait_metric("smartswitch_directory_leads", 1.0);
     node.ask("get a\r\n");

@@ -1,37 +1,20 @@
 //! `smartswitch pki`: the built program, and OpenSSL's opinion of what it makes.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
+use std::process::Command;
 
 use serde_json::Value;
 
-const SMARTSWITCH: &str = env!("CARGO_BIN_EXE_smartswitch");
+use crate::support::{fresh_directory, said, smartswitch};
 
-fn pki(arguments: &[&str]) -> Output {
-    Command::new(SMARTSWITCH).arg("pki").args(arguments).output().unwrap()
-}
-
-fn said(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout.clone()).unwrap()
-}
-
-fn refused(arguments: &[&str]) -> String {
-    let output = pki(arguments);
-    assert_eq!(output.status.code(), Some(1), "{arguments:?}");
-    String::from_utf8(output.stderr).unwrap()
+/// Runs `smartswitch pki`, which has to end with `code`. Returns all that it prints.
+fn pki(arguments: &[&str], code: i32) -> String {
+    smartswitch(&[&["pki"], arguments].concat(), code)
 }
 
 fn json(arguments: &[&str]) -> Value {
-    serde_json::from_str(&said(&pki(&[arguments, &["--json"]].concat()))).unwrap()
-}
-
-/// A directory that is not there.
-fn fresh(name: &str) -> PathBuf {
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("pki-{name}"));
-    let _ = std::fs::remove_dir_all(&dir);
-    dir
+    serde_json::from_str(&pki(&[arguments, &["--json"]].concat(), 0)).unwrap()
 }
 
 fn mode(path: &Path) -> u32 {
@@ -40,9 +23,9 @@ fn mode(path: &Path) -> u32 {
 
 #[test]
 fn an_authority_gives_nodes_certificates() {
-    let dir = fresh("life");
+    let dir = fresh_directory().join("pki");
     let at = dir.to_str().unwrap();
-    assert!(said(&pki(&["init", at])).contains("ca.key: keep it secret"));
+    assert!(pki(&["init", at], 0).contains("ca.key: keep it secret"));
     assert_eq!([mode(&dir), mode(&dir.join("ca.key"))], [0o700, 0o600]);
     let made = json(&["node", at, "--id", "2a", "--address", "tor-1.example", "--address", "10.0.0.1"]);
     assert_eq!(made["certificate"]["node"], "000000000000002a");
@@ -53,15 +36,13 @@ fn an_authority_gives_nodes_certificates() {
     assert_eq!(shown["certificates"][0], made["certificate"]);
     assert_eq!(shown["certificates"][0]["names"][1], "tor-1.example");
     assert_eq!(shown["certificates"][0]["days_left"], 364);
-    let words = said(&pki(&["show", certificate]));
+    let words = pki(&["show", certificate], 0);
     assert!(words.contains("node         000000000000002a") && words.contains("364 days left"), "{words}");
 
     let ca = made["files"]["ca"].as_str().unwrap();
     let verify = ["verify", "-x509_strict", "-CAfile", ca, "-verify_ip", "10.0.0.1"];
     for purpose in ["sslserver", "sslclient"] {
-        let checked =
-            Command::new("openssl").args(verify).args(["-purpose", purpose, certificate]).output().unwrap();
-        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+        said(Command::new("openssl").args(verify).args(["-purpose", purpose, certificate]), 0);
     }
 
     let renewed = json(&["node", at, "--id", "2a", "--renew", "--days", "700"]);
@@ -72,19 +53,19 @@ fn an_authority_gives_nodes_certificates() {
 
 #[test]
 fn what_is_there_is_kept_and_what_is_wrong_is_said() {
-    let dir = fresh("errors");
+    let dir = fresh_directory().join("pki");
     let at = dir.to_str().unwrap();
-    let none = refused(&["node", at, "--id", "1"]);
+    let none = pki(&["node", at, "--id", "1"], 1);
     assert!(none.contains("there is no authority in") && none.contains("smartswitch pki init"), "{none}");
-    said(&pki(&["init", at, "--days", "10"]));
+    pki(&["init", at, "--days", "10"], 0);
     let key = std::fs::read(dir.join("ca.key")).unwrap();
-    assert!(refused(&["init", at]).contains("ca.crt is there already, and is kept"));
+    assert!(pki(&["init", at], 1).contains("ca.crt is there already, and is kept"));
     assert_eq!(std::fs::read(dir.join("ca.key")).unwrap(), key);
-    let long = refused(&["node", at, "--id", "1", "--days", "11"]);
+    let long = pki(&["node", at, "--id", "1", "--days", "11"], 1);
     assert!(long.contains("before the certificate would; give fewer days"), "{long}");
-    assert!(refused(&["node", at, "--id", "1", "--renew", "--days", "1"]).contains("leave `--renew` out"));
-    said(&pki(&["node", at, "--id", "1", "--days", "1"]));
-    assert!(refused(&["node", at, "--id", "1", "--days", "1"]).contains("`--renew` gives node"));
-    assert!(refused(&["show", dir.join("ca.key").to_str().unwrap()]).contains("it holds no certificate"));
-    assert!(!pki(&["node", at, "--id", "zz"]).status.success());
+    assert!(pki(&["node", at, "--id", "1", "--renew", "--days", "1"], 1).contains("leave `--renew` out"));
+    pki(&["node", at, "--id", "1", "--days", "1"], 0);
+    assert!(pki(&["node", at, "--id", "1", "--days", "1"], 1).contains("`--renew` gives node"));
+    assert!(pki(&["show", dir.join("ca.key").to_str().unwrap()], 1).contains("it holds no certificate"));
+    pki(&["node", at, "--id", "zz"], 2);
 }

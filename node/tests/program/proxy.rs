@@ -4,10 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::support::fleet::Fleet;
-use crate::support::resident_bytes;
-use crate::support::wait;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::Signal;
+use crate::support::{ask, assert_has, resident_bytes, wait};
 
 #[test]
 fn a_pool_is_one_memcached() {
@@ -18,7 +15,10 @@ fn a_pool_is_one_memcached() {
     let sets: String = keys.iter().map(|key| format!("set {key} 5 0 3 noreply\r\nabc\r\n")).collect();
     assert_eq!(node.ask(&format!("{sets}version\r\n")), "VERSION 1.6.18\r\n");
     for server in &fleet.servers {
-        assert!(!server.ask("stats\r\n").contains("curr_items 0\r\n"), "a server has no key");
+        assert!(
+            !ask(server.address().into(), "stats\r\n").contains("curr_items 0\r\n"),
+            "a server has no key"
+        );
     }
     let reply = node.ask(&format!("get {} none\r\nget k1\r\n", keys.join(" ")));
     for key in &keys {
@@ -120,9 +120,7 @@ fn large_values_are_not_held() {
 #[test]
 fn an_idle_connection_costs_little_memory() {
     const CLIENTS: usize = 4000;
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
-    assert!(most > 2 * CLIENTS as u64, "raise `ulimit -Hn` beyond {}", 2 * CLIENTS);
+    cluster_tests::open_files::allow(2 * CLIENTS as u64).unwrap();
     let fleet = Fleet::start("idle", 2, "");
     let ask = |stream: &mut TcpStream, request: &[u8], reply: &[u8]| {
         stream.write_all(request).unwrap();
@@ -145,45 +143,10 @@ fn an_idle_connection_costs_little_memory() {
 }
 
 #[test]
-fn a_full_pool_and_a_stranger_are_refused() {
-    let fleet = Fleet::start("full", 1, "max_connections = 1");
-    let mut first = fleet.node.connect();
-    first.write_all(b"mn\r\n").unwrap();
-    first.read_exact(&mut [0; 4]).unwrap();
-    let mut reply = String::new();
-    fleet.node.connect().read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "ERROR Too many open connections\r\n");
-    drop(first);
-    wait("a free connection", || {
-        let mut stream = fleet.node.connect();
-        stream.write_all(b"mn\r\n").ok()?;
-        let mut reply = [0; 4];
-        stream.read_exact(&mut reply).ok()?;
-        (reply == *b"MN\r\n").then_some(())
-    });
+fn a_stranger_is_refused() {
     let fleet = Fleet::start("stranger", 1, "clients = [\"10.1.2.0/24\"]");
     assert_eq!(fleet.node.connect().read(&mut [0; 16]).unwrap_or(0), 0);
     fleet.node.wait_metric("smartswitch_proxy_refused_clients_total", 1.0);
-}
-
-#[test]
-fn a_command_in_flight_is_finished_before_the_end() {
-    let mut fleet = Fleet::start("drain", 2, "");
-    let mut idle = fleet.node.connect();
-    idle.write_all(b"mn\r\n").unwrap();
-    idle.read_exact(&mut [0; 4]).unwrap();
-    let mut busy = fleet.node.connect();
-    busy.write_all(b"mn\r\nset k 0 0 5\r\nhe").unwrap();
-    busy.read_exact(&mut [0; 4]).unwrap();
-    let pid = nix::unistd::Pid::from_raw(fleet.node.pid() as i32);
-    nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
-    // The idle connection is closed; that tells that the node drains.
-    assert_eq!(idle.read(&mut [0; 16]).unwrap_or(0), 0);
-    busy.write_all(b"llo\r\n").unwrap();
-    let mut reply = String::new();
-    busy.read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "STORED\r\n");
-    assert_eq!(fleet.node.stop(Signal::SIGTERM).code(), Some(0));
 }
 
 #[test]
@@ -203,19 +166,18 @@ fn hot_keys_are_answered_here_and_never_from_before_a_write() {
         }
     }
     fleet.node.wait_metric("smartswitch_proxy_hits_total", 100.0);
-    let (_, status) = fleet.node.http("/api/status");
-    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let status = fleet.node.status();
     assert_eq!(status["pools"][0]["name"], "web");
     assert!(status["pools"][0]["counters"]["get_cached"].as_u64().unwrap() >= 100, "{status}");
-    let (_, metrics) = fleet.node.http("/metrics");
-    for expected in [
-        "smartswitch_proxy_requests_total{pool=\"web\",verb=\"set\",outcome=\"done\"} 50\n",
-        "smartswitch_proxy_server_alive{pool=\"web\",server=\"mc0\"} 1\n",
-        "# TYPE smartswitch_proxy_server_seconds histogram\n",
-        "smartswitch_proxy_server_seconds_bucket{pool=\"web\",le=\"+Inf\"} ",
-    ] {
-        assert!(metrics.contains(expected), "{expected} is not in\n{metrics}");
-    }
+    assert_has(
+        &fleet.node.http("/metrics").1,
+        &[
+            "smartswitch_proxy_requests_total{pool=\"web\",verb=\"set\",outcome=\"done\"} 50\n",
+            "smartswitch_proxy_server_alive{pool=\"web\",server=\"mc0\"} 1\n",
+            "# TYPE smartswitch_proxy_server_seconds histogram\n",
+            "smartswitch_proxy_server_seconds_bucket{pool=\"web\",le=\"+Inf\"} ",
+        ],
+    );
 }
 
 #[test]

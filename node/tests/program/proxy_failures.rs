@@ -1,14 +1,12 @@
 //! Pools over TCP whose servers are killed, paused and started again. `cluster-tests/tests/pools` does so under load.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::io::{BufReader, ErrorKind, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::fleet::Fleet;
-use crate::support::{DEADLINE, Node, SMARTSWITCH, wait, write_config};
-use nix::sys::signal::Signal;
+use crate::support::{DEADLINE, Node, assert_has, line, wait, write_config};
 
 /// A client with one connection.
 struct Client {
@@ -34,8 +32,7 @@ impl Client {
     }
 
     fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.reader.read_line(&mut line).unwrap();
+        let line = line(&mut self.reader);
         assert!(!line.is_empty(), "the connection was closed");
         line
     }
@@ -43,9 +40,10 @@ impl Client {
 
 #[test]
 fn a_paused_server_holds_up_only_its_keys() {
-    let fleet = Fleet::start("paused", 2, "reply_timeout_ms = 2000\nprobe_failures = 2\nauto_eject = true");
+    let mut fleet =
+        Fleet::start("paused", 2, "reply_timeout_ms = 2000\nprobe_failures = 2\nauto_eject = true");
     let keys = fleet.key_of_each();
-    fleet.servers[0].pause();
+    fleet.servers[0].pause().unwrap();
     let mut slow = Client::new(&fleet);
     let mut quick = Client::new(&fleet);
     slow.writer.write_all(format!("set {} 0 0 1\r\n2\r\n", keys[0]).as_bytes()).unwrap();
@@ -61,7 +59,7 @@ fn a_paused_server_holds_up_only_its_keys() {
     let get = format!("get {}\r\n", keys[0]);
     wait("the ejection", || (slow.ask(&get) == "END\r\n").then_some(()));
     fleet.node.wait_metric("smartswitch_proxy_server_ejected", 1.0);
-    fleet.servers[0].signal(Signal::SIGCONT);
+    fleet.servers[0].resume();
     wait("the return", || slow.ask(&get).starts_with("VALUE").then_some(()));
     assert_eq!(fleet.node.metric("smartswitch_proxy_server_alive"), 2.0);
     wait("the metric", || (fleet.node.metric("smartswitch_proxy_server_ejected") == 0.0).then_some(()));
@@ -74,24 +72,24 @@ fn no_first_request_fails_after_the_server_was_restarted() {
     for _ in 0..20 {
         assert_eq!(client.ask("set k 0 0 1\r\n1\r\n"), "STORED\r\n");
         fleet.servers[0].kill();
-        fleet.servers[0].restart();
+        fleet.servers[0].restart().unwrap();
         assert_eq!(client.ask("get k\r\n"), "END\r\n");
     }
 }
 
 #[test]
 fn a_write_that_a_paused_server_still_has_is_never_behind_a_cached_value() {
-    let fleet = Fleet::start("lingering", 1, "reply_timeout_ms = 500\nlease_ms = 100\nhot_threshold = 2");
+    let mut fleet = Fleet::start("lingering", 1, "reply_timeout_ms = 500\nlease_ms = 100\nhot_threshold = 2");
     let mut client = Client::new(&fleet);
     for round in 0..5 {
         assert_eq!(client.ask(&format!("set k 0 0 5\r\n{round:04}a\r\n")), "STORED\r\n");
-        fleet.servers[0].pause();
+        fleet.servers[0].pause().unwrap();
         let refused = client.ask(&format!("set k 0 0 5\r\n{round:04}b\r\n"));
         assert!(refused.starts_with("SERVER_ERROR"), "{refused}");
         // Longer than a lease: by time alone the key could be cached again.
         let stopped = Instant::now();
         wait("some leases", || (stopped.elapsed() > Duration::from_millis(500)).then_some(()));
-        fleet.servers[0].signal(Signal::SIGCONT);
+        fleet.servers[0].resume();
         // The value changes once, and never back.
         let (mut seen, last) = (String::new(), format!("{round:04}b\r\n"));
         let (deadline, mut changed) = (Instant::now() + DEADLINE, None::<Instant>);
@@ -120,7 +118,7 @@ fn wait_alive(fleet: &Fleet, servers: usize) {
 
 #[test]
 fn by_default_a_server_that_hung_does_not_bring_old_values_back() {
-    let fleet = Fleet::start("hung", 2, "reply_timeout_ms = 200");
+    let mut fleet = Fleet::start("hung", 2, "reply_timeout_ms = 200");
     let key = &fleet.key_of_each()[0];
     let mut client = Client::new(&fleet);
     let (mut number, mut stored) = (0, 0);
@@ -132,13 +130,13 @@ fn by_default_a_server_that_hung_does_not_bring_old_values_back() {
     };
     for _ in 0..3 {
         write();
-        fleet.servers[0].pause();
+        fleet.servers[0].pause().unwrap();
         while fleet.node.metric("smartswitch_proxy_server_alive") == 2.0 {
             write();
         }
         // Long after an ejection.
         (0..1000).for_each(|_| write());
-        fleet.servers[0].signal(Signal::SIGCONT);
+        fleet.servers[0].resume();
         wait_alive(&fleet, 2);
     }
     let reply = fleet.node.ask(&format!("get {key}\r\n"));
@@ -150,13 +148,13 @@ fn by_default_a_server_that_hung_does_not_bring_old_values_back() {
 fn a_server_that_hung_is_emptied_and_what_it_had_not_read_is_gone_too() {
     for auto_eject in [false, true] {
         let settings = format!("reply_timeout_ms = 200\nflush_on_return = true\nauto_eject = {auto_eject}");
-        let fleet = Fleet::start(&format!("emptied-{auto_eject}"), 2, &settings);
+        let mut fleet = Fleet::start(&format!("emptied-{auto_eject}"), 2, &settings);
         let keys = fleet.key_of_each();
         let (get, value) = (format!("get {}\r\n", keys[0]), "v".repeat(10_000));
         let mut client = Client::new(&fleet);
         for round in 1..=3 {
             assert_eq!(client.ask(&format!("set {} 0 0 3\r\nold\r\n", keys[0])), "STORED\r\n");
-            fleet.servers[0].pause();
+            fleet.servers[0].pause().unwrap();
             // They wait in the server's sockets.
             let mut writers: Vec<Client> = (0..8).map(|_| Client::new(&fleet)).collect();
             let writes = format!("set {} 0 0 10000\r\n{value}\r\n", keys[0]).repeat(20);
@@ -167,7 +165,7 @@ fn a_server_that_hung_is_emptied_and_what_it_had_not_read_is_gone_too() {
                 let set = format!("set {} 0 0 3\r\nnew\r\n", keys[0]);
                 wait("the ejection", || (client.ask(&set) == "STORED\r\n").then_some(()));
             }
-            fleet.servers[0].signal(Signal::SIGCONT);
+            fleet.servers[0].resume();
             wait_alive(&fleet, 2);
             fleet.node.wait_metric("smartswitch_proxy_servers_emptied_total", f64::from(round));
             let back = Instant::now();
@@ -197,16 +195,12 @@ fn a_dead_server_is_shown_and_logged_with_the_reason_before_any_client_asks() {
         let file = File::create(&log).unwrap();
         let node = Node::start_logging(&["--config", config.to_str().unwrap()], file.into());
         let server = wait("the server to be down", || {
-            let status: serde_json::Value = serde_json::from_str(&node.http("/api/status").1).unwrap();
-            let server = status["pools"][0]["servers"][0].clone();
+            let server = node.status()["pools"][0]["servers"][0].clone();
             (server["alive"] == false).then_some(server)
         });
         assert_eq!((&server["down"], &server["ejected"]), (&reason.into(), &false.into()), "the last stays");
         assert_eq!(node.metric("smartswitch_proxy_server_alive"), 0.0);
-        let top = ["top", "--once", "--admin", &node.admin.to_string()];
-        let top = Command::new(SMARTSWITCH).args(top).output().unwrap();
-        let top = String::from_utf8(top.stdout).unwrap();
-        assert!(top.contains("DOWN") && top.contains(reason), "{top}");
+        assert_has(&node.run("top --once", 0), &["DOWN", reason]);
         // Many tries, one line.
         node.wait_metric("smartswitch_proxy_probes_lost_total", 5.0);
         let log = std::fs::read_to_string(log).unwrap();

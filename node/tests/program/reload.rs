@@ -1,16 +1,14 @@
 //! A new configuration for a running node: what is shown, what is taken on, and that no request is lost.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, wait, write_config};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use crate::support::{Node, agent, ask_line, assert_has, line, refusal, wait, write_config};
+use nix::sys::signal::Signal;
 
 /// Requests that a client has under way.
 const DEPTH: usize = 8;
@@ -45,49 +43,22 @@ const EMBEDDED: &str = "[embedded]\nlisten = \"127.0.0.1:0\"\n";
 impl Proxy {
     fn start(name: &str, pools: &str) -> Self {
         let file = write_config(name, &format!("{ADMIN}{EMBEDDED}{pools}"));
-        let node = Node::start_with(&["--config", file.to_str().unwrap()]);
-        Self { node, file }
-    }
-
-    fn pool(&self, name: &str) -> SocketAddr {
-        self.frontend(&format!("pool {name}"))
-    }
-
-    fn frontend(&self, frontend: &str) -> SocketAddr {
-        let rest = self.node.ready.split_once(&format!("{frontend} ")).unwrap().1;
-        rest.split(',').next().unwrap().parse().unwrap()
+        Self { node: Node::start_file(&file), file }
     }
 
     fn write(&self, pools: &str) {
         std::fs::write(&self.file, format!("{ADMIN}{EMBEDDED}{pools}")).unwrap();
     }
 
-    fn reload(&self, options: &[&str]) -> Output {
-        let admin = self.node.admin.to_string();
-        Command::new(SMARTSWITCH).args(["reload", "--admin", &admin]).args(options).output().unwrap()
+    /// Writes the configuration, and has the node reload it. That has to end with `code`. Returns the report.
+    fn reload(&self, pools: &str, code: i32) -> String {
+        self.write(pools);
+        self.node.run("reload", code)
     }
 }
 
-fn stdout(output: &Output) -> String {
-    String::from_utf8(output.stdout.clone()).unwrap()
-}
-
 fn connect(address: SocketAddr) -> BufReader<TcpStream> {
-    let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream.set_nodelay(true).unwrap();
-    BufReader::new(stream)
-}
-
-fn line(client: &mut BufReader<TcpStream>) -> String {
-    let mut line = String::new();
-    client.read_line(&mut line).unwrap();
-    line
-}
-
-fn ask(client: &mut BufReader<TcpStream>, request: &str) -> String {
-    client.get_mut().write_all(request.as_bytes()).unwrap();
-    line(client)
+    BufReader::new(crate::support::connect(address))
 }
 
 /// Writes keys of its own again and again, some requests ahead of the replies, until told to stop. Every reply is `STORED`.
@@ -110,33 +81,38 @@ fn write_on(address: SocketAddr, client: usize, stop: &AtomicBool, done: &Atomic
     }
 }
 
+/// Reloads the node with each of `shapes` in turn, while so many clients write to `address`.
+fn reload_under_load<'s>(
+    proxy: &Proxy,
+    address: SocketAddr,
+    clients: usize,
+    shapes: impl Iterator<Item = &'s String>,
+) {
+    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let start = |client| {
+        let (stop, done) = (Arc::clone(&stop), Arc::clone(&done));
+        thread::spawn(move || write_on(address, client, &stop, &done))
+    };
+    let clients: Vec<_> = (0..clients).map(start).collect();
+    for shape in shapes {
+        let before = done.load(Ordering::Relaxed);
+        proxy.reload(shape, 0);
+        wait("requests after the reload", || (done.load(Ordering::Relaxed) > before + 200).then_some(()));
+    }
+    stop.store(true, Ordering::Relaxed);
+    clients.into_iter().for_each(|client| client.join().unwrap());
+}
+
 #[test]
 fn no_request_is_lost_while_pools_change() {
     let servers = Servers::start(3);
     let web = |count, more: &str| servers.pool("web", "127.0.0.1:0", count, more);
     let proxy = Proxy::start("reload-load", &web(1, ""));
-    let address = proxy.pool("web");
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let clients: Vec<_> = (0..6)
-        .map(|client| {
-            let (stop, done) = (Arc::clone(&stop), Arc::clone(&done));
-            thread::spawn(move || write_on(address, client, &stop, &done))
-        })
-        .collect();
+    let address = proxy.node.pool("web");
     let shapes =
         [web(2, ""), web(3, "connections = 2"), web(1, "cache = 0"), web(3, "lease_ms = 200"), web(2, "")];
-    for round in 0..20 {
-        let before = done.load(Ordering::Relaxed);
-        proxy.write(&shapes[round % shapes.len()]);
-        let output = proxy.reload(&[]);
-        assert!(output.status.success(), "{output:?}");
-        wait("requests after the reload", || (done.load(Ordering::Relaxed) > before + 200).then_some(()));
-    }
-    stop.store(true, Ordering::Relaxed);
-    for client in clients {
-        client.join().unwrap();
-    }
-    assert_eq!(ask(&mut connect(address), "version\r\n"), "VERSION 1.6.18\r\n");
+    reload_under_load(&proxy, address, 6, shapes.iter().cycle().take(20));
+    assert_eq!(ask_line(&mut connect(address), "version\r\n"), "VERSION 1.6.18\r\n");
 }
 
 #[test]
@@ -154,41 +130,24 @@ fn no_request_is_lost_while_a_route_changes() {
         route("pool = \"web\"\nwarm_from = \"other\""),
     ];
     let proxy = Proxy::start("reload-route", &shapes[0]);
-    let address = proxy.frontend("route front");
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let clients: Vec<_> = (0..4)
-        .map(|client| {
-            let (stop, done) = (Arc::clone(&stop), Arc::clone(&done));
-            thread::spawn(move || write_on(address, client, &stop, &done))
-        })
-        .collect();
-    for shape in shapes.iter().cycle().skip(1).take(10) {
-        let before = done.load(Ordering::Relaxed);
-        proxy.write(shape);
-        let output = proxy.reload(&[]);
-        assert!(output.status.success(), "{output:?}");
-        wait("requests after the reload", || (done.load(Ordering::Relaxed) > before + 200).then_some(()));
-    }
+    reload_under_load(&proxy, proxy.node.address("route front "), 4, shapes.iter().cycle().skip(1).take(10));
     proxy.write(&shapes[1]);
-    let shown = stdout(&proxy.reload(&["--dry-run"]));
+    let shown = proxy.node.run("reload --dry-run", 0);
     assert!(shown.contains("~ route.front.pool: \"web\" -> \"other\""), "{shown}");
     assert!(!shown.contains("restart"), "{shown}");
-    stop.store(true, Ordering::Relaxed);
-    clients.into_iter().for_each(|client| client.join().unwrap());
 }
 
 #[test]
 fn idle_clients_follow_their_pool() {
     let servers = Servers::start(2);
     let proxy = Proxy::start("reload-idle", &servers.pool("web", "127.0.0.1:0", 1, ""));
-    let mut client = connect(proxy.pool("web"));
-    assert_eq!(ask(&mut client, "set k 0 0 1\r\n1\r\n"), "STORED\r\n");
+    let mut client = connect(proxy.node.pool("web"));
+    assert_eq!(ask_line(&mut client, "set k 0 0 1\r\n1\r\n"), "STORED\r\n");
     // Half of a request goes along.
     client.get_mut().write_all(b"delete ").unwrap();
     let moved = servers.pool("web", "127.0.0.1:0", 2, "").replace("mc0", "other");
-    proxy.write(&moved);
-    assert!(proxy.reload(&[]).status.success());
-    assert_eq!(ask(&mut client, "none\r\n"), "NOT_FOUND\r\n");
+    proxy.reload(&moved, 0);
+    assert_eq!(ask_line(&mut client, "none\r\n"), "NOT_FOUND\r\n");
     proxy.node.wait_metric("smartswitch_proxy_connections", 1.0);
 }
 
@@ -200,12 +159,11 @@ fn a_pool_that_is_gone_closes_its_clients_and_a_new_one_is_served() {
         "reload-gone",
         &format!("{}{}", pool("a"), pool("b").replace(":0\"", ":1\"").replace("127.0.0.1:1", "127.0.0.2:0")),
     );
-    let (mut a, mut b) = (connect(proxy.pool("a")), connect(proxy.pool("b")));
-    assert_eq!(ask(&mut a, "version\r\n"), ask(&mut b, "version\r\n"));
-    proxy.write(&pool("a"));
-    assert!(proxy.reload(&[]).status.success());
+    let (mut a, mut b) = (connect(proxy.node.pool("a")), connect(proxy.node.pool("b")));
+    assert_eq!(ask_line(&mut a, "version\r\n"), ask_line(&mut b, "version\r\n"));
+    proxy.reload(&pool("a"), 0);
     assert_eq!(line(&mut b), "", "the end of the connection");
-    assert_eq!(ask(&mut a, "version\r\n"), "VERSION 1.6.18\r\n");
+    assert_eq!(ask_line(&mut a, "version\r\n"), "VERSION 1.6.18\r\n");
 }
 
 #[test]
@@ -213,22 +171,20 @@ fn the_difference_is_shown_first() {
     let servers = Servers::start(2);
     let web = |count, more: &str| servers.pool("web", "127.0.0.1:0", count, more);
     let proxy = Proxy::start("reload-shown", &web(1, ""));
-    assert!(stdout(&proxy.reload(&["--dry-run"])).contains("nothing has changed"));
+    assert!(proxy.node.run("reload --dry-run", 0).contains("nothing has changed"));
     proxy.write(&(web(2, "cache = 0") + "[telemetry]\nsample = 0.5\n"));
-    for options in [&["--dry-run"][..], &["--dry-run"], &[]] {
-        let output = proxy.reload(options);
-        let text = stdout(&output);
-        assert!(output.status.success(), "{output:?}");
-        for expected in [
-            "+ pool.web.cache = 0\n",
-            "+ pool.web.server.mc1.address = ",
-            "+ telemetry.sample = 0.5   (needs a restart)\n",
-            "effect: 2, that wait for a restart: 1\n",
-        ] {
-            assert!(text.contains(expected), "{expected} is not in\n{text}");
-        }
+    for command in ["reload --dry-run", "reload --dry-run", "reload"] {
+        assert_has(
+            &proxy.node.run(command, 0),
+            &[
+                "+ pool.web.cache = 0\n",
+                "+ pool.web.server.mc1.address = ",
+                "+ telemetry.sample = 0.5   (needs a restart)\n",
+                "effect: 2, that wait for a restart: 1\n",
+            ],
+        );
     }
-    let text = stdout(&proxy.reload(&["--dry-run", "--json"]));
+    let text = proxy.node.run("reload --dry-run --json", 0);
     let report: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!(
         report["changes"].as_array().unwrap().len(),
@@ -243,17 +199,12 @@ fn a_file_with_errors_changes_nothing() {
     let servers = Servers::start(1);
     let good = servers.pool("web", "127.0.0.1:0", 1, "");
     let proxy = Proxy::start("reload-errors", &good);
-    let mut client = connect(proxy.pool("web"));
-    proxy.write(&good.replace("listen", "lisen"));
-    let output = proxy.reload(&[]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stdout(&output).contains("unknown") || stdout(&output).contains("lisen"), "{output:?}");
-    assert_eq!(ask(&mut client, "version\r\n"), "VERSION 1.6.18\r\n");
+    let mut client = connect(proxy.node.pool("web"));
+    assert_has(&proxy.reload(&good.replace("listen", "lisen"), 1), &["lisen"]);
+    assert_eq!(ask_line(&mut client, "version\r\n"), "VERSION 1.6.18\r\n");
     // An address that is taken: nothing changes either.
-    proxy.write(&good.replace("127.0.0.1:0", &proxy.node.admin.to_string()));
-    let output = proxy.reload(&[]);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert_eq!(ask(&mut client, "version\r\n"), "VERSION 1.6.18\r\n");
+    proxy.reload(&good.replace("127.0.0.1:0", &proxy.node.admin.to_string()), 1);
+    assert_eq!(ask_line(&mut client, "version\r\n"), "VERSION 1.6.18\r\n");
 }
 
 #[test]
@@ -261,17 +212,16 @@ fn sighup_reloads() {
     let servers = Servers::start(2);
     let proxy = Proxy::start("reload-hangup", &servers.pool("web", "127.0.0.1:0", 1, ""));
     proxy.write(&servers.pool("web", "127.0.0.1:0", 2, ""));
-    kill(Pid::from_raw(proxy.node.pid() as i32), Signal::SIGHUP).unwrap();
+    proxy.node.signal(Signal::SIGHUP);
     wait("the second server", || proxy.node.http("/api/status").1.contains("\"mc1\"").then_some(()));
 }
 
 #[test]
 fn a_reload_must_be_asked_for_by_more_than_a_page() {
     let proxy = Proxy::start("reload-header", "");
-    let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
+    assert_eq!(proxy.node.post_as_page("/api/reload"), 403);
     let url = format!("http://{}/api/reload", proxy.node.admin);
-    assert_eq!(agent.post(&url).send_empty().unwrap().status(), 403);
-    assert_eq!(agent.post(&url).header("x-smartswitch", "test").send_empty().unwrap().status(), 200);
+    assert_eq!(agent().post(&url).header("x-smartswitch", "test").send_empty().unwrap().status(), 200);
 }
 
 #[test]
@@ -283,23 +233,15 @@ fn a_second_node_does_not_share_the_address_of_a_pool_or_route() {
     let run = |listens: [SocketAddr; 2]| {
         let [pool, front] = listens.map(|listen| listen.to_string());
         let pools = format!("{}{}", servers.pool("web", &pool, 1, ""), route.replace("127.0.0.1:0", &front));
-        let file = write_config("second", &format!("{ADMIN}{EMBEDDED}{pools}"));
-        // One that starts after all would run for ever.
-        let arguments = ["60", SMARTSWITCH, "run", "--config", file.to_str().unwrap()];
-        let output = Command::new("timeout").args(arguments).output().unwrap();
-        assert_eq!(output.status.code(), Some(1));
-        String::from_utf8(output.stderr).unwrap()
+        refusal(&write_config("second", &format!("{ADMIN}{EMBEDDED}{pools}")))
     };
     let free = "127.0.0.1:0".parse().unwrap();
-    let (pool, front) = (first.pool("web"), first.frontend("route front"));
+    let (pool, front) = (first.node.pool("web"), first.node.address("route front "));
     for (listens, taken, key) in
         [([pool, free], pool, "`listen` in [[pool]]"), ([free, front], front, "`listen` in [[route]]")]
     {
-        let message = run(listens);
         let owner = format!("smartswitch (process {}) has it: stop that", first.node.pid());
-        for part in [&taken.to_string(), &owner, key] {
-            assert!(message.contains(part), "{part} is not in {message}");
-        }
+        assert_has(&run(listens), &[&taken.to_string(), &owner, key]);
     }
 }
 
@@ -307,19 +249,17 @@ fn a_second_node_does_not_share_the_address_of_a_pool_or_route() {
 fn an_address_that_a_pool_leaves_is_closed_and_may_be_taken_again() {
     let servers = Servers::start(1);
     let proxy = Proxy::start("reload-moves", &servers.pool("web", "127.0.0.1:0", 1, ""));
-    let mut at = proxy.pool("web");
+    let mut at = proxy.node.pool("web");
     let mut move_to = |host: &str| {
         let to = SocketAddr::new(host.parse().unwrap(), at.port());
-        proxy.write(&servers.pool("web", &to.to_string(), 1, ""));
-        let reloaded = proxy.reload(&[]);
-        assert!(reloaded.status.success(), "{to}: {}", String::from_utf8_lossy(&reloaded.stderr));
+        proxy.reload(&servers.pool("web", &to.to_string(), 1, ""), 0);
         std::mem::replace(&mut at, to)
     };
     for host in ["127.0.0.2", "127.0.0.1"] {
         let left = move_to(host);
         wait("the old address to be closed", || TcpStream::connect(left).err());
         let to = SocketAddr::new(host.parse().unwrap(), left.port());
-        assert_eq!(ask(&mut connect(to), "version\r\n"), "VERSION 1.6.18\r\n");
+        assert_eq!(ask_line(&mut connect(to), "version\r\n"), "VERSION 1.6.18\r\n");
     }
     // While the node still listens at a part of it.
     move_to("0.0.0.0");
@@ -330,12 +270,13 @@ fn the_built_in_server_takes_on_changed_passwords() {
     let file = write_config("reloaded-users", "alice:old\n");
     let node = Node::start_configured("reload-passwords", "", &format!("password_file = {file:?}"));
     let logs_in = |password: &str| {
-        ask(&mut connect(node.memcached), &format!("set a 0 0 9\r\nalice {password}\r\n")) == "STORED\r\n"
+        ask_line(&mut connect(node.memcached), &format!("set a 0 0 9\r\nalice {password}\r\n"))
+            == "STORED\r\n"
     };
     std::fs::write(&file, "no colon\n").unwrap();
-    assert!(crate::support::said(&mut node.command("reload --dry-run"), 1).contains("write `user:password`"));
+    assert!(node.run("reload --dry-run", 1).contains("write `user:password`"));
     std::fs::write(&file, "alice:new\n").unwrap();
     assert_eq!(["old", "new"].map(logs_in), [true, false]);
-    crate::support::said(&mut node.command("reload"), 0);
+    node.run("reload", 0);
     assert_eq!(["old", "new"].map(logs_in), [false, true]);
 }

@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
-use crate::support::{Node, connect, wait, write_config};
-use cluster_tests::loopback::free_address;
+use crate::support::daemon::Daemon;
+use crate::support::{Node, assert_has, connect, is_served, refusal, wait, write_config};
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -90,7 +90,7 @@ fn dial(address: SocketAddr, config: &Arc<ClientConfig>) -> Client {
     StreamOwned::new(ClientConnection::new(Arc::clone(config), name).unwrap(), connect(address))
 }
 
-fn ask(client: &mut Client, request: &[u8], len: usize) -> Vec<u8> {
+fn ask(client: &mut (impl Read + Write), request: &[u8], len: usize) -> Vec<u8> {
     client.write_all(request).unwrap();
     let mut reply = vec![0; len];
     client.read_exact(&mut reply).unwrap();
@@ -101,7 +101,7 @@ fn ask(client: &mut Client, request: &[u8], len: usize) -> Vec<u8> {
 fn both_versions_are_spoken_and_sessions_resumed() {
     let authority = Authority::new("versions");
     let identity = authority.sign("127.0.0.1");
-    let node = Node::start_beside("tls-versions", "", &format!("[embedded.tls]\n{}", identity.keys()));
+    let node = Node::start_configured("tls-versions", "", &format!("[embedded.tls]\n{}", identity.keys()));
     assert!(node.ready.contains(" (tcp), "), "{}: datagrams are not encrypted", node.ready);
     let value = "v".repeat(900_000);
     for version in [&TLS12, &TLS13] {
@@ -113,7 +113,7 @@ fn both_versions_are_spoken_and_sessions_resumed() {
         let reply = ask(&mut first, b"get k\r\nget k\r\nget k\r\n", expected.len());
         assert!(reply == expected.as_bytes(), "{version:?}");
         let mut second = dial(node.memcached, &config);
-        assert_eq!(ask(&mut second, b"mn\r\n", 4), b"MN\r\n");
+        assert!(is_served(&mut second));
         assert_eq!(second.conn.handshake_kind(), Some(HandshakeKind::Resumed), "{version:?}");
     }
     assert_eq!(node.metric("smartswitch_embedded_handshakes_total"), 4.0);
@@ -145,7 +145,7 @@ fn openssl(node: &Node, authority: &Authority, replies: Stdio) -> Child {
 fn encrypted_clients_that_never_pause_leave_others_their_turn() {
     let authority = Authority::new("floods");
     let identity = authority.sign("127.0.0.1");
-    let node = Node::start_beside("tls-floods", "", &format!("[embedded.tls]\n{}", identity.keys()));
+    let node = Node::start_configured("tls-floods", "", &format!("[embedded.tls]\n{}", identity.keys()));
     // More floods than threads. They end with the node.
     let mut floods = Vec::new();
     for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
@@ -157,7 +157,7 @@ fn encrypted_clients_that_never_pause_leave_others_their_turn() {
     node.wait_metric("smartswitch_embedded_get_misses_total", 100_000.0);
     let mut client = dial(node.memcached, &authority.client(&TLS13, None));
     for _ in 0..20 {
-        assert_eq!(ask(&mut client, b"mn\r\n", 4), b"MN\r\n");
+        assert!(is_served(&mut client));
         assert_eq!(node.http("/healthz").0, 200);
     }
     drop(node);
@@ -168,7 +168,7 @@ fn encrypted_clients_that_never_pause_leave_others_their_turn() {
 fn openssl_is_served_to_the_last_byte() {
     let authority = Authority::new("openssl");
     let identity = authority.sign("127.0.0.1");
-    let node = Node::start_beside("tls-openssl", "", &format!("[embedded.tls]\n{}", identity.keys()));
+    let node = Node::start_configured("tls-openssl", "", &format!("[embedded.tls]\n{}", identity.keys()));
     let mut client = openssl(&node, &authority, Stdio::piped());
     let mut requests = client.stdin.take().unwrap();
     let value = "v".repeat(500_000);
@@ -187,9 +187,9 @@ fn clients_without_the_right_certificate_are_not_served() {
     let (authority, strangers) = (Authority::new("mutual"), Authority::new("strangers"));
     let identity = authority.sign("127.0.0.1");
     let tls = format!("[embedded.tls]\n{}client_ca = {:?}\n", identity.keys(), authority.ca);
-    let node = Node::start_beside("tls-mutual", "", &tls);
+    let node = Node::start_configured("tls-mutual", "", &tls);
     let known = authority.client(&TLS13, Some(&authority.sign("known")));
-    assert_eq!(ask(&mut dial(node.memcached, &known), b"mn\r\n", 4), b"MN\r\n");
+    assert!(is_served(dial(node.memcached, &known)));
     let stranger = strangers.sign("stranger");
     for shows in [None, Some(&stranger)] {
         let mut client = dial(node.memcached, &authority.client(&TLS13, shows));
@@ -199,47 +199,13 @@ fn clients_without_the_right_certificate_are_not_served() {
     node.wait_metric("smartswitch_embedded_handshakes_failed_total", 2.0);
 }
 
-/// A memcached that speaks TLS and wants a certificate of its clients.
-struct Memcached {
-    process: Child,
-    address: SocketAddr,
-}
-
-impl Memcached {
-    fn start(authority: &Authority, identity: &Identity) -> Self {
-        let address = SocketAddr::from(free_address().unwrap());
-        let tls = format!(
-            "ssl_chain_cert={},ssl_key={},ssl_ca_cert={},ssl_verify_mode=2",
-            identity.certificate.display(),
-            identity.key.display(),
-            authority.ca.display()
-        );
-        let process = Command::new("memcached")
-            .args([
-                "-u",
-                "nobody",
-                "-l",
-                "127.0.0.1",
-                "-p",
-                &address.port().to_string(),
-                "-I",
-                "8m",
-                "-Z",
-                "-o",
-                &tls,
-            ])
-            .spawn()
-            .expect("memcached is missing: apt-get install memcached");
-        wait("memcached", || TcpStream::connect(address).ok());
-        Self { process, address }
-    }
-}
-
-impl Drop for Memcached {
-    fn drop(&mut self) {
-        _ = self.process.kill();
-        _ = self.process.wait();
-    }
+/// Starts a memcached that speaks TLS and wants a certificate of its clients.
+fn memcached(authority: &Authority, identity: &Identity) -> (Daemon, SocketAddr) {
+    let [certificate, key, ca] =
+        [&identity.certificate, &identity.key, &authority.ca].map(|file| file.display());
+    Daemon::memcached(&format!(
+        "-I 8m -Z -o ssl_chain_cert={certificate},ssl_key={key},ssl_ca_cert={ca},ssl_verify_mode=2"
+    ))
 }
 
 fn pool(name: &str, servers: &[SocketAddr], keys: &str, sections: &str) -> String {
@@ -253,11 +219,11 @@ fn pool(name: &str, servers: &[SocketAddr], keys: &str, sections: &str) -> Strin
 fn a_pool_speaks_tls_on_both_sides() {
     let authority = Authority::new("pool");
     let identity = authority.sign("127.0.0.1");
-    let servers = [(); 2].map(|()| Memcached::start(&authority, &identity));
-    let addresses = servers.each_ref().map(|server| server.address);
+    let servers = [(); 2].map(|()| memcached(&authority, &identity));
+    let addresses = servers.each_ref().map(|(_, address)| *address);
     let server_tls = format!("[pool.server_tls]\nca = {:?}\n{}", authority.ca, authority.sign("node").keys());
     let sections = format!("[pool.tls]\n{}{server_tls}", identity.keys());
-    let node = Node::start_beside("tls-pool", "", &pool("web", &addresses, "", &sections));
+    let node = Node::start_configured("tls-pool", "", &pool("web", &addresses, "", &sections));
     let config = authority.client(&TLS13, None);
     let mut client = dial(node.pool("web"), &config);
     let (mut expected, value) = (String::new(), "v".repeat(300_000));
@@ -284,29 +250,20 @@ fn a_pool_speaks_tls_on_both_sides() {
 #[test]
 fn a_server_that_is_another_one_is_not_used() {
     let (authority, others) = (Authority::new("right"), Authority::new("wrong"));
-    let server = Memcached::start(&authority, &authority.sign("elsewhere.example"));
+    let (_memcached, server) = memcached(&authority, &authority.sign("elsewhere.example"));
     let own = authority.sign("node-2").keys();
     let sections = |ca: &PathBuf, name: &str| format!("[pool.server_tls]\nca = {ca:?}\n{own}{name}\n");
     let name = "server_name = \"elsewhere.example\"";
     let pools = [
-        pool("host", &[server.address], "", &sections(&authority.ca, "")),
-        pool("ca", &[server.address], "", &sections(&others.ca, name)),
-        pool("right", &[server.address], "", &sections(&authority.ca, name)),
+        pool("host", &[server], "", &sections(&authority.ca, "")),
+        pool("ca", &[server], "", &sections(&others.ca, name)),
+        pool("right", &[server], "", &sections(&authority.ca, name)),
     ];
-    let node = Node::start_beside("tls-wrong", "", &pools.concat());
-    let mut reply = [0; 8];
+    let node = Node::start_configured("tls-wrong", "", &pools.concat());
     for (pool, expected) in [("host", b"SERVER_E"), ("ca", b"SERVER_E"), ("right", b"STORED\r\n")] {
-        let mut client = connect(node.pool(pool));
-        client.write_all(b"set k 0 0 1\r\n1\r\n").unwrap();
-        client.read_exact(&mut reply).unwrap();
-        assert_eq!(&reply, expected, "{pool}");
+        assert_eq!(ask(&mut connect(node.pool(pool)), b"set k 0 0 1\r\n1\r\n", 8), expected, "{pool}");
     }
     node.wait_metric("smartswitch_proxy_server_handshakes_failed_total", 2.0);
-}
-
-fn reload(node: &Node) -> Output {
-    let admin = node.admin.to_string();
-    Command::new(crate::support::SMARTSWITCH).args(["reload", "--admin", &admin]).output().unwrap()
 }
 
 #[test]
@@ -315,36 +272,31 @@ fn a_reload_reads_the_files_again_and_who_is_connected_goes_on() {
     let server = Node::start();
     let (identity, renewed) = (before.sign("127.0.0.1"), after.sign("127.0.0.1"));
     let tls = format!("[pool.tls]\n{}", identity.keys());
-    let node = Node::start_beside("tls-reload", "", &pool("web", &[server.memcached], "", &tls));
+    let node = Node::start_configured("tls-reload", "", &pool("web", &[server.memcached], "", &tls));
     let mut connected = dial(node.pool("web"), &before.client(&TLS13, None));
     assert_eq!(ask(&mut connected, b"set k 0 0 1\r\n1\r\n", 8), b"STORED\r\n");
     std::fs::copy(&renewed.certificate, &identity.certificate).unwrap();
-    let refused = reload(&node);
-    assert!(!refused.status.success(), "a certificate without its key is taken");
+    // The certificate is refused without its key.
+    node.run("reload", 1);
     std::fs::copy(&renewed.key, &identity.key).unwrap();
-    assert!(reload(&node).status.success());
+    node.run("reload", 0);
     assert_eq!(ask(&mut connected, b"get k\r\n", 20), b"VALUE k 0 1\r\n1\r\nEND\r\n"[..20]);
     let trusts_the_new = after.client(&TLS13, None);
-    wait("the new certificate", || {
-        let mut client = dial(node.pool("web"), &trusts_the_new);
-        client.write_all(b"mn\r\n").ok()?;
-        client.read_exact(&mut [0; 4]).ok()
-    });
+    wait("the new certificate", || is_served(dial(node.pool("web"), &trusts_the_new)).then_some(()));
 }
 
 #[test]
 fn a_reload_closes_who_came_in_by_another_frontend() {
     let server = Node::start();
     let keys = |keys: &str| pool("web", &[server.memcached], keys, "");
-    let node = Node::start_beside("frontends", "", &keys(""));
+    let node = Node::start_configured("frontends", "", &keys(""));
     let mut client = connect(node.pool("web"));
-    client.write_all(b"mn\r\n").unwrap();
-    client.read_exact(&mut [0; 4]).unwrap();
+    assert!(is_served(&client));
     let users = write_config("frontends-users", "alice:wonderland\n");
     let listen = "listen = \"127.0.0.1:0\"";
     let guarded = keys(&format!("password_file = {users:?}"));
     write_config("frontends", &format!("[admin]\n{listen}\n[embedded]\n{listen}\n{guarded}"));
-    assert!(reload(&node).status.success());
+    node.run("reload", 0);
     assert_eq!(client.read(&mut [0; 1]).unwrap_or(0), 0, "who has no password is served still");
 }
 
@@ -352,36 +304,29 @@ fn a_reload_closes_who_came_in_by_another_frontend() {
 fn files_that_cannot_be_used_are_named_with_a_remedy() {
     let authority = Authority::new("files");
     let (one, other) = (authority.sign("one"), authority.sign("other"));
-    let fails = |name: &str, certificate: &PathBuf, key: &PathBuf| {
-        let tls = format!(
-            "[embedded]\nlisten = \"127.0.0.1:0\"\n[embedded.tls]\ncertificate = {certificate:?}\nkey = {key:?}\n"
-        );
-        let config = write_config(name, &tls);
-        let mut command = Command::new(crate::support::SMARTSWITCH);
-        let output =
-            command.args(["run", "--admin", "127.0.0.1:0", "--config"]).arg(config).output().unwrap();
-        assert_eq!(output.status.code(), Some(1));
-        String::from_utf8(output.stderr).unwrap()
-    };
-    let message = fails("tls-none", &PathBuf::from("/nonexistent/crt"), &one.key);
-    assert!(
-        message.contains("cannot read /nonexistent/crt, the `certificate` in [embedded.tls]"),
-        "{message}"
-    );
-    let message = fails("tls-empty", &one.key, &one.key);
-    assert!(message.contains("holds no certificate; give a PEM file"), "{message}");
-    let message = fails("tls-keyless", &one.certificate, &one.certificate);
-    assert!(message.contains("the `key` in [embedded.tls], holds no private key"), "{message}");
-    let message = fails("tls-mismatch", &one.certificate, &other.key);
-    assert!(message.contains("cannot use") && message.contains("openssl pkey"), "{message}");
+    let missing = PathBuf::from("/nonexistent/crt");
+    for (certificate, key, expected) in [
+        (&missing, &one.key, &["cannot read /nonexistent/crt, the `certificate` in [embedded.tls]"][..]),
+        (&one.key, &one.key, &["holds no certificate; give a PEM file"]),
+        (&one.certificate, &one.certificate, &["the `key` in [embedded.tls], holds no private key"]),
+        (&one.certificate, &other.key, &["cannot use", "openssl pkey"]),
+    ] {
+        let listen = "listen = \"127.0.0.1:0\"";
+        let tls = format!("[embedded.tls]\ncertificate = {certificate:?}\nkey = {key:?}\n");
+        let file = write_config("tls-files", &format!("[admin]\n{listen}\n[embedded]\n{listen}\n{tls}"));
+        assert_has(&refusal(&file), expected);
+    }
 }
 
 #[test]
 fn a_reload_renews_the_certificates_of_the_built_in_server_and_the_admin_server() {
     let (before, after) = (Authority::new("own-before"), Authority::new("own-after"));
     let (identity, renewed) = (before.sign("127.0.0.1"), after.sign("127.0.0.1"));
-    let node =
-        Node::start_beside("tls-own", "", &format!("[embedded.tls]\n{0}[admin.tls]\n{0}", identity.keys()));
+    let node = Node::start_configured(
+        "tls-own",
+        "",
+        &format!("[embedded.tls]\n{0}[admin.tls]\n{0}", identity.keys()),
+    );
     std::fs::copy(&renewed.certificate, &identity.certificate).unwrap();
     std::fs::copy(&renewed.key, &identity.key).unwrap();
     for (trusted, code) in [(&after, 1), (&before, 0), (&before, 1), (&after, 0)] {
@@ -389,5 +334,5 @@ fn a_reload_renews_the_certificates_of_the_built_in_server_and_the_admin_server(
         reload.args(["reload", "--admin", &format!("https://{}", node.admin)]);
         crate::support::said(reload.env("SSL_CERT_FILE", &trusted.ca), code);
     }
-    assert_eq!(ask(&mut dial(node.memcached, &after.client(&TLS13, None)), b"mn\r\n", 4), b"MN\r\n");
+    assert!(is_served(dial(node.memcached, &after.client(&TLS13, None))));
 }

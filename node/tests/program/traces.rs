@@ -7,7 +7,7 @@ use std::thread;
 
 use crate::support::fleet::Fleet;
 use crate::support::pair::Pair;
-use crate::support::{DEADLINE, Node, wait};
+use crate::support::{DEADLINE, Node, line, wait};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -36,8 +36,7 @@ fn collect(stream: &TcpStream, batches: &Sender<ExportTraceServiceRequest>) -> O
     reader.read_line(&mut request).ok().filter(|len| *len > 0)?;
     assert!(request.starts_with("POST /v1/traces "), "{request}");
     loop {
-        let mut line = String::new();
-        reader.read_line(&mut line).unwrap();
+        let line = line(&mut reader);
         if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
             len = value.trim().parse().unwrap();
         }
@@ -148,7 +147,7 @@ fn a_request_to_a_pool_has_a_span_and_each_of_its_servers_one_in_it() {
     let within = |outer: &Span| -> Vec<&Span> {
         spans.iter().filter(|span| span.parent_span_id == outer.span_id).collect()
     };
-    let address = |server: usize| format!("127.0.0.1:{}", fleet.servers[server].port);
+    let address = |server: usize| fleet.servers[server].address().to_string();
     let facts = ["memcached.outcome", "memcached.key", "memcached.keys", "memcached.cache_hits"];
     let bytes = ["memcached.bytes_read", "memcached.bytes_written", "server.address", "client.address"];
 

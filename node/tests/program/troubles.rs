@@ -10,14 +10,10 @@ use fabric_quic::pki::{Authority, Validity};
 use naming::NodeId;
 use serde_json::Value;
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, wait};
+use crate::support::{DEADLINE, Node, SMARTSWITCH, assert_has, fresh_directory, said, wait};
 
 const MEMCACHED: &str = "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
 const DAY: Duration = Duration::from_secs(86_400);
-
-fn assert_has(text: &str, pieces: &[&str]) {
-    pieces.iter().for_each(|piece| assert!(text.contains(piece), "no `{piece}` in: {text}"));
-}
 
 #[test]
 fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_origin() {
@@ -36,11 +32,11 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
     let causes = ["--renew", "cannot serve the folder"];
     assert_has(&check(1), &causes);
 
-    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    let node = Node::start_file(&file);
     assert_eq!(node.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
     node.wait_metric("smartswitch_part_troubles", 2.0);
     for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 0)] {
-        assert_has(&said(&mut node.command(command), code), &causes);
+        assert_has(&node.run(command, code), &causes);
     }
     assert_eq!(
         ["", "/memcached", "/content"].map(|part| node.http(&format!("/healthz{part}")).0),
@@ -50,14 +46,14 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
     // A reload refuses new trouble only.
     for (path, code) in [(&place.join("missing"), 1), (&place, 0)] {
         fs::write(&file, format!("{text}[[origin]]\nname = \"more\"\npath = {path:?}\n")).unwrap();
-        let report = said(&mut node.command("reload"), code);
+        let report = node.run("reload", code);
         assert_eq!(report.contains("+ origin.more.path"), code == 0, "{report}");
     }
 
     fs::create_dir(folder).unwrap();
     authority.renew(NodeId::FIRST, &[], until(now + DAY)).unwrap();
     wait("the end of the troubles", || (node.metric("smartswitch_part_troubles") == 0.0).then_some(()));
-    assert_has(&said(&mut node.command("status"), 0), &["directory 127.0.0.1:"]);
+    assert_has(&node.run("status", 0), &["directory 127.0.0.1:"]);
     assert_has(&check(0), &["the `certificate` in [fabric], expires at"]);
 }
 
@@ -71,17 +67,14 @@ fn a_part_starts_once_its_port_is_free_or_it_gets_another() {
          [hdfs]\ncluster = \"c\"\nnamenodes = [\"{namenode}\"]\nlisten = \"127.0.0.1:0\"\ndata = \"{hdfs}\"\n"
     );
     fs::write(&file, &text).unwrap();
-    let node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    let node = Node::start_file(&file);
     assert_eq!(node.ask("get a\r\n"), "END\r\n");
-    assert_has(
-        &said(&mut node.command("status"), 1),
-        &["cannot listen on", "parts that wait: content, hdfs"],
-    );
+    assert_has(&node.run("status", 1), &["cannot listen on", "parts that wait: content, hdfs"]);
     assert_eq!(node.http("/api/content/where?name=/a").0, 503);
 
     fs::write(&file, text.replace(&content.to_string(), "127.0.0.1:0")).unwrap();
-    assert_has(&said(&mut node.command("reload"), 0), &["changes that took effect: 1\n"]);
-    assert_has(&said(&mut node.command("reload --dry-run"), 0), &["nothing has changed"]);
+    assert_has(&node.run("reload", 0), &["changes that took effect: 1\n"]);
+    assert_has(&node.run("reload --dry-run", 0), &["nothing has changed"]);
     assert_eq!(node.metric("smartswitch_part_runs"), 2.0);
 
     drop(taken);
@@ -98,9 +91,9 @@ fn the_log_names_refused_clients_in_json_from_the_reload_that_sets_its_level() {
     fs::write(&level, "telemetry.log = \"error\"").unwrap();
     let options = ["--config", file.to_str().unwrap(), "--log-format", "json"];
     let node = Node::start_logging(&options, fs::File::create(&log).unwrap().into());
-    said(&mut node.command("reload"), 0);
+    node.run("reload", 0);
     fs::write(&level, "telemetry.log = \"warn\"").unwrap();
-    said(&mut node.command("reload"), 0);
+    node.run("reload", 0);
     let _client = node.connect();
     let line = wait("a line", || fs::read_to_string(&log).ok().filter(|text| text.ends_with('\n')));
     let line: Value = serde_json::from_str(&line).unwrap();
@@ -127,7 +120,7 @@ fn a_pool_is_cached_once_the_fabric_has_its_port() {
          [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{}\" }}]\n",
         server.memcached
     );
-    let node = Node::start_beside("late-fabric", "", &text);
+    let node = Node::start_configured("late-fabric", "", &text);
     server.ask("set a 0 0 1\r\n1\r\n");
     let hits = || {
         (0..20).for_each(|_| assert_has(&node.ask(&"get a\r\n".repeat(50)), &["VALUE"]));

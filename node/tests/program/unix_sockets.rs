@@ -5,23 +5,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
 
 use crate::support::daemon::Daemon;
-use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, wait, write_config};
+use crate::support::{DEADLINE, Node, ask_line, assert_has, fresh_directory, refusal, wait, write_config};
 use nix::sys::signal::Signal;
 
 fn connect(path: &Path) -> BufReader<UnixStream> {
     let stream = UnixStream::connect(path).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     BufReader::new(stream)
-}
-
-fn ask(client: &mut BufReader<UnixStream>, request: &str) -> String {
-    client.get_mut().write_all(request.as_bytes()).unwrap();
-    let mut line = String::new();
-    client.read_line(&mut line).unwrap();
-    line
 }
 
 #[test]
@@ -41,13 +33,13 @@ fn a_pool_and_its_servers_are_reached_by_unix_sockets() {
         )
     };
     let file = write_config("unix-sockets", &text(""));
-    let mut node = Node::start_with(&["--config", file.to_str().unwrap()]);
+    let mut node = Node::start_file(&file);
     assert!(node.ready.contains(&format!("pool web unix:{}", pool.display())), "{}", node.ready);
     let mode = || fs::metadata(&pool).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(), 0o660);
     let mut client = connect(&pool);
     for number in 0..100 {
-        assert_eq!(ask(&mut client, &format!("set k{number} 0 0 1\r\nx\r\n")), "STORED\r\n");
+        assert_eq!(ask_line(&mut client, &format!("set k{number} 0 0 1\r\nx\r\n")), "STORED\r\n");
     }
     for server in [&one, &two] {
         let mut server = connect(server);
@@ -60,18 +52,14 @@ fn a_pool_and_its_servers_are_reached_by_unix_sockets() {
     }
 
     // A second node does not take the socket away.
-    let second =
-        Command::new(SMARTSWITCH).args(["run", "--config", file.to_str().unwrap()]).output().unwrap();
-    let error = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert!(!second.status.success() && error.contains("another process serves it"), "{error}");
+    assert_has(&refusal(&file), &["another process serves it"]);
 
     // The client stays connected over a reload.
     fs::write(&file, text("socket_mode = \"0600\"")).unwrap();
-    let admin = node.admin.to_string();
-    assert!(Command::new(SMARTSWITCH).args(["reload", "--admin", &admin]).status().unwrap().success());
+    node.run("reload", 0);
     assert_eq!(mode(), 0o600);
-    assert_eq!(ask(&mut client, "delete k1\r\n"), "DELETED\r\n");
-    assert_eq!(ask(&mut connect(&pool), "delete k2\r\n"), "DELETED\r\n");
+    assert_eq!(ask_line(&mut client, "delete k1\r\n"), "DELETED\r\n");
+    assert_eq!(ask_line(&mut connect(&pool), "delete k2\r\n"), "DELETED\r\n");
     drop(client);
     assert!(node.stop(Signal::SIGTERM).success());
     wait("the end of the file", || (!pool.exists()).then_some(()));

@@ -7,7 +7,7 @@ use std::path::Path;
 use cluster_tests::loopback::free_address;
 use serde_json::Value;
 
-use super::{address, download, json, released, run, start, stores, wait};
+use super::{download, json, released, run, start, stores, wait};
 use crate::support::{Node, ask, fresh_directory};
 
 #[test]
@@ -79,7 +79,7 @@ fn node_with_all_parts(folder: &Path) -> Node {
     let node = start(folder, "data", 1, &sections);
     for listener in ["pool web ", "route front "] {
         wait(listener, || {
-            ask(address(&node, listener), "set a 0 0 1\r\n1\r\nget a\r\n").contains("VALUE").then_some(())
+            ask(node.address(listener), "set a 0 0 1\r\n1\r\nget a\r\n").contains("VALUE").then_some(())
         });
     }
     download(&node, "docs/one.txt");

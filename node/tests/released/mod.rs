@@ -40,7 +40,7 @@ fn start(folder: &Path, data: &str, id: usize, more: &str) -> Node {
          [fabric]\nca = \"{folder}/pki/ca.crt\"\ncertificate = \"{folder}/pki/{id:016}.crt\"\nkey = \"{folder}/pki/{id:016}.key\"\n{more}"
     );
     std::fs::write(&file, text).unwrap();
-    Node::start_with(&["--config", file.to_str().unwrap()])
+    Node::start_file(&file)
 }
 
 /// Returns `[embedded]` and `[content]` with their disks in `folder`.
@@ -52,13 +52,8 @@ fn stores(folder: &Path, memcached: &str) -> String {
     )
 }
 
-/// Returns the address behind `words` in the line that says that a node is ready.
-fn address(node: &Node, words: &str) -> std::net::SocketAddr {
-    node.ready.split_once(words).unwrap().1.split(['/', ',']).next().unwrap().parse().unwrap()
-}
-
 fn download(node: &Node, path: &str) -> Vec<u8> {
-    ureq::get(format!("http://{}/{path}", address(node, "files http://")))
+    ureq::get(format!("http://{}/{path}", node.address("files http://")))
         .call()
         .unwrap()
         .body_mut()

@@ -27,16 +27,11 @@ impl Daemon {
 
     /// A memcached at a free port, with further `options`. It keeps the rights of the test, so that it can read the test's files.
     pub fn memcached(options: &str) -> (Self, SocketAddr) {
-        let address = free_address().unwrap();
-        (Self::memcached_on(address.port(), options), address.into())
-    }
-
-    /// The same at this port of the loopback interface.
-    pub fn memcached_on(port: u16, options: &str) -> Self {
-        let all = format!("-u root -t 1 -U 0 -l 127.0.0.1 -p {port} {options}");
+        let address = SocketAddr::from(free_address().unwrap());
+        let all = format!("-u root -t 1 -U 0 -l 127.0.0.1 -p {} {options}", address.port());
         let memcached = Self::start("memcached", "memcached", &all);
-        wait("memcached", || TcpStream::connect(("127.0.0.1", port)).ok());
-        memcached
+        wait("memcached", || TcpStream::connect(address).ok());
+        (memcached, address)
     }
 
     /// A memcached at the Unix socket `path`.

@@ -9,13 +9,14 @@ pub mod pair;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::Value;
 
 pub const SMARTSWITCH: &str = env!("CARGO_BIN_EXE_smartswitch");
 pub const DEADLINE: Duration = Duration::from_secs(20);
@@ -40,22 +41,24 @@ impl Node {
     /// With `[admin]` and `[embedded]` sections that hold `admin` and `embedded` besides the addresses.
     pub fn start_configured(name: &str, admin: &str, embedded: &str) -> Self {
         let listen = "listen = \"127.0.0.1:0\"";
-        let text = format!("[admin]\n{listen}\n{admin}\n[embedded]\n{listen}\n{embedded}\n");
-        let file = write_config(name, &text);
-        Self::start_with(&["--config", file.to_str().unwrap()])
+        Self::start_file(&write_config(
+            name,
+            &format!("[admin]\n{listen}\n{admin}\n[embedded]\n{listen}\n{embedded}\n"),
+        ))
     }
 
-    /// With the configuration `text` besides an `[admin]` and an `[embedded]` section, and `embedded` in that.
-    pub fn start_beside(name: &str, embedded: &str, text: &str) -> Self {
-        let listen = "listen = \"127.0.0.1:0\"";
-        let text = format!("[admin]\n{listen}\n[embedded]\n{listen}\n{embedded}\n{text}");
-        Self::start_with(&["--config", write_config(name, &text).to_str().unwrap()])
+    pub fn start_file(configuration: &Path) -> Self {
+        Self::start_with(&["--config", configuration.to_str().unwrap()])
     }
 
     /// Where a pool listens.
     pub fn pool(&self, name: &str) -> SocketAddr {
-        let rest = self.ready.split_once(&format!("pool {name} ")).unwrap().1;
-        rest.split(',').next().unwrap().parse().unwrap()
+        self.address(&format!("pool {name} "))
+    }
+
+    /// Returns the address behind `words` in the line that says that the node is ready.
+    pub fn address(&self, words: &str) -> SocketAddr {
+        address_behind(words, &self.ready).unwrap()
     }
 
     pub fn start_with(options: &[&str]) -> Self {
@@ -81,15 +84,12 @@ impl Node {
         let mut process = command.spawn().unwrap();
         let mut ready = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-        let word = |after: &str| {
-            let rest = ready.split_once(after).unwrap_or_else(|| panic!("not ready: {ready:?}")).1;
-            rest.split([' ', '/', ',', '\n']).next().unwrap().parse::<SocketAddr>()
-        };
+        let word = |words| address_behind(words, &ready);
         let serves = ["pool web ", "memcached "].into_iter().find(|serves| ready.contains(serves));
         let admin =
             word(if ready.contains("admin https") { "admin https://" } else { "admin http://" }).unwrap();
         // A Unix socket has no port.
-        let memcached = serves.and_then(|serves| word(serves).ok()).unwrap_or(admin);
+        let memcached = serves.and_then(word).unwrap_or(admin);
         Self { process, memcached, admin, ready, data }
     }
 
@@ -113,11 +113,24 @@ impl Node {
         command
     }
 
+    /// Runs such a command, which has to end with `code`. Returns all that it prints.
+    pub fn run(&self, words: &str, code: i32) -> String {
+        said(&mut self.command(words), code)
+    }
+
     /// Status and body of `path` on the admin server.
     pub fn http(&self, path: &str) -> (u16, String) {
-        let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
-        let mut response = agent.get(format!("http://{}{path}", self.admin)).call().unwrap();
+        let mut response = agent().get(format!("http://{}{path}", self.admin)).call().unwrap();
         (response.status().as_u16(), response.body_mut().read_to_string().unwrap())
+    }
+
+    /// Returns the status of a `POST` as a page of another site sends it, without the header of `smartswitch`.
+    pub fn post_as_page(&self, path: &str) -> u16 {
+        agent().post(format!("http://{}{path}", self.admin)).send_empty().unwrap().status().as_u16()
+    }
+
+    pub fn status(&self) -> Value {
+        serde_json::from_str(&self.http("/api/status").1).unwrap()
     }
 
     /// The sum of a metric's samples.
@@ -132,9 +145,13 @@ impl Node {
         wait(metric, || (self.metric(metric) >= value).then_some(()));
     }
 
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.pid() as i32), signal).unwrap();
+    }
+
     /// Sends `signal` and waits for the end.
     pub fn stop(&mut self, signal: Signal) -> ExitStatus {
-        kill(Pid::from_raw(self.process.id() as i32), signal).unwrap();
+        self.signal(signal);
         wait("the end of the node", || self.process.try_wait().unwrap())
     }
 }
@@ -145,6 +162,16 @@ impl Drop for Node {
         _ = self.process.wait();
         _ = std::fs::remove_dir_all(&self.data);
     }
+}
+
+fn address_behind(words: &str, ready: &str) -> Option<SocketAddr> {
+    let rest = ready.split_once(words).unwrap_or_else(|| panic!("no `{words}` in {ready:?}")).1;
+    rest.split([' ', '/', ',', '\n']).next()?.parse().ok()
+}
+
+/// Returns a client of HTTP that takes no status for an error.
+pub fn agent() -> ureq::Agent {
+    ureq::Agent::config_builder().http_status_as_error(false).build().into()
 }
 
 /// A directory that nobody had before.
@@ -173,6 +200,25 @@ pub fn ask(to: SocketAddr, commands: &str) -> String {
     let mut reply = String::new();
     stream.read_to_string(&mut reply).unwrap();
     reply
+}
+
+/// Sends a request, and returns the first line of the reply.
+pub fn ask_line(client: &mut BufReader<impl Read + Write>, request: &str) -> String {
+    client.get_mut().write_all(request.as_bytes()).unwrap();
+    line(client)
+}
+
+/// Reads a line. It is empty at the end of the connection.
+pub fn line(client: &mut impl BufRead) -> String {
+    let mut line = String::new();
+    client.read_line(&mut line).unwrap();
+    line
+}
+
+/// Returns whether a connection answers memcached's no-op.
+pub fn is_served(mut client: impl Read + Write) -> bool {
+    let mut reply = [0; 4];
+    client.write_all(b"mn\r\n").and_then(|()| client.read_exact(&mut reply)).is_ok() && reply == *b"MN\r\n"
 }
 
 /// Asks again and again until there is an answer. Who is asked may need the processor; and a virtual machine may stand still
@@ -206,4 +252,37 @@ pub fn said(command: &mut Command, code: i32) -> String {
     let text = String::from_utf8([stdout, stderr].concat()).unwrap();
     assert_eq!(status.code(), Some(code), "{command:?}: {text}");
     text
+}
+
+/// Runs `smartswitch`, which has to end with `code`. Returns all that it prints.
+pub fn smartswitch(arguments: &[&str], code: i32) -> String {
+    said(Command::new(SMARTSWITCH).args(arguments), code)
+}
+
+/// Returns the message of a node that refuses to start with a configuration.
+pub fn refusal(configuration: &Path) -> String {
+    // A node that starts after all would run for ever.
+    let output = Command::new("timeout")
+        .args(["60", SMARTSWITCH, "run", "--config"])
+        .arg(configuration)
+        .output()
+        .unwrap();
+    assert!(output.status.code() == Some(1) && output.stdout.is_empty(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// Makes an authority in `folder`, with certificates for the nodes 1 and 2.
+pub fn make_authority(folder: &Path) {
+    let folder = folder.to_str().unwrap();
+    smartswitch(&["pki", "init", folder], 0);
+    for id in ["1", "2"] {
+        smartswitch(&["pki", "node", folder, "--id", id], 0);
+    }
+}
+
+#[track_caller]
+pub fn assert_has(text: &str, pieces: &[&str]) {
+    for piece in pieces {
+        assert!(text.contains(piece), "no `{piece}` in: {text}");
+    }
 }

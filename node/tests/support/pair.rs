@@ -2,11 +2,10 @@
 
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use cluster_tests::loopback::free_address;
 
-use super::{Node, SMARTSWITCH, fresh_directory, wait, write_config};
+use super::{Node, fresh_directory, make_authority, wait, write_config};
 
 pub struct Pair {
     pub first: Node,
@@ -27,7 +26,7 @@ impl Pair {
             let id = (index + 1).to_string();
             let text = configurations[index].clone() + &text.replace("$ID", &id) + "\n" + more;
             let file = write_config(&format!("{name}-{id}"), &text);
-            Node::start_with(&["--config", file.to_str().unwrap()])
+            Node::start_file(&file)
         };
         let pair = Self { first: start(0, &origin), second: start(1, ""), folder };
         wait("the origin at the second node", || {
@@ -38,24 +37,16 @@ impl Pair {
 
     /// The URL of the second node's files.
     pub fn files(&self) -> String {
-        let rest = self.second.ready.split_once("files ").unwrap().1;
-        rest.split(['/', ',']).take(3).collect::<Vec<_>>().join("/")
+        format!("http://{}", self.second.address("files http://"))
     }
 }
 
 /// Makes certificates in `place`, and returns the configurations of two nodes. Each ends within `[content]`.
 pub fn configurations(place: &Path) -> [String; 2] {
     let pki = place.join("pki");
-    let run = |arguments: &[&str]| {
-        let output = Command::new(SMARTSWITCH).arg("pki").args(arguments).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
-    run(&["init", pki.to_str().unwrap()]);
+    make_authority(&pki);
     let addresses = [free_address().unwrap(), free_address().unwrap()];
-    [0, 1].map(|index| {
-        run(&["node", pki.to_str().unwrap(), "--id", &(index + 1).to_string()]);
-        configuration(&pki, &addresses, index)
-    })
+    [0, 1].map(|index| configuration(&pki, &addresses, index))
 }
 
 fn configuration(pki: &Path, addresses: &[SocketAddrV4; 2], index: usize) -> String {
