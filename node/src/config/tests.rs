@@ -25,8 +25,8 @@ struct Sections {
     directory: Option<naming_directory_part::Config>,
 }
 
-fn parse(name: &str, text: &str) -> Checked {
-    let (problems, document) = (check_text(&File::new(name, text)), Document::parse(name, text));
+fn parse(text: &str) -> Checked {
+    let (problems, document) = (check_text(&File::new("f", text)), Document::parse("f", text));
     let (node, switch) = (Node::read(&document), fabric_switch::Config::read(&document));
     let memcached = memcached_part::config::Config::read(&document, switch.as_ref());
     let directory = naming_directory_part::Config::read(&document, node.id);
@@ -85,14 +85,37 @@ address = "mc2.rack:11212"
 "#;
 
 fn problems(text: &str) -> Vec<String> {
-    parse("node.toml", text).problems.iter().map(ToString::to_string).collect()
+    parse(text).problems.iter().map(ToString::to_string).collect()
+}
+
+/// Reads a configuration that must have no problems.
+#[track_caller]
+fn good(text: &str) -> Sections {
+    let checked = parse(text);
+    assert_eq!(checked.problems, []);
+    checked.config.unwrap()
+}
+
+/// Checks that one of the problems of `text` contains `expected`.
+#[track_caller]
+fn assert_problem(text: &str, expected: &str) {
+    let found = problems(text);
+    assert!(
+        found.iter().any(|problem| problem.contains(expected)),
+        "{text}\nexpected: {expected}\ngot: {found:#?}"
+    );
+}
+
+/// Checks that one of the problems of `text` is `expected`, with place, message and remedy.
+#[track_caller]
+fn assert_whole_problem(text: &str, expected: &str) {
+    let found = problems(text);
+    assert!(found.iter().any(|problem| problem == expected), "{text}\nexpected: {expected}\ngot: {found:#?}");
 }
 
 #[test]
 fn a_rack_is_read_with_its_defaults() {
-    let checked = parse("node.toml", RACK);
-    assert_eq!(checked.problems, []);
-    let config = checked.config.unwrap();
+    let config = good(RACK);
     assert!(config.memcached.embedded.is_none());
     let dataplane = config.switch.unwrap();
     assert_eq!((dataplane.cores, dataplane.mtu, dataplane.ports.len()), (vec![1, 2], 1500, 2));
@@ -104,9 +127,7 @@ fn a_rack_is_read_with_its_defaults() {
 
 #[test]
 fn a_fleet_is_read_with_its_defaults() {
-    let checked = parse("node.toml", FLEET);
-    assert_eq!(checked.problems, []);
-    let config = checked.config.unwrap();
+    let config = good(FLEET);
     assert!(config.memcached.embedded.is_none() && config.switch.is_none());
     assert_eq!(config.memcached.proxy.threads, 2);
     let pool = &config.memcached.pools[0];
@@ -124,35 +145,35 @@ fn what_is_wrong_with_a_fleet_is_said() {
         (
             "listen = \"127.0.0.1:11211\"",
             "",
-            "node.toml:5:1: error: pool `web` has no address for clients\n  remedy: add `listen = \"127.0.0.1:11211\"`",
+            "f:5:1: error: pool `web` has no address for clients\n  remedy: add `listen = \"127.0.0.1:11211\"`",
         ),
         (
             "address = \"mc2.rack:11212\"",
             "",
-            "node.toml:12:1: error: `address` is missing in [[pool.server]]\n  remedy: add `address = \"10.0.0.11:11211\"`",
+            "f:12:1: error: `address` is missing in [[pool.server]]\n  remedy: add `address = \"10.0.0.11:11211\"`",
         ),
-        ("mc2.rack:11212", "mc2.rack", "node.toml:14:11: error: `mc2.rack` is no address of a server"),
-        ("mc2.rack:11212", "mc2.rack:0", "node.toml:14:11: error: `mc2.rack:0` is no address of a server"),
-        ("threads = 2", "threads = 0", "node.toml:3:11: error: `threads` in [proxy]: 0 is out of range"),
+        ("mc2.rack:11212", "mc2.rack", "f:14:11: error: `mc2.rack` is no address of a server"),
+        ("mc2.rack:11212", "mc2.rack:0", "f:14:11: error: `mc2.rack:0` is no address of a server"),
+        ("threads = 2", "threads = 0", "f:3:11: error: `threads` in [proxy]: 0 is out of range"),
         (
             "listen = \"127.0.0.1:11211\"",
             "vip = \"10.0.0.1\"\nclients = []",
-            "node.toml:7:7: error: `vip` in [[pool]] needs the packet path",
+            "f:7:7: error: `vip` in [[pool]] needs the packet path",
         ),
         (
             "listen = \"127.0.0.1:11211\"",
             "listen = \"127.0.0.1:11211\"\nreply_timeout_ms = 0",
-            "node.toml:8:20: error: `reply_timeout_ms` in [[pool]]: 0 is out of range",
+            "f:8:20: error: `reply_timeout_ms` in [[pool]]: 0 is out of range",
         ),
         (
             "[proxy]",
             "[embedded]\n[proxy]",
-            "node.toml:8:10: error: [embedded] and pool `web` both listen on 127.0.0.1:11211",
+            "f:8:10: error: [embedded] and pool `web` both listen on 127.0.0.1:11211",
         ),
         (
             "[proxy]",
             "[admin]\nlisten = \"127.0.0.1:11211\"\n[proxy]",
-            "node.toml:9:10: error: [admin] and pool `web` both listen on 127.0.0.1:11211",
+            "f:9:10: error: [admin] and pool `web` both listen on 127.0.0.1:11211",
         ),
     ];
     for (original, replaced, expected) in cases {
@@ -164,22 +185,20 @@ fn what_is_wrong_with_a_fleet_is_said() {
         } else {
             text
         };
-        let found = problems(&text);
-        assert!(found.iter().any(|problem| problem.starts_with(expected)), "{expected}\ngot: {found:#?}");
+        assert_problem(&text, expected);
     }
 }
 
 #[test]
 fn two_pools_must_not_listen_on_one_address() {
     let second = FLEET[FLEET.find("[[pool]]").unwrap()..].replace("\"web\"", "\"other\"");
-    let found = problems(&format!("{FLEET}{second}"));
     let expected = "error: pool `web` and pool `other` both listen on 127.0.0.1:11211";
-    assert!(found.iter().any(|problem| problem.contains(expected)), "{found:#?}");
+    assert_problem(&format!("{FLEET}{second}"), expected);
 }
 
 #[test]
 fn an_embedded_section_is_enough() {
-    let config = parse("f", "[embedded]\nmemory = \"1GiB\"\nclients = []\n").config.unwrap();
+    let config = parse("[embedded]\nmemory = \"1GiB\"\nclients = []\n").config.unwrap();
     let embedded = config.memcached.embedded.unwrap();
     assert_eq!((embedded.memory, embedded.listen.port()), (ByteSize(1 << 30), 11211));
     assert!(config.switch.is_none());
@@ -192,162 +211,137 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         (
             "clients = [\"10",
             "client = [\"10",
-            "node.toml:22:1: error: unknown key `client` in [[pool]]\n  remedy: did you mean `clients`?",
+            "f:22:1: error: unknown key `client` in [[pool]]\n  remedy: did you mean `clients`?",
         ),
-        (
-            "[node]",
-            "[nod]",
-            "node.toml:2:2: error: unknown key `nod` in the file\n  remedy: did you mean `node`?",
-        ),
-        ("cores = [1, 2]", "cores = [1, 1]", "node.toml:7:13: error: core 1 is named twice"),
-        ("cores = [1, 2]", "cores = []", "node.toml:7:9: error: `cores` in [dataplane] is empty"),
+        ("[node]", "[nod]", "f:2:2: error: unknown key `nod` in the file\n  remedy: did you mean `node`?"),
+        ("cores = [1, 2]", "cores = [1, 1]", "f:7:13: error: core 1 is named twice"),
+        ("cores = [1, 2]", "cores = []", "f:7:9: error: `cores` in [dataplane] is empty"),
         (
             "cores = [1, 2]",
             "",
-            "node.toml:6:1: error: `cores` is missing in [dataplane]\n  remedy: add `cores = [1]`",
+            "f:6:1: error: `cores` is missing in [dataplane]\n  remedy: add `cores = [1]`",
         ),
-        ("cores = [1, 2]", "cores = \"1\"", "node.toml:7:9: error: `cores` in [dataplane]: it is no list"),
+        ("cores = [1, 2]", "cores = \"1\"", "f:7:9: error: `cores` in [dataplane]: it is no list"),
         (
             "cores = [1, 2]",
             "cores = [1, 2]\nmtu = 90000",
-            "node.toml:8:7: error: `mtu` in [dataplane]: 90000 is out of range",
+            "f:8:7: error: `mtu` in [dataplane]: 90000 is out of range",
         ),
         (
             "cores = [1, 2]",
             "cores = [1, 2]\nmtu = 1427",
-            "node.toml:8:7: warning: over an `mtu` of 1427, memcached's full replies come in fragments, each of \
+            "f:8:7: warning: over an `mtu` of 1427, memcached's full replies come in fragments, each of \
              which closes the pool's cache for a lease\n  remedy: use at least 1428",
         ),
         (
             "cores = [1, 2]",
             "cores = [1, 2]\npacket_buffers = 16384",
-            "node.toml:8:18: warning: 16384 packet buffers are fewer than the 45184 that queues and pools may \
+            "f:8:18: warning: 16384 packet buffers are fewer than the 45184 that queues and pools may \
              hold\n  remedy: remove the key, or give 45184",
         ),
         (
             "cores = [1, 2]",
             "cores = [1, 2]\nidle = \"pol\"",
-            "node.toml:8:8: error: `idle` in [dataplane]: `pol` is not known; did you mean `poll`?",
+            "f:8:8: error: `idle` in [dataplane]: `pol` is not known; did you mean `poll`?",
         ),
         (
             "\"10.0.0.100\"",
             "\"10.0.0\"",
-            "node.toml:20:7: error: `vip` in [[pool]]: invalid IPv4 address syntax\n  remedy: give an IPv4 address",
+            "f:20:7: error: `vip` in [[pool]]: invalid IPv4 address syntax\n  remedy: give an IPv4 address",
         ),
-        ("\"10.0.0.100\"", "\"10.0.0.254\"", "node.toml:20:7: error: 10.0.0.254 is the node's own address"),
-        ("\"10.0.0.100\"", "\"10.9.0.1\"", "node.toml:20:7: warning: 10.9.0.1 is not in the node's network"),
-        ("address = \"10.0.0.254/24\"", "", "node.toml:18:1: error: [[pool]] needs the node's own address"),
+        ("\"10.0.0.100\"", "\"10.0.0.254\"", "f:20:7: error: 10.0.0.254 is the node's own address"),
+        ("\"10.0.0.100\"", "\"10.9.0.1\"", "f:20:7: warning: 10.9.0.1 is not in the node's network"),
+        ("address = \"10.0.0.254/24\"", "", "f:18:1: error: [[pool]] needs the node's own address"),
         (
             "\"02:00:00:00:00:02\"",
             "\"02:00:00:00:00:01\"",
-            "node.toml:31:7: error: servers `mc1` and `mc2` both have 02:00:00:00:00:01",
+            "f:31:7: error: servers `mc1` and `mc2` both have 02:00:00:00:00:01",
         ),
         (
             "\"02:00:00:00:00:02\"",
             "\"01:00:00:00:00:02\"",
-            "node.toml:31:7: error: 01:00:00:00:00:02 is the address of no single station",
+            "f:31:7: error: 01:00:00:00:00:02 is the address of no single station",
         ),
-        ("\"02:00:00:00:00:02\"", "\"02-00\"", "node.toml:31:7: error: `mac` in [[pool.server]]: "),
-        (
-            "name = \"mc2\"",
-            "name = \"mc1\"",
-            "node.toml:30:8: error: two servers of pool `web` are called `mc1`",
-        ),
+        ("\"02:00:00:00:00:02\"", "\"02-00\"", "f:31:7: error: `mac` in [[pool.server]]: "),
+        ("name = \"mc2\"", "name = \"mc1\"", "f:30:8: error: two servers of pool `web` are called `mc1`"),
         (
             "port = \"sw2\"",
             "port = \"sw3\"",
-            "node.toml:27:8: error: `sw3` is no port of [dataplane]\n  remedy: ports are: sw1, sw2",
+            "f:27:8: error: `sw3` is no port of [dataplane]\n  remedy: ports are: sw1, sw2",
         ),
-        (
-            "weight = 3",
-            "weight = 0",
-            "node.toml:32:10: error: `weight` in [[pool.server]]: 0 is out of range",
-        ),
-        (
-            "[\"10.0.0.0/24\"]",
-            "[\"0.0.0.0/0\"]",
-            "node.toml:22:12: warning: `clients` is open to all addresses",
-        ),
-        ("hash_tag", "cache = 0\nhash_tag", "node.toml:19:8: warning: pool `web` has no cache"),
-        ("hash_tag", "lease_ms = 30000\nhash_tag", "node.toml:19:8: warning: a lease of 30000 ms is long"),
+        ("weight = 3", "weight = 0", "f:32:10: error: `weight` in [[pool.server]]: 0 is out of range"),
+        ("[\"10.0.0.0/24\"]", "[\"0.0.0.0/0\"]", "f:22:12: warning: `clients` is open to all addresses"),
+        ("hash_tag", "cache = 0\nhash_tag", "f:19:8: warning: pool `web` has no cache"),
+        ("hash_tag", "lease_ms = 30000\nhash_tag", "f:19:8: warning: a lease of 30000 ms is long"),
         (
             "hash_tag",
             "distribution = \"ketma\"\nhash_tag",
-            "node.toml:21:16: error: `distribution` in [[pool]]: `ketma` is not known; did you mean `ketama`?",
+            "f:21:16: error: `distribution` in [[pool]]: `ketma` is not known; did you mean `ketama`?",
         ),
-        ("hash_tag = \"{}\"", "hash_tag = \"{\"", "node.toml:21:12: error: `{` is no pair of characters"),
-        ("name = \"sw2\"", "name = \"sw1\"", "node.toml:15:8: error: two ports are called `sw1`"),
+        ("hash_tag = \"{}\"", "hash_tag = \"{\"", "f:21:12: error: `{` is no pair of characters"),
+        ("name = \"sw2\"", "name = \"sw1\"", "f:15:8: error: two ports are called `sw1`"),
         (
             "net_af_xdp1,iface=sw2",
             "net_af_xdp0,iface=sw1",
-            "node.toml:16:10: error: port `sw1` already has the device",
+            "f:16:10: error: port `sw1` already has the device",
         ),
-        ("name = \"tor-1\"", "name = \"tor 1\"", "node.toml:3:8: error: `tor 1` is no name"),
+        ("name = \"tor-1\"", "name = \"tor 1\"", "f:3:8: error: `tor 1` is no name"),
         (
             "\"ss0\"",
             "\"a-name-that-is-too-long\"",
-            "node.toml:8:18: error: `a-name-that-is-too-long` is no name for an interface",
+            "f:8:18: error: `a-name-that-is-too-long` is no name for an interface",
         ),
         (
             "[node]",
             "[embedded]\ndisk = \"/d\"\ncapacity = \"100MiB\"\n[node]",
-            "node.toml:2:1: error: `capacity` = 100MiB is less than twice `memory` = 64MiB\n  \
+            "f:2:1: error: `capacity` = 100MiB is less than twice `memory` = 64MiB\n  \
              remedy: raise `capacity`",
         ),
         (
             "[node]",
             "[embedded]\nmemory = \"64KB\"\n[node]",
-            "node.toml:3:10: error: `memory` = 64000B is out of range\n  remedy: give at least 64KiB",
+            "f:3:10: error: `memory` = 64000B is out of range\n  remedy: give at least 64KiB",
         ),
         (
             "[node]",
             "[embedded]\nmax_item = \"900MiB\"\n[node]",
-            "node.toml:3:12: error: an item of `max_item` = 900MiB takes more than half of",
+            "f:3:12: error: an item of `max_item` = 900MiB takes more than half of",
         ),
         (
             "[node]",
             "[embedded]\nlisten = \"127.0.0.1:9311\"\n[node]",
-            "node.toml:3:10: error: [admin] and [embedded] both listen on 127.0.0.1:9311",
+            "f:3:10: error: [admin] and [embedded] both listen on 127.0.0.1:9311",
         ),
-        ("[node]", "[admin]\nlisten = \"localhost\"\n[node]", "node.toml:3:10: error: `listen` in [admin]: "),
+        ("[node]", "[admin]\nlisten = \"localhost\"\n[node]", "f:3:10: error: `listen` in [admin]: "),
         (
             "[node]",
             "[admin]\nhosts = [\"node1.example:9311\"]\n[node]",
-            "node.toml:3:10: error: `node1.example:9311` in `hosts` is no name of a host\n  \
+            "f:3:10: error: `node1.example:9311` in `hosts` is no name of a host\n  \
              remedy: give names without scheme and port, such as \"node1.example\"",
         ),
         (
             "[node]",
             "[embedded]\nlisten = \"11211\"\n[node]",
-            "node.toml:3:10: error: `listen` in [embedded]: invalid socket address syntax\n  \
+            "f:3:10: error: `listen` in [embedded]: invalid socket address syntax\n  \
              remedy: give an address and a port, such as \"127.0.0.1:11211\"",
         ),
         (
             "[\"10.0.0.0/24\"]",
             "[\"10.0.7\"]",
-            "node.toml:22:12: error: `clients` in [[pool]]: `10.0.7` is no network and no IP address\n  \
+            "f:22:12: error: `clients` in [[pool]]: `10.0.7` is no network and no IP address\n  \
              remedy: give networks such as \"10.0.0.0/24\", or addresses such as \"10.0.0.1\"",
         ),
-        (
-            "address = \"10.0.0.254/24\"",
-            "",
-            "node.toml:6:1: error: `host_interface` needs the node's own address",
-        ),
-        ("name = \"tor-1\"", "name = tor-1", "node.toml:3:8: error: not TOML: "),
+        ("address = \"10.0.0.254/24\"", "", "f:6:1: error: `host_interface` needs the node's own address"),
+        ("name = \"tor-1\"", "name = tor-1", "f:3:8: error: not TOML: "),
     ];
-    let mut missed = Vec::new();
     for (original, replaced, expected) in cases {
-        let found = problems(&RACK.replacen(original, replaced, 1));
-        if !found.iter().any(|problem| problem.starts_with(expected)) {
-            missed.push(format!("{replaced}\nexpected: {expected}\ngot: {found:#?}"));
-        }
+        assert_problem(&RACK.replacen(original, replaced, 1), expected);
     }
-    assert!(missed.is_empty(), "{}", missed.join("\n\n"));
 }
 
 #[test]
 fn passwords_and_datagrams_exclude_one_another() {
-    let read = |text: &str| parse("f", &format!("[embedded]\npassword_file = \"users\"\n{text}"));
+    let read = |text: &str| parse(&format!("[embedded]\npassword_file = \"users\"\n{text}"));
     let embedded = read("").config.unwrap().memcached.embedded.unwrap();
     assert_eq!((embedded.password_file, embedded.udp), (Some("users".into()), false));
     assert_eq!(read("udp = false\n").problems, []);
@@ -384,9 +378,7 @@ name = "10.0.0.11:11211"
 
 #[test]
 fn a_pool_is_read_with_its_frontends_and_limits() {
-    let checked = parse("f", TCP_POOL);
-    assert_eq!(checked.problems, []);
-    let tcp = checked.config.unwrap().memcached.pools.remove(0).tcp.unwrap();
+    let tcp = good(TCP_POOL).memcached.pools.remove(0).tcp.unwrap();
     let pool = tcp.frontend.unwrap();
     let rates = (pool.per_client.rate.unwrap(), pool.rate.unwrap());
     assert_eq!((rates.0.per_second, rates.0.burst), (1000, 1000), "a second's worth at once");
@@ -433,18 +425,10 @@ fn frontends_and_limits_that_do_not_fit_are_named_with_a_remedy() {
             "f:5:7: error: `vip` and `password_file` exclude one another: over UDP everybody would be served without",
         ),
     ] {
-        let found = parse("f", &TCP_POOL.replacen(original, replaced, 1)).problems;
-        let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        assert!(
-            found.iter().any(|problem| problem.starts_with(expected)),
-            "{replaced}\n{expected}\n{found:#?}"
-        );
+        assert_problem(&TCP_POOL.replacen(original, replaced, 1), expected);
     }
-    let found = problems("[embedded]\nudp = true\n[embedded.tls]\ncertificate = \"a\"\nkey = \"b\"\n");
-    assert!(
-        found[0].starts_with("node.toml:2:7: error: `udp` and [embedded.tls] exclude one another"),
-        "{found:#?}"
-    );
+    let text = "[embedded]\nudp = true\n[embedded.tls]\ncertificate = \"a\"\nkey = \"b\"\n";
+    assert_problem(text, "f:2:7: error: `udp` and [embedded.tls] exclude one another");
 }
 
 #[test]
@@ -462,11 +446,7 @@ fn all_problems_are_found_at_once() {
 #[test]
 fn two_pools_must_not_share_an_address() {
     let second = RACK[RACK.find("[[pool]]").unwrap()..].replace("\"web\"", "\"other\"\nport = 11212");
-    let found = problems(&format!("{RACK}{second}"));
-    assert!(
-        found.iter().any(|problem| problem.contains("pools `web` and `other` both have 10.0.0.100\n")),
-        "{found:#?}"
-    );
+    assert_problem(&format!("{RACK}{second}"), "pools `web` and `other` both have 10.0.0.100\n");
 }
 
 #[test]
@@ -474,7 +454,7 @@ fn packet_buffers_and_mtu_that_suffice_are_no_problem() {
     let enough = RACK.replace("cores = [1, 2]", "cores = [1, 2]\nmtu = 1428\npacket_buffers = 45184");
     assert_eq!(problems(&enough), Vec::<String>::new());
     let buffers = |text: &str| {
-        let config = parse("f", text).config.unwrap();
+        let config = parse(text).config.unwrap();
         let held = config.memcached.pools_on_path().count() * memcached_packet::HELD_PACKETS;
         config.switch.unwrap().packet_buffers(held)
     };
@@ -489,17 +469,14 @@ fn a_plain_switch_is_told_so_where_it_is_asked_for() {
     let switch = RACK[start..RACK.find("[[pool]]").unwrap()].replace("host_interface = \"ss0\"\n", "");
     let text = format!("[admin]\n\n{switch}");
     assert_eq!(problems(&text).len(), 1);
-    assert!(
-        problems(&text)[0]
-            .starts_with("node.toml:3:1: warning: [dataplane] without a [[pool]] is a plain switch")
-    );
+    assert_problem(&text, "f:3:1: warning: [dataplane] without a [[pool]] is a plain switch");
 }
 
 #[cfg(feature = "dpdk")]
 #[test]
 fn an_interfaces_name_alone_is_no_device() {
     let found = problems(&RACK.replace("net_af_xdp1,iface=sw2", "eth0"));
-    let expected = "node.toml:16:10: error: `device` in [[dataplane.port]]: \"eth0\" is neither a PCI address nor the \
+    let expected = "f:16:10: error: `device` in [[dataplane.port]]: \"eth0\" is neither a PCI address nor the \
                     name of a virtual network device, which begins with \"net_\"\n  remedy: give a PCI address such as \
                     \"0000:03:00.0\"; a kernel interface such as eth1 is \"net_af_xdp0,iface=eth1\"";
     assert_eq!(found, [expected]);
@@ -508,10 +485,7 @@ fn an_interfaces_name_alone_is_no_device() {
 #[test]
 fn a_file_that_serves_nothing_is_an_error() {
     assert!(problems("")[0].contains("the node would serve nothing"));
-    assert!(
-        problems("[node]\nname = \"x\"\n")[0]
-            .starts_with("node.toml:1:1: error: the node would serve nothing")
-    );
+    assert_problem("[node]\nname = \"x\"\n", "f:1:1: error: the node would serve nothing");
 }
 
 const ROUTED: &str = r#"
@@ -535,11 +509,19 @@ prefix = "user:"
 pool = "users"
 "#;
 
+/// Returns [`ROUTED`] with more keys in its `[[route.prefix]]`.
+fn with_prefix(keys: &str) -> String {
+    ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"))
+}
+
+/// Returns where that prefix leads with these keys.
+fn destination(keys: &str) -> memcached_part::config::Destination {
+    good(&with_prefix(keys)).memcached.routes.remove(0).prefixes.remove(0).1
+}
+
 #[test]
 fn a_route_is_read_with_its_defaults() {
-    let checked = parse("node.toml", ROUTED);
-    assert_eq!(checked.problems, []);
-    let config = checked.config.unwrap();
+    let config = good(ROUTED);
     assert!(config.memcached.pools.iter().all(|pool| pool.tcp.as_ref().unwrap().frontend.is_none()));
     let route = &config.memcached.routes[0];
     assert_eq!(
@@ -600,20 +582,15 @@ fn what_is_wrong_with_routes_is_told() {
             "f:21:10: error: route `front` has the prefix `user:` twice\n  remedy: remove one of them",
         ),
     ] {
-        let found: Vec<String> =
-            parse("f", &ROUTED.replace(what, with)).problems.iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|problem| problem == expected), "{with}: {found:#?}");
+        assert_whole_problem(&ROUTED.replace(what, with), expected);
     }
 }
 
 #[test]
 fn pools_to_fail_over_to_are_read_and_checked() {
-    let with = |keys: &str| ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"));
-    let read =
-        |keys: &str| parse("f", &with(keys)).config.unwrap().memcached.routes.remove(0).prefixes.remove(0).1;
-    let to = read("failover = [\"web\"]");
+    let to = destination("failover = [\"web\"]");
     assert_eq!((to.failover_ttl.unwrap().seconds, to.failover_on_miss), (60, false));
-    let to = read("failover = [\"web\"]\nfailover_ttl_s = 0\nfailover_on_miss = true");
+    let to = destination("failover = [\"web\"]\nfailover_ttl_s = 0\nfailover_on_miss = true");
     assert_eq!((to.failover, to.failover_ttl, to.failover_on_miss), (vec!["web".to_owned()], None, true));
     for (keys, expected) in [
         (
@@ -629,26 +606,21 @@ fn pools_to_fail_over_to_are_read_and_checked() {
             "f:19:20: error: there is no pool `webb`\n  remedy: did you mean `web`?",
         ),
     ] {
-        let found: Vec<String> = parse("f", &with(keys)).problems.iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|problem| problem == expected), "{keys}: {found:#?}");
+        assert_whole_problem(&with_prefix(keys), expected);
     }
 }
 
 #[test]
 fn replicas_are_read_and_checked() {
-    let with = |keys: &str| ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"));
-    let read =
-        |keys: &str| parse("f", &with(keys)).config.unwrap().memcached.routes.remove(0).prefixes.remove(0).1;
-    let to = read("replicas = [\"web\"]");
+    let to = destination("replicas = [\"web\"]");
     assert_eq!((to.replicas, to.require_all_copies), (vec!["web".to_owned()], false));
-    assert!(read("replicas = [\"web\"]\nrequire_all_copies = true").require_all_copies);
-    assert_eq!(read("replicas = [\"web\"]").reads, Reads::Nearest);
-    assert_eq!(read("replicas = [\"web\"]\nreads = \"fastest\"").reads, Reads::Fastest);
-    let text = with("replicas = [\"web\"]\nreads = \"fastest\"");
+    assert!(destination("replicas = [\"web\"]\nrequire_all_copies = true").require_all_copies);
+    assert_eq!(destination("replicas = [\"web\"]").reads, Reads::Nearest);
+    assert_eq!(destination("replicas = [\"web\"]\nreads = \"fastest\"").reads, Reads::Fastest);
+    let text = with_prefix("replicas = [\"web\"]\nreads = \"fastest\"");
     let text = text.replace("name = \"web\"", "name = \"web\"\ncache = 0");
-    let found: Vec<String> = parse("f", &text).problems.iter().map(ToString::to_string).collect();
     let expected = "f:20:13: error: pool `web` has `cache = 0`, and `reads = \"fastest\"` leads to it\n  remedy: give it a cache: it counts the writes that a read must not miss";
-    assert!(found.iter().any(|problem| problem == expected), "{found:#?}");
+    assert_whole_problem(&text, expected);
     for (keys, expected) in [
         (
             "reads = \"fastest\"",
@@ -663,38 +635,34 @@ fn replicas_are_read_and_checked() {
             "f:20:13: error: `failover` and `replicas` exclude one another\n  remedy: remove one of them: replicas stand in for each other",
         ),
     ] {
-        let found: Vec<String> = parse("f", &with(keys)).problems.iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|problem| problem == expected), "{keys}: {found:#?}");
+        assert_whole_problem(&with_prefix(keys), expected);
     }
 }
 
 #[test]
 fn a_pool_to_warm_up_from_is_read_and_checked() {
-    let with = |keys: &str| ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"));
-    let warm = with("warm_from = \"web\"");
-    let route = parse("f", &warm).config.unwrap().memcached.routes.remove(0);
-    assert_eq!(route.prefixes[0].1.warm_from.as_deref(), Some("web"));
+    let warm = with_prefix("warm_from = \"web\"");
+    assert_eq!(destination("warm_from = \"web\"").warm_from.as_deref(), Some("web"));
     for (text, expected) in [
         (
             warm.replace("name = \"users\"", "name = \"users\"\ncache = 0"),
             "f:21:8: error: pool `users` has `cache = 0` and is to be warmed up\n  remedy: give it a cache: what it knows of writes keeps deleted items from coming back",
         ),
         (
-            with("warm_from = \"web\"\nreplicas = [\"web\"]"),
+            with_prefix("warm_from = \"web\"\nreplicas = [\"web\"]"),
             "f:19:13: error: `warm_from` goes with neither `replicas` nor `failover`\n  remedy: warm the pool up first, and add the others then",
         ),
     ] {
-        let found: Vec<String> = parse("f", &text).problems.iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|problem| problem == expected), "{found:#?}");
+        assert_whole_problem(&text, expected);
     }
 }
 
 #[test]
 fn a_pool_that_adds_no_server_to_a_route_is_warned_about() {
-    let text = ROUTED.replace("prefix = \"user:\"", "prefix = \"user:\"\nreplicas = [\"web\"]");
-    assert_eq!(parse("f", &text).problems, []);
+    let text = with_prefix("replicas = [\"web\"]");
+    assert_eq!(parse(&text).problems, []);
     let text = text.replace("10.0.0.11:", "LocalHost:").replace("10.0.0.12:", "127.0.0.1:");
-    let found: Vec<String> = parse("f", &text).problems.iter().map(ToString::to_string).collect();
+    let found = problems(&text);
     let expected = "f:19:13: warning: pool `web` has the same servers as `users`: it holds no second copy\n  remedy: name a pool with other servers";
     assert_eq!(found, [expected]);
 }
@@ -704,7 +672,7 @@ fn a_pool_that_spreads_keys_differently_over_the_same_servers_is_not_warned_abou
     let is_warned = |new: &str, old: &str| {
         let route = "[[route]]\nname = 'front'\nlisten = '127.0.0.1:11211'\npool = 'new'\nwarm_from = 'old'";
         let text = format!("{route}\n[[pool]]\nname = 'new'\n{new}\n[[pool]]\nname = 'old'\n{old}\n");
-        let checked = parse("f", &text);
+        let checked = parse(&text);
         assert!(checked.config.is_some(), "{:?}", checked.problems);
         !checked.problems.is_empty()
     };
@@ -719,11 +687,8 @@ fn a_pool_that_spreads_keys_differently_over_the_same_servers_is_not_warned_abou
 
 #[test]
 fn a_shadow_is_read_and_checked() {
-    let with = |keys: &str| ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"));
-    let read =
-        |keys: &str| parse("f", &with(keys)).config.unwrap().memcached.routes.remove(0).prefixes.remove(0).1;
-    assert_eq!(read("shadow = \"web\"").shadow, Some(("web".to_owned(), 0.01)));
-    assert_eq!(read("shadow = \"web\"\nshadow_share = 0.5").shadow, Some(("web".to_owned(), 0.5)));
+    assert_eq!(destination("shadow = \"web\"").shadow, Some(("web".to_owned(), 0.01)));
+    assert_eq!(destination("shadow = \"web\"\nshadow_share = 0.5").shadow, Some(("web".to_owned(), 0.5)));
     for (keys, expected) in [
         (
             "shadow = \"web\"\nshadow_share = 1.5",
@@ -735,8 +700,7 @@ fn a_shadow_is_read_and_checked() {
         ),
         ("shadow = \"wep\"", "f:19:10: error: there is no pool `wep`\n  remedy: did you mean `web`?"),
     ] {
-        let found: Vec<String> = parse("f", &with(keys)).problems.iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|problem| problem == expected), "{keys}: {found:#?}");
+        assert_whole_problem(&with_prefix(keys), expected);
     }
 }
 
@@ -767,9 +731,7 @@ founders = ["3", "2a", "2"]
 
 #[test]
 fn a_member_of_the_directory_is_read() {
-    let checked = parse("f", MEMBER);
-    assert_eq!(checked.problems, []);
-    let config = checked.config.unwrap();
+    let config = good(MEMBER);
     let (node, directory) = (config.node, config.directory.unwrap());
     let fabric = directory.fabric.clone().unwrap();
     assert_eq!((node.id.get(), node.rack.as_str()), (0x2a, "row1/rack1"));
@@ -783,19 +745,13 @@ fn a_member_of_the_directory_is_read() {
     assert_eq!(without_founders.found(node.id), None, "a node with peers waits to be added");
     let alone = naming_directory_part::Config { fabric: None, ..without_founders };
     assert_eq!(alone.found(node.id).map(ids), Some(vec![0x2a]));
-    let Checked { config: default, problems } = parse("default", DEFAULT);
-    assert_eq!(problems, []);
-    assert!(default.unwrap().directory.is_some_and(|directory| directory.fabric.is_none()));
-    assert!(parse("f", "[embedded]\n").config.unwrap().directory.is_none());
+    assert!(good(DEFAULT).directory.is_some_and(|directory| directory.fabric.is_none()));
+    assert!(parse("[embedded]\n").config.unwrap().directory.is_none());
 }
 
 #[test]
 fn how_the_directory_spreads_is_read() {
-    let shards = |text: &str| {
-        let checked = parse("f", &format!("[directory]\n{text}"));
-        assert_eq!(checked.problems, []);
-        checked.config.unwrap().directory.unwrap().shards
-    };
+    let shards = |text: &str| good(&format!("[directory]\n{text}")).directory.unwrap().shards;
     let default = shards("");
     assert_eq!((default, default.replicas, default.rebalance), (Shards::default(), 3, true));
     let text =
@@ -825,17 +781,14 @@ fn what_is_wrong_with_a_member_is_said() {
         ("\"2\"]", "\"3\"]", "f:23:24: error: node 0000000000000003 is there twice"),
         ("\"2\"]", "\"2\"]\nreplicas = 4", "f:24:12: error: 4 replicas bear no more losses than 3"),
     ] {
-        let found = parse("f", &MEMBER.replacen(original, replaced, 1)).problems;
-        let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        let said = found.iter().any(|problem| problem.starts_with(expected));
-        assert!(said, "{replaced}\n{expected}\n{found:#?}");
+        assert_problem(&MEMBER.replacen(original, replaced, 1), expected);
     }
     let fabric = "[fabric]\nlisten = \"10.0.0.1:1\"\nca = \"a\"\ncertificate = \"b\"\nkey = \"c\"\n";
     for (other, expected) in [
         ("[embedded]\n", "f:1:1: warning: [fabric] connects nothing"),
         ("[directory]\n", "f:1:1: warning: without [[fabric.peer]] this node asks nobody"),
     ] {
-        let found = parse("f", &format!("{fabric}{other}")).problems;
+        let found = parse(&format!("{fabric}{other}")).problems;
         assert!(found.len() == 1 && found[0].to_string().starts_with(expected), "{found:?}");
     }
 }

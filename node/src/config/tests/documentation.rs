@@ -66,7 +66,7 @@ fn the_document_has_the_keys_that_the_program_reads() {
         }
     }
     let mut read = BTreeSet::new();
-    for problem in parse("configuration.md", &text).problems {
+    for problem in parse(&text).problems {
         let Some(keys) = problem.remedy.strip_prefix("known here: ") else { continue };
         let place = problem.message.strip_prefix("unknown key `?` in ").and_then(section);
         let prefix = place.map(|place| format!("{place}.")).unwrap_or_default();
@@ -93,7 +93,7 @@ fn the_examples_in_the_guides_are_valid() {
     for (file, text) in GUIDES {
         assert!(blocks(text).next().is_some(), "{file} has no example");
         for block in blocks(text) {
-            assert_eq!(parse(file, block).problems, [], "{file}: {block}");
+            assert_eq!(parse(block).problems, [], "{file}: {block}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Pools that the node answers from its own store.
 
-use super::{Checked, parse};
+use super::{assert_problem, good};
 
 const NODE: &str = r#"
 [node]
@@ -25,15 +25,9 @@ store = "embedded"
 clients = ["10.0.0.0/24"]
 "#;
 
-fn read(text: &str) -> Checked {
-    parse("node.toml", text)
-}
-
 #[test]
 fn a_node_that_is_a_memcached_is_read() {
-    let checked = read(NODE);
-    assert_eq!(checked.problems, []);
-    let config = checked.config.unwrap();
+    let config = good(NODE);
     let pool = &config.memcached.embedded_pools[0];
     assert_eq!((pool.name.as_str(), pool.port, pool.vlan), ("web", 11211, None));
     assert_eq!(pool.amplification_limit, 3.0);
@@ -94,8 +88,7 @@ fn what_does_not_fit_is_said_with_a_remedy() {
     ] {
         let text = NODE.replacen(original, replaced, 1);
         assert_ne!(text, NODE, "{original}");
-        let found: Vec<String> = read(&text).problems.iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|problem| problem.contains(expected)), "{expected}\ngot: {found:#?}");
+        assert_problem(&text, expected);
     }
 }
 
@@ -104,8 +97,6 @@ fn it_needs_the_packet_path_and_the_nodes_address() {
     let start = NODE.find("[dataplane]").unwrap();
     let end = NODE.find("[embedded]").unwrap();
     let without = format!("{}{}", &NODE[..start], &NODE[end..]);
-    let found = read(&without).problems[0].to_string();
-    assert!(found.contains("error: `vip` in [[pool]] needs the packet path"), "{found}");
-    let found = read(&NODE.replace("address = \"10.0.0.254/24\"\n", "")).problems;
-    assert!(found.iter().any(|problem| problem.to_string().contains("needs the node's own address")));
+    assert_problem(&without, "error: `vip` in [[pool]] needs the packet path");
+    assert_problem(&NODE.replace("address = \"10.0.0.254/24\"\n", ""), "needs the node's own address");
 }

@@ -1,6 +1,6 @@
 //! Virtual machines and external functions.
 
-use super::{RACK, parse, problems};
+use super::{RACK, assert_problem, parse, problems};
 
 #[test]
 fn mistakes_with_guests_are_named() {
@@ -29,8 +29,7 @@ fn mistakes_with_guests_are_named() {
         ]);
     }
     for (text, expected) in cases {
-        let found = problems(&text);
-        assert!(found.iter().any(|problem| problem.contains(expected)), "{expected}: {found:?}");
+        assert_problem(&text, expected);
     }
 }
 
@@ -39,6 +38,6 @@ fn a_rule_may_name_one_address() {
     let text = format!(
         "{RACK}[[function]]\nname = \"f\"\nsocket = \"/b\"\nmatch = [{{ network = \"10.0.1.5\" }}]\n"
     );
-    let switch = parse("f", &text).config.unwrap().switch.unwrap();
+    let switch = parse(&text).config.unwrap().switch.unwrap();
     assert_eq!(switch.functions[0].policy.rules[0].to_string(), "ip network 10.0.1.5/32");
 }

@@ -1,6 +1,6 @@
 //! Lists of servers, and Unix sockets.
 
-use super::problems;
+use super::{assert_problem, problems};
 
 /// A pool with `listen` and `more`.
 fn pool(listen: &str, more: &str) -> String {
@@ -54,7 +54,6 @@ fn what_is_wrong_with_a_list_or_a_socket_is_said() {
             "both listen on unix:/run/web.sock",
         ),
     ] {
-        let found = problems(&pool(listen, more));
-        assert!(found.iter().any(|problem| problem.contains(expected)), "{expected}\ngot: {found:#?}");
+        assert_problem(&pool(listen, more), expected);
     }
 }

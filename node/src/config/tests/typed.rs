@@ -9,7 +9,7 @@ use super::{Config, FLEET, parse, problems};
 #[test]
 fn short_spellings_mean_the_same() {
     let text = "[embedded]\nlisten = \"localhost:${NO_SUCH_PORT:-7}\"\nclients = [\"10.0.0.5\", \"::1\"]\npassword_file = '/${A}'\n";
-    let embedded = parse("f", text).config.unwrap().memcached.embedded.unwrap();
+    let embedded = parse(text).config.unwrap().memcached.embedded.unwrap();
     assert_eq!(
         format!("{:?}", (embedded.listen, embedded.clients, embedded.password_file.unwrap())),
         "(127.0.0.1:7, [10.0.0.5/32, ::1/128], \"/${A}\")"
@@ -19,7 +19,7 @@ fn short_spellings_mean_the_same() {
 
 #[test]
 fn one_network_needs_no_list() {
-    let embedded = parse("f", "[embedded]\nclients = \"10.0.0.5\"\n").config.unwrap().memcached.embedded;
+    let embedded = parse("[embedded]\nclients = \"10.0.0.5\"\n").config.unwrap().memcached.embedded;
     assert_eq!(format!("{:?}", embedded.unwrap().clients), "[10.0.0.5/32]");
     assert_eq!(problems("[embedded]\nclients = \"10.0.0.5, 10.0.0.6\"\n").len(), 1);
 }
@@ -27,7 +27,7 @@ fn one_network_needs_no_list() {
 #[test]
 fn a_text_that_only_looks_like_a_variable_stays() {
     let text = "[embedded]\npassword_file = \"/${no_such_name}/${a.b:-c}\"\n";
-    let embedded = parse("f", text).config.unwrap().memcached.embedded.unwrap();
+    let embedded = parse(text).config.unwrap().memcached.embedded.unwrap();
     assert_eq!(embedded.password_file.unwrap().to_str(), Some("/${no_such_name}/${a.b:-c}"));
     assert!(
         matches!(&problems(text)[..], [only] if only.contains("warning: the environment variable `no_such_name`"))
