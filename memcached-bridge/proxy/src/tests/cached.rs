@@ -5,7 +5,7 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::binary::Header;
 
-use super::rig::{Rig, pool};
+use super::rig::{OPAQUE, Rig, binary, never_ejecting, pool};
 use crate::{ClientId, MAX_UNSENT};
 
 const ITEM: &str = "VALUE k 7 2\r\n10\r\n";
@@ -63,23 +63,12 @@ fn a_hot_key_is_answered_in_binary() {
     let (mut rig, _, _) = hot();
     let client = rig.open();
     for (opcode, key) in [(0x00, ""), (0x09, ""), (0x0c, "k"), (0x0d, "k")] {
-        let header = Header {
-            magic: 0x80,
-            opcode,
-            key_len: 1,
-            extras_len: 0,
-            data_type: 0,
-            status: 0,
-            body_len: 1,
-            opaque: 77,
-            cas: 0,
-        };
         rig.silent = vec![0];
-        rig.send(client, &[&header.to_bytes()[..], b"k"].concat());
+        rig.send(client, &binary(opcode, b"", b"k", b""));
         rig.run();
         let reply = rig.take_bytes(client);
         let answered = Header::parse(&reply).unwrap();
-        assert_eq!((answered.opcode, answered.status, answered.opaque, answered.cas), (opcode, 0, 77, 1));
+        assert_eq!((answered.opcode, answered.status, answered.opaque, answered.cas), (opcode, 0, OPAQUE, 1));
         assert_eq!(reply[24..], [&7u32.to_be_bytes()[..], key.as_bytes(), b"10"].concat());
     }
 }
@@ -194,9 +183,7 @@ fn a_large_value_on_its_way_keeps_its_key_from_being_answered() {
 
 #[test]
 fn a_write_that_is_lost_keeps_its_key_from_being_cached_until_its_connection_ends() {
-    let mut limits = pool(1, true);
-    limits.probing.auto_eject = false;
-    let mut rig = Rig::with(limits);
+    let mut rig = Rig::with(never_ejecting(pool(1, true)));
     let (one, other) = (rig.open(), rig.open());
     assert_eq!(rig.ask(one, "set k 7 0 2\r\n10\r\n"), "STORED\r\n");
     heat(&mut rig, one);
@@ -324,19 +311,14 @@ fn a_fill_gives_the_right_to_make_a_stale_item_anew_back() {
         rig.ask(one, "get k\r\n");
         rig.pass(Duration::from_millis(300));
     }
-    let tokens = |rig: &mut Rig| {
-        rig.pass(Duration::from_millis(10));
-        let counters = rig.shared.threads()[0].counters.read();
-        counters.into_iter().find(|(name, _, _)| *name == "tokens_given_back").unwrap().2
-    };
-    assert!(tokens(&mut rig) > 0, "no fill has won");
+    assert!(rig.published("tokens_given_back") > 0, "no fill has won");
     let stale = |reply: String| reply.split("\r\n").next().unwrap().to_owned();
     assert_eq!(stale(rig.ask(other, "mg k v\r\n")), "VA 2 X W");
-    let given_back = tokens(&mut rig);
+    let given_back = rig.published("tokens_given_back");
     rig.pass(Duration::from_secs(2));
     rig.ask(one, "get k\r\n");
     assert_eq!(stale(rig.ask(one, "mg k v\r\n")), "VA 2 Z X", "one client has it");
-    assert_eq!(tokens(&mut rig), given_back);
+    assert_eq!(rig.published("tokens_given_back"), given_back);
     assert_eq!(rig.ask(other, "ms k 2\r\n11\r\n"), "HD\r\n");
     assert_eq!(rig.ask(one, "mg k v\r\n"), "VA 2\r\n11\r\n");
 }

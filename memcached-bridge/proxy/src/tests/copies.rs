@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use memcached_bridge::protocol::binary::Header;
-
-use super::rig::Rig;
+use super::rig::{Rig, UNREACHABLE, binary, never_ejecting};
 use super::routes::{items, named, route};
 use crate::failure::Failure;
 use crate::pool::Pool;
@@ -17,16 +15,10 @@ fn copied(copies: usize) -> (Rig, ClientId) {
 }
 
 fn copied_to(copies: usize, require_all_copies: bool) -> (Rig, ClientId) {
-    let copy = |index: usize| {
-        let mut copy = named(&format!("copy{index}"), 1, true);
-        copy.probing.auto_eject = false;
-        copy
-    };
+    let copy = |index: usize| never_ejecting(named(&format!("copy{index}"), 1, true));
     let pools: Vec<Pool> = (0..copies).map(copy).collect();
     let to = Destination { replicas: (1..copies as u16).collect(), require_all_copies, ..Destination::of(0) };
-    let mut rig = Rig::routed(pools, route(to, vec![]));
-    let client = rig.open();
-    (rig, client)
+    Rig::routed(pools, route(to, vec![])).with_client()
 }
 
 /// What each pool says to `request`.
@@ -120,8 +112,7 @@ fn two_copies_are_more_available_than_one() {
         rig.silent = vec![dead];
         rig.send(client, b"set a 0 0 1\r\n2\r\ndelete b\r\n");
         rig.run();
-        rig.refusing = vec![dead];
-        rig.reset(dead);
+        rig.kill(dead);
         rig.run();
         assert_eq!(rig.take(client), "STORED\r\nNOT_FOUND\r\n");
         assert_eq!(rig.ask(client, "get a\r\n"), "VALUE a 0 1\r\n2\r\nEND\r\n");
@@ -162,10 +153,8 @@ fn a_copy_that_takes_no_further_connections_is_written_over_those_it_has() {
 fn if_all_copies_are_required_nothing_is_written_while_one_is_down() {
     let (mut rig, client) = copied_to(2, true);
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    rig.refusing = vec![1];
-    rig.reset(1);
-    let refused = "SERVER_ERROR the server of this key cannot be reached\r\n";
-    assert_eq!(rig.ask(client, "set a 0 0 1\r\n2\r\n"), refused, "it has to find out first");
+    rig.kill(1);
+    assert_eq!(rig.ask(client, "set a 0 0 1\r\n2\r\n"), UNREACHABLE, "it has to find out first");
     assert_eq!(
         rig.ask(client, "set a 0 0 1\r\n3\r\n"),
         "SERVER_ERROR too few copies of this key can be written\r\n"
@@ -181,8 +170,7 @@ fn if_all_copies_are_required_nothing_is_written_while_one_is_down() {
 fn no_request_fails_when_one_of_three_copies_dies() {
     let (mut rig, client) = copied(3);
     for dead in 0..3 {
-        rig.refusing = vec![dead];
-        rig.reset(dead);
+        rig.kill(dead);
         for round in 0..5 {
             let value = format!("{dead}{round}");
             assert_eq!(rig.ask(client, format!("set a 0 0 2\r\n{value}\r\n")), "STORED\r\n", "{value}");
@@ -208,8 +196,7 @@ fn a_large_value_is_streamed_to_all_copies() {
     assert_eq!(each(&mut rig, "mg a s\r\n"), ["HD s700000\r\n"; 3]);
     let (first, rest) = (set("b").split_at(200_000).0.to_owned(), set("b").split_at(200_000).1.to_owned());
     assert_eq!(rig.ask(client, &first), "");
-    rig.refusing = vec![0];
-    rig.reset(0);
+    rig.kill(0);
     assert_eq!(rig.ask(client, &rest), "STORED\r\n", "two of three have it");
     assert_eq!(rig.ask(client, "mg b s\r\n"), "HD s700000\r\n");
     rig.refusing = vec![0, 1, 2];
@@ -261,25 +248,13 @@ fn a_cached_value_is_voided_in_every_pool_that_a_write_goes_to() {
 #[test]
 fn binary_clients_write_all_copies_too() {
     let (mut rig, client) = copied(2);
-    let request = |opcode: u8| {
-        let mut request = vec![0x80, opcode, 0, 1, 8, 0, 0, 0, 0, 0, 0, 10, 0, 0, 0, 7];
-        request.extend([0; 16]);
-        request.extend(b"kv");
-        request
-    };
-    const NOOP: [u8; 24] = [0x80, 0x0a, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0];
+    let noop = binary(0x0a, b"", b"", b"");
     // set, setq, add, addq: the last two find the key there.
     for (opcode, replies) in
         [(0x01, vec![(0x01, 0)]), (0x11, vec![]), (0x02, vec![(0x02, 2)]), (0x12, vec![(0x12, 2)])]
     {
-        rig.send(client, &[&request(opcode)[..], &NOOP].concat());
-        rig.run();
-        let bytes = rig.take_bytes(client);
-        let (mut at, mut found) = (0, Vec::new());
-        while let Some(header) = Header::parse(&bytes[at..]) {
-            found.push((header.opcode, header.status));
-            at += 24 + header.body_len as usize;
-        }
+        let headers = rig.ask_binary(client, &[binary(opcode, &[0; 8], b"k", b"v"), noop.clone()]);
+        let mut found: Vec<_> = headers.iter().map(|header| (header.opcode, header.status)).collect();
         assert_eq!(found.pop(), Some((0x0a, 0)));
         assert_eq!(found, replies, "{opcode:#x}");
         assert_eq!(items(&rig), [1, 1]);

@@ -71,8 +71,7 @@ fn who_reads_a_list_slowly_holds_up_nobody() {
 /// Tools read on until the end of the list.
 #[test]
 fn a_list_with_a_part_missing_ends_the_connection() {
-    let mut rig = rig(3);
-    let client = rig.open();
+    let (mut rig, client) = rig(3).with_client();
     rig.deafen(client);
     rig.send(client, b"lru_crawler metadump hash\r\n");
     rig.run();

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use super::rig::{Rig, pool};
+use super::rig::{Rig, TIMED_OUT, UNREACHABLE, pool};
 use crate::pool::Pool;
 use crate::servers::backend::Role;
 use crate::servers::health::Use;
-
-const UNREACHABLE: &str = "SERVER_ERROR the server of this key cannot be reached\r\n";
-const TIMED_OUT: &str = "SERVER_ERROR the server of this key did not answer in time\r\n";
 
 /// A pool of so many servers that are emptied when they come back.
 fn emptied(servers: usize, cache: bool, auto_eject: bool) -> Pool {
@@ -20,14 +17,12 @@ fn emptied(servers: usize, cache: bool, auto_eject: bool) -> Pool {
 #[test]
 fn a_server_that_was_down_is_empty_when_it_is_used_again() {
     for (cache, auto_eject) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut rig = Rig::with(emptied(2, cache, auto_eject));
-        let client = rig.open();
+        let (mut rig, client) = Rig::with(emptied(2, cache, auto_eject)).with_client();
         let keys = [rig.key_of(0), rig.key_of(1)];
         for key in &keys {
             assert_eq!(rig.ask(client, format!("set {key} 0 0 3\r\nold\r\n")), "STORED\r\n");
         }
-        rig.refusing = vec![1];
-        rig.reset(1);
+        rig.kill(1);
         rig.pass(Duration::from_secs(2));
         let elsewhere = rig.ask(client, format!("set {} 0 0 3\r\nnew\r\n", keys[1]));
         assert_eq!(elsewhere, if auto_eject { "STORED\r\n" } else { UNREACHABLE });
@@ -44,8 +39,7 @@ fn a_server_that_was_down_is_empty_when_it_is_used_again() {
 #[test]
 fn a_write_from_before_is_executed_before_the_flush_or_never() {
     for cache in [false, true] {
-        let mut rig = Rig::with(emptied(1, cache, false));
-        let client = rig.open();
+        let (mut rig, client) = Rig::with(emptied(1, cache, false)).with_client();
         assert_eq!(rig.ask(client, "set a 0 0 3\r\nold\r\n"), "STORED\r\n");
         rig.silent = vec![0];
         rig.send(client, b"set a 0 0 4\r\nlate\r\n");
@@ -106,8 +100,7 @@ fn a_server_that_refuses_the_flush_stays_down() {
 
 #[test]
 fn no_server_waits_for_connections_of_a_proxy_that_has_ended() {
-    let mut rig = Rig::with(emptied(1, false, false));
-    let client = rig.open();
+    let (mut rig, client) = Rig::with(emptied(1, false, false)).with_client();
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
     assert!(rig.shared.health().has(0, Use::Open));
     rig.proxy.retire(rig.now);

@@ -4,53 +4,37 @@ use std::time::Duration;
 
 use memcached_bridge::members::Change;
 
-use super::rig::Rig;
+use super::rig::{Rig, TIMED_OUT, UNREACHABLE, never_ejecting, pool};
 use crate::ServerId;
 use crate::servers::backend::Role;
 
-const UNREACHABLE: &str = "SERVER_ERROR the server of this key cannot be reached\r\n";
-const TIMED_OUT: &str = "SERVER_ERROR the server of this key did not answer in time\r\n";
 const CLOSED: &str = "SERVER_ERROR the server of this key closed the connection\r\n";
 
 #[test]
 fn a_connection_that_was_closed_while_idle_fails_no_request() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
     rig.reset(0);
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n2\r\n"), "STORED\r\n");
     // The server closes while the request is on its way.
-    rig.silent = vec![0];
-    rig.send(client, b"get a\r\nget b\r\n");
-    rig.act();
-    rig.silent.clear();
-    rig.reset(0);
-    rig.run();
+    rig.reset_during(client, b"get a\r\nget b\r\n");
     assert_eq!(rig.take(client), "VALUE a 0 1\r\n2\r\nEND\r\nEND\r\n");
     assert_eq!(rig.connected, [3]);
 }
 
 #[test]
 fn a_write_that_may_have_been_carried_out_is_not_repeated() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    rig.silent = vec![0];
-    rig.send(client, b"incr a 1\r\nget a\r\nincr a 1\r\n");
-    rig.act();
-    rig.silent.clear();
-    rig.reset(0);
-    rig.run();
+    rig.reset_during(client, b"incr a 1\r\nget a\r\nincr a 1\r\n");
     assert_eq!(rig.take(client), format!("{CLOSED}VALUE a 0 1\r\n1\r\nEND\r\n{CLOSED}"));
 }
 
 #[test]
 fn a_server_that_cannot_be_reached_is_ejected_and_comes_back() {
-    let mut rig = Rig::new(2);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(2).with_client();
     let key = rig.key_of(1);
-    rig.refusing = vec![1];
-    rig.reset(1);
+    rig.kill(1);
     let get = format!("get {key}\r\n");
     assert_eq!(rig.ask(client, &get), UNREACHABLE);
     for _ in 0..100 {
@@ -94,8 +78,7 @@ fn a_server_that_does_not_answer_fails_its_keys_and_no_others() {
 
 /// A rig whose server has sent a part of a value of `len` bytes to a get, and what its client got of it.
 fn half_way(len: usize) -> (Rig, crate::ClientId, String) {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     assert_eq!(rig.ask(client, format!("set a 0 0 {len}\r\n{}\r\n", "v".repeat(len))), "STORED\r\n");
     rig.step = len / 2;
     rig.send(client, b"get a\r\n");
@@ -127,8 +110,7 @@ fn half_a_reply_that_has_not_left_is_taken_back() {
 
 #[test]
 fn a_server_that_sends_nonsense_is_left() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     rig.ask(client, "get a\r\n");
     rig.inject(0, b"VALUE a 0 1\r\n1\r\nEND\r\n");
     rig.run();
@@ -138,10 +120,7 @@ fn a_server_that_sends_nonsense_is_left() {
 
 #[test]
 fn no_failure_lasts_if_servers_are_not_ejected() {
-    let mut pool = super::rig::pool(1, false);
-    pool.probing.auto_eject = false;
-    let mut rig = Rig::with(pool);
-    let client = rig.open();
+    let (mut rig, client) = Rig::with(never_ejecting(pool(1, false))).with_client();
     rig.refusing = vec![0];
     for _ in 0..20 {
         assert_eq!(rig.ask(client, "get a\r\n"), UNREACHABLE);
@@ -155,8 +134,7 @@ fn no_failure_lasts_if_servers_are_not_ejected() {
 
 #[test]
 fn a_server_with_too_many_connections_cannot_be_reached() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     rig.silent = vec![0];
     rig.send(client, b"get a\r\nset a 0 0 1\r\n1\r\n");
     rig.act();
@@ -169,7 +147,7 @@ fn a_server_with_too_many_connections_cannot_be_reached() {
 #[test]
 fn a_server_that_takes_no_connection_is_down_before_any_client_asks() {
     for (servers, auto_eject) in [(1, true), (1, false), (2, false)] {
-        let mut pool = super::rig::pool(servers, false);
+        let mut pool = pool(servers, false);
         pool.probing.auto_eject = auto_eject;
         let mut rig = Rig::with(pool);
         let shared = rig.shared.clone();
@@ -183,8 +161,7 @@ fn a_server_that_takes_no_connection_is_down_before_any_client_asks() {
         rig.pass(Duration::from_millis(400));
         assert!(shared.health().is_up(0));
         // It dies while nobody uses it.
-        rig.refusing = vec![0];
-        rig.reset(0);
+        rig.kill(0);
         rig.pass(Duration::from_millis(20));
         let down = (server, Some("connection refused".to_owned()));
         assert_eq!(rig.health, [down.clone(), (server, None), down], "each change is told once");
@@ -210,10 +187,7 @@ fn a_server_that_stands_still_is_down_after_some_probes() {
 
 #[test]
 fn clients_do_not_wait_for_a_server_that_hangs() {
-    let mut pool = super::rig::pool(1, false);
-    pool.probing.auto_eject = false;
-    let mut rig = Rig::with(pool);
-    let client = rig.open();
+    let (mut rig, client) = Rig::with(never_ejecting(pool(1, false))).with_client();
     rig.silent = vec![0];
     rig.send(client, b"get a\r\n");
     rig.pass(Duration::from_secs(6));
@@ -230,10 +204,7 @@ fn clients_do_not_wait_for_a_server_that_hangs() {
 #[test]
 fn a_server_that_hung_executes_its_old_writes_before_new_ones() {
     for answers in [true, false] {
-        let mut pool = super::rig::pool(1, false);
-        pool.probing.auto_eject = false;
-        let mut rig = Rig::with(pool);
-        let client = rig.open();
+        let (mut rig, client) = Rig::with(never_ejecting(pool(1, false))).with_client();
         assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
         rig.silent = vec![0];
         rig.send(client, b"set a 0 0 3\r\nold\r\n");
@@ -260,11 +231,9 @@ fn a_server_that_hung_executes_its_old_writes_before_new_ones() {
 #[test]
 fn no_first_request_fails_since_probes_did() {
     for down in [50, 2000] {
-        let mut rig = Rig::new(1);
-        let client = rig.open();
+        let (mut rig, client) = Rig::new(1).with_client();
         assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
-        rig.refusing = vec![0];
-        rig.reset(0);
+        rig.kill(0);
         rig.pass(Duration::from_millis(down));
         assert!(!rig.shared.health().is_up(0));
         rig.refusing.clear();

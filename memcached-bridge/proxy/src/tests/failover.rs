@@ -2,36 +2,27 @@
 
 use std::time::Duration;
 
-use memcached_bridge::protocol::binary::Header;
-
-use super::rig::{Rig, pool};
+use super::rig::{OPAQUE, Rig, UNREACHABLE, binary, never_ejecting, pool};
 use super::routes::{items, named, route};
 use crate::ClientId;
 use crate::limits::MaxTtl;
 use crate::pool::Pool;
-use crate::route::{Destination, RouteCounters};
+use crate::route::Destination;
 
 const HOME: usize = 0;
 const SPARE: usize = 1;
 
 /// A server, and one to fail over to; neither is ejected.
 fn spared(on_miss: bool) -> (Rig, ClientId) {
-    let mut home = named("home", 1, true);
-    home.probing.auto_eject = false;
+    let home = never_ejecting(named("home", 1, true));
     let to = Destination {
         failover: vec![1],
         failover_ttl: Some(MaxTtl { seconds: 60 }),
         failover_on_miss: on_miss,
         ..Destination::of(0)
     };
-    let mut rig =
-        Rig::routed(vec![home, Pool { name: "spare".to_owned(), ..pool(1, true) }], route(to, vec![]));
-    let client = rig.open();
-    (rig, client)
-}
-
-fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes.table[0].counters
+    Rig::routed(vec![home, Pool { name: "spare".to_owned(), ..pool(1, true) }], route(to, vec![]))
+        .with_client()
 }
 
 #[test]
@@ -44,7 +35,7 @@ fn a_server_that_cannot_be_reached_is_stood_in_for() {
     assert_eq!(rig.ask(client, "incr a 4\r\n"), "5\r\n");
     assert_eq!(rig.ask(client, "mg a v k\r\n"), "VA 1 ka\r\n5\r\n");
     assert_eq!((items(&rig)[HOME], items(&rig)[SPARE]), (0, 1));
-    assert!(counters(&rig).failed_over > 3 && counters(&rig).out_of_pools == 0);
+    assert!(rig.route_counters().failed_over > 3 && rig.route_counters().out_of_pools == 0);
 }
 
 #[test]
@@ -97,8 +88,7 @@ fn a_pipeline_keeps_its_order_while_its_server_dies() {
     rig.silent = vec![HOME];
     let pipeline = "set a 0 0 1\r\n2\r\nget a\r\nappend a 0 0 1\r\n3\r\nmg a v\r\nmn\r\nget a x\r\n";
     assert_eq!(rig.ask(client, pipeline), "");
-    rig.refusing = vec![HOME];
-    rig.reset(HOME);
+    rig.kill(HOME);
     rig.run();
     let expected =
         "STORED\r\nVALUE a 0 1\r\n2\r\nEND\r\nSTORED\r\nVA 2\r\n23\r\nMN\r\nVALUE a 0 2\r\n23\r\nEND\r\n";
@@ -139,15 +129,10 @@ fn a_miss_leads_on_only_if_it_is_to() {
         ] {
             assert_eq!(rig.ask(client, request), expected(found, missed), "{request:?}");
         }
-        let mut getk = vec![0x80, 0x0c, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9];
-        getk.extend([0; 8]);
-        getk.extend(b"a");
-        let binary = rig.open();
-        rig.send(binary, &getk);
-        rig.run();
-        let reply = Header::parse(&rig.take_bytes(binary)).unwrap();
-        assert_eq!((reply.status, reply.opaque), (u16::from(!on_miss), 9));
-        assert_eq!(counters(&rig).missed_over > 0, on_miss);
+        let other = rig.open();
+        let reply = rig.ask_binary(other, &[binary(0x0c, b"", b"a", b"")]).remove(0);
+        assert_eq!((reply.status, reply.opaque), (u16::from(!on_miss), OPAQUE));
+        assert_eq!(rig.route_counters().missed_over > 0, on_miss);
     }
 }
 
@@ -155,14 +140,13 @@ fn a_miss_leads_on_only_if_it_is_to() {
 fn when_no_pool_is_left_the_client_is_told() {
     let (mut rig, client) = spared(false);
     rig.refusing = vec![HOME, SPARE];
-    let gone = "SERVER_ERROR the server of this key cannot be reached\r\n";
-    assert_eq!(rig.ask(client, "get a\r\n"), gone);
-    assert_eq!(rig.ask(client, "get a b\r\n"), gone);
+    assert_eq!(rig.ask(client, "get a\r\n"), UNREACHABLE);
+    assert_eq!(rig.ask(client, "get a b\r\n"), UNREACHABLE);
     assert_eq!(
         rig.ask(client, "set a 0 0 1\r\n1\r\nset a 0 0 1 noreply\r\n2\r\nmn\r\n"),
-        format!("{gone}MN\r\n")
+        format!("{UNREACHABLE}MN\r\n")
     );
-    assert!(counters(&rig).out_of_pools >= 3);
+    assert!(rig.route_counters().out_of_pools >= 3);
     rig.refusing.clear();
     rig.pass(Duration::from_secs(1));
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
@@ -187,8 +171,7 @@ fn a_hot_key_is_answered_of_the_pool_that_is_asked() {
         for _ in 0..6 {
             assert_eq!(rig.ask(client, "get a\r\n"), format!("VALUE a 0 1\r\n{value}\r\nEND\r\n"));
         }
-        rig.refusing = vec![HOME];
-        rig.reset(HOME);
+        rig.kill(HOME);
     }
     let hits: Vec<u64> = rig.proxy.servers.pools.iter().map(|pool| pool.counters.hits).collect();
     assert!(hits[HOME] > 0 && hits[SPARE] > 0, "{hits:?}");

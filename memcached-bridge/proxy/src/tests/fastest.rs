@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::rig::Rig;
+use super::rig::{Rig, binary, never_ejecting};
 use super::routes::{named, route};
 use crate::ClientId;
-use crate::route::{Destination, Reads, RouteCounters};
+use crate::route::{Destination, Reads};
 
 const FIRST: usize = 0;
 const SECOND: usize = 1;
@@ -13,29 +13,22 @@ const SECOND: usize = 1;
 /// Two pools of one server with a copy of everything each. None is ejected.
 fn balanced() -> (Rig, ClientId) {
     let copy = |name: &str| {
-        let mut copy = named(name, 1, true);
-        copy.probing.auto_eject = false;
+        let mut copy = never_ejecting(named(name, 1, true));
         // Nothing is answered from the cache.
         copy.cache.as_mut().unwrap().hot_threshold = u16::MAX;
         copy
     };
     let to = Destination { replicas: vec![1], reads: Reads::Fastest, ..Destination::of(0) };
-    let mut rig = Rig::routed(vec![copy("first"), copy("second")], route(to, vec![]));
-    let client = rig.open();
-    (rig, client)
-}
-
-fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes.table[0].counters
+    Rig::routed(vec![copy("first"), copy("second")], route(to, vec![])).with_client()
 }
 
 /// How many of `reads` the second copy answers.
 fn answered_by_second(rig: &mut Rig, client: ClientId, reads: u64) -> u64 {
-    let before = counters(rig).read_elsewhere;
+    let before = rig.route_counters().read_elsewhere;
     for _ in 0..reads {
         assert_eq!(rig.ask(client, "get a\r\n"), "VALUE a 0 1\r\n1\r\nEND\r\n");
     }
-    counters(rig).read_elsewhere - before
+    rig.route_counters().read_elsewhere - before
 }
 
 #[test]
@@ -44,7 +37,7 @@ fn copies_that_are_alike_share_the_reads() {
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
     let second = answered_by_second(&mut rig, client, 1000);
     assert!((400..600).contains(&second), "{second} of 1000");
-    assert_eq!(counters(&rig).read_again, 0);
+    assert_eq!(rig.route_counters().read_again, 0);
 }
 
 #[test]
@@ -92,7 +85,7 @@ fn after_two_writes_at_the_same_time_all_reads_agree() {
                 assert_eq!(rig.ask_server(SECOND, "get a\r\n"), "END\r\n", "it is deleted there");
             }
         }
-        assert!(counters(&rig).read_again > 0, "the second copy is read again");
+        assert!(rig.route_counters().read_again > 0, "the second copy is read again");
         assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
         assert!(answered_by_second(&mut rig, client, 100) > 20);
     }
@@ -116,10 +109,7 @@ fn a_write_that_leaves_the_value_leaves_its_key_in_doubt() {
 #[test]
 fn a_write_that_creates_a_key_which_one_copy_has_evicted_leaves_one_value() {
     // Adds 1 to `a`, or stores 0.
-    let mut binary_incr = vec![0; 44];
-    (binary_incr[0], binary_incr[1], binary_incr[3], binary_incr[4]) = (0x80, 0x05, 1, 20);
-    (binary_incr[11], binary_incr[31]) = (21, 1);
-    binary_incr.push(b'a');
+    let binary_incr = binary(0x05, &[&1_u64.to_be_bytes()[..], &[0; 12]].concat(), b"a", b"");
     for write in [&b"ma a N0\r\n"[..], b"mg a N30 v\r\n", b"ms a 1 MA N0\r\n7\r\n", &binary_incr] {
         for evicted in [FIRST, SECOND] {
             let (mut rig, client) = balanced();
@@ -150,8 +140,7 @@ fn a_copy_that_missed_writes_returns_no_old_value() {
             }
         };
         write(&mut rig, 1);
-        rig.refusing = vec![away];
-        rig.reset(away);
+        rig.kill(away);
         write(&mut rig, 2);
         rig.refusing.clear();
         for round in 0..20 {
@@ -162,11 +151,11 @@ fn a_copy_that_missed_writes_returns_no_old_value() {
             }
         }
         write(&mut rig, 3);
-        let before = counters(&rig).read_elsewhere;
+        let before = rig.route_counters().read_elsewhere;
         for number in 0..50 {
             assert!(rig.ask(client, format!("get {}\r\n", key(number))).contains("\r\n3\r\n"));
         }
-        assert!(counters(&rig).read_elsewhere > before + 5, "both copies are read again");
+        assert!(rig.route_counters().read_elsewhere > before + 5, "both copies are read again");
     }
 }
 
@@ -200,7 +189,7 @@ fn a_cas_unique_comes_from_the_copy_that_decides() {
             assert_eq!(rig.ask(client, format!("cas a 0 0 1 {unique}\r\n1\r\n")), "STORED\r\n", "{request}");
         }
     }
-    assert_eq!(counters(&rig).read_elsewhere, 0);
+    assert_eq!(rig.route_counters().read_elsewhere, 0);
 }
 
 #[test]
@@ -214,7 +203,7 @@ fn a_clients_requests_for_a_key_keep_their_order() {
             [value(1), value(1), "STORED\r\n".to_owned(), value(2), value(2), "3\r\n".to_owned(), value(3)];
         assert_eq!(rig.ask(client, pipeline), expected.concat() + "OK\r\nEND\r\n", "round {round}");
     }
-    assert!(counters(&rig).read_elsewhere > 20);
+    assert!(rig.route_counters().read_elsewhere > 20);
 }
 
 #[test]
@@ -222,8 +211,7 @@ fn while_one_copy_is_down_the_other_answers() {
     for away in [FIRST, SECOND] {
         let (mut rig, client) = balanced();
         assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-        rig.refusing = vec![away];
-        rig.reset(away);
+        rig.kill(away);
         answered_by_second(&mut rig, client, 50);
         rig.silent = vec![away];
         rig.refusing.clear();

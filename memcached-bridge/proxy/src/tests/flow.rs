@@ -16,9 +16,8 @@ fn item(key: &str, len: usize) -> String {
 #[test]
 fn large_values_pass_both_ways() {
     for step in [4096, usize::MAX] {
-        let mut rig = Rig::new(2);
+        let (mut rig, client) = Rig::new(2).with_client();
         rig.step = step;
-        let client = rig.open();
         let len = 20 << 20;
         let requests = format!("{}get big\r\nget none\r\n", set("big", len));
         let reply = rig.ask(client, requests);
@@ -44,9 +43,8 @@ fn a_client_that_sends_slowly_holds_up_nobody() {
 
 #[test]
 fn a_streamed_value_keeps_the_order_of_its_client() {
-    let mut rig = Rig::new(1);
+    let (mut rig, client) = Rig::new(1).with_client();
     rig.step = 10_000;
-    let client = rig.open();
     let len = 3 * MAX_HELD_VALUE;
     let requests = format!("get a\r\n{}get a\r\ndelete a\r\n{}", set("a", len), set("a", len));
     let expected = format!("END\r\nSTORED\r\n{}END\r\nDELETED\r\nSTORED\r\n", item("a", len));
@@ -55,8 +53,7 @@ fn a_streamed_value_keeps_the_order_of_its_client() {
 
 #[test]
 fn half_a_value_is_never_stored() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     let request = set("a", 4 * MAX_HELD_VALUE);
     rig.ask(client, &request[..request.len() - 1]);
     rig.proxy.client_closed(client, rig.now);
@@ -68,17 +65,15 @@ fn half_a_value_is_never_stored() {
 
 #[test]
 fn a_value_that_the_server_refuses_is_swallowed() {
-    let mut rig = Rig::new(1);
+    let (mut rig, client) = Rig::new(1).with_client();
     rig.step = 100_000;
-    let client = rig.open();
     let reply = rig.ask(client, format!("{}get a\r\n", set("a", 65 << 20)));
     assert_eq!(reply, "SERVER_ERROR object too large for cache\r\nEND\r\n");
 }
 
 #[test]
 fn a_long_pipeline_is_read_as_far_as_it_may_be() {
-    let mut rig = Rig::new(2);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(2).with_client();
     rig.ask(client, "get a\r\nget b\r\nget c\r\nget d\r\n");
     rig.silent = vec![0, 1];
     let requests = "get a\r\n".repeat(5 * MAX_PIPELINE);
@@ -233,8 +228,7 @@ fn nothing_more_is_fetched_for_a_client_that_left() {
 
 #[test]
 fn a_client_that_sends_no_more_gets_all_replies() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     assert_eq!(rig.ask(client, set("a", MAX_UNSENT / 2)), "STORED\r\n");
     rig.deafen(client);
     let request = format!("get{}\r\n", " a".repeat(50));
@@ -250,9 +244,8 @@ fn a_client_that_sends_no_more_gets_all_replies() {
 
 #[test]
 fn a_client_that_takes_again_gets_all() {
-    let mut rig = Rig::new(2);
+    let (mut rig, client) = Rig::new(2).with_client();
     rig.step = 50_000;
-    let client = rig.open();
     let keys: Vec<String> = (0..8).map(|number| format!("k{number}")).collect();
     let len = MAX_UNSENT / 2 + 3;
     for key in &keys {
@@ -330,8 +323,7 @@ fn a_client_that_comes_just_before_the_node_stops_is_answered() {
 fn a_get_of_many_keys_has_its_own_connection_if_their_values_are_long() {
     let keys: Vec<String> = (0..100).map(|key| format!("k{key}")).collect();
     for (len, of_their_own) in [(10, 1), (2000, 5)] {
-        let mut rig = Rig::new(1);
-        let client = rig.open();
+        let (mut rig, client) = Rig::new(1).with_client();
         let items: String = keys.iter().map(|key| item(key, len)).collect();
         keys.iter().for_each(|key| assert_eq!(rig.ask(client, set(key, len)), "STORED\r\n"));
         for _ in 0..5 {

@@ -25,8 +25,7 @@ fn replace(rig: &mut Rig) -> crate::ClientId {
 #[test]
 fn requests_that_were_not_read_go_along() {
     for cut in 0..=40 {
-        let mut rig = Rig::new(2);
-        let client = rig.open();
+        let (mut rig, client) = Rig::new(2).with_client();
         let requests = "set a 0 0 1\r\n1\r\nget a\r\nget b\r\ndelete a\r\n";
         let cut = cut.min(requests.len());
         rig.send(client, &requests.as_bytes()[..cut]);
@@ -39,8 +38,7 @@ fn requests_that_were_not_read_go_along() {
 
 #[test]
 fn a_pipeline_is_answered_before_its_client_leaves() {
-    let mut rig = Rig::new(2);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(2).with_client();
     rig.send(client, "get a\r\n".repeat(8).as_bytes());
     rig.proxy.retire(rig.now);
     rig.act();
@@ -53,8 +51,7 @@ fn a_pipeline_is_answered_before_its_client_leaves() {
 
 #[test]
 fn a_value_that_was_begun_is_read_to_its_end() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     let len = 4 * MAX_HELD_VALUE;
     let request = format!("set a 0 0 {len}\r\n{}\r\n", "v".repeat(len));
     rig.ask(client, &request[..len / 2]);
@@ -67,8 +64,7 @@ fn a_value_that_was_begun_is_read_to_its_end() {
 
 #[test]
 fn a_client_that_ends_is_closed_and_not_offered() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     rig.send(client, b"get a\r\n");
     rig.proxy.client_ended(client, rig.now);
     rig.proxy.retire(rig.now);

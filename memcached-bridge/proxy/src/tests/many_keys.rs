@@ -19,8 +19,7 @@ fn line(verb: &str, keys: usize) -> String {
 const VALUES: &str = "VALUE k0 0 1\r\n0\r\nVALUE k1 0 1\r\n1\r\nVALUE k2 0 1\r\n2\r\nVALUE k3 0 1\r\n3\r\nVALUE k4 0 1\r\n4\r\n";
 
 fn filled(servers: usize, cache: bool) -> (Rig, crate::ClientId) {
-    let mut rig = Rig::with(pool(servers, cache));
-    let client = rig.open();
+    let (mut rig, client) = Rig::with(pool(servers, cache)).with_client();
     for number in 0..5 {
         assert_eq!(rig.ask(client, format!("set k{number} 0 0 1\r\n{number}\r\n")), "STORED\r\n");
     }
@@ -58,9 +57,8 @@ fn a_gat_of_many_short_keys_does_not_fill_the_table_of_writes() {
 #[test]
 fn servers_get_no_long_line_of_gat() {
     for servers in [1, 2] {
-        let mut rig = Rig::new(servers);
+        let (mut rig, client) = Rig::new(servers).with_client();
         rig.answer = Some(newer::answer);
-        let client = rig.open();
         let keys: Vec<String> = (0..1000).map(|number| format!("none-{number}")).collect();
         let reply = rig.ask(client, format!("gat 100 here {} there\r\n", keys.join(" ")));
         let item = |key: &str| {

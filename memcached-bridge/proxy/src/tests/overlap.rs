@@ -20,9 +20,7 @@ fn of_servers(name: &str, servers: &[usize]) -> Pool {
 /// A route to the first of `pools`.
 fn routed(pools: &[&[usize]], to: Destination) -> (Rig, ClientId) {
     let pools = pools.iter().enumerate().map(|(index, servers)| of_servers(&format!("pool{index}"), servers));
-    let mut rig = Rig::routed(pools.collect(), route(to, vec![]));
-    let client = rig.open();
-    (rig, client)
+    Rig::routed(pools.collect(), route(to, vec![])).with_client()
 }
 
 #[test]

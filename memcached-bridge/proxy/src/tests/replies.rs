@@ -176,8 +176,7 @@ fn a_line_too_many_is_nobodys_reply() {
 /// memcached 1.6.45 refuses the line of such an `ms`, and then executes the value as commands.
 #[test]
 fn a_value_behind_a_flag_that_is_no_letter_reaches_no_server() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     for flags in ["!", "60", "Y 60", "q {", "Y é"] {
         let reply = rig.ask(client, format!("ms a 8 {flags}\r\ndelete b\r\nmn\r\n"));
         assert_eq!(reply, "CLIENT_ERROR invalid flag\r\nMN\r\n", "{flags}");
@@ -201,8 +200,7 @@ fn servers_get_lines_that_all_versions_read_alike() {
         ("cache_memlimit 64\0 noreply\r\n", ""),
         ("lru_crawler metadump noreply\r\n", ""),
     ] {
-        let mut rig = Rig::new(1);
-        let client = rig.open();
+        let (mut rig, client) = Rig::new(1).with_client();
         rig.send(client, asked.as_bytes());
         let output =
             rig.proxy.servers.backends.values().map(|to| String::from_utf8_lossy(to.outgoing.unsent()));

@@ -7,15 +7,21 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::{Distribution, KeyHash, Placement};
 use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::{Change, Probing};
+use memcached_bridge::protocol::binary::Header;
 use memcached_server::session::stats::ServerFacts;
 use memcached_server::session::{Needs, Server, Session};
 use memcached_server::store::{Limits, Now, Store};
 
 use crate::limits::ClientLimits;
 use crate::pool::{Deadlines, Pool, Server as PoolServer};
-use crate::route::{Route, canonical_address};
+use crate::route::{Route, RouteCounters, canonical_address};
 use crate::servers::backend::Role;
 use crate::{Action, BackendId, ClientId, FrontendId, Proxy, ServerId, SharedPool, SharedRoute, Transmit};
+
+pub(crate) const UNREACHABLE: &str = "SERVER_ERROR the server of this key cannot be reached\r\n";
+pub(crate) const TIMED_OUT: &str = "SERVER_ERROR the server of this key did not answer in time\r\n";
+/// The opaque field of all requests that [`binary`] makes.
+pub(crate) const OPAQUE: u32 = 77;
 
 /// What clients have taken, and whether they take more.
 #[derive(Default)]
@@ -116,6 +122,19 @@ pub(crate) fn pool(servers: usize, cache: bool) -> Pool {
     }
 }
 
+/// Returns the pool, but it ejects no server.
+pub(crate) fn never_ejecting(mut pool: Pool) -> Pool {
+    pool.probing.auto_eject = false;
+    pool
+}
+
+/// Returns a request of the binary protocol.
+pub(crate) fn binary(opcode: u8, extras: &[u8], key: &[u8], value: &[u8]) -> Vec<u8> {
+    let body = [extras, key, value].concat();
+    let head = [0x80, opcode, 0, key.len() as u8, extras.len() as u8, 0, 0, 0];
+    [&head[..], &(body.len() as u32).to_be_bytes(), &OPAQUE.to_be_bytes(), &[0; 8], &body].concat()
+}
+
 impl Rig {
     pub(crate) fn new(servers: usize) -> Self {
         Self::with(pool(servers, false))
@@ -176,6 +195,12 @@ impl Rig {
         self.proxy.client_opened(self.frontend, self.now)
     }
 
+    /// Returns the rig and its first client.
+    pub(crate) fn with_client(mut self) -> (Self, ClientId) {
+        let client = self.open();
+        (self, client)
+    }
+
     /// Another client, of the pool at this index.
     pub(crate) fn open_at(&mut self, pool: u16) -> ClientId {
         self.proxy.client_opened(pool, self.now)
@@ -216,6 +241,19 @@ impl Rig {
         }
         self.run();
         self.take(client)
+    }
+
+    /// Sends binary requests, lets everything happen, and returns the headers of the replies.
+    pub(crate) fn ask_binary(&mut self, client: ClientId, requests: &[Vec<u8>]) -> Vec<Header> {
+        self.send(client, &requests.concat());
+        self.run();
+        let (bytes, mut at, mut headers) = (self.take_bytes(client), 0, Vec::new());
+        while at != bytes.len() {
+            let header = Header::parse(&bytes[at..]).unwrap();
+            at += 24 + header.body_len as usize;
+            headers.push(header);
+        }
+        headers
     }
 
     /// What the client got since it last was asked.
@@ -264,6 +302,30 @@ impl Rig {
             self.connections.remove(&id);
             self.proxy.backend_closed(id, self.now, &mut self.taken);
         }
+    }
+
+    /// Ends a server's connections, and makes it the only server that refuses new ones.
+    pub(crate) fn kill(&mut self, server: usize) {
+        self.refusing = vec![server];
+        self.reset(server);
+    }
+
+    /// Sends `bytes` as a client, and ends the connections of the first server before it has read them.
+    pub(crate) fn reset_during(&mut self, client: ClientId, bytes: &[u8]) {
+        self.send(client, bytes);
+        self.act();
+        self.reset(0);
+        self.run();
+    }
+
+    /// Returns a counter of the first pool, as it is published after the next tick.
+    pub(crate) fn published(&mut self, name: &str) -> u64 {
+        self.pass(Duration::from_millis(10));
+        self.shared.threads()[0].counters.read().find(|(other, ..)| *other == name).unwrap().2
+    }
+
+    pub(crate) fn route_counters(&self) -> &RouteCounters {
+        &self.proxy.routes.table[0].counters
     }
 
     /// Forgets all connections to servers: their proxy is gone.

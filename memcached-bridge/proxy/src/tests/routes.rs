@@ -2,7 +2,7 @@
 
 use node_part::limits::Rate;
 
-use super::rig::{Rig, pool};
+use super::rig::{Rig, binary, pool};
 use crate::limits::ClientLimits;
 use crate::pool::Pool;
 use crate::route::{Destination, Route};
@@ -37,8 +37,7 @@ pub(super) fn items(rig: &Rig) -> Vec<usize> {
 
 #[test]
 fn keys_go_where_their_longest_prefix_leads() {
-    let mut rig = split(false);
-    let client = rig.open();
+    let (mut rig, client) = split(false).with_client();
     for key in ["user:1", "user:2", "user:vip:1", "other"] {
         assert_eq!(rig.ask(client, format!("set {key} 0 0 1\r\n1\r\n")), "STORED\r\n");
     }
@@ -56,9 +55,8 @@ fn keys_go_where_their_longest_prefix_leads() {
 #[test]
 fn a_get_of_keys_of_several_pools_is_gathered() {
     for step in [1, 7, usize::MAX] {
-        let mut rig = split(false);
+        let (mut rig, client) = split(false).with_client();
         rig.step = step;
-        let client = rig.open();
         let keys: Vec<String> =
             (0..30).map(|number| format!("{}{number}", ["a", "user:", "user:vip:"][number % 3])).collect();
         for key in &keys {
@@ -79,8 +77,7 @@ fn a_get_of_keys_of_several_pools_is_gathered() {
 
 #[test]
 fn a_flush_and_statistics_are_for_all_pools() {
-    let mut rig = split(true);
-    let client = rig.open();
+    let (mut rig, client) = split(true).with_client();
     for key in ["user:1", "user:vip:1", "a", "b", "c"] {
         assert_eq!(rig.ask(client, format!("set {key} 0 0 1\r\n1\r\n")), "STORED\r\n");
     }
@@ -113,8 +110,7 @@ fn a_pools_cache_is_one_for_its_frontend_and_for_routes() {
 
 #[test]
 fn a_large_value_goes_to_the_pool_of_its_key() {
-    let mut rig = split(false);
-    let client = rig.open();
+    let (mut rig, client) = split(false).with_client();
     let value = "v".repeat(300_000);
     let set = format!("set user:1 0 0 {}\r\n{value}\r\n", value.len());
     assert_eq!(rig.ask(client, set), "STORED\r\n");
@@ -124,12 +120,8 @@ fn a_large_value_goes_to_the_pool_of_its_key() {
 
 #[test]
 fn binary_clients_are_routed_by_key_as_well() {
-    let mut rig = split(false);
-    let client = rig.open();
-    let mut set = vec![0x80, 0x01, 0, 6, 8, 0, 0, 0, 0, 0, 0, 15, 0, 0, 0, 7];
-    set.extend([0; 16]);
-    set.extend(b"user:1v");
-    rig.ask(client, &set);
+    let (mut rig, client) = split(false).with_client();
+    rig.ask(client, binary(0x01, &[0; 8], b"user:1", b"v"));
     assert_eq!(items(&rig)[2], 1);
 }
 
@@ -140,8 +132,7 @@ fn what_a_routes_clients_may_do_is_the_routes_to_say() {
     narrow.limits.max_value = Some(10);
     let mut users = named("users", 1, false);
     users.limits.max_value = Some(1);
-    let mut rig = Rig::routed(vec![named("web", 1, false), users], narrow);
-    let client = rig.open();
+    let (mut rig, client) = Rig::routed(vec![named("web", 1, false), users], narrow).with_client();
     assert_eq!(rig.ask(client, "set user:1 0 0 2\r\nok\r\n"), "STORED\r\n");
     assert_eq!(
         rig.ask(client, "set user:1 0 0 11\r\n01234567890\r\n"),

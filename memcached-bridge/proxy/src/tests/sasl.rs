@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use memcached_bridge::login::credentials::Credentials;
 use proptest::prelude::*;
 
-use super::rig::{Rig, pool};
+use super::rig::{Rig, binary, pool};
 
 fn guarded() -> Rig {
     let mut pool = pool(2, false);
@@ -15,33 +15,19 @@ fn guarded() -> Rig {
 }
 
 fn request(opcode: u8, key: &[u8], value: &[u8]) -> Vec<u8> {
-    let body = (key.len() + value.len()) as u32;
-    let mut head = vec![0x80, opcode, 0, key.len() as u8, 0, 0, 0, 0];
-    head.extend_from_slice(&body.to_be_bytes());
-    head.resize(24, 0);
-    [&head, key, value].concat()
+    binary(opcode, b"", key, value)
 }
 
 /// The statuses of the replies to `requests`.
 fn ask(rig: &mut Rig, client: crate::ClientId, requests: &[Vec<u8>]) -> Vec<u16> {
-    rig.send(client, &requests.concat());
-    rig.run();
-    let bytes = rig.take_bytes(client);
-    let mut rest = &bytes[..];
-    let mut statuses = Vec::new();
-    while !rest.is_empty() {
-        statuses.push(u16::from_be_bytes([rest[6], rest[7]]));
-        rest = &rest[24 + usize::from(u16::from_be_bytes([rest[10], rest[11]]))..];
-    }
-    statuses
+    rig.ask_binary(client, requests).iter().map(|reply| reply.status).collect()
 }
 
 #[test]
 fn strangers_get_the_version_and_are_closed_for_anything_else() {
     for step in [1, usize::MAX] {
-        let mut rig = guarded();
+        let (mut rig, client) = guarded().with_client();
         rig.step = step;
-        let client = rig.open();
         assert_eq!(ask(&mut rig, client, &[request(0x0b, b"", b"")]), [0]);
         assert_eq!(ask(&mut rig, client, &[request(0x00, b"k", b""), request(0x00, b"k", b"")]), [0x20]);
         assert_eq!((rig.closed.clone(), rig.connected.clone()), (vec![client], vec![0, 0]));
@@ -59,9 +45,8 @@ fn strangers_get_the_version_and_are_closed_for_anything_else() {
 #[test]
 fn who_logs_in_by_text_is_served() {
     for step in [1, usize::MAX] {
-        let mut rig = guarded();
+        let (mut rig, client) = guarded().with_client();
         rig.step = step;
-        let client = rig.open();
         rig.send(client, b"set x 0 0 16\r\nalice wonderland\r\nget k\r\nget k\r\n");
         rig.run();
         assert_eq!(rig.take(client), "STORED\r\nEND\r\nEND\r\n");
@@ -71,9 +56,8 @@ fn who_logs_in_by_text_is_served() {
 #[test]
 fn who_authenticates_is_served() {
     for step in [1, usize::MAX] {
-        let mut rig = guarded();
+        let (mut rig, client) = guarded().with_client();
         rig.step = step;
-        let client = rig.open();
         let (list, wrong) = (request(0x20, b"", b""), request(0x21, b"PLAIN", b"\0alice\0nope"));
         assert_eq!(ask(&mut rig, client, &[list, wrong]), [0, 0x20]);
         let right = request(0x21, b"PLAIN", b"\0alice\0wonderland");
@@ -89,8 +73,7 @@ fn who_authenticates_is_served() {
 
 #[test]
 fn a_long_message_is_refused_and_swallowed() {
-    let mut rig = guarded();
-    let client = rig.open();
+    let (mut rig, client) = guarded().with_client();
     let long = request(0x21, b"PLAIN", &[b'x'; 70_000]);
     assert_eq!(ask(&mut rig, client, &[long, request(0x0b, b"", b"")]), [0x82, 0]);
     assert_eq!(rig.closed, []);
@@ -98,8 +81,7 @@ fn a_long_message_is_refused_and_swallowed() {
 
 #[test]
 fn without_a_password_file_there_is_nothing_to_authenticate_against() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(1).with_client();
     assert_eq!(ask(&mut rig, client, &[request(0x20, b"", b"")]), [0x81]);
 }
 
@@ -134,8 +116,7 @@ proptest! {
         requests in proptest::collection::vec(of_a_stranger(), 0..12),
         step in 1usize..64,
     ) {
-        let mut rig = guarded();
-        let client = rig.open();
+        let (mut rig, client) = guarded().with_client();
         for piece in requests.concat().chunks(step) {
             rig.send(client, piece);
             rig.run();

@@ -11,13 +11,7 @@ use crate::route::{Destination, RouteCounters, Shadow, Share};
 fn shadowed(share: f64) -> (Rig, ClientId) {
     let shadow = Some(Shadow { pool: 1, share: Share::of(share) });
     let to = Destination { shadow, ..Destination::of(0) };
-    let mut rig = Rig::routed(vec![named("web", 1, true), named("shadow", 1, true)], route(to, vec![]));
-    let client = rig.open();
-    (rig, client)
-}
-
-fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes.table[0].counters
+    Rig::routed(vec![named("web", 1, true), named("shadow", 1, true)], route(to, vec![])).with_client()
 }
 
 #[test]
@@ -30,7 +24,7 @@ fn a_shadow_gets_its_share_of_keys() {
     let held = items(&rig);
     assert_eq!(held[0], 2000);
     assert!((450..550).contains(&held[1]), "{held:?}");
-    assert_eq!(counters(&rig).shadowed, 2 * held[1] as u64, "each key with all of its requests");
+    assert_eq!(rig.route_counters().shadowed, 2 * held[1] as u64, "each key with all of its requests");
 }
 
 #[test]
@@ -50,7 +44,7 @@ fn whatever_is_asked_reaches_the_shadow_and_its_answers_nobody() {
         assert_eq!(rig.ask(client, request), reply, "{request}");
         assert_eq!(rig.ask(shadow, "mg a v\r\n"), held, "{request}");
     }
-    assert_eq!(counters(&rig).shadowed, 8);
+    assert_eq!(rig.route_counters().shadowed, 8);
     assert_eq!(rig.ask(client, "flush_all\r\n"), "OK\r\n");
     assert_eq!(rig.ask(shadow, "mg b v\r\n"), "VA 1\r\n0\r\n", "that is not of one key");
 }
@@ -64,15 +58,14 @@ fn a_shadow_that_does_not_answer_slows_nobody() {
         let set = format!("set {number} 0 0 {}\r\n{value}\r\n", value.len());
         assert_eq!(rig.ask(client, set), "STORED\r\n");
     }
-    let &RouteCounters { shadowed, shadow_dropped, .. } = counters(&rig);
+    let &RouteCounters { shadowed, shadow_dropped, .. } = rig.route_counters();
     assert!(shadowed < 30 && shadow_dropped > 170, "{shadowed} of 10 kB each and {shadow_dropped} not");
     rig.pass(Duration::from_secs(5));
     assert_eq!(rig.ask(client, "get 1\r\n").len(), 10_000 + 24);
-    rig.refusing = vec![1];
-    rig.reset(1);
+    rig.kill(1);
     assert_eq!(rig.ask(client, "get 1\r\n").len(), 10_000 + 24);
     let large = "v".repeat(100_000);
-    let before = counters(&rig).shadow_dropped;
+    let before = rig.route_counters().shadow_dropped;
     assert_eq!(rig.ask(client, format!("set a 0 0 100000\r\n{large}\r\n")), "STORED\r\n");
-    assert_eq!(counters(&rig).shadow_dropped, before + 1);
+    assert_eq!(rig.route_counters().shadow_dropped, before + 1);
 }

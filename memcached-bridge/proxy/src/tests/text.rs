@@ -1,11 +1,10 @@
 //! What text clients are answered.
 
-use super::rig::Rig;
+use super::rig::{Rig, binary};
 
 /// Some keys on each of three servers.
 fn filled() -> (Rig, crate::ClientId) {
-    let mut rig = Rig::new(3);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(3).with_client();
     for number in 0..30 {
         let set = format!("set k{number} {number} 0 4\r\nv{number:03}\r\n");
         assert_eq!(rig.ask(client, set), "STORED\r\n");
@@ -84,9 +83,8 @@ const DIALOGUE: [(&str, &str); 41] = [
 #[test]
 fn every_command_is_answered() {
     for step in [1, 3, usize::MAX] {
-        let mut rig = Rig::new(3);
+        let (mut rig, client) = Rig::new(3).with_client();
         rig.step = step;
-        let client = rig.open();
         for (request, reply) in DIALOGUE {
             assert_eq!(rig.ask(client, request), reply, "{request:?} in steps of {step}");
         }
@@ -98,17 +96,15 @@ fn replies_to_a_pipeline_come_in_order() {
     let requests: String = DIALOGUE.iter().map(|(request, _)| *request).collect();
     let replies: String = DIALOGUE.iter().map(|(_, reply)| *reply).collect();
     for step in [1, 5, 64, usize::MAX] {
-        let mut rig = Rig::new(3);
+        let (mut rig, client) = Rig::new(3).with_client();
         rig.step = step;
-        let client = rig.open();
         assert_eq!(rig.ask(client, &requests), replies, "in steps of {step}");
     }
 }
 
 #[test]
 fn what_is_no_request_is_refused_as_memcached_refuses_it() {
-    let mut rig = Rig::new(2);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(2).with_client();
     let long = "k".repeat(251);
     let bad = format!("get {long}\r\nset {long} 0 0 1\r\n");
     let refused = "CLIENT_ERROR bad command line format\r\n";
@@ -127,19 +123,15 @@ fn what_is_no_request_is_refused_as_memcached_refuses_it() {
 
 #[test]
 fn what_speaks_http_is_not_read_on() {
-    let mut rig = Rig::new(2);
-    let client = rig.open();
+    let (mut rig, client) = Rig::new(2).with_client();
     assert_eq!(rig.ask(client, "mn\r\nPOST / HTTP/1.1\r\nflush_all\r\n"), "MN\r\n");
     assert_eq!(rig.closed, [client]);
 }
 
 #[test]
 fn an_unknown_opcode_is_told_in_memcacheds_words() {
-    let mut rig = Rig::new(1);
-    let client = rig.open();
-    let mut header = [0; 24];
-    (header[0], header[1]) = (0x80, 0x42);
-    let reply = rig.ask(client, header);
+    let (mut rig, client) = Rig::new(1).with_client();
+    let reply = rig.ask(client, binary(0x42, b"", b"", b""));
     assert!(reply.ends_with("Unknown command"), "{reply:?}");
 }
 

@@ -35,8 +35,7 @@ fn shares(trace: &Trace) -> Vec<(u16, Outcome)> {
 
 #[test]
 fn a_request_is_traced_from_its_head_to_its_whole_reply() {
-    let mut rig = traced(2, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(2, false).with_client();
     let key = rig.key_of(1);
     let began = rig.now;
     let set = format!("set {key} 0 0 5\r\nhello\r\n");
@@ -63,8 +62,7 @@ fn a_request_is_traced_from_its_head_to_its_whole_reply() {
 
 #[test]
 fn a_gathered_request_tells_of_every_server() {
-    let mut rig = traced(2, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(2, false).with_client();
     let keys = [rig.key_of(0), rig.key_of(1)];
     rig.ask(client, format!("set {} 0 0 1\r\n1\r\n", keys[0]));
     all(&mut rig);
@@ -80,8 +78,7 @@ fn a_gathered_request_tells_of_every_server() {
 
 #[test]
 fn hits_are_told_from_what_servers_answered() {
-    let mut rig = traced(1, true);
-    let client = rig.open();
+    let (mut rig, client) = traced(1, true).with_client();
     rig.ask(client, "set k 0 0 1\r\n1\r\n");
     for _ in 0..4 {
         rig.ask(client, "get k\r\n");
@@ -106,8 +103,7 @@ fn hits_are_told_from_what_servers_answered() {
 
 #[test]
 fn a_server_that_fails_is_in_the_trace() {
-    let mut rig = traced(2, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(2, false).with_client();
     let keys = [rig.key_of(0), rig.key_of(1)];
     rig.silent = vec![1];
     rig.send(client, format!("get {} {}\r\n", keys[0], keys[1]).as_bytes());
@@ -120,8 +116,7 @@ fn a_server_that_fails_is_in_the_trace() {
     // One that is not even asked.
     rig.silent.clear();
     rig.pass(Duration::from_millis(400));
-    rig.refusing = vec![1];
-    rig.reset(1);
+    rig.kill(1);
     rig.ask(client, format!("set {} 0 0 1\r\n1\r\n", keys[1]));
     rig.ask(client, format!("set {} 0 0 1\r\n1\r\n", keys[1]));
     let outcomes: Vec<_> = all(&mut rig).iter().map(|trace| (trace.outcome, trace.servers)).collect();
@@ -130,24 +125,17 @@ fn a_server_that_fails_is_in_the_trace() {
 
 #[test]
 fn a_request_that_is_asked_again_says_how_often() {
-    let mut rig = traced(1, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(1, false).with_client();
     rig.ask(client, "mn\r\nget a\r\n");
     all(&mut rig);
-    rig.silent = vec![0];
-    rig.send(client, b"get a\r\n");
-    rig.act();
-    rig.silent.clear();
-    rig.reset(0);
-    rig.run();
+    rig.reset_during(client, b"get a\r\n");
     let trace = one(&mut rig);
     assert_eq!((trace.servers, trace.shares[0].repeats, trace.outcome), (1, 1, Some(Outcome::Unmet)));
 }
 
 #[test]
 fn who_leaves_before_the_reply_has_a_trace_without_an_outcome() {
-    let mut rig = traced(1, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(1, false).with_client();
     rig.silent = vec![0];
     rig.send(client, b"get a\r\n");
     rig.act();
@@ -161,12 +149,9 @@ fn who_leaves_before_the_reply_has_a_trace_without_an_outcome() {
 
 #[test]
 fn traces_that_nobody_takes_are_bounded_and_counted() {
-    let mut rig = traced(1, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(1, false).with_client();
     rig.ask(client, "get a\r\n".repeat(MAX_TRACES + 10));
-    rig.pass(Duration::from_millis(10));
-    let skipped = rig.shared.threads()[0].counters.read();
-    let skipped = skipped.into_iter().find(|(name, _, _)| *name == "traces_skipped").unwrap().2;
+    let skipped = rig.published("traces_skipped");
     assert_eq!((all(&mut rig).len(), skipped), (MAX_TRACES, 10));
     rig.ask(client, "get a\r\n");
     assert_eq!(all(&mut rig).len(), 1);
@@ -177,8 +162,7 @@ fn traces_that_nobody_takes_are_bounded_and_counted() {
 
 #[test]
 fn a_streamed_value_counts_with_all_its_bytes() {
-    let mut rig = traced(1, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(1, false).with_client();
     let set = format!("set a 0 0 300000\r\n{}\r\n", "v".repeat(300_000));
     assert_eq!(rig.ask(client, &set), "STORED\r\n");
     let trace = one(&mut rig);
@@ -187,8 +171,7 @@ fn a_streamed_value_counts_with_all_its_bytes() {
 
 #[test]
 fn a_request_that_was_begun_is_traced_where_its_client_goes_on() {
-    let mut rig = traced(1, false);
-    let client = rig.open();
+    let (mut rig, client) = traced(1, false).with_client();
     rig.send(client, b"set a 0 0 5\r\nhel");
     rig.proxy.retire(rig.now);
     rig.run();

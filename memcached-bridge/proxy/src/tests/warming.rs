@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::rig::Rig;
 use super::routes::{named, route};
 use crate::ClientId;
-use crate::route::{Destination, RouteCounters};
+use crate::route::Destination;
 
 /// A cold pool and a warm one, a client of the route, and one of the warm pool's own.
 fn warming() -> (Rig, ClientId, ClientId) {
@@ -13,10 +13,6 @@ fn warming() -> (Rig, ClientId, ClientId) {
     let mut rig = Rig::routed(vec![named("cold", 2, true), named("warm", 1, true)], route(to, vec![]));
     let (client, warm) = (rig.open(), rig.open_at(1));
     (rig, client, warm)
-}
-
-fn counters(rig: &Rig) -> &RouteCounters {
-    &rig.proxy.routes.table[0].counters
 }
 
 #[test]
@@ -32,9 +28,9 @@ fn what_is_missing_comes_from_the_warm_pool_with_its_life() {
     assert!(both.contains("VALUE a 5 1\r\n1\r\n") && both.contains("VALUE b 6 1\r\n2\r\n"), "{both}");
     assert!(both.ends_with("END\r\n") && both.matches("VALUE").count() == 2, "{both}");
     assert_eq!(rig.ask(cold, "mg b v f t\r\n"), "VA 1 f6 t-1\r\n2\r\n");
-    assert_eq!((counters(&rig).warm_hits, counters(&rig).warm_misses), (2, 1));
+    assert_eq!((rig.route_counters().warm_hits, rig.route_counters().warm_misses), (2, 1));
     assert_eq!(rig.ask(client, "get a\r\n"), "VALUE a 5 1\r\n1\r\nEND\r\n");
-    assert_eq!(counters(&rig).warm_hits, 2, "it is there now");
+    assert_eq!(rig.route_counters().warm_hits, 2, "it is there now");
 }
 
 #[test]
@@ -103,7 +99,7 @@ fn a_key_that_is_deleted_while_it_is_fetched_stays_deleted() {
     rig.take(other);
     rig.take(client);
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
-    assert!(counters(&rig).warm_overtaken > 0);
+    assert!(rig.route_counters().warm_overtaken > 0);
 }
 
 #[test]
@@ -130,12 +126,11 @@ fn a_value_that_is_stored_while_its_key_is_fetched_stays() {
 fn without_the_warm_pool_a_miss_is_a_miss() {
     let (mut rig, client, warm) = warming();
     assert_eq!(rig.ask(warm, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    rig.refusing = vec![2];
-    rig.reset(2);
+    rig.kill(2);
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
     assert_eq!(rig.ask(client, "get a b\r\n"), "END\r\n");
     assert_eq!(rig.ask(client, "set b 0 0 1\r\n1\r\n"), "STORED\r\n");
-    assert!(counters(&rig).warm_lost + counters(&rig).warm_skipped >= 2);
+    assert!(rig.route_counters().warm_lost + rig.route_counters().warm_skipped >= 2);
     rig.refusing.clear();
     rig.pass(Duration::from_secs(1));
     rig.silent = vec![2];
