@@ -4,25 +4,17 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_dataplane::function::{NetworkFunction, WorkerId};
+use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::io::{PacketBuf, PortId};
-use fabric_dataplane::memory::{MemoryIo, MemoryPacket};
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::packet::arp::{self, Arp, Operation};
-use fabric_dataplane::packet::udp4::Udp4Spec;
-use fabric_dataplane::stations::{Stations, StationsConfig};
-use fabric_dataplane::time::Nanos;
-use fabric_dataplane::worker::{Mailboxes, Worker};
-use memcached_bridge::protocol::udp::{FRAME_LEN, Frame};
-use memcached_server::session::Server;
+use memcached_bridge::protocol::udp::Frame;
 use memcached_server::session::stats::ServerFacts;
+use memcached_server::session::{Server, Session};
 use memcached_server::store::disk::MIN_DISK_BYTES;
 use memcached_server::store::{Limits, NotNow, Now, Patience, Store};
 
-use super::rig::{
-    CLIENT, CLIENT_MAC, CLIENT_PORT, CLIENTS, NODE, NODE_MAC, SERVICE, STRANGER, Sent, VIP, datagram,
-    fragments, request, request_from,
-};
+use super::rig::*;
 use crate::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState, MAX_ITEM_BYTES};
 use crate::pool::NodeAddress;
 
@@ -31,12 +23,12 @@ const HOST: PortId = PortId(1);
 /// When the tests begin.
 const UNIX: u64 = 1_800_000_000;
 
-struct Rig {
-    worker: Worker<MemoryIo>,
-    state: Arc<EmbeddedState>,
+struct Embedded {
+    pool: Arc<EmbeddedState>,
     server: Arc<Server>,
-    now: Nanos,
 }
+
+type Rig = Switch<Embedded>;
 
 impl Rig {
     fn new() -> Self {
@@ -56,41 +48,20 @@ impl Rig {
         };
         let server = Arc::new(server);
         let state = EmbeddedState::new(pool, Arc::clone(&server), 1);
-        let now = Nanos(1_000_000_000);
-        state.set_calendar(now, Duration::from_secs(UNIX));
-        let stations = Arc::new(Stations::new(StationsConfig::default()));
-        stations.pin(0, CLIENT_MAC, CLIENTS).unwrap();
-        stations.pin(0, NODE_MAC, HOST).unwrap();
-        let function: Box<dyn NetworkFunction<MemoryPacket>> =
-            Box::new(EmbeddedServer::new(Arc::clone(&state), WorkerId(0)));
-        let io = MemoryIo::new(2);
-        let worker = Worker::new(WorkerId(0), io, stations, Mailboxes::new(1, 64), vec![function]);
-        let mut rig = Self { worker, state, server, now };
-        rig.worker.step(rig.now);
-        rig
+        state.set_calendar(START, Duration::from_secs(UNIX));
+        let function = EmbeddedServer::new(Arc::clone(&state), WorkerId(0));
+        Self::start(Embedded { pool: state, server }, function, &[NODE_MAC])
     }
 
-    fn pass(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.now < end {
-            self.now = self.now + Duration::from_millis(1);
-            self.worker.step(self.now);
-        }
-    }
-
-    fn arrive(&mut self, port: PortId, frame: &[u8]) {
-        assert!(self.worker.io().arrive(port, frame));
-        self.worker.step(self.now);
-    }
-
-    fn sent(&mut self) -> Vec<Sent> {
-        std::iter::from_fn(|| self.worker.io().take_sent(CLIENTS))
-            .filter_map(|packet| Sent::read(&packet))
-            .collect()
+    /// Answers `requests` as the host's side does, which shares the store.
+    fn ask_host(&self, requests: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        Session::new().receive(requests, &self.state.server, Now { at: self.now, unix: UNIX }, &mut out);
+        out
     }
 
     fn sent_to_host(&mut self) -> usize {
-        std::iter::from_fn(|| self.worker.io().take_sent(HOST)).count()
+        self.sent_raw(HOST).len()
     }
 
     /// The memcached bytes of the reply to `body`, whose datagrams must be a whole message for the client; empty if
@@ -101,7 +72,7 @@ impl Rig {
     }
 
     fn message(&mut self) -> Vec<u8> {
-        let sent = self.sent();
+        let sent = self.sent(CLIENTS);
         for (sequence, datagram) in sent.iter().enumerate() {
             let frame = Frame { request_id: 7, sequence: sequence as u16, total: sent.len() as u16 };
             assert_eq!(datagram.frame, frame);
@@ -120,7 +91,7 @@ impl Rig {
 
     fn counter(&mut self, name: &str) -> u64 {
         self.worker.publish();
-        let published = self.state.counters().of_worker(WorkerId(0));
+        let published = self.state.pool.counters().of_worker(WorkerId(0));
         published.read().find(|(counter, ..)| *counter == name).map(|(.., value)| value).expect("a counter")
     }
 }
@@ -157,14 +128,7 @@ fn every_protocol_is_answered_in_place() {
 fn the_host_and_the_workers_have_the_same_items() {
     let mut rig = Rig::new();
     rig.text("set k 0 100 1\r\nv\r\n");
-    let now = Now { at: rig.now, unix: UNIX };
-    let mut out = Vec::new();
-    memcached_server::session::Session::new().receive(
-        b"mg k v t\r\nset k 0 0 3\r\nnew\r\n",
-        &rig.server,
-        now,
-        &mut out,
-    );
+    let out = rig.ask_host(b"mg k v t\r\nset k 0 0 3\r\nnew\r\n");
     assert_eq!(out, b"VA 1 t100\r\nv\r\nSTORED\r\n");
     assert_eq!(rig.text("get k\r\n"), "VALUE k 0 3\r\nnew\r\nEND\r\n");
 }
@@ -193,8 +157,7 @@ fn a_large_value_comes_in_numbered_datagrams() {
         // Larger than a packet: it comes by another way.
         let line = format!("set large 0 0 {len}\r\n");
         let set = [line.as_bytes(), &value[..len], b"\r\n"].concat();
-        let now = Now { at: rig.now, unix: UNIX };
-        memcached_server::session::Session::new().receive(&set, &rig.server, now, &mut Vec::new());
+        rig.ask_host(&set);
         let reply = rig.ask("get large\r\n");
         let head = format!("VALUE large 0 {len}\r\n");
         assert_eq!(reply, [head.as_bytes(), &value[..len], b"\r\nEND\r\n"].concat(), "{len}");
@@ -207,8 +170,7 @@ fn a_large_value_comes_in_numbered_datagrams() {
 fn a_reply_too_long_for_a_message_is_refused() {
     let mut rig = Rig::new();
     let set = [&b"set k 0 0 900000\r\n"[..], &[b'v'; 900_000], b"\r\n"].concat();
-    let now = Now { at: rig.now, unix: UNIX };
-    memcached_server::session::Session::new().receive(&set, &rig.server, now, &mut Vec::new());
+    rig.ask_host(&set);
     assert_eq!(rig.text("get k k\r\n"), "SERVER_ERROR reply too large for one UDP request\r\n");
     assert_eq!(rig.counter("refused_too_large"), 1);
 }
@@ -217,7 +179,7 @@ fn a_reply_too_long_for_a_message_is_refused() {
 fn a_request_for_what_another_thread_holds_is_answered_once_it_lets_go() {
     let mut rig = Rig::new();
     rig.text("set k 0 0 1\r\n1\r\n");
-    let server = Arc::clone(&rig.server);
+    let server = Arc::clone(&rig.state.server);
     let held = server.store.entry(b"k", Now::default());
     assert_eq!(rig.text("version\r\nincr k 1\r\n"), "");
     rig.pass(Duration::from_millis(100));
@@ -232,14 +194,14 @@ fn a_request_for_what_another_thread_holds_is_answered_once_it_lets_go() {
 fn rig_with_disk() -> Rig {
     let store = Store::new(Limits { memory_bytes: 4 << 20, item_bytes: MAX_ITEM_BYTES });
     let mut rig = Rig::with(store.with_disk(MIN_DISK_BYTES));
-    rig.server.store.begin(Now::default());
+    rig.state.server.store.begin(Now::default());
     rig.text("set k 0 0 1\r\n1\r\n");
     let is_on_disk = |server: &Server| {
         let place = server.store.entry_if(b"k", Now::default(), Patience::Wait, false);
         matches!(place, Err(NotNow::OnDisk(_)))
     };
     for filler in 0.. {
-        if is_on_disk(&rig.server) {
+        if is_on_disk(&rig.state.server) {
             break;
         }
         rig.text(&format!("set f{filler} 0 0 1000\r\n{}\r\n", "x".repeat(1000)));
@@ -258,7 +220,7 @@ fn read_from_disk(server: &Server) {
 #[test]
 fn an_item_on_disk_is_read_even_if_another_thread_held_its_place_at_first() {
     let mut rig = rig_with_disk();
-    let server = Arc::clone(&rig.server);
+    let server = Arc::clone(&rig.state.server);
     let held = server.store.entry(b"k", Now::default());
     assert_eq!(rig.text("get k\r\n"), "");
     drop(held);
@@ -277,9 +239,9 @@ fn a_slow_disk_costs_hits_but_no_items() {
     }
     assert_eq!(rig.text("get k\r\n"), "END\r\n");
     rig.pass(Duration::from_millis(600));
-    assert_eq!(rig.sent().len(), 64);
+    assert_eq!(rig.sent(CLIENTS).len(), 64);
     assert_eq!(rig.text("get k\r\n"), "");
-    read_from_disk(&rig.server);
+    read_from_disk(&rig.state.server);
     rig.pass(Duration::from_millis(1));
     assert_eq!(rig.message(), b"VALUE k 0 1\r\n1\r\nEND\r\n");
     // What changes it does not find the old value later.
@@ -293,7 +255,7 @@ fn a_slow_disk_costs_hits_but_no_items() {
 #[test]
 fn requests_that_wait_are_bounded_in_number_and_time() {
     let mut rig = Rig::new();
-    let server = Arc::clone(&rig.server);
+    let server = Arc::clone(&rig.state.server);
     let held = server.store.entry(b"k", Now::default());
     for _ in 0..65 {
         rig.ask("incr k 1\r\n");
@@ -303,7 +265,7 @@ fn requests_that_wait_are_bounded_in_number_and_time() {
     assert_eq!((rig.counter("store_held"), rig.counter("drop_store_held")), (65, 65));
     drop(held);
     rig.pass(Duration::from_millis(5));
-    assert!(rig.sent().is_empty());
+    assert!(rig.sent(CLIENTS).is_empty());
     assert_eq!(rig.text("set k 0 0 1\r\n1\r\n"), "STORED\r\n");
 }
 
@@ -321,7 +283,7 @@ fn strangers_may_read_small_values_and_change_nothing() {
         ("stats\r\n", 0),
     ] {
         rig.arrive(CLIENTS, &request(STRANGER, Frame::single(1), body.as_bytes()));
-        assert_eq!(rig.sent().len(), answers, "{body:?}");
+        assert_eq!(rig.sent(CLIENTS).len(), answers, "{body:?}");
     }
     assert_eq!(rig.counter("drop_client_not_allowed"), 5);
     assert_eq!(rig.text("get small\r\n"), "VALUE small 0 1\r\nv\r\nEND\r\n");
@@ -334,8 +296,6 @@ fn what_is_wrong_with_a_datagram_is_counted() {
     let single = Frame::single(1);
     let mut damaged = get(single);
     damaged[55] ^= 1;
-    let mut short = request(CLIENT, single, b"");
-    short.truncate(short.len() - FRAME_LEN);
     for (frame, counter) in [
         (damaged, "drop_bad_checksum"),
         (get(Frame { total: 2, ..single }), "drop_several_datagrams"),
@@ -346,7 +306,7 @@ fn what_is_wrong_with_a_datagram_is_counted() {
     ] {
         let before = rig.counter(counter);
         rig.arrive(CLIENTS, &frame);
-        assert_eq!((rig.counter(counter), rig.sent().len()), (before + 1, 0), "{counter}");
+        assert_eq!((rig.counter(counter), rig.sent(CLIENTS).len()), (before + 1, 0), "{counter}");
     }
     assert_eq!(rig.sent_to_host(), 0);
 }
@@ -354,26 +314,15 @@ fn what_is_wrong_with_a_datagram_is_counted() {
 #[test]
 fn the_virtual_address_is_the_nodes_and_nobody_else_speaks_for_it() {
     let mut rig = Rig::new();
-    let spec = |src_mac| Udp4Spec {
-        dst_mac: CLIENT_MAC,
-        src_mac,
-        vlan: 0,
-        src: VIP.into(),
-        dst: CLIENT.into(),
-        src_port: SERVICE,
-        dst_port: CLIENT_PORT,
-        ttl: 64,
-        id: 0,
-    };
-    let forged = datagram(&spec(MacAddr([2, 0, 0, 0, 9, 9])), Frame::single(1), b"END\r\n");
+    let forged = reply_from(MacAddr([2, 0, 0, 0, 9, 9]), SERVICE);
     rig.arrive(HOST, &forged);
-    assert_eq!((rig.sent().len(), rig.counter("drop_forged_reply")), (0, 1));
+    assert_eq!((rig.sent(CLIENTS).len(), rig.counter("drop_forged_reply")), (0, 1));
     let pieces = fragments(&forged, 16);
     pieces.iter().for_each(|piece| rig.arrive(HOST, piece));
-    assert_eq!((rig.sent().len(), rig.counter("drop_forged_reply")), (0, 1 + pieces.len() as u64));
+    assert_eq!((rig.sent(CLIENTS).len(), rig.counter("drop_forged_reply")), (0, 1 + pieces.len() as u64));
     // The host's kernel answers from there what it was left.
-    rig.arrive(HOST, &datagram(&spec(NODE_MAC), Frame::single(1), b"END\r\n"));
-    assert_eq!(rig.sent().len(), 1);
+    rig.arrive(HOST, &reply_from(NODE_MAC, SERVICE));
+    assert_eq!(rig.sent(CLIENTS).len(), 1);
 }
 
 #[test]
@@ -410,7 +359,7 @@ fn what_is_no_plain_datagram_goes_to_the_host_and_what_is_not_the_pools_passes()
     let mut tcp = whole.clone();
     // The protocol, and a header of five words.
     (tcp[23], tcp[46]) = (6, 0x50);
-    super::rig::write_header_checksum(&mut tcp);
+    write_header_checksum(&mut tcp);
     rig.arrive(CLIENTS, &tcp);
     assert_eq!((rig.sent_to_host(), rig.counter("left_to_host")), (1, pieces.len() as u64 + 1));
     // Another port; another station's frame to the same address.

@@ -37,7 +37,6 @@ fn hits_and_server_answers_mix_in_order() {
     let mut rig = Rig::new(2, true);
     let (hot, cold) = (rig.key_of(1, 0), rig.key_of(1, 1));
     rig.heat(&hot, "cached", 4, -1);
-    rig.sent(CLIENTS);
     rig.ask(5, &format!("get {cold} {hot}\r\n"));
     let part = rig.sent(server_port(1)).pop().expect("the part");
     assert_eq!(part.text(), format!("get {cold}\r\n"));

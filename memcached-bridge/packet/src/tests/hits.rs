@@ -8,7 +8,6 @@ use super::rig::*;
 fn a_hot_key_is_answered_in_place() {
     let mut rig = Rig::new(2, true);
     rig.heat("k", "hello", 12, -1);
-    rig.sent(CLIENTS);
     rig.ask(42, "get k\r\n");
     let sent = rig.sent(CLIENTS);
     assert_eq!(sent.len(), 1);
@@ -65,7 +64,6 @@ fn strangers_are_answered_only_within_the_amplification_limit() {
     let mut rig = Rig::new(1, true);
     rig.heat("small", "v", 1, -1);
     rig.heat("large", &"v".repeat(900), 1, -1);
-    rig.sent(CLIENTS);
     for (key, answers) in [("small", 1), ("large", 0)] {
         rig.arrive(CLIENTS, &request(STRANGER, Frame::single(1), format!("get {key}\r\n").as_bytes()));
         assert_eq!(rig.sent(CLIENTS).len(), answers, "{key}");
@@ -91,9 +89,7 @@ fn a_value_larger_than_a_packet_is_asked_for_once_a_lease() {
 #[test]
 fn a_forged_fill_is_dropped() {
     let mut rig = Rig::new(1, true);
-    rig.ask(1, "get k\r\n");
-    rig.ask(1, "get k\r\n");
-    let mut fill = rig.take_fill(0).expect("hot");
+    let mut fill = rig.cause_fill("k").expect("hot");
     // Another generation of the same slot.
     fill.frame.request_id ^= 1 << 15;
     rig.reply(0, &fill, "VA 3 f0 c1 t-1 kk\r\nbad\r\n");
@@ -116,9 +112,7 @@ fn a_request_that_poses_as_the_node_goes_nowhere() {
 #[test]
 fn a_reply_about_another_key_is_not_installed() {
     let mut rig = Rig::new(1, true);
-    rig.ask(1, "get k\r\n");
-    rig.ask(1, "get k\r\n");
-    let fill = rig.take_fill(0).expect("hot");
+    let fill = rig.cause_fill("k").expect("hot");
     rig.reply(0, &fill, "VA 3 f0 c1 t-1 kother\r\nbad\r\n");
     assert_eq!((rig.counter("drop_reply_unexpected"), rig.counter("fills_installed")), (1, 0));
 }
@@ -127,7 +121,6 @@ fn a_reply_about_another_key_is_not_installed() {
 fn icmp_from_a_server_leaves_the_cache_open() {
     let mut rig = Rig::new(1, true);
     rig.heat("k", "v", 1, -1);
-    rig.sent(CLIENTS);
     // Port unreachable, from the virtual address to the node.
     let mut frame = [NODE_MAC.0, server_mac(0).0].concat();
     frame.extend([
@@ -143,9 +136,7 @@ fn icmp_from_a_server_leaves_the_cache_open() {
 fn a_fill_gives_the_right_to_make_a_stale_item_anew_back() {
     let mut rig = Rig::new(1, true);
     for (win, back) in [(" X W", Some("md k I C7\r\n")), (" Z X", None)] {
-        rig.ask(1, "get k\r\n");
-        rig.ask(2, "get k\r\n");
-        let fill = rig.take_fill(0).expect("a fill");
+        let fill = rig.cause_fill("k").expect("a fill");
         rig.sent(server_port(0));
         rig.reply(0, &fill, &format!("VA 1 f0 c7 t-1 kk{win}\r\nv\r\n"));
         let sent = rig.sent(server_port(0));

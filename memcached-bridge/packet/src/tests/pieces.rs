@@ -1,7 +1,6 @@
 //! Requests and replies that are no plain UDP packets: in fragments, with IP options, oddly tagged.
 
 use fabric_dataplane::packet::MacAddr;
-use fabric_dataplane::packet::udp4::Udp4Spec;
 use memcached_bridge::protocol::udp::Frame;
 use proptest::prelude::*;
 
@@ -70,22 +69,6 @@ fn with_options(frame: &[u8]) -> Vec<u8> {
 
 /// A station behind the first server's port that is no server.
 const IMPOSTOR: MacAddr = MacAddr([2, 0, 0, 0, 9, 9]);
-
-/// A reply to the client from the virtual address, sent by the station `src_mac`.
-fn reply_from(src_mac: MacAddr, src_port: u16) -> Vec<u8> {
-    let spec = Udp4Spec {
-        dst_mac: CLIENT_MAC,
-        src_mac,
-        vlan: 0,
-        src: VIP.into(),
-        dst: CLIENT.into(),
-        src_port,
-        dst_port: CLIENT_PORT,
-        ttl: 64,
-        id: 0,
-    };
-    datagram(&spec, Frame::single(3), b"VALUE k 0 16\r\n0123456789abcdef\r\nEND\r\n")
-}
 
 /// All forms of a reply that are no plain UDP packets.
 fn odd_forms(reply: &[u8]) -> Vec<Vec<u8>> {

@@ -32,6 +32,7 @@ pub(super) const CLIENT_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 pub(super) const CLIENT_PORT: u16 = 40_000;
 pub(super) const SERVICE: u16 = 11_211;
 pub(super) const UPSTREAM: u16 = 20_000;
+pub(super) const START: Nanos = Nanos(1_000_000_000);
 pub(super) const LEASE: Duration = Duration::from_secs(1);
 
 pub(super) fn server_mac(index: usize) -> MacAddr {
@@ -67,10 +68,64 @@ impl Sent {
     }
 }
 
-pub(super) struct Rig {
+/// A worker with one function, and the state that the function shares.
+pub(super) struct Switch<S> {
     pub(super) worker: Worker<MemoryIo>,
-    pub(super) state: Arc<PoolState>,
+    pub(super) state: S,
     pub(super) now: Nanos,
+}
+
+/// A switch in front of servers.
+pub(super) type Rig = Switch<Arc<PoolState>>;
+
+impl<S> Switch<S> {
+    /// The client is behind the first port, and each of `others` behind one more.
+    pub(super) fn start(
+        state: S,
+        function: impl NetworkFunction<MemoryPacket> + 'static,
+        others: &[MacAddr],
+    ) -> Self {
+        let stations = Arc::new(Stations::new(StationsConfig::default()));
+        for (port, mac) in (0..).zip([&[CLIENT_MAC], others].concat()) {
+            stations.pin(0, mac, PortId(port)).unwrap();
+        }
+        let io = MemoryIo::new(1 + others.len() as u16);
+        let worker = Worker::new(WorkerId(0), io, stations, Mailboxes::new(1, 64), vec![Box::new(function)]);
+        let mut switch = Self { worker, state, now: START };
+        switch.step();
+        switch
+    }
+
+    pub(super) fn step(&mut self) {
+        self.worker.step(self.now);
+    }
+
+    /// Lets time pass, a tick at a time.
+    pub(super) fn pass(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.now < end {
+            self.now = self.now + Duration::from_millis(1);
+            self.step();
+        }
+    }
+
+    pub(super) fn arrive(&mut self, port: PortId, frame: &[u8]) {
+        assert!(self.worker.io().arrive(port, frame));
+        self.step();
+    }
+
+    /// Everything that left `port`, in order.
+    pub(super) fn sent(&mut self, port: PortId) -> Vec<Sent> {
+        std::iter::from_fn(|| self.worker.io().take_sent(port))
+            .filter_map(|packet| Sent::read(&packet))
+            .collect()
+    }
+
+    pub(super) fn sent_raw(&mut self, port: PortId) -> Vec<Vec<u8>> {
+        std::iter::from_fn(|| self.worker.io().take_sent(port))
+            .map(|packet| packet.bytes().to_vec())
+            .collect()
+    }
 }
 
 pub(super) fn pool(servers: usize, cache: bool) -> Pool {
@@ -111,53 +166,13 @@ impl Rig {
     pub(super) fn with_kernel(pool: Pool, kernel: Option<KernelPool>) -> Self {
         let servers = pool.servers.len();
         let state = PoolState::new(pool, 1, 7, kernel).unwrap();
-        let stations = Arc::new(Stations::new(StationsConfig::default()));
-        stations.pin(0, CLIENT_MAC, CLIENTS).unwrap();
-        for index in 0..servers {
-            stations.pin(0, server_mac(index), server_port(index)).unwrap();
-        }
-        let function: Box<dyn NetworkFunction<MemoryPacket>> =
-            Box::new(MemcachedSwitch::new(Arc::clone(&state), WorkerId(0)));
-        let io = MemoryIo::new(1 + servers as u16);
-        let worker = Worker::new(WorkerId(0), io, stations, Mailboxes::new(1, 64), vec![function]);
-        let mut rig = Self { worker, state, now: Nanos(1_000_000_000) };
-        rig.step();
+        let function = MemcachedSwitch::new(Arc::clone(&state), WorkerId(0));
+        let mut rig = Self::start(state, function, &Vec::from_iter((0..servers).map(server_mac)));
         // The first probes, which no test waits for.
         for index in 0..servers {
             rig.sent(server_port(index));
         }
         rig
-    }
-
-    pub(super) fn step(&mut self) {
-        self.worker.step(self.now);
-    }
-
-    /// Lets time pass, a tick at a time.
-    pub(super) fn pass(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.now < end {
-            self.now = self.now + Duration::from_millis(1);
-            self.step();
-        }
-    }
-
-    pub(super) fn arrive(&mut self, port: PortId, frame: &[u8]) {
-        assert!(self.worker.io().arrive(port, frame));
-        self.step();
-    }
-
-    /// Everything that left `port`, in order.
-    pub(super) fn sent(&mut self, port: PortId) -> Vec<Sent> {
-        std::iter::from_fn(|| self.worker.io().take_sent(port))
-            .filter_map(|packet| Sent::read(&packet))
-            .collect()
-    }
-
-    pub(super) fn sent_raw(&mut self, port: PortId) -> Vec<Vec<u8>> {
-        std::iter::from_fn(|| self.worker.io().take_sent(port))
-            .map(|packet| packet.bytes().to_vec())
-            .collect()
     }
 
     /// A request of the client.
@@ -172,18 +187,9 @@ impl Rig {
     }
 
     pub(super) fn reply_frame(&mut self, server: usize, asked: &Sent, frame: Frame, body: &[u8]) {
-        let spec = Udp4Spec {
-            dst_mac: asked.src_mac,
-            src_mac: server_mac(server),
-            vlan: 0,
-            src: asked.udp.dst,
-            dst: asked.udp.src,
-            src_port: asked.udp.dst_port,
-            dst_port: asked.udp.src_port,
-            ttl: 64,
-            id: 0,
-        };
-        self.arrive(server_port(server), &datagram(&spec, frame, body));
+        let from = (server_mac(server), asked.udp.dst.into(), asked.udp.dst_port);
+        let to = (asked.src_mac, asked.udp.src.into(), asked.udp.src_port);
+        self.arrive(server_port(server), &datagram(from, to, frame, body));
     }
 
     /// What the client got, as `(request id, text)`.
@@ -201,16 +207,21 @@ impl Rig {
         (0..).map(|i| format!("key{i}")).filter(|key| self.home(key) == server).nth(n).unwrap()
     }
 
-    /// Makes `key` hot: asks for it until the node fetches it, and answers with `value`.
+    /// Makes `key` hot: asks for it until the node fetches it, and answers with `value`. Forgets what the client got so far.
     pub(super) fn heat(&mut self, key: &str, value: &str, cas: u64, ttl: i64) {
         let server = self.home(key);
+        let fill = self.cause_fill(key).expect("a fill was sent");
+        assert_eq!(fill.text(), format!("mg {key} v f c t k\r\n"));
+        self.reply(server, &fill, &format!("VA {} f5 c{cas} t{ttl} k{key}\r\n{value}\r\n", value.len()));
+        self.sent(CLIENTS);
+    }
+
+    /// Asks for `key` often enough to make it hot. Returns the fill, if the node sends one.
+    pub(super) fn cause_fill(&mut self, key: &str) -> Option<Sent> {
         for _ in 0..2 {
             self.ask(99, &format!("get {key}\r\n"));
         }
-        let fill = self.take_fill(server).expect("a fill was sent");
-        assert_eq!(fill.text(), format!("mg {key} v f c t k\r\n"));
-        self.reply(server, &fill, &format!("VA {} f5 c{cas} t{ttl} k{key}\r\n{value}\r\n", value.len()));
-        assert_eq!(self.counter("fills_installed") % 1000, self.counter("fills_installed"));
+        self.take_fill(self.home(key))
     }
 
     /// The fill that was sent to `server`, if one was; what else was sent there is forgotten.
@@ -231,24 +242,29 @@ pub(super) fn request(ip: Ipv4Addr, frame: Frame, body: &[u8]) -> Vec<u8> {
 }
 
 pub(super) fn request_from(ip: Ipv4Addr, port: u16, frame: Frame, body: &[u8]) -> Vec<u8> {
-    let spec = Udp4Spec {
-        dst_mac: NODE_MAC,
-        src_mac: CLIENT_MAC,
-        vlan: 0,
-        src: ip.into(),
-        dst: VIP.into(),
-        src_port: port,
-        dst_port: SERVICE,
-        ttl: 64,
-        id: 0,
-    };
-    datagram(&spec, frame, body)
+    datagram((CLIENT_MAC, ip, port), (NODE_MAC, VIP, SERVICE), frame, body)
 }
 
-pub(super) fn datagram(spec: &Udp4Spec, frame: Frame, body: &[u8]) -> Vec<u8> {
+/// A reply to the client from the virtual address, sent by the station `mac`.
+pub(super) fn reply_from(mac: MacAddr, port: u16) -> Vec<u8> {
+    let body = b"VALUE k 0 16\r\n0123456789abcdef\r\nEND\r\n";
+    datagram((mac, VIP, port), (CLIENT_MAC, CLIENT, CLIENT_PORT), Frame::single(3), body)
+}
+
+/// The sender or the receiver of a datagram.
+type End = (MacAddr, Ipv4Addr, u16);
+
+fn datagram(
+    (src_mac, src, src_port): End,
+    (dst_mac, dst, dst_port): End,
+    frame: Frame,
+    body: &[u8],
+) -> Vec<u8> {
+    let (src, dst) = (src.into(), dst.into());
+    let spec = Udp4Spec { dst_mac, src_mac, vlan: 0, src, dst, src_port, dst_port, ttl: 64, id: 0 };
     let payload = [&frame.to_bytes()[..], body].concat();
     let mut bytes = vec![0; spec.headers_len()];
-    udp4::write_headers(&mut bytes, spec, payload.len(), Sum::of(&payload));
+    udp4::write_headers(&mut bytes, &spec, payload.len(), Sum::of(&payload));
     bytes.extend(payload);
     bytes
 }

@@ -28,7 +28,6 @@ fn every_write_voids_what_is_cached_before_it_reaches_its_server_and_again_befor
     for (command, acknowledgement) in WRITES {
         let mut rig = Rig::new(1, true);
         rig.heat("k", "old", 1, -1);
-        rig.sent(CLIENTS);
         rig.ask(1, command);
         let write = rig.sent(server_port(0)).pop().expect(command);
         rig.ask(2, "get k\r\n");
@@ -47,7 +46,6 @@ fn every_write_voids_what_is_cached_before_it_reaches_its_server_and_again_befor
 fn binary_writes_count_too() {
     let mut rig = Rig::new(1, true);
     rig.heat("k", "old", 1, -1);
-    rig.sent(CLIENTS);
     let mut body = vec![0x80, 1, 0, 1, 8, 0, 0, 0, 0, 0, 0, 10, 0, 0, 0, 1];
     body.extend([0; 16]);
     body.extend(b"kn");
@@ -61,9 +59,7 @@ fn binary_writes_count_too() {
 #[test]
 fn a_fill_that_a_write_overtakes_is_not_installed() {
     let mut rig = Rig::new(1, true);
-    rig.ask(1, "get k\r\n");
-    rig.ask(1, "get k\r\n");
-    let fill = rig.take_fill(0).expect("hot");
+    let fill = rig.cause_fill("k").expect("hot");
     rig.ask(2, "set k 0 0 3\r\nnew\r\n");
     let write = rig.sent(server_port(0)).pop().expect("the write");
     rig.reply(0, &write, "STORED\r\n");
@@ -79,9 +75,7 @@ fn a_write_whose_reply_is_lost_keeps_its_key_uncacheable_for_a_lease_and_a_late_
     let mut rig = Rig::new(1, true);
     rig.ask(1, "set k 0 0 3\r\nnew\r\n");
     let write = rig.sent(server_port(0)).pop().expect("the write");
-    rig.ask(2, "get k\r\n");
-    rig.ask(2, "get k\r\n");
-    assert!(rig.take_fill(0).is_none());
+    assert!(rig.cause_fill("k").is_none());
     rig.pass(LEASE + Duration::from_millis(200));
     rig.heat("k", "old", 1, -1);
     rig.reply(0, &write, "STORED\r\n");
@@ -94,9 +88,7 @@ fn a_write_whose_reply_is_lost_keeps_its_key_uncacheable_for_a_lease_and_a_late_
 fn noreply_writes_keep_their_key_uncacheable_for_a_lease() {
     let mut rig = Rig::new(1, true);
     rig.ask(1, "set k 0 0 3 noreply\r\nnew\r\n");
-    rig.ask(2, "get k\r\n");
-    rig.ask(2, "get k\r\n");
-    assert!(rig.take_fill(0).is_none());
+    assert!(rig.cause_fill("k").is_none());
     rig.pass(LEASE + Duration::from_millis(200));
     rig.heat("k", "new", 1, -1);
 }
@@ -105,7 +97,6 @@ fn noreply_writes_keep_their_key_uncacheable_for_a_lease() {
 fn flush_all_reaches_every_server_and_voids_every_key() {
     let mut rig = Rig::new(2, true);
     rig.heat("k", "old", 1, -1);
-    rig.sent(CLIENTS);
     rig.ask(1, "flush_all\r\n");
     let asked: Vec<_> = (0..2).map(|server| rig.sent(server_port(server)).pop().expect("a part")).collect();
     rig.ask(2, "get k\r\n");
@@ -125,7 +116,6 @@ fn around_a_delayed_flush_nothing_is_answered_from_the_cache() {
     let part = rig.sent(server_port(0)).pop().expect("the part");
     rig.reply(0, &part, "OK\r\n");
     rig.heat("k", "old", 1, -1);
-    rig.sent(CLIENTS);
     rig.ask(2, "get k\r\n");
     assert_eq!(rig.got().len(), 1, "the flush is far away");
     rig.pass(Duration::from_millis(9_500));
@@ -139,7 +129,6 @@ fn around_a_delayed_flush_nothing_is_answered_from_the_cache() {
 fn traffic_straight_to_a_server_voids_the_cache() {
     let mut rig = Rig::new(1, true);
     rig.heat("k", "old", 1, -1);
-    rig.sent(CLIENTS);
     // A TCP segment to the server's own address, port 11211, with a payload.
     let mut frame = Vec::new();
     frame.extend(server_mac(0).0);
