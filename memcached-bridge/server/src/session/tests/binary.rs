@@ -92,9 +92,7 @@ fn every_opcode_is_answered() {
         (expected.iter().map(|&reply| reply.to_owned()).collect(), Needs::Input)
     );
     let every: Vec<usize> = (0..input.len()).collect();
-    let cut =
-        Server { store: Store::new(Limits::default()), facts: ServerFacts::default(), credentials: None };
-    assert_eq!(converse(&cut, &input, &every).0, bytes, "one byte at a time");
+    assert_eq!(converse(&super::server(), &input, &every).0, bytes, "one byte at a time");
 }
 
 #[test]

@@ -1,15 +1,11 @@
 use super::*;
 
-fn ask(server: &Server, input: &str) -> String {
-    String::from_utf8(converse(server, input.as_bytes(), &[]).0).unwrap()
-}
-
 #[test]
 fn items_are_listed_as_by_memcached() {
     let server = server();
-    ask(&server, "set a 0 0 1\r\n1\r\nset b%c:d 5 100 3\r\nabc\r\nms AAEC 2 b\r\nhi\r\nget a\r\n");
+    reply_to(&server, "set a 0 0 1\r\n1\r\nset b%c:d 5 100 3\r\nabc\r\nms AAEC 2 b\r\nhi\r\nget a\r\n");
     let lines = |command| {
-        let reply = ask(&server, command);
+        let reply = reply_to(&server, command);
         let mut lines: Vec<String> = reply.split_inclusive('\n').map(str::to_owned).collect();
         let end = lines.pop();
         lines.sort_unstable();
@@ -31,7 +27,7 @@ fn items_are_listed_as_by_memcached() {
         (commands.map(str::to_owned).into(), "EN\r\n".to_owned())
     );
     assert_eq!(
-        ask(&server, "lru_crawler metadump 2\r\nlru_crawler mgdump 2,3\r\nmn\r\n"),
+        reply_to(&server, "lru_crawler metadump 2\r\nlru_crawler mgdump 2,3\r\nmn\r\n"),
         "END\r\nEN\r\nMN\r\n"
     );
     let refused = datagrams(&server, b"lru_crawler metadump all\r\n", usize::MAX).unwrap();
@@ -42,7 +38,7 @@ fn items_are_listed_as_by_memcached() {
 fn a_long_list_comes_in_several_calls_between_which_others_write() {
     let (server, mut session) = (server(), Session::new());
     const ITEMS: usize = 20_000;
-    (0..ITEMS).for_each(|number| _ = ask(&server, &format!("set key{number} 0 0 1\r\n1\r\n")));
+    (0..ITEMS).for_each(|number| _ = reply_to(&server, &format!("set key{number} 0 0 1\r\n1\r\n")));
     let (input, mut listed, mut calls) = (b"lru_crawler metadump all\r\nmn\r\n", Vec::new(), 0);
     let mut rest = &input[..];
     while !rest.is_empty() {
@@ -53,7 +49,7 @@ fn a_long_list_comes_in_several_calls_between_which_others_write() {
         rest = &rest[progress.consumed..];
         listed.extend(out);
         calls += 1;
-        ask(&server, &format!("set key{calls} 0 0 7\r\nchanged\r\nset new{calls} 0 0 1\r\n1\r\n"));
+        reply_to(&server, &format!("set key{calls} 0 0 7\r\nchanged\r\nset new{calls} 0 0 1\r\n1\r\n"));
     }
     let listed = String::from_utf8(listed).unwrap();
     let keys = listed.lines().filter(|line| line.starts_with("key=key")).count();

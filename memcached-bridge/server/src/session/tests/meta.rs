@@ -44,7 +44,6 @@ const ANSWERS: &[(&str, &str)] = &[
 fn clients_choose_the_cas_and_append_to_missing_keys_as_with_memcached() {
     let server = server();
     for (request, expected) in ANSWERS {
-        let reply = String::from_utf8(converse(&server, request.as_bytes(), &[]).0).unwrap();
-        assert_eq!(reply, *expected, "{request}");
+        assert_eq!(reply_to(&server, request), *expected, "{request}");
     }
 }

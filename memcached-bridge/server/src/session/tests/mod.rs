@@ -8,6 +8,7 @@ mod stats;
 use memcached_bridge::protocol::COMPATIBLE_VERSION;
 use memcached_bridge::protocol::udp::Frame;
 use proptest::prelude::*;
+use test_kit::streams::pieces;
 
 use super::datagram::{DATAGRAM_BYTES, Exchange, NoReply, Reply, Request};
 use super::*;
@@ -21,10 +22,8 @@ fn server() -> Server {
 fn converse(server: &Server, input: &[u8], cuts: &[usize]) -> (Vec<u8>, Needs) {
     let mut session = Session::new();
     let (mut held, mut reply) = (Vec::new(), Vec::new());
-    let mut start = 0;
-    for end in cuts.iter().copied().chain([input.len()]) {
-        held.extend_from_slice(&input[start..end.max(start)]);
-        start = end.max(start);
+    for piece in pieces(input, cuts) {
+        held.extend_from_slice(piece);
         loop {
             let mut out = Vec::new();
             let progress = session.receive(&held, server, Now::default(), &mut out);
@@ -43,17 +42,17 @@ fn converse(server: &Server, input: &[u8], cuts: &[usize]) -> (Vec<u8>, Needs) {
     (reply, Needs::Input)
 }
 
-fn reply_to(input: &[u8]) -> String {
-    String::from_utf8(converse(&server(), input, &[]).0).unwrap()
+fn reply_to(server: &Server, input: &str) -> String {
+    String::from_utf8(converse(server, input.as_bytes(), &[]).0).unwrap()
 }
 
 #[test]
 fn pipelined_commands_are_answered_in_order() {
-    let input = b"set a 7 0 1\r\n1\r\nget a b\r\nincr a 41\r\ngets a\r\ntouch a 9\r\ndelete a\r\ndelete a noreply\r\n\
+    let input = "set a 7 0 1\r\n1\r\nget a b\r\nincr a 41\r\ngets a\r\ntouch a 9\r\ndelete a\r\ndelete a noreply\r\n\
         version\r\nverbosity 1\r\nmn\r\nflush_all\r\nnonsense\r\n";
     let expected = "STORED\r\nVALUE a 7 1\r\n1\r\nEND\r\n42\r\nVALUE a 7 2 2\r\n42\r\nEND\r\nTOUCHED\r\nDELETED\r\n\
         VERSION 1.6.18\r\nOK\r\nMN\r\nOK\r\nERROR\r\n";
-    assert_eq!(reply_to(input), expected);
+    assert_eq!(reply_to(&server(), input), expected);
 }
 
 #[test]

@@ -2,12 +2,7 @@ use super::frames::{Frame, keyed, replies, storing};
 use super::*;
 
 fn server() -> Server {
-    let credentials = Credentials::parse(b"user:secret\n").unwrap();
-    Server {
-        store: Store::new(Limits::default()),
-        facts: ServerFacts::default(),
-        credentials: Some(credentials),
-    }
+    Server { credentials: Some(Credentials::parse(b"user:secret\n").unwrap()), ..super::server() }
 }
 
 fn auth(mechanism: &'static [u8], message: &'static [u8]) -> Vec<u8> {

@@ -2,7 +2,7 @@ use super::*;
 use crate::session::stats::Listen;
 
 fn ask(server: &Server, command: &str) -> String {
-    String::from_utf8(converse(server, format!("{command}\r\n").as_bytes(), &[]).0).unwrap()
+    reply_to(server, &format!("{command}\r\n"))
 }
 
 #[test]
