@@ -164,7 +164,7 @@ pub fn range(headers: &HeaderMap) -> Option<&HeaderValue> {
 }
 
 /// Whether the node cannot ask for another range: the client has signed the field `Range`, as `aws s3 cp` does, or overrides it.
-pub fn signs_range(headers: &HeaderMap, query: &str) -> bool {
+pub fn fixes_range(headers: &HeaderMap, query: &str) -> bool {
     let lists = words(headers, header::AUTHORIZATION).chain(query.split_terminator('&'));
     let mut lists = lists.filter_map(|word| Some(word.split_once("SignedHeaders=")?.1.to_ascii_lowercase()));
     headers.contains_key(AZURE_RANGE)
@@ -213,9 +213,9 @@ pub(crate) mod tests {
     #[test]
     fn signed_ranges_are_found() {
         let aws = "AWS4-HMAC-SHA256 Credential=a/20261223/eu/s3/aws4_request, SignedHeaders=host;range;x-amz-date, Signature=ab";
-        assert!(signs_range(&headers(&[("authorization", aws)]), ""));
-        assert!(signs_range(&headers(&[]), "a=1&X-Amz-SignedHeaders=host%3Brange"));
-        assert!(!signs_range(
+        assert!(fixes_range(&headers(&[("authorization", aws)]), ""));
+        assert!(fixes_range(&headers(&[]), "a=1&X-Amz-SignedHeaders=host%3Brange"));
+        assert!(!fixes_range(
             &headers(&[("authorization", "Bearer range")]),
             "X-Amz-SignedHeaders=host&range"
         ));

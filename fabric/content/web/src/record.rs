@@ -123,13 +123,13 @@ impl Record {
 
     /// Makes a `GET` a question with a short answer: does this client get this body?
     ///
-    /// Some origins ignore conditions. They send one byte because of the range, unless the client `signs_range`. A client's own conditions
+    /// Some origins ignore conditions. They send one byte because of the range, unless the request `fixes_range`. A client's own conditions
     /// stay, and a 304 is then about the client's copy.
-    pub fn ask(&self, request: &mut HeaderMap, signs_range: bool) {
+    pub fn ask(&self, request: &mut HeaderMap, fixes_range: bool) {
         if let Some(tag) = self.headers.get(header::ETAG).filter(|_| !fields::revalidates(request)) {
             request.insert(header::IF_NONE_MATCH, tag.clone());
         }
-        if !signs_range {
+        if !fixes_range {
             request.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
         }
     }
@@ -138,14 +138,14 @@ impl Record {
     pub fn ask_again(
         &self,
         request: &HeaderMap,
-        signs_range: bool,
+        fixes_range: bool,
         status: StatusCode,
         reply: &HeaderMap,
     ) -> Option<HeaderMap> {
         if status == StatusCode::NOT_MODIFIED && !fields::revalidates(request) && self.is_touched(reply) {
             // A 304 does not have the new fields.
             let mut question = request.clone();
-            self.ask(&mut question, signs_range);
+            self.ask(&mut question, fixes_range);
             question.remove(header::IF_NONE_MATCH);
             return Some(question);
         }

@@ -93,7 +93,7 @@ impl Web {
         let mut copy = Copy { extent: record.whole(), record, status, range, checked };
         let is_aligned = own.as_ref() == Some(&copy.extent);
         // Missing chunks are fetched on the way. A signed range inside chunks cannot bring them.
-        let needed = if !is_aligned && request.signs_range() { usize::MAX } else { 1 };
+        let needed = if !is_aligned && request.fixes_range() { usize::MAX } else { 1 };
         if self.has(request, &copy, needed).await
             || copy.checked.take().is_some() && self.has(request, &copy, needed).await
         {

@@ -89,7 +89,7 @@ impl Web {
         entry: Option<&Entry<'_>>,
     ) -> Result<Option<Response>, Away> {
         let mut headers = fields::with_room(&request.headers);
-        copy.record.ask(&mut headers, request.signs_range());
+        copy.record.ask(&mut headers, request.fixes_range());
         let has_own_range = headers.get(header::RANGE) != request.headers.get(header::RANGE);
         let mut question =
             Box::pin(Arc::clone(self).question(Arc::clone(request), Arc::clone(&copy.record), headers));
@@ -144,7 +144,7 @@ impl Web {
     ) -> Result<Response, Away> {
         let mut reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
         if let Some(headers) =
-            record.ask_again(&request.headers, request.signs_range(), reply.status(), reply.headers())
+            record.ask_again(&request.headers, request.fixes_range(), reply.status(), reply.headers())
         {
             discard(reply).await;
             reply = self.send(&request, Method::GET, headers, Body::empty()).await?;

@@ -77,8 +77,8 @@ impl Request {
     }
 
     /// Whether the request can only be repeated with the same range.
-    pub(super) fn signs_range(&self) -> bool {
-        fields::signs_range(&self.headers, self.query())
+    pub(super) fn fixes_range(&self) -> bool {
+        fields::fixes_range(&self.headers, self.query())
     }
 
     /// Returns the digest that the path has.

@@ -101,7 +101,7 @@ impl Source {
         let wanted =
             extent.offset + start..extent.offset + end.saturating_mul(CHUNK_LEN).min(extent.object.length);
         let mut headers = self.request.headers.clone();
-        if !self.request.signs_range()
+        if !self.request.fixes_range()
             && let Ok(range) = headers::Range::bytes(wanted.clone())
         {
             headers.typed_insert(range);
