@@ -36,7 +36,7 @@ impl Linked {
         Self::on(Ground::new(true)?, faults)
     }
 
-    /// Builds so many pairs of hosts that exist side by side, with links without faults.
+    /// Builds `count` pairs of hosts side by side, with links without faults. Racks of other tests wait until the first pair is gone.
     ///
     /// # Errors
     /// As [`build`](Self::build).

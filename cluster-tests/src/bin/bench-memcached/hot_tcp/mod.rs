@@ -38,10 +38,10 @@ const HEATING_GETS: u64 = 100;
 /// How long an interface collects frames under load, in all arms. One core of clients cannot keep the programs busy. Without batches, the
 /// figure would be the cost of waking the thread.
 const MODERATION: Duration = Duration::from_micros(500);
-/// How long an arm runs before the next one does. The speed of a virtual machine drifts within seconds, and short turns give all arms the
+/// How long an arm gets cold keys before the next one does. The speed of a virtual machine drifts within seconds, and short turns give all arms the
 /// same share of that.
 const TURN: Duration = Duration::from_millis(40);
-/// Cold keys are measured so many times as long, because their differences are small.
+/// Cold keys are measured this many times as long, because their differences are small.
 const COLD_TIMES: u32 = 3;
 
 /// The servers that are compared: memcached, twemproxy, and the node with each value of `kernel_path`.
@@ -122,28 +122,30 @@ fn measure_round(plan: &Plan, cores: &Cores) -> Result<[Sample; ARMS.len()], Box
         sample.light_p50_us = arm.open(&hot, 1)?.run(plan.measure)?.latency_us(0.5);
         arm.moderate()?;
     }
-    let open = |order| arms.iter().map(|arm| arm.open(order, CONNECTIONS)).collect::<io::Result<Vec<_>>>();
-    let cold_cpu_us = in_turns(&arms, &mut open(&cold)?, COLD_TIMES * plan.measure)?;
-    let mixed_cpu_us = in_turns(&arms, &mut open(&mixed)?, plan.measure)?;
-    let mut loads = open(&hot)?;
-    let sockets_cpu_us = in_turns(&arms, &mut loads, plan.measure)?;
-    for (at, ((arm, load), sample)) in arms.into_iter().zip(loads).zip(&mut samples).enumerate() {
-        (sample.cold_cpu_us, sample.mixed_cpu_us) = (cold_cpu_us[at], mixed_cpu_us[at]);
-        (sample.sockets_cpu_us, sample.hot_cpu_us) = (sockets_cpu_us[at], arm.without_sockets(load, plan)?);
+    let loads = arms.iter().map(|arm| arm.open(&cold, CONNECTIONS)).collect::<io::Result<_>>()?;
+    let cold_cpu_us = in_turns(&arms, loads, COLD_TIMES * plan.measure)?;
+    // Keys are hot by their requests in a second, so these loads must run without pauses. The first arm ends last: it keeps other racks away.
+    for ((arm, sample), cold_cpu_us) in arms.into_iter().zip(&mut samples).zip(cold_cpu_us).rev() {
+        sample.cold_cpu_us = cold_cpu_us;
+        let (spent, replies) = arm.run(&mut arm.open(&mixed, CONNECTIONS)?, plan.measure)?;
+        sample.mixed_cpu_us = each_us(spent, replies);
+        let mut load = arm.open(&hot, CONNECTIONS)?;
+        let (spent, replies) = arm.run(&mut load, plan.measure)?;
+        sample.sockets_cpu_us = each_us(spent, replies);
+        sample.hot_cpu_us = arm.without_sockets(load, plan)?;
     }
     Ok(samples)
 }
 
 /// Runs each arm's load for `time`, in short turns. Returns their processor times for a request, in µs.
-fn in_turns(arms: &[Arm], loads: &mut [Closed<'_>], time: Duration) -> io::Result<Vec<f64>> {
+fn in_turns(arms: &[Arm], mut loads: Vec<Closed<'_>>, time: Duration) -> io::Result<Vec<f64>> {
     let mut sums = vec![(Duration::ZERO, 0); arms.len()];
     for _ in 0..time.as_millis().div_ceil(TURN.as_millis()) {
-        for ((arm, load), (spent, replies)) in arms.iter().zip(&mut *loads).zip(&mut sums) {
+        for ((arm, load), sum) in arms.iter().zip(&mut loads).zip(&mut sums) {
             // The first replies have waited since the last turn.
             load.run(TURN / 4)?;
-            let before = arm.spent();
-            *replies += load.run(TURN)?.replies;
-            *spent += arm.spent().saturating_sub(before);
+            let (spent, replies) = arm.run(load, TURN)?;
+            *sum = (sum.0 + spent, sum.1 + replies);
         }
     }
     Ok(sums.into_iter().map(|(spent, replies)| each_us(spent, replies)).collect())
@@ -202,11 +204,16 @@ impl Arm {
         self.processes.iter().filter_map(|process| cpu_time::of(*process)).sum()
     }
 
+    /// Runs a load for `time`. Returns the arm's processor time, and the number of replies.
+    fn run(&self, load: &mut Closed<'_>, time: Duration) -> io::Result<(Duration, u64)> {
+        let before = self.spent();
+        let replies = load.run(time)?.replies;
+        Ok((self.spent().saturating_sub(before), replies))
+    }
+
     /// Hands the connections of a load to clients without a TCP stack. Returns the processor time for a request, in µs.
     fn without_sockets(self, mut load: Closed<'_>, plan: &Plan) -> Result<f64, Box<dyn Error>> {
         let name = self.name;
-        // The hot keys may have cooled while other arms were measured.
-        load.run(HEATING)?;
         let rebound = Rebound::attach(&self.hosts.clients)?;
         load.run(plan.warm_up)?;
         let (before, first) = (self.spent(), rebound.replies()?);
