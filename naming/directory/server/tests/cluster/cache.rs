@@ -8,7 +8,7 @@ use naming::Name;
 use naming_directory_client::cache::{Size, Unknown};
 use naming_directory_client::client::Copy;
 use naming_directory_client::{Cache, Client};
-use naming_directory_transport::wire::Freshness;
+use naming_directory_transport::wire::{Freshness, PROGRESS};
 
 const AMPLE: Size = Size { names: 100_000, bytes: 16 << 20 };
 
@@ -106,11 +106,10 @@ async fn a_cache_that_is_cut_off_keeps_its_names_and_catches_up() {
     let client = cluster.client(100);
     client.publish(node(7), 1, vec![copy("/c/1/v=1")]).await.unwrap();
     let cache = cluster.client(101).cache(name("/"), AMPLE).await.unwrap();
-    // Two servers do not reach it. The third one does, and reaches none of them.
-    for (one, other) in [(1, 101), (2, 101), (1, 3), (2, 3), (3, 1), (3, 2)] {
-        cluster.network.cut(node(one), node(other));
-    }
+    (1..=3).for_each(|server| cluster.network.cut(node(server), node(101)));
     client.publish(node(8), 1, vec![copy("/c/1/v=1")]).await.unwrap();
+    // The cut lasts longer than a watch waits for its server.
+    tokio::time::sleep(4 * PROGRESS).await;
     assert_eq!(cache.list(name("/c").as_name()).unwrap().len(), 1, "as it was last heard");
     cluster.network.heal();
     assert_eq!(check(&cache, &client).await, 2);
