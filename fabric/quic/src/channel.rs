@@ -42,8 +42,8 @@ impl Messages {
         self
     }
 
-    /// With so much waiting for each peer; beyond it the newest is dropped. The inbox holds as much of all peers
-    /// together; beyond it peers have to wait.
+    /// Limits the queue to each peer; beyond it the newest message is dropped. The inbox has the same limits for
+    /// all peers together; beyond them peers wait.
     ///
     /// # Panics
     /// If that cannot hold the largest message.

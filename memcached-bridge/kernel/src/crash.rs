@@ -1,7 +1,8 @@
 //! Lets the links to the TC hooks outlive the sockets of a process that crashes.
 //!
 //! The reset of such a socket must be translated, or a client that waits for a reply ignores it. But Linux closes the files of a process
-//! by their numbers, so a link may end before a socket. A file in an unread message ends only after all of them.
+//! by their numbers, and a link may end before a socket. So the links are also sent to a Unix socket that nobody reads.
+//! Linux releases the files in such a message only after it has closed all other files of the process.
 
 use std::fs;
 use std::io::{self, IoSlice};

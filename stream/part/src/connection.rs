@@ -86,16 +86,16 @@ impl Connection {
         self.writer.flush().await?;
         let len = self.reader.read_u32().await? as usize;
         let mut answer = reserve(len, most, RESERVED)?;
-        let mut collected = 1;
+        let mut current_mark = 1;
         loop {
             // The socket is not readable with fewer bytes than its mark, so the mark must never exceed what is still to come.
             let coming = (len - answer.len()).saturating_sub(self.reader.buffer().len());
             let mark = if coming > BUFFER { coming.min(COLLECTED) } else { 1 };
             if let Either::Left(plain) = self.reader.get_ref()
-                && mark != collected
+                && mark != current_mark
             {
                 setsockopt(plain.as_ref(), LowWater, &mark)?;
-                collected = mark;
+                current_mark = mark;
             }
             if answer.len() == len {
                 return Ok(answer.freeze());

@@ -28,7 +28,7 @@ pub(super) struct Keeper<'a> {
     settings: Settings,
     /// The programs are dropped before the hooks, which hold the number of their filters.
     loaded: Option<(Programs, Hooks)>,
-    /// The holder of the links, for the case of a crash.
+    /// The socket that keeps the links to the TC hooks open during a [`crash`].
     _links: Option<UnixDatagram>,
 }
 
