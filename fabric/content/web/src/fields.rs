@@ -9,8 +9,6 @@ use prost::Message;
 const MAX_PROXIES: usize = 8;
 /// Fields that the node adds to a request: those of a proxy, a condition, a range, and `Host`.
 const ADDED: usize = 7;
-const VIA: &str = "1.1 smartswitch";
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 
 /// Azure's field for a range. It overrides `Range`.
@@ -111,22 +109,18 @@ pub fn with_room(headers: &HeaderMap) -> HeaderMap {
 ///
 /// Host and scheme of the node are left out: origins would build links and check signatures with them.
 pub fn add_proxy(headers: &mut HeaderMap, client: IpAddr) {
-    let address = client.to_string();
-    let forwarded = if client.is_ipv6() { ["for=\"[", &address, "]\""] } else { ["for=", &address, ""] };
-    add_word(headers, header::VIA, &[VIA]);
-    add_word(headers, header::FORWARDED, &forwarded);
-    add_word(headers, FORWARDED_FOR, &[&address]);
-    headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
-}
-
-/// Appends a word to a list. The list gets one line, because some servers read only one.
-fn add_word(headers: &mut HeaderMap, name: HeaderName, pieces: &[&str]) {
-    let mut list = String::with_capacity(pieces.iter().map(|piece| piece.len()).sum());
-    list.extend(words(headers, name.clone()).flat_map(|word| [word, ", "]));
-    list.extend(pieces.iter().copied());
-    if let Ok(list) = HeaderValue::try_from(list) {
-        headers.insert(name, list);
+    let forwarded = if client.is_ipv6() { format!("for=\"[{client}]\"") } else { format!("for={client}") };
+    for (name, word) in [
+        (header::VIA, "1.1 smartswitch"),
+        (header::FORWARDED, &forwarded),
+        (HeaderName::from_static("x-forwarded-for"), &client.to_string()),
+    ] {
+        let all: Vec<&str> = words(headers, name.clone()).chain([word]).collect();
+        if let Ok(all) = HeaderValue::try_from(all.join(", ")) {
+            headers.insert(name, all);
+        }
     }
+    headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
 }
 
 /// Whether a request has passed so many proxies that it must be going round in a circle.
@@ -165,7 +159,7 @@ pub fn range(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 /// Whether the node cannot ask for another range: the client has signed the field `Range`, as `aws s3 cp` does, or overrides it.
 pub fn fixes_range(headers: &HeaderMap, query: &str) -> bool {
-    let lists = words(headers, header::AUTHORIZATION).chain(query.split_terminator('&'));
+    let lists = words(headers, header::AUTHORIZATION).chain(query.split('&'));
     let mut lists = lists.filter_map(|word| Some(word.split_once("SignedHeaders=")?.1.to_ascii_lowercase()));
     headers.contains_key(AZURE_RANGE)
         || lists.any(|list| list.replace("%3b", ";").split(';').any(|name| name == "range"))

@@ -85,7 +85,7 @@ pub fn of_origin(origin: &str) -> Result<Name, NameError> {
 
 /// Whether a query has a signature, as that of a presigned URL has.
 pub fn is_signed(query: &str) -> bool {
-    !query.is_empty() && query.split('&').any(|part| is_among(part, &SIGNATURES))
+    query.split('&').any(|part| is_among(part, &SIGNATURES))
 }
 
 /// Returns the name in a `Host`, which may choose a bucket. An IP address only says which node was asked.
