@@ -21,8 +21,8 @@ pub struct Proxied {
 }
 
 impl Proxied {
-    /// So many empty servers behind a node with the pool `web`, which calls them `mc1`, `mc2`, ... `keys` are further lines of its
-    /// `[[pool]]`. `name` tells it from others of this process.
+    /// Starts empty memcached servers, and a node that serves them as the pool `web`. The servers are called `mc1`, `mc2`, ...
+    /// `keys` are added to the section `[[pool]]`. `name` must be unique in this process.
     ///
     /// # Errors
     /// As [`Service::start`].
@@ -43,8 +43,8 @@ impl Proxied {
         Self::with_node(scratch, servers, listen, &sections)
     }
 
-    /// Empty servers behind a node with a route over `pools`. Each pool has a name, a number of servers, and further lines of its
-    /// `[[pool]]`. `route` are the lines of `[[route]]` besides its name and address.
+    /// Starts empty memcached servers, and a node with one route to them. Each of `pools` gives a name, a number of servers, and
+    /// lines for its section `[[pool]]`. `route` has the lines for `[[route]]`, without name and address.
     ///
     /// # Errors
     /// As [`Service::start`].

@@ -8,7 +8,7 @@ use std::thread;
 
 use super::{Keys, Target, Transport};
 
-/// A server that answers so many requests.
+/// Starts a UDP server that answers only its first `replies` requests.
 pub(super) fn udp_server(replies: usize) -> Target {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = v4(socket.local_addr().unwrap());

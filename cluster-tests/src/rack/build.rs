@@ -252,7 +252,7 @@ impl Ground {
         Self::named(alone, "")
     }
 
-    /// The same, for one of several grounds of a process. Each needs another `name`.
+    /// Like [`new`](Self::new), but puts `name` into the names of its namespaces, so that a process can have several grounds.
     pub(crate) fn named(alone: bool, name: &str) -> Result<Self, RackError> {
         let turn = if alone { Some(Turn::take()?) } else { None };
         janitor::sweep();

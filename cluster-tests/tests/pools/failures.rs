@@ -20,7 +20,7 @@ const IN_TIME: Duration = Duration::from_secs(40);
 const TRIES: usize = 5;
 
 fn pool(name: &str, auto_eject: bool) -> Proxied {
-    // All requests go to the servers.
+    // The cache is off, so that each request reaches a server.
     let keys = format!(
         "cache = 0\nauto_eject = {auto_eject}\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 50"
     );

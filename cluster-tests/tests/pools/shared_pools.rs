@@ -65,7 +65,7 @@ impl Shared {
     }
 }
 
-/// A counter of the pool at a node.
+/// Returns the value of the named counter of a node's first pool.
 fn count(fleet: &Fleet, node: u64, counter: &str) -> u64 {
     fleet.admin(node).status().unwrap()["pools"][0]["counters"][counter].as_u64().unwrap()
 }

@@ -11,12 +11,12 @@ use std::os::unix::net::UnixDatagram;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
-/// The files that one message can carry (`SCM_MAX_FD`).
+/// The most file descriptors that one message on a Unix socket can carry (`SCM_MAX_FD`).
 const MAX_FILES: usize = 253;
 
 /// Returns a socket that holds all links of this process to TC hooks, until it is dropped.
 pub(crate) fn hold_links() -> io::Result<UnixDatagram> {
-    // aya does not tell the file of a link.
+    // aya does not expose a link's file descriptor, so the links are looked up in /proc.
     let files =
         fs::read_dir("/proc/self/fd")?.flatten().filter_map(|file| file.file_name().to_str()?.parse().ok());
     let links: Vec<RawFd> = files.filter(|file| is_tc_link(*file)).collect();

@@ -106,7 +106,7 @@ fn assert_problem(text: &str, expected: &str) {
     );
 }
 
-/// Checks that one of the problems of `text` is `expected`, with place, message and remedy.
+/// Checks that the configuration `text` gives exactly the error `expected`, including its place and remedy. It may give others, too.
 #[track_caller]
 fn assert_whole_problem(text: &str, expected: &str) {
     let found = problems(text);
@@ -514,7 +514,7 @@ fn with_prefix(keys: &str) -> String {
     ROUTED.replace("prefix = \"user:\"", &format!("prefix = \"user:\"\n{keys}"))
 }
 
-/// Returns where that prefix leads with these keys.
+/// Returns the destination of the first `[[route.prefix]]` in [`ROUTED`], after `keys` are added to it.
 fn destination(keys: &str) -> memcached_part::config::Destination {
     good(&with_prefix(keys)).memcached.routes.remove(0).prefixes.remove(0).1
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use crate::support::{Node, SMARTSWITCH, assert_has, refusal, wait, write_config};
 use serde_json::Value;
 
-/// What a command has printed.
+/// A command's standard output and standard error.
 struct Printed {
     stdout: String,
     stderr: String,

@@ -86,7 +86,7 @@ fn start(name: &str, pool: &str) -> Node {
     Node::start_file(&write_config(name, &configuration("127.0.0.1:0", pool)))
 }
 
-/// Returns what is wrong with the list of the pool's servers.
+/// Returns the error that the node's status shows for the pool's list of servers, if any.
 fn problem(node: &Node) -> Option<String> {
     pool(node)["list"]["problem"].as_str().map(str::to_owned)
 }

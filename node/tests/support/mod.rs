@@ -113,7 +113,7 @@ impl Node {
         command
     }
 
-    /// Runs such a command, which has to end with `code`. Returns all that it prints.
+    /// Runs `smartswitch` against this node, and checks its exit code. Returns its output.
     pub fn run(&self, words: &str, code: i32) -> String {
         said(&mut self.command(words), code)
     }

@@ -79,7 +79,7 @@ pub(super) struct Switch<S> {
 pub(super) type Rig = Switch<Arc<PoolState>>;
 
 impl<S> Switch<S> {
-    /// The client is behind the first port, and each of `others` behind one more.
+    /// Starts a worker with one port for the client, and one more port for each of `others`.
     pub(super) fn start(
         state: S,
         function: impl NetworkFunction<MemoryPacket> + 'static,

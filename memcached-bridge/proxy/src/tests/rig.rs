@@ -122,7 +122,7 @@ pub(crate) fn pool(servers: usize, cache: bool) -> Pool {
     }
 }
 
-/// Returns the pool, but it ejects no server.
+/// Turns `auto_eject` off, so that failed servers stay in the pool.
 pub(crate) fn never_ejecting(mut pool: Pool) -> Pool {
     pool.probing.auto_eject = false;
     pool

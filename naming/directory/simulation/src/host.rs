@@ -34,7 +34,7 @@ pub(crate) enum HostEvent {
         bytes: Vec<u8>,
         chunks: Option<Vec<Vec<u8>>>,
     },
-    /// The transfer of a snapshot to a peer has ended.
+    /// Tells the sender of a snapshot whether its peer has received it.
     Report {
         shard: Shard,
         peer: NodeId,
@@ -127,7 +127,7 @@ impl Host {
         Duration::from_micros(self.clock_offset + now * self.clock_rate / 1000)
     }
 
-    /// Plans an event for this life of the node.
+    /// Schedules an event that a restart of the node cancels.
     fn after(&self, delay: Micros, event: HostEvent, ctx: &mut Context) {
         ctx.after(delay, Event::Host { host: self.id, life: Some(self.life), event });
     }

@@ -47,7 +47,7 @@ impl Shard {
 #[expect(clippy::large_enum_variant, reason = "a run has few events at a time")]
 pub(crate) enum Event {
     Start { host: NodeId },
-    // For a node that is up. With `life`, only if the node has not restarted since.
+    // An event for a running node. If `life` is set, a restart of the node cancels it.
     Host { host: NodeId, life: Option<u64>, event: HostEvent },
     Answer { client: usize, attempt: u64, answer: Answer },
     ClientAct { client: usize },

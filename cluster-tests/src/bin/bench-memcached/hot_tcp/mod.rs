@@ -124,7 +124,8 @@ fn measure_round(plan: &Plan, cores: &Cores) -> Result<[Sample; ARMS.len()], Box
     }
     let loads = arms.iter().map(|arm| arm.open(&cold, CONNECTIONS)).collect::<io::Result<_>>()?;
     let cold_cpu_us = in_turns(&arms, loads, COLD_TIMES * plan.measure)?;
-    // Keys are hot by their requests in a second, so these loads must run without pauses. The first arm ends last: it keeps other racks away.
+    // These loads run without turns, because pauses would let hot keys cool down.
+    // The first arm ends last, because it holds the lock that makes other racks wait.
     for ((arm, sample), cold_cpu_us) in arms.into_iter().zip(&mut samples).zip(cold_cpu_us).rev() {
         sample.cold_cpu_us = cold_cpu_us;
         let (spent, replies) = arm.run(&mut arm.open(&mixed, CONNECTIONS)?, plan.measure)?;
@@ -142,7 +143,7 @@ fn in_turns(arms: &[Arm], mut loads: Vec<Closed<'_>>, time: Duration) -> io::Res
     let mut sums = vec![(Duration::ZERO, 0); arms.len()];
     for _ in 0..time.as_millis().div_ceil(TURN.as_millis()) {
         for ((arm, load), sum) in arms.iter().zip(&mut loads).zip(&mut sums) {
-            // The first replies have waited since the last turn.
+            // The first run is not measured: it collects the replies that were left from the arm's last turn.
             load.run(TURN / 4)?;
             let (spent, replies) = arm.run(load, TURN)?;
             *sum = (sum.0 + spent, sum.1 + replies);
@@ -191,7 +192,7 @@ impl Arm {
         Ok(load)
     }
 
-    /// Has both ends take frames in batches.
+    /// Makes both ends of the link receive frames in batches.
     fn moderate(&self) -> Result<(), Box<dyn Error>> {
         for host in [&self.hosts.clients, &self.hosts.nodes] {
             set(host, "gro_flush_timeout", MODERATION.as_nanos())?;

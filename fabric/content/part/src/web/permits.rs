@@ -16,7 +16,7 @@ use super::request::Role;
 
 /// Permissions that are remembered for one origin. The least used ones make room.
 const MAX_PERMITS: usize = 16_384;
-/// Bytes that are enough for most requests.
+/// The initial size in bytes of the buffer in which a request is hashed.
 const USUAL_REQUEST: usize = 1024;
 
 /// A client, and the digest of its request.
