@@ -13,11 +13,12 @@ use memcached_server::store::MIN_MEMORY_BYTES;
 use node_part::admin::say;
 use node_part::config::ByteSize;
 use node_part::config::size::NotASize;
+use node_part::kind::Commands;
 
 use crate::check::{CheckOptions, check};
 use crate::generate::{GenerateOptions, generate};
 use crate::import::{ImportOptions, import};
-use crate::parts::{self, Commands};
+use crate::parts;
 use crate::pki::{PkiOptions, pki};
 use crate::reload::ask::{ReloadOptions, reload};
 use crate::run::run;

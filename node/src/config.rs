@@ -7,10 +7,8 @@ use ipnet::IpNet;
 use node_part::config::values::{hosts, identity, listen, loopback, networks};
 use node_part::config::{Document, File, Problem, Reader, Severity};
 use node_part::node::Node;
-use node_part::sampling::Sampling;
+use node_part::sampling::{Sampling, TracedKeys};
 use node_part::tls::Tls;
-
-use memcached_part::proxy::TracedKeys;
 
 use crate::admin::rights::Token;
 use crate::telemetry::Filter;

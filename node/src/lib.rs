@@ -7,7 +7,7 @@
 //! | [`cli`] | the command line |
 //! | [`config`] | the configuration file |
 //! | [`check`] | `smartswitch check` |
-//! | `parts` | the list of parts, and how each is made |
+//! | `parts` | the list of parts |
 //! | [`run`], `starter`, `upkeep` | open the parts, try again those that wait, run and drain them |
 //! | `certificates` | when the certificates of all parts end |
 //! | `service` | the user of the package's service |

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use memcached_part::config::default_threads;
 use node_part::config::{File, Problem};
+use node_part::kind::{Shared, Wiring};
 use node_part::{BoxError, GRACE, Part, listen, systemd, tls};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,7 +16,6 @@ use tokio::task::{JoinError, JoinSet, spawn_blocking};
 
 use crate::cli::RunOptions;
 use crate::config::{self, Config};
-use crate::parts::{Shared, Wiring};
 use crate::reload::{self, Reloader};
 use crate::starter::{Opened, Starter};
 use crate::status::Registry;
@@ -39,8 +39,9 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
     let wiring = Wiring {
         node: config.node,
-        telemetry: config.telemetry,
+        sampling: config.telemetry.sampling(),
         tracer,
+        traced_keys: config.telemetry.keys,
         draining: running.first.drain.subscribe(),
         is_default: options.config.is_none(),
         shared: Shared::default(),

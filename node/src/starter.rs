@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use node_part::config::File;
+use node_part::kind::{Kind, Wiring};
 use node_part::{BoxError, Part, systemd};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::parts::{self, Kind, Wiring};
+use crate::parts;
 use crate::status::Registry;
 
 /// A part that is open and has to be run, with its name.

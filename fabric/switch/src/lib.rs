@@ -5,6 +5,7 @@
 //!
 //! | module | what it has |
 //! |---|---|
+//! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[dataplane]`, and `address` and `mac` of `[node]` |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
@@ -19,6 +20,7 @@ pub mod external;
 mod host;
 #[cfg(feature = "dpdk")]
 mod kernel;
+pub mod kind;
 #[cfg(feature = "dpdk")]
 mod path;
 mod socket;

@@ -12,6 +12,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[hdfs]` |
 //! | `admission` | which connections are accepted |
 //! | `ahead` | fetches the next block of a file that is read in order |
@@ -40,6 +41,7 @@ pub mod cli;
 pub mod config;
 mod demand;
 mod faults;
+pub mod kind;
 mod login;
 mod namenode;
 mod origin;

@@ -2,6 +2,7 @@
 //!
 //! | module | what it has |
 //! |---|---|
+//! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[embedded]`, `[proxy]`, `[[pool]]`, `[[route]]` |
 //! | [`proxy`] | pools of servers over TCP, and routes over them |
 //! | [`embedded`] | the embedded memcached over TCP and UDP |
@@ -17,6 +18,7 @@ mod discovery;
 pub mod embedded;
 mod exchange;
 mod kernel;
+pub mod kind;
 mod neighbours;
 pub mod passwords;
 pub mod path;

@@ -1,11 +1,12 @@
 //! What every part of a node is given.
 //!
 //! A *part* is one thing that a node does: memcached, the packet path, the name directory. The program `node` makes the
-//! parts in order, shows their state, and stops them. It knows them only as [`Part`]. A part reads its own sections of the
+//! parts in order, shows their state, and stops them. It knows them as [`kind::Kind`] and [`Part`]. A part reads its own sections of the
 //! configuration, and owns its status, its metrics and its routes of the admin server.
 //!
 //! | module | what it has |
 //! |---|---|
+//! | [`kind`] | how the program makes a part, and what it shows of it |
 //! | [`admin`] | the client of the admin server, for commands |
 //! | [`config`] | the configuration file: sections, keys, problems with their line and a remedy |
 //! | [`node`] | the node's name, id, rack and data folder |
@@ -23,6 +24,7 @@
 pub mod admin;
 pub mod config;
 pub mod http;
+pub mod kind;
 pub mod limits;
 pub mod listen;
 pub mod metrics;

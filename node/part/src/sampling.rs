@@ -5,6 +5,16 @@ use std::cell::Cell;
 /// Target of the spans that are exported. The log never shows them.
 pub const TRACE: &str = "trace";
 
+/// How traces name the keys of requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TracedKeys {
+    /// By a hash that only the node can compute, because keys may tell who does what.
+    #[default]
+    Hash,
+    /// As they are.
+    Plain,
+}
+
 /// Picks one of so many requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sampling {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use node_part::kind::Unit;
+
 use super::Status;
-use crate::parts::{self, Unit};
+use crate::parts;
 
 const MIB: f64 = (1 << 20) as f64;
 

@@ -7,11 +7,12 @@ use serde_json::Value;
 
 /// Folders of crates by layer, the highest first. A crate may also use crates of its own folder, such as `naming/directory/client`
 /// in `naming/directory/part`.
-const LAYERS: [&[&str]; 7] = [
+const LAYERS: [&[&str]; 8] = [
     &["node"],
     // Each other folder at the top is a part in this layer.
     &[],
-    &["fabric/switch", "fabric/content"],
+    &["fabric/content"],
+    &["fabric/switch"],
     &["naming/directory", "fabric/dpdk", "fabric/store"],
     &["fabric/dataplane", "fabric/quic", "fabric/dpdk-sys"],
     &["node/part"],

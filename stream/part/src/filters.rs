@@ -1,5 +1,7 @@
 //! `[[filter]]`: filters of datagrams on the packet path, with their counters.
 
+pub mod kind;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 

@@ -9,6 +9,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[kafka]` and `[[kafka.view]]` |
 //! | `address`, `ports` | the node's address, and a port for each broker |
 //! | `connection`, `access`, `codes` | messages, connections with TLS and logins, error codes |
@@ -37,6 +38,7 @@ mod counts;
 mod fetches;
 pub mod filters;
 mod health;
+pub mod kind;
 mod neighbours;
 mod offsets;
 mod peers;

@@ -8,6 +8,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[content]` and `[[origin]]` |
 //! | `listeners` | the addresses for clients |
 //! | `http` | the HTTP server: ranges, conditions, listings |
@@ -29,6 +30,7 @@ pub mod config;
 mod files;
 mod http;
 pub mod interests;
+pub mod kind;
 mod listeners;
 mod neighbours;
 mod orders;

@@ -5,6 +5,7 @@
 pub mod cli;
 pub(crate) mod config;
 pub(crate) mod kernel;
+pub mod kind;
 mod names;
 mod placement;
 mod relay;

@@ -48,7 +48,7 @@ use crate::config::{self, Config};
 use crate::passwords::PasswordError;
 use generation::Generation;
 use listeners::Place;
-pub use spans::{Spans, TracedKeys};
+pub use spans::Spans;
 use status::Counters;
 
 /// Why pools cannot be served.

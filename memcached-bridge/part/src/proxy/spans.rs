@@ -10,22 +10,12 @@ use std::time::{Duration, SystemTime};
 use fabric_dataplane::time::Nanos;
 use memcached_proxy::Outcome;
 use memcached_proxy::trace::{Share, Trace};
-use node_part::sampling::Sampling;
+use node_part::sampling::{Sampling, TracedKeys};
 use opentelemetry::trace::{Span, SpanBuilder, SpanKind, Status, TraceContextExt as _, Tracer as _};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::trace::SdkTracer;
 
 use crate::config;
-
-/// How traces name the keys of requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TracedKeys {
-    /// By a hash that only the node can compute, because keys may tell who does what.
-    #[default]
-    Hash,
-    /// As they are.
-    Plain,
-}
 
 /// Makes spans of a sample of requests to pools.
 #[derive(Clone, Debug)]

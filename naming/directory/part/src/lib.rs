@@ -5,6 +5,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
+//! | [`kind`] | how the program makes this part |
 //! | `beginning` | with a new store: what others know of this node |
 //! | `connection` | the way to other nodes, tried again until it opens |
 //! | `nodes` | which nodes live and where they are, as the directory says |
@@ -25,6 +26,7 @@ pub mod cli;
 mod config;
 mod connection;
 mod http;
+pub mod kind;
 mod liveness;
 pub mod members;
 mod nodes;

@@ -1,22 +1,29 @@
-//! memcached: pools, routes and the built-in server. Every node has this part, because other nodes ask it about their pools.
+//! How the program makes the part for memcached, and what it shows of it. Every node has this part, because other nodes ask it
+//! about their pools.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use fabric_switch::Clock;
-use memcached_part::Channels;
-use memcached_part::config::{Config, default_threads};
-use memcached_part::embedded::{self, Backing};
-use memcached_part::path::PathPools;
-use memcached_part::proxy::Spans;
+use fabric_switch::kind::{add_functions, clock};
+use naming_directory_part::kind::{declare, watch_directory};
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::kind::{About, Kind, Opening, Unit, Wiring};
 use tokio::runtime::Handle;
 
-use super::{About, Kind, Opening, Unit, Wiring};
+use crate::Channels;
+use crate::config::{Config, default_threads};
+use crate::embedded::{self, Backing};
+use crate::path::PathPools;
+use crate::proxy::Spans;
+
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::<Memcached>::default()
+}
 
 #[derive(Default)]
-pub(super) struct Memcached {
+struct Memcached {
     /// The configuration, the store and the pools of the packet path.
     on_path: Option<(Config, Option<Backing>, Arc<PathPools>)>,
     channels: Option<Channels>,
@@ -28,7 +35,7 @@ impl Kind for Memcached {
             name: "memcached",
             main_sections: &["embedded", "pool"],
             other_sections: &["route", "proxy"],
-            script: include_str!("memcached.js"),
+            script: include_str!("page.js"),
             figures: &[
                 ("clients in kernel", Unit::Count, "/kernel_path/connections"),
                 ("answered in kernel", Unit::Count, "/kernel_path/answered"),
@@ -46,12 +53,12 @@ impl Kind for Memcached {
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        self.channels = wiring.shared.declare(Channels::new());
+        self.channels = declare(wiring, Channels::new());
         let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
         let config = config(document);
         let store = store(&config)?;
         let pools = Arc::new(PathPools::new(&config, &switch, store.as_ref().map(|store| &store.server))?);
-        wiring.shared.functions.push(Arc::clone(&pools) as _);
+        add_functions(wiring, Arc::clone(&pools) as _);
         self.on_path = Some((config, store, pools));
         Ok(())
     }
@@ -65,22 +72,14 @@ impl Kind for Memcached {
                 (config, store, None)
             }
         };
-        let (clock, sampling) =
-            (wiring.shared.clock.unwrap_or_else(Clock::kernel), wiring.telemetry.sampling());
-        let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.telemetry.keys));
-        let opening = memcached_part::Memcached::open(
-            config,
-            store,
-            pools,
-            clock,
-            spans.as_ref(),
-            sampling,
-            &wiring.draining,
-        );
+        let (clock, sampling) = (clock(wiring), wiring.sampling);
+        let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys));
+        let opening =
+            crate::Memcached::open(config, store, pools, clock, spans.as_ref(), sampling, &wiring.draining);
         let part = Arc::new(Handle::current().block_on(opening)?);
 
         let (joining, channels, mut directory) =
-            (Arc::clone(&part), self.channels.take(), wiring.shared.directory.subscribe());
+            (Arc::clone(&part), self.channels.take(), watch_directory(wiring));
         tokio::spawn(async move {
             let directory =
                 directory.wait_for(Option::is_some).await.ok().and_then(|directory| directory.clone());

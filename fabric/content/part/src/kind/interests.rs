@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use content_part::interests::Interests;
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_interests::Node;
 use fabric_switch::{Functions, Packet};
 use ipnet::{IpNet, Ipv4Net};
+
+use crate::interests::Interests;
 
 /// Lets a switch run the functions of content.
 pub(crate) struct OnPath(pub(crate) Arc<Interests>);
@@ -25,7 +26,7 @@ impl Functions for OnPath {
 /// Prepares the workers of a switch. `None` if the node serves content to no other host, or has no address at which clients
 /// reach its kernel, which tells them the MAC address.
 pub(crate) fn open(
-    content: &content_part::Config,
+    content: &crate::Config,
     switch: &fabric_switch::Config,
 ) -> std::io::Result<Option<Arc<Interests>>> {
     let (Some(address), Some(_)) = (switch.address, &switch.host_interface) else {

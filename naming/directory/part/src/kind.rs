@@ -1,24 +1,53 @@
-//! The name directory, and the endpoint that other nodes talk to.
+//! How the program makes the directory, and what it shows of it. Other parts find the directory here, and the endpoint that
+//! other nodes talk to.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use naming_directory_part::{Config, cli};
 use node_part::config::Document;
+use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 use node_part::node::Node;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
-use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use crate::{Config, Directory, Serve, cli};
 
-pub(super) struct Directory;
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::new(Names)
+}
 
-impl Kind for Directory {
+/// Declares channels to other nodes, and returns the part's end of them. A part calls this in [`Kind::prepare`].
+pub fn declare<C>(wiring: &mut Wiring, (channels, serve): (C, Serve)) -> Option<C> {
+    wiring.shared.slot::<Offer>().channels.push(serve);
+    Some(channels)
+}
+
+/// Returns the directory, if it is open.
+pub fn directory(wiring: &mut Wiring) -> Option<Arc<Directory>> {
+    watch_directory(wiring).borrow().clone()
+}
+
+/// Returns a watch that gets the directory when it opens.
+pub fn watch_directory(wiring: &mut Wiring) -> watch::Receiver<Option<Arc<Directory>>> {
+    wiring.shared.slot::<Offer>().directory.subscribe()
+}
+
+#[derive(Default)]
+struct Offer {
+    channels: Vec<Serve>,
+    directory: watch::Sender<Option<Arc<Directory>>>,
+}
+
+struct Names;
+
+impl Kind for Names {
     fn about(&self) -> About {
         About {
             name: "directory",
             main_sections: &["directory"],
             commands: Some(Commands::of::<Command>()),
-            script: include_str!("directory.js"),
+            script: include_str!("page.js"),
             figures: &[("replicas of shards", Unit::Count, "/replicas")],
             ..About::default()
         }
@@ -30,9 +59,8 @@ impl Kind for Directory {
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document, wiring.node.id) else { return Ok(None) };
-        let channels = std::mem::take(&mut wiring.shared.channels);
-        let opening =
-            naming_directory_part::Directory::open(config, &wiring.node, channels, !wiring.is_default);
+        let channels = std::mem::take(&mut wiring.shared.slot::<Offer>().channels);
+        let opening = Directory::open(config, &wiring.node, channels, !wiring.is_default);
         let part = match Handle::current().block_on(opening) {
             Err(error) if wiring.is_default => {
                 tracing::warn!(%error, "the node goes on without a directory");
@@ -40,7 +68,7 @@ impl Kind for Directory {
             }
             opened => Arc::new(opened?),
         };
-        wiring.shared.directory.send_replace(Some(Arc::clone(&part)));
+        wiring.shared.slot::<Offer>().directory.send_replace(Some(Arc::clone(&part)));
         Ok(Some(part))
     }
 

@@ -1,20 +1,32 @@
-//! Files over HTTP, and Interests for them on the packet path.
+//! How the program makes the part for files, and what it shows of it.
 
 mod interests;
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use content_part::interests::Interests;
-use content_part::{Channels, Config, ContentPart, Opened, cli};
+use fabric_switch::kind::add_functions;
+use naming_directory_part::kind::{declare, directory};
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 use tokio::runtime::Handle;
 
-use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use crate::interests::Interests;
+use crate::{Channels, Config, ContentPart, Opened, cli};
+
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::<Content>::default()
+}
+
+/// Returns the part, if it is open.
+pub fn content(wiring: &mut Wiring) -> &mut Option<Arc<ContentPart>> {
+    wiring.shared.slot()
+}
 
 #[derive(Default)]
-pub(super) struct Content {
+struct Content {
     channels: Option<Channels>,
     interests: Option<Arc<Interests>>,
     /// The error of the attempt that has used up the channels.
@@ -29,7 +41,7 @@ impl Kind for Content {
             other_sections: &["origin"],
             reading_routes: &["/api/content/get"],
             commands: Some(Commands::of::<Command>()),
-            script: include_str!("content.js"),
+            script: include_str!("page.js"),
             figures: &[
                 ("from memory", Unit::Traffic, "/memory_bytes"),
                 ("from disk", Unit::Traffic, "/disk_bytes"),
@@ -47,12 +59,12 @@ impl Kind for Content {
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(config) = Config::read(document) else { return Ok(()) };
-        self.channels = wiring.shared.declare(Channels::new());
+        self.channels = declare(wiring, Channels::new());
         if let Some(switch) = fabric_switch::Config::read(document) {
             self.interests = interests::open(&config, &switch)?;
         }
         if let Some(interests) = self.interests.clone() {
-            wiring.shared.functions.push(Arc::new(interests::OnPath(interests)));
+            add_functions(wiring, Arc::new(interests::OnPath(interests)));
         }
         Ok(())
     }
@@ -69,11 +81,11 @@ impl Kind for Content {
                 return Err(error);
             }
         };
-        let (directory, sampling) = (wiring.shared.directory(), wiring.telemetry.sampling());
+        let (directory, sampling) = (directory(wiring), wiring.sampling);
         let part =
             ContentPart::new(opened, &wiring.node, directory, channels, self.interests.take(), sampling);
         let part = Arc::new(part.inspect_err(|error| self.failure = error.to_string())?);
-        wiring.shared.content = Some(Arc::clone(&part));
+        *content(wiring) = Some(Arc::clone(&part));
         Ok(Some(part))
     }
 }

@@ -1,16 +1,23 @@
-//! Kafka.
+//! How the program makes the part for Kafka, and what it shows of it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use naming_directory_part::kind::{declare, directory};
 use node_part::BoxError;
 use node_part::config::Document;
-use stream_part::{Channels, Config, KafkaPart, Opened, cli};
+use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
-use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use crate::filters::kind::filters;
+use crate::{Channels, Config, KafkaPart, Opened, cli};
+
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::<Kafka>::default()
+}
 
 #[derive(Default)]
-pub(super) struct Kafka {
+struct Kafka {
     channels: Option<Channels>,
 }
 
@@ -20,7 +27,7 @@ impl Kind for Kafka {
             name: "kafka",
             main_sections: &["kafka"],
             commands: Some(Commands::of::<Command>()),
-            script: include_str!("kafka.js"),
+            script: include_str!("page.js"),
             figures: &[
                 ("connections", Unit::Count, "/connections"),
                 ("brokers", Unit::Count, "/brokers"),
@@ -37,15 +44,16 @@ impl Kind for Kafka {
     }
 
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        self.channels = wiring.shared.declare(Channels::new());
+        self.channels = declare(wiring, Channels::new());
         Ok(())
     }
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let opened = Config::read(document).map(Opened::open).transpose()?;
         let Some((opened, channels)) = opened.zip(self.channels.take()) else { return Ok(None) };
-        let topics = wiring.shared.filters.as_ref().map_or_else(Vec::new, |filters| filters.topics());
-        Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, wiring.shared.directory(), channels, topics))))
+        let topics = filters(wiring).as_ref().map_or_else(Vec::new, |filters| filters.topics());
+        let directory = directory(wiring);
+        Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, directory, channels, topics))))
     }
 }
 

@@ -1,16 +1,23 @@
-//! External functions on the packet path.
+//! How the program makes the part for external functions, and what it shows of it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use fabric_switch::external::{ExternalFunctions, cli};
+use naming_directory_part::kind::{declare, directory};
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
 
-use super::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
+use super::{ExternalFunctions, cli};
+use crate::kind::Offer;
+
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::<Functions>::default()
+}
 
 #[derive(Default)]
-pub(super) struct Functions(Option<Arc<ExternalFunctions>>);
+struct Functions(Option<Arc<ExternalFunctions>>);
 
 impl Kind for Functions {
     fn about(&self) -> About {
@@ -23,15 +30,16 @@ impl Kind for Functions {
     }
 
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        if let Some(workers) = wiring.shared.workers.take() {
-            self.0 = wiring.shared.declare(ExternalFunctions::new(workers, &wiring.node));
+        if let Some(workers) = wiring.shared.slot::<Offer>().workers.take() {
+            let functions = ExternalFunctions::new(workers, &wiring.node);
+            self.0 = declare(wiring, functions);
         }
         Ok(())
     }
 
     fn open(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(part) = self.0.take() else { return Ok(None) };
-        if let Some(directory) = wiring.shared.directory() {
+        if let Some(directory) = directory(wiring) {
             part.join(directory);
         }
         Ok(Some(part))

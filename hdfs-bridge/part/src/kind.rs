@@ -1,14 +1,19 @@
-//! HDFS.
+//! How the program makes the part for HDFS, and what it shows of it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use hdfs_part::{Config, HdfsPart, Opened, cli};
 use node_part::config::Document;
+use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
-use super::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
+use crate::{Config, HdfsPart, Opened, cli};
 
-pub(super) struct Hdfs;
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::new(Hdfs)
+}
+
+struct Hdfs;
 
 impl Kind for Hdfs {
     fn about(&self) -> About {
@@ -17,7 +22,7 @@ impl Kind for Hdfs {
             main_sections: &["hdfs"],
             reading_routes: &["/api/hdfs/prefetch"],
             commands: Some(Commands::of::<Command>()),
-            script: include_str!("hdfs.js"),
+            script: include_str!("page.js"),
             figures: &[
                 ("connections", Unit::Count, "/connections"),
                 ("to clients", Unit::Traffic, "/served_bytes"),
@@ -33,9 +38,7 @@ impl Kind for Hdfs {
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document) else { return Ok(None) };
-        let content = wiring
-            .shared
-            .content
+        let content = content_part::kind::content(wiring)
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
         Ok(Some(Arc::new(HdfsPart::new(Opened::open(config)?, content.content(), content.store()))))

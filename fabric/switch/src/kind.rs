@@ -1,0 +1,67 @@
+//! How the program makes the packet path, and what it shows of it. Other parts hand in their packet functions here.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use node_part::BoxError;
+use node_part::config::Document;
+use node_part::kind::{About, Kind, Opening, Wiring};
+
+use crate::external::Workers;
+use crate::{Clock, Config, Functions, Switch};
+
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::<PacketPath>::default()
+}
+
+/// Adds functions to the packet path. A part calls this in [`Kind::prepare`].
+pub fn add_functions(wiring: &mut Wiring, functions: Arc<dyn Functions>) {
+    wiring.shared.slot::<Offer>().functions.push(functions);
+}
+
+/// Returns the clock of the packet path, or a new clock of the kernel if there is no packet path.
+pub fn clock(wiring: &mut Wiring) -> Clock {
+    wiring.shared.slot::<Offer>().clock.unwrap_or_else(Clock::kernel)
+}
+
+#[derive(Default)]
+pub(crate) struct Offer {
+    functions: Vec<Arc<dyn Functions>>,
+    clock: Option<Clock>,
+    /// The workers, if they have external functions.
+    pub(crate) workers: Option<Workers>,
+}
+
+#[derive(Default)]
+struct PacketPath(Option<Arc<Switch>>);
+
+impl Kind for PacketPath {
+    fn about(&self) -> About {
+        About {
+            name: "dataplane",
+            main_sections: &["dataplane"],
+            script: include_str!("page.js"),
+            ..About::default()
+        }
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(Config::read(document))
+    }
+
+    /// DPDK starts only once in a process, and before the runtime, whose threads must not inherit the cores of the workers.
+    fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        let Some(config) = Config::read(document) else { return Ok(()) };
+        let offer = wiring.shared.slot::<Offer>();
+        let switch = Switch::start(config, std::mem::take(&mut offer.functions))?;
+        offer.clock = Some(switch.clock());
+        offer.workers = switch.external();
+        self.0 = Some(Arc::new(switch));
+        Ok(())
+    }
+
+    fn open(&mut self, _: &Document<'_>, _: &mut Wiring) -> Opening {
+        Ok(self.0.take().map(|switch| switch as _))
+    }
+}

@@ -1,0 +1,49 @@
+//! How the program makes the filters of datagrams.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use fabric_switch::kind::add_functions;
+use node_part::BoxError;
+use node_part::config::Document;
+use node_part::kind::{About, Kind, Opening, Wiring};
+
+use super::{FilterConfig, Filters};
+
+/// Returns the kind of this part.
+pub fn new() -> Box<dyn Kind> {
+    Box::new(Datagrams)
+}
+
+/// Returns the filters, if there is a packet path.
+pub(crate) fn filters(wiring: &mut Wiring) -> &mut Option<Arc<Filters>> {
+    wiring.shared.slot()
+}
+
+struct Datagrams;
+
+impl Kind for Datagrams {
+    fn about(&self) -> About {
+        About { name: "filters", ..About::default() }
+    }
+
+    fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
+        Box::new(config(document))
+    }
+
+    fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
+        let part = Arc::new(Filters::new(config(document), &switch));
+        add_functions(wiring, Arc::clone(&part) as _);
+        *filters(wiring) = Some(part);
+        Ok(())
+    }
+
+    fn open(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Opening {
+        Ok(filters(wiring).clone().map(|part| part as _))
+    }
+}
+
+fn config(document: &Document<'_>) -> Vec<FilterConfig> {
+    FilterConfig::read(document, crate::Config::read(document).as_ref())
+}
