@@ -1,6 +1,5 @@
 //! The table of tracked connections. An entry outlives its file descriptor, because the socket's last segments need translation, too.
 
-use std::collections::HashMap;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
@@ -26,9 +25,8 @@ const SERVER_CLOSED: u32 = 1 << 8;
 const RESET_OR_GONE: u32 = 1 << 9 | 1 << 10;
 
 pub(crate) struct Connections {
+    /// A newer connection with the same addresses replaces an entry.
     table: Table,
-    /// The seat of each entry. A newer connection with the same addresses replaces the entry.
-    seats: HashMap<Flow, usize>,
     free: Vec<usize>,
     closed: Vec<Ticket>,
 }
@@ -77,11 +75,11 @@ pub(crate) fn entry(seat: usize, interface: u32, Facts { cookie, mss, window_sca
 
 impl Connections {
     pub(crate) fn new(table: Table) -> Self {
-        Self { table, seats: HashMap::new(), free: (0..CONNECTIONS).rev().collect(), closed: Vec::new() }
+        Self { table, free: (0..CONNECTIONS).rev().collect(), closed: Vec::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.seats.len()
+        self.table.len()
     }
 
     pub(crate) fn has_room(&self) -> bool {
@@ -93,7 +91,6 @@ impl Connections {
         let seat = *self.free.last()?;
         self.table.insert(flow, entry(seat, interface, facts)).ok()?;
         self.free.pop();
-        self.seats.insert(flow, seat);
         Some(Ticket { flow, seat, closed: Nanos(0) })
     }
 
@@ -108,7 +105,7 @@ impl Connections {
 
     /// Removes a closed connection if it is done. `now` is the kernel's monotonic time.
     pub(crate) fn sweep(&mut self, ticket: Ticket, now: Nanos) -> Closing {
-        if self.seats.get(&ticket.flow) == Some(&ticket.seat) {
+        if self.table.seat(&ticket.flow) == Some(ticket.seat) {
             let closing = self
                 .table
                 .get(&ticket.flow)
@@ -117,7 +114,6 @@ impl Connections {
                 self.closed.push(ticket);
                 return closing;
             }
-            self.seats.remove(&ticket.flow);
             _ = self.table.remove(&ticket.flow);
         }
         self.free.push(ticket.seat);

@@ -1,11 +1,14 @@
 //! The maps in which the programs find a connection: a hash table, and a bit for each client port that occurs in it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use aya::maps::{Array, HashMap, MapData, MapError};
 
 /// The size of `struct connection` in numbers of 32 bits.
 pub(crate) const ENTRY: usize = 382;
+
+/// The place of `seat` in `struct connection`.
+const SEAT: usize = 2;
 
 /// `struct flow`.
 pub(crate) type Flow = [u8; 12];
@@ -13,13 +16,21 @@ pub(crate) type Flow = [u8; 12];
 pub(crate) struct Table {
     connections: HashMap<MapData, Flow, [u32; ENTRY]>,
     ports: Array<MapData, u64>,
-    /// The keys of `connections`, by the client's port.
-    flows: BTreeSet<(u16, Flow)>,
+    /// The seat of each entry of `connections`, ordered by the client's port.
+    seats: BTreeMap<(u16, Flow), usize>,
 }
 
 impl Table {
     pub(crate) fn new(connections: HashMap<MapData, Flow, [u32; ENTRY]>, ports: Array<MapData, u64>) -> Self {
-        Self { connections, ports, flows: BTreeSet::new() }
+        Self { connections, ports, seats: BTreeMap::new() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.seats.len()
+    }
+
+    pub(crate) fn seat(&self, flow: &Flow) -> Option<usize> {
+        self.seats.get(&(client_port(flow), *flow)).copied()
     }
 
     pub(crate) fn get(&self, flow: &Flow) -> Result<[u32; ENTRY], MapError> {
@@ -30,15 +41,15 @@ impl Table {
     pub(crate) fn insert(&mut self, flow: Flow, entry: [u32; ENTRY]) -> Result<(), MapError> {
         self.mark(client_port(&flow), true)?;
         self.connections.insert(flow, entry, 0)?;
-        self.flows.insert((client_port(&flow), flow));
+        self.seats.insert((client_port(&flow), flow), entry[SEAT] as usize);
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, flow: &Flow) -> Result<(), MapError> {
         let port = client_port(flow);
+        self.seats.remove(&(port, *flow));
         self.connections.remove(flow)?;
-        self.flows.remove(&(port, *flow));
-        self.mark(port, self.flows.range((port, [0; _])..=(port, [u8::MAX; _])).next().is_some())
+        self.mark(port, self.seats.range((port, [0; _])..=(port, [u8::MAX; _])).next().is_some())
     }
 
     fn mark(&mut self, port: u16, is_used: bool) -> Result<(), MapError> {
