@@ -112,7 +112,7 @@ impl Builder {
         let socket = transport::socket(address).map_err(failed)?;
         let transport = transport::transport(&config);
         let server = transport::server(&identity, &transport, config.max_handshakes);
-        let runtime = Arc::new(quinn::TokioRuntime);
+        let runtime = Arc::new(crate::runtime::Runtime);
         let endpoint = transport::endpoint(&identity);
         let socket = Socket::new(socket).map_err(failed)?;
         let quinn = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(server), socket, runtime)

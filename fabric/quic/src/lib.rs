@@ -29,7 +29,7 @@
 //! | `dial`, `accept` | making connections, and taking them |
 //! | `lane`, `herald`, `inbox` | messages on their way out and in |
 //! | `ask`, `serve`, `incoming`, `chunks` | calls and streams, of this node and of peers |
-//! | `thread` | [`Thread`]: a runtime for endpoints |
+//! | `thread`, `runtime` | [`Thread`]: a runtime for endpoints, and the timers that quinn gets |
 //! | `housekeeping` | closes connections that are unused or whose certificates have ended |
 //! | `transport`, `socket`, `burst` | QUIC's settings, the UDP socket, and its joined sends |
 //! | [`counters`], [`error`] | what can be observed, and what can go wrong |
@@ -56,6 +56,7 @@ mod link;
 pub mod node_name;
 mod peer;
 pub mod pki;
+mod runtime;
 mod serve;
 mod shared;
 mod socket;

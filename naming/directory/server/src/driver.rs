@@ -132,6 +132,8 @@ pub(crate) struct Driver {
     /// The last known leader of each shard.
     leaders: BTreeMap<ShardId, NodeId>,
     next_tick: Instant,
+    /// The ticks that the driver sleeps through. Waking up is most of the work of an idle node.
+    quiet_ticks: u32,
 }
 
 /// The reason why a life ended.
@@ -179,6 +181,7 @@ impl Driver {
             splits: Splits::new(),
             leaders: BTreeMap::new(),
             next_tick: Instant::now(),
+            quiet_ticks: 0,
         };
         for (shard, loaded) in loaded {
             driver.start(shard, loaded.log, loaded.state)?;
@@ -189,15 +192,13 @@ impl Driver {
     /// Handles events until the end. Dropping the driver closes the store and may wait for the disk.
     pub(crate) async fn run(&mut self, events: &mut Events) -> End {
         let mut ticks = pin!(sleep_until(self.next_tick.into()));
-        // The ticks that the driver sleeps through. Waking up is most of the work of an idle node.
-        let mut quiet = 0;
         loop {
             tokio::select! {
                 biased;
                 () = events.wait(TOGETHER) => {}
                 () = ticks.as_mut() => {}
             }
-            let has_slept = self.tick(quiet);
+            let has_slept = self.tick(self.quiet_ticks);
             let mut taken = 0;
             while let Some(event) = events.next() {
                 taken += 1;
@@ -218,8 +219,6 @@ impl Driver {
             }
             if self.tick(1) || has_slept {
                 self.after_ticks();
-                quiet = self.quiet_ticks();
-                ticks.as_mut().reset((self.next_tick + TICK * quiet).into());
             }
             loop {
                 self.drive();
@@ -231,6 +230,11 @@ impl Driver {
                 done.into_iter().for_each(|(shard, unsynced)| self.persisted(shard, unsynced));
             }
             self.snapshots.submit_late();
+            let due = (self.next_tick + TICK * self.quiet_ticks).into();
+            if ticks.deadline() != due {
+                // After a `reset`, tokio would still wake the thread at the old time.
+                ticks.set(sleep_until(due));
+            }
             if taken == TOGETHER {
                 // There may be more events. Let the network run first.
                 yield_now().await;
@@ -268,17 +272,13 @@ impl Driver {
         let now = Instant::now();
         // Ticks that a stalled process has missed are not made up for.
         self.next_tick = self.next_tick.max(now);
+        // `drive` lowers this to what each group allows.
+        self.quiet_ticks = self.shared.settings.group.election_ticks;
         self.dirty.extend(self.replicas.keys());
         self.note_leaders();
         self.forget_empty(now);
         self.split_large(now);
         self.report_progress(now);
-    }
-
-    /// The number of next ticks for which no group needs the driver awake.
-    fn quiet_ticks(&self) -> u32 {
-        let most = self.shared.settings.group.heartbeat_ticks.saturating_sub(1);
-        self.replicas.values().map(|replica| replica.group().quiet_ticks()).fold(most, u32::min)
     }
 
     fn note_leaders(&mut self) {

@@ -151,17 +151,19 @@ impl Group {
     }
 
     /// The number of next ticks that bring no heartbeat and no election. A server may sleep through them, and
-    /// makes up for them before it passes on a message. Less than `heartbeat_ticks`, so the number stays
-    /// valid if a message changes the role.
+    /// makes up for them before it passes on a message. A message may lower the number.
+    ///
+    /// A follower sleeps through several heartbeats, because each of them wakes it anyway. It stays a heartbeat
+    /// short of the least election timeout, so that a process that was stalled does not campaign at once.
     pub fn quiet_ticks(&self) -> u32 {
         let raft = &self.raw.raft;
-        let (timeout, since_heartbeat) = if self.leads() {
-            (raft.election_timeout(), raft.heartbeat_elapsed())
-        } else {
-            (raft.randomized_election_timeout(), 0)
+        let (heartbeat, election) = (raft.heartbeat_timeout(), raft.election_timeout());
+        let (timeout, most) = match raft.state {
+            StateRole::Leader => (election, heartbeat.saturating_sub(raft.heartbeat_elapsed())),
+            StateRole::Follower => (raft.randomized_election_timeout(), election.saturating_sub(heartbeat)),
+            StateRole::Candidate | StateRole::PreCandidate => (raft.randomized_election_timeout(), heartbeat),
         };
-        let to_heartbeat = raft.heartbeat_timeout().saturating_sub(since_heartbeat);
-        timeout.saturating_sub(raft.election_elapsed).min(to_heartbeat).saturating_sub(1) as u32
+        timeout.saturating_sub(raft.election_elapsed).min(most).saturating_sub(1) as u32
     }
 
     /// Handles a message from a peer.

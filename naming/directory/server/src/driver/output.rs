@@ -16,7 +16,9 @@ impl Driver {
         while let Some(shard) = self.dirty.pop_first() {
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
             match replica.poll() {
-                Ok(output) if output.is_empty() => {}
+                Ok(output) if output.is_empty() => {
+                    self.quiet_ticks = self.quiet_ticks.min(replica.group().quiet_ticks());
+                }
                 Ok(output) => {
                     self.dirty.insert(shard);
                     self.handle_output(shard, output);
