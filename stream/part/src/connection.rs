@@ -7,6 +7,9 @@ use kafka_protocol::messages::{
     RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use nix::libc;
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::SetUsize;
 use node_part::tls::Stream;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use stream::login::{Login, Mechanism};
@@ -14,6 +17,8 @@ use tokio::io::{
     AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
     BufReader, BufWriter, split,
 };
+use tokio::net::tcp::OwnedReadHalf;
+use tokio_util::either::Either;
 
 use crate::BoxError;
 
@@ -23,12 +28,19 @@ const BUFFER: usize = 16 << 10;
 pub(crate) const MAX_ANSWER: usize = i32::MAX as usize;
 /// Bytes that are reserved at once for an answer to the node, so that records are not copied while they arrive.
 const RESERVED: usize = 16 << 20;
+/// Bytes of an answer to the node that the kernel collects before it wakes the reader. Waking up costs more than copying a segment.
+const COLLECTED: usize = 256 << 10;
 /// The versions in which the node logs in.
 const HANDSHAKE: i16 = 1;
 const AUTHENTICATE: i16 = 1;
 
-pub(crate) type Reader = BufReader<Box<dyn AsyncRead + Send + Unpin>>;
+pub(crate) type Reader = BufReader<Either<OwnedReadHalf, Box<dyn AsyncRead + Send + Unpin>>>;
 pub(crate) type Writer = BufWriter<Box<dyn AsyncWrite + Send + Unpin>>;
+
+/// The socket option for the bytes that make a socket readable.
+#[derive(Clone)]
+struct LowWater;
+nix::setsockopt_impl!(LowWater, libc::SOL_SOCKET, libc::SO_RCVLOWAT, usize, SetUsize);
 
 /// A connection to a client or a broker.
 pub(crate) struct Connection {
@@ -38,17 +50,19 @@ pub(crate) struct Connection {
 
 impl From<Stream> for Connection {
     fn from(stream: Stream) -> Self {
-        let (reader, writer): (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>) =
-            match stream {
-                Stream::Plain(tcp) => {
-                    let (reader, writer) = tcp.into_split();
-                    (Box::new(reader), Box::new(writer))
-                }
-                Stream::Tls(tls) => {
-                    let (reader, writer) = split(tls);
-                    (Box::new(reader), Box::new(writer))
-                }
-            };
+        let (reader, writer): (
+            Either<_, Box<dyn AsyncRead + Send + Unpin>>,
+            Box<dyn AsyncWrite + Send + Unpin>,
+        ) = match stream {
+            Stream::Plain(tcp) => {
+                let (reader, writer) = tcp.into_split();
+                (Either::Left(reader), Box::new(writer))
+            }
+            Stream::Tls(tls) => {
+                let (reader, writer) = split(tls);
+                (Either::Right(Box::new(reader)), Box::new(writer))
+            }
+        };
         let (reader, writer) =
             (BufReader::with_capacity(BUFFER, reader), BufWriter::with_capacity(BUFFER, writer));
         Self { reader, writer }
@@ -66,12 +80,28 @@ impl Connection {
         read_answer::<R>(version, answer)
     }
 
-    /// Sends a whole message, and returns the next one that comes.
+    /// Sends a whole message, and returns the next one that comes. The connection is of no use after an error, or if this is cancelled.
     pub(crate) async fn exchange(&mut self, message: &[u8], most: usize) -> io::Result<Bytes> {
         self.writer.write_all(message).await?;
         self.writer.flush().await?;
         let len = self.reader.read_u32().await? as usize;
-        read_reserving(&mut self.reader, len, most, RESERVED).await
+        let mut answer = reserve(len, most, RESERVED)?;
+        let mut current_mark = 1;
+        loop {
+            // The socket is not readable with fewer bytes than its mark, so the mark must never exceed what is still to come.
+            let coming = (len - answer.len()).saturating_sub(self.reader.buffer().len());
+            let mark = if coming > BUFFER { coming.min(COLLECTED) } else { 1 };
+            if let Either::Left(plain) = self.reader.get_ref()
+                && mark != current_mark
+            {
+                setsockopt(plain.as_ref(), LowWater, &mark)?;
+                current_mark = mark;
+            }
+            if answer.len() == len {
+                return Ok(answer.freeze());
+            }
+            read_more(&mut self.reader, &mut answer, len).await?;
+        }
     }
 
     /// Proves to a broker who the node is.
@@ -114,28 +144,34 @@ impl Connection {
 
 /// Reads the rest of a message of `len` bytes. Memory grows with what arrives, not with what is announced.
 pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), len: usize, most: usize) -> io::Result<Bytes> {
-    read_reserving(from, len, most, BUFFER).await
+    let mut message = reserve(len, most, BUFFER)?;
+    while message.len() < len {
+        read_more(from, &mut message, len).await?;
+    }
+    Ok(message.freeze())
 }
 
-async fn read_reserving(
-    from: &mut (impl AsyncRead + Unpin),
-    len: usize,
-    most: usize,
-    reserved: usize,
-) -> io::Result<Bytes> {
+/// Returns room for the first `reserved` bytes of a message, unless its length is above `most`.
+fn reserve(len: usize, most: usize, reserved: usize) -> io::Result<BytesMut> {
     if len > most {
         let text = format!("a message of {len} bytes is longer than {most}");
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
-    let mut message = BytesMut::with_capacity(len.min(reserved));
-    let mut from = from.take(len as u64);
-    while message.len() < len {
-        message.reserve((len - message.len()).min(message.len().max(BUFFER)));
-        if from.read_buf(&mut message).await? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
+    Ok(BytesMut::with_capacity(len.min(reserved)))
+}
+
+/// Appends the next bytes to an incomplete message of `len` bytes.
+async fn read_more(
+    from: &mut (impl AsyncRead + Unpin),
+    message: &mut BytesMut,
+    len: usize,
+) -> io::Result<()> {
+    let missing = len - message.len();
+    message.reserve(missing.min(message.len().max(BUFFER)));
+    match from.take(missing as u64).read_buf(message).await? {
+        0 => Err(ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
     }
-    Ok(message.freeze())
 }
 
 /// Copies `len` bytes. Does not flush: a request has several parts.
@@ -199,7 +235,7 @@ mod tests {
 
     #[tokio::test]
     async fn answers_of_any_length_arrive_in_pieces_of_any_length() {
-        let lengths = [48 * BUFFER + 1, 0, 16 * BUFFER - 1, 1, 2 * BUFFER + 7, BUFFER];
+        let lengths = [3 * COLLECTED + 1, 0, COLLECTED - 1, 1, 2 * BUFFER + 7, BUFFER];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut broker, _) = listener.accept().await.unwrap();
