@@ -229,10 +229,12 @@ impl Driver {
                 }
                 done.into_iter().for_each(|(shard, unsynced)| self.persisted(shard, unsynced));
             }
-            self.snapshots.submit_late();
+            if !self.snapshots.submit_late() {
+                self.quiet_ticks = 0;
+            }
             let due = (self.next_tick + TICK * self.quiet_ticks).into();
             if ticks.deadline() != due {
-                // After a `reset`, tokio would still wake the thread at the old time.
+                // The `Sleep` is a new one, because one that is reset still wakes the thread at its old time.
                 ticks.set(sleep_until(due));
             }
             if taken == TOGETHER {

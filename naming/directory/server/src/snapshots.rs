@@ -137,13 +137,15 @@ impl Snapshots {
         }
     }
 
-    /// Submits the jobs that did not fit before.
-    pub(crate) fn submit_late(&mut self) {
+    /// Submits the jobs that did not fit before. Returns whether all of them fit now.
+    pub(crate) fn submit_late(&mut self) -> bool {
         while let Some(job) = self.late.pop_front() {
             if let Some(job) = self.try_submit_first(job) {
-                return self.late.push_front(job);
+                self.late.push_front(job);
+                return false;
             }
         }
+        true
     }
 
     /// Returns the job if it does not fit, or if earlier jobs are waiting.

@@ -153,14 +153,17 @@ impl Group {
     /// The number of next ticks that bring no heartbeat and no election. A server may sleep through them, and
     /// makes up for them before it passes on a message. A message may lower the number.
     ///
-    /// A follower sleeps through several heartbeats, because each of them wakes it anyway. It stays a heartbeat
-    /// short of the least election timeout, so that a process that was stalled does not campaign at once.
+    /// A follower sleeps through several heartbeats, because each of them wakes it anyway. A long sleep ends a
+    /// heartbeat before the least election timeout, so that a process that was stalled does not campaign at once.
     pub fn quiet_ticks(&self) -> u32 {
         let raft = &self.raw.raft;
         let (heartbeat, election) = (raft.heartbeat_timeout(), raft.election_timeout());
         let (timeout, most) = match raft.state {
             StateRole::Leader => (election, heartbeat.saturating_sub(raft.heartbeat_elapsed())),
-            StateRole::Follower => (raft.randomized_election_timeout(), election.saturating_sub(heartbeat)),
+            StateRole::Follower => {
+                let short_of_least = election.saturating_sub(heartbeat + raft.election_elapsed);
+                (raft.randomized_election_timeout(), short_of_least.max(heartbeat))
+            }
             StateRole::Candidate | StateRole::PreCandidate => (raft.randomized_election_timeout(), heartbeat),
         };
         timeout.saturating_sub(raft.election_elapsed).min(most).saturating_sub(1) as u32

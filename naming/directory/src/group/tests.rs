@@ -182,10 +182,11 @@ fn quiet_ticks_bring_no_heartbeat_and_no_election() {
 #[test]
 fn a_follower_sleeps_through_heartbeats_but_not_to_the_least_timeout() {
     let slow = |config: &mut Config| (config.election_ticks, config.heartbeat_ticks) = (21, 5);
-    for group in Cluster::adjusted(&[1, 2, 3], slow).groups.into_values() {
-        let expected = if group.leads() { 0..5 } else { 10..16 };
-        assert!(expected.contains(&group.quiet_ticks()), "{:?}", group.status().role);
-    }
+    let mut groups = Cluster::adjusted(&[1, 2, 3], slow).groups.into_values();
+    let mut follower = groups.find(|group| !group.leads()).unwrap();
+    assert_eq!(follower.quiet_ticks(), 15);
+    (0..5).for_each(|_| follower.tick());
+    assert_eq!(follower.quiet_ticks(), 10);
 }
 
 #[test]
