@@ -124,6 +124,13 @@ mod tests {
     }
 
     #[test]
+    fn deep_predicates_fit_the_stack_or_are_refused() {
+        let nested = |depth| format!("{}value.a > 1{}", "(".repeat(depth), ")".repeat(depth));
+        assert!(matches(&nested(90), r#"{"a": 2}"#));
+        assert!(Predicate::compile(&nested(400)).is_err());
+    }
+
+    #[test]
     fn mistakes_are_explained() {
         let error = |text| Predicate::compile(text).err().unwrap().to_string();
         assert!(!error("value >").is_empty());
