@@ -84,6 +84,25 @@ fn pymemcache() {
     serves(&PYTHON, "python/client.py", "text");
 }
 
+#[test]
+fn long_all_clients_work_over_faulty_links() {
+    let scratch = Scratch::new("clients-faulty").unwrap();
+    crate::in_kernel::over_many_faulty_links(|address| {
+        for (language, script, protocol) in [
+            (GO, "go/client.go", "text"),
+            (JAVA, "java/Client.java", "text"),
+            (JAVA, "java/Client.java", "binary"),
+            (PERL, "perl/client.pl", "text"),
+            (PHP, "php/client.php", "text"),
+            (PHP, "php/client.php", "binary"),
+            (PYTHON, "python/client.py", "text"),
+        ] {
+            let variables = [("MEMCACHED_ADDRESS", &*address.to_string()), ("MEMCACHED_PROTOCOL", protocol)];
+            language.run(script, &variables, scratch.path());
+        }
+    });
+}
+
 /// Runs the client against memcached, which shows that the script is right, and against the node in both its roles.
 fn serves(language: &Language, script: &str, protocol: &str) {
     let name = format!("clients-{}-{protocol}", script.replace('/', "-"));

@@ -436,6 +436,21 @@ pub(super) fn over_faulty_link<T: Send>(client: impl FnOnce(SocketAddrV4) -> T +
     setup.hosts.clients.run(|| client(SocketAddrV4::new(setup.hosts.nodes.address, POOL)))
 }
 
+/// Runs a client of a pool and of the built-in server over faulty links, with the programs and without them.
+pub(super) fn over_many_faulty_links(client: impl Fn(SocketAddrV4) + Sync) {
+    for (mode, seed) in seeds(2).flat_map(|seed| ["auto", "xdp", "never"].map(|mode| (mode, seed))) {
+        let sections = pool(POOL, SERVER, mode, &embedded().replace("1MiB", "64MiB"));
+        let setup = Setup::with(&sections, Some(seed));
+        if mode != "never" {
+            setup.hot_client(POOL, POOL).expect("flush_all\r\n", "OK\r\n");
+        }
+        for port in [POOL, EMBEDDED] {
+            println!("{mode}, seed {seed}, port {port}");
+            setup.hosts.clients.run(|| client(SocketAddrV4::new(setup.hosts.nodes.address, port)));
+        }
+    }
+}
+
 #[test]
 fn a_faulty_link_changes_no_byte() {
     let setup = Setup::start("xdp", Some(0));
