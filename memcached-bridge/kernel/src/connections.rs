@@ -25,7 +25,7 @@ const SERVER_CLOSED: u32 = 1 << 8;
 const RESET_OR_GONE: u32 = 1 << 9 | 1 << 10;
 
 pub(crate) struct Connections {
-    /// A newer connection with the same addresses replaces an entry.
+    /// The connections by their addresses. A newer one with the same addresses replaces the entry.
     table: Table,
     free: Vec<usize>,
     closed: Vec<Ticket>,

@@ -101,7 +101,7 @@ pub struct Wiring {
     pub shared: Shared,
 }
 
-/// One value of each type. A part keeps here what it offers to the parts above it, and has functions that reach it.
+/// What parts give to each other: one value of each type. A part's `kind.rs` has the functions that read its value.
 #[derive(Default)]
 pub struct Shared(HashMap<TypeId, Box<dyn Any + Send>>);
 

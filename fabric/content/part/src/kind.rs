@@ -20,7 +20,7 @@ pub fn new() -> Box<dyn Kind> {
     Box::<Content>::default()
 }
 
-/// Returns the part, if it is open.
+/// Returns the slot of the part, which is filled when the part opens.
 pub fn content(wiring: &mut Wiring) -> &mut Option<Arc<ContentPart>> {
     wiring.shared.slot()
 }

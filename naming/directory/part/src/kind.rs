@@ -1,5 +1,5 @@
-//! How the program makes the directory, and what it shows of it. Other parts find the directory here, and the endpoint that
-//! other nodes talk to.
+//! How the program makes the directory, and what it shows of it. Other parts get the directory here, and declare their
+//! channels to other nodes.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ pub fn new() -> Box<dyn Kind> {
     Box::new(Datagrams)
 }
 
-/// Returns the filters, if there is a packet path.
+/// Returns the slot of the filters, which is filled if there is a packet path.
 pub(crate) fn filters(wiring: &mut Wiring) -> &mut Option<Arc<Filters>> {
     wiring.shared.slot()
 }
