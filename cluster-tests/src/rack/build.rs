@@ -252,7 +252,7 @@ impl Ground {
         Self::named(alone, "")
     }
 
-    /// Like [`new`](Self::new), but puts `name` into the names of its namespaces, so that a process can have several grounds.
+    /// Like [`new`](Self::new), but puts `name` into the names of its namespaces, so that one process can build several sets of hosts.
     pub(crate) fn named(alone: bool, name: &str) -> Result<Self, RackError> {
         let turn = if alone { Some(Turn::take()?) } else { None };
         janitor::sweep();

@@ -436,7 +436,8 @@ pub(super) fn over_faulty_link<T: Send>(client: impl FnOnce(SocketAddrV4) -> T +
     setup.hosts.clients.run(|| client(SocketAddrV4::new(setup.hosts.nodes.address, POOL)))
 }
 
-/// Runs a client of a pool and of the built-in server over faulty links, with the programs and without them.
+/// Runs `client` against a pool and against the built-in server, over links that lose, reorder and duplicate frames. Does so for each
+/// value of `kernel_path`.
 pub(super) fn over_many_faulty_links(client: impl Fn(SocketAddrV4) + Sync) {
     for (mode, seed) in seeds(2).flat_map(|seed| ["auto", "xdp", "never"].map(|mode| (mode, seed))) {
         let sections = pool(POOL, SERVER, mode, &embedded().replace("1MiB", "64MiB"));

@@ -38,7 +38,7 @@ impl quinn::Runtime for Runtime {
 struct Timer(Pin<Box<Sleep>>);
 
 impl AsyncTimer for Timer {
-    /// The new `Sleep` has no waker. That is safe, because quinn polls a timer after each reset.
+    /// Replaces tokio's timer with a new one. The new timer knows no task to wake until it is polled, and quinn polls after each reset.
     fn reset(mut self: Pin<&mut Self>, due: Instant) {
         self.0.set(sleep_until(due.into()));
     }

@@ -1,4 +1,5 @@
-//! How the program makes the packet path, and what it shows of it. Other parts hand in their packet functions here.
+//! Joins the packet path to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Other parts hand in their packet functions here.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use node_part::kind::{About, Kind, Opening, Wiring};
 use crate::external::Workers;
 use crate::{Clock, Config, Functions, Switch};
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::<PacketPath>::default()
 }

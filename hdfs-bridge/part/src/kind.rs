@@ -1,4 +1,4 @@
-//! How the program makes the part for HDFS, and what it shows of it.
+//! Joins the part for HDFS to the program `smartswitch`: its configuration, its start, and its place in the status.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wi
 
 use crate::{Config, HdfsPart, Opened, cli};
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::new(Hdfs)
 }

@@ -1,5 +1,5 @@
-//! How the program makes the part for memcached, and what it shows of it. Every node has this part, because other nodes ask it
-//! about their pools.
+//! Joins the part for memcached to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Every node has this part, because other nodes ask it about their pools.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::embedded::{self, Backing};
 use crate::path::PathPools;
 use crate::proxy::Spans;
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::<Memcached>::default()
 }

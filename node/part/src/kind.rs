@@ -52,7 +52,7 @@ pub struct About {
     pub main_sections: &'static [&'static str],
     /// The other sections that [`Kind::open`] takes its settings from.
     pub other_sections: &'static [&'static str],
-    /// The `POST` routes that only fill the cache, as a read does. They need no right to change the node.
+    /// The part's `POST` routes of the admin server that only fetch data into the cache. A client that may only read can call them.
     pub reading_routes: &'static [&'static str],
     /// The part's commands of `smartswitch`.
     pub commands: Option<Commands>,
@@ -72,7 +72,7 @@ impl About {
 /// The result of [`Kind::open`].
 pub type Opening = Result<Option<Arc<dyn Part>>, BoxError>;
 
-/// The unit of a number in a status.
+/// The unit in which `smartswitch top` shows a number from a part's status.
 #[derive(Clone, Copy)]
 pub enum Unit {
     /// A number of things, or a list of them.

@@ -1,4 +1,4 @@
-//! How the program makes the part for files, and what it shows of it.
+//! Joins the part for files to the program `smartswitch`: its configuration, its start, and its place in the status.
 
 mod interests;
 
@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use crate::interests::Interests;
 use crate::{Channels, Config, ContentPart, Opened, cli};
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::<Content>::default()
 }

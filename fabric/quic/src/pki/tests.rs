@@ -10,7 +10,7 @@ fn node(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
 }
 
-/// Returns a temporary directory, and a new authority in its subdirectory `pki`.
+/// Returns a temporary directory, and a new certificate authority in its subdirectory `pki`.
 fn authority() -> (TempDir, Authority) {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(&dir.path().join("pki"), "test", days(30)).unwrap();

@@ -1,4 +1,4 @@
-//! How the program makes the part for external functions, and what it shows of it.
+//! Joins the part for external functions to the program `smartswitch`: its configuration, its start, and its place in the status.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
 use super::{ExternalFunctions, cli};
 use crate::kind::Offer;
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::<Functions>::default()
 }

@@ -53,7 +53,7 @@ impl Rig {
         Self::start(Embedded { pool: state, server }, function, &[NODE_MAC])
     }
 
-    /// Answers `requests` without the packet path, from the same store.
+    /// Sends `requests` straight to the built-in server whose items the packet path serves, and returns its replies.
     fn ask_host(&self, requests: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         Session::new().receive(requests, &self.state.server, Now { at: self.now, unix: UNIX }, &mut out);

@@ -1,5 +1,5 @@
-//! How the program makes the directory, and what it shows of it. Other parts get the directory here, and declare their
-//! channels to other nodes.
+//! Joins the directory to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! The functions here give other parts the directory, and its QUIC endpoint for their own messages to other nodes.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use tokio::sync::watch;
 
 use crate::{Config, Directory, Serve, cli};
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::new(Names)
 }
 
-/// Declares channels to other nodes, and returns the part's end of them. A part calls this in [`Kind::prepare`].
+/// Registers a part's QUIC channels: `serve` adds them to the endpoint when the directory opens. Returns `channels`, by which the part
+/// talks to other nodes. Must be called in [`Kind::prepare`].
 pub fn declare<C>(wiring: &mut Wiring, (channels, serve): (C, Serve)) -> Option<C> {
     wiring.shared.slot::<Offer>().channels.push(serve);
     Some(channels)

@@ -1,4 +1,4 @@
-//! How the program makes the filters of datagrams.
+//! Joins the filters of datagrams to the program `smartswitch`: their configuration and their start.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use node_part::kind::{About, Kind, Opening, Wiring};
 
 use super::{FilterConfig, Filters};
 
-/// Returns the kind of this part.
+/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
 pub fn new() -> Box<dyn Kind> {
     Box::new(Datagrams)
 }

@@ -126,7 +126,7 @@ impl Cluster {
         &self.servers[&node(number)]
     }
 
-    /// Returns the value of the named counter of node `number`'s directory server.
+    /// Reads one counter of the directory server on node `number`.
     pub fn count(&self, number: u64, counter: &str) -> u64 {
         self.server(number).counters().all().find(|(name, ..)| *name == counter).expect(counter).2
     }
