@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::rounds::Rounds;
@@ -215,13 +215,15 @@ impl Arm {
     /// Hands the connections of a load to clients without a TCP stack. Returns the processor time for a request, in µs.
     fn without_sockets(self, mut load: Closed<'_>, plan: &Plan) -> Result<f64, Box<dyn Error>> {
         let name = self.name;
-        let rebound = Rebound::attach(&self.hosts.clients)?;
-        load.run(plan.warm_up)?;
+        let rebound = Rebound::attach(&self.hosts.clients, &mut load)?;
+        thread::sleep(plan.warm_up);
         let (before, first) = (self.spent(), rebound.replies()?);
-        std::thread::sleep(plan.measure);
-        let (spent, replies) = (self.spent().saturating_sub(before), rebound.replies()? - first);
-        if replies == 0 {
-            return Err(format!("{name} does not answer the clients without a TCP stack").into());
+        thread::sleep(plan.measure);
+        let (spent, last) = (self.spent().saturating_sub(before), rebound.replies()?);
+        let replies = last.values().sum::<u64>() - first.values().sum::<u64>();
+        let live = last.iter().filter(|(port, count)| first.get(port) != Some(count)).count();
+        if live < CONNECTIONS * 9 / 10 {
+            return Err(format!("{name} answers only {live} of the clients without a TCP stack").into());
         }
         if matches!(name, "auto" | "xdp") && self.hosts.kernel_path(PORT)?["answered"] == 0 {
             return Err(format!("the kernel has answered nothing:\n{}", self.middle_box.log_tail()).into());

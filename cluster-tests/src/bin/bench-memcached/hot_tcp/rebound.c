@@ -15,10 +15,11 @@
 volatile const __u8 get[GET_LEN];
 volatile const __u16 port, reply_len;
 
+// The number of replies for each client port.
 struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, 1);
-	__type(key, __u32);
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 1024);
+	__type(key, __be16);
 	__type(value, __u64);
 } replies SEC(".maps");
 
@@ -49,10 +50,14 @@ SEC("xdp") int rebound(struct xdp_md *frame)
 	    s.ip.protocol != IPPROTO_TCP || s.tcp.source != bpf_htons(port))
 		return XDP_PASS;
 	// A miss or an error has another length. It is not counted, and its connection stands still.
-	__u64 *count = bpf_map_lookup_elem(&replies, &(__u32){ 0 });
-	if (!count || bpf_ntohs(s.ip.tot_len) != sizeof s.ip + s.tcp.doff * 4 + reply_len)
+	if (bpf_ntohs(s.ip.tot_len) != sizeof s.ip + s.tcp.doff * 4 + reply_len)
 		return XDP_DROP;
-	__u64 number = ++*count;
+	__u64 *count = bpf_map_lookup_elem(&replies, &s.tcp.dest);
+	if (count)
+		++*count;
+	else
+		bpf_map_update_elem(&replies, &s.tcp.dest, &(__u64){ 1 }, BPF_ANY);
+	__u32 number = bpf_get_prandom_u32();
 
 	for (int at = 0; at < GET_LEN; at++)
 		s.data[at] = get[at];

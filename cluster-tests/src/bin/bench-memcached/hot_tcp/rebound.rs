@@ -2,23 +2,28 @@
 //!
 //! With sockets as clients, the receiving end of a veth also copies each request, and frees the sender's buffer.
 
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::time::Duration;
 
-use aya::maps::Array;
+use aya::maps::HashMap;
 use aya::programs::{Xdp, XdpMode};
 use aya::{Ebpf, EbpfLoader};
+use cluster_tests::load::Closed;
 use cluster_tests::rack::{Host, LINK};
 
 use super::{HOT, PORT};
 
 const PROGRAM: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/rebound.o"));
+/// Time for each socket to send its last request. It must be well below the 200 ms after which the socket would repeat it.
+const HANDOVER: Duration = Duration::from_millis(30);
 
 /// The program in `rebound.c`, until this is dropped.
 pub(super) struct Rebound(Ebpf);
 
 impl Rebound {
-    /// Takes over each connection of `host` at its next reply. Its socket is of no use after that.
-    pub(super) fn attach(host: &Host) -> Result<Self, Box<dyn Error>> {
+    /// Takes over the connections of a load on `host`. Its sockets are of no use after that, but must stay open.
+    pub(super) fn attach(host: &Host, load: &mut Closed<'_>) -> Result<Self, Box<dyn Error>> {
         let (key, len) = (HOT.key(0), HOT.value_bytes);
         let get = format!("get {key}\r\n");
         let reply_len = (format!("VALUE {key} 0 {len}\r\n\r\nEND\r\n").len() + len) as u16;
@@ -30,11 +35,15 @@ impl Rebound {
         let program: &mut Xdp = loaded.program_mut("rebound").ok_or("no such program")?.try_into()?;
         program.load()?;
         host.run(|| program.attach(LINK, XdpMode::Driver))?;
+        load.run(HANDOVER)?;
+        // The sockets never see their last replies. Their retransmissions would make connections stand still, so they get no route.
+        host.exec("ip", &["rule", "add", "ipproto", "tcp", "dport", &PORT.to_string(), "blackhole"])?;
         Ok(Self(loaded))
     }
 
-    /// Returns the number of replies that had the length of a hit.
-    pub(super) fn replies(&self) -> Result<u64, Box<dyn Error>> {
-        Ok(Array::try_from(self.0.map("replies").ok_or("no such map")?)?.get(&0, 0)?)
+    /// Returns for each connection the number of replies that had the length of a hit.
+    pub(super) fn replies(&self) -> Result<BTreeMap<u16, u64>, Box<dyn Error>> {
+        let replies = HashMap::try_from(self.0.map("replies").ok_or("no such map")?)?;
+        Ok(replies.iter().collect::<Result<_, _>>()?)
     }
 }
