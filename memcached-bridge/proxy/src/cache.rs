@@ -6,7 +6,7 @@
 use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::{
-    Attempts, CacheLimits, Fill, Filled, HOT_WINDOW, Hit, HotTable, Hottest, ItemPlace, KeyBytes,
+    Attempts, CacheLimits, Fill, Filled, HOT_WINDOW, Hit, HotTable, Hottest, ItemPlace, KeyBytes, Recent,
     SHOWN_HOT_KEYS, Sketch, refresh_window,
 };
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
@@ -54,6 +54,7 @@ pub(crate) struct Lookup<'a> {
 #[derive(Debug)]
 struct Cache {
     table: HotTable,
+    recent: Recent,
     sketch: Sketch,
     attempts: Attempts,
     limits: CacheLimits,
@@ -128,6 +129,7 @@ impl Cache {
     fn new(limits: &CacheLimits) -> Self {
         Self {
             table: HotTable::new(limits.capacity_bytes),
+            recent: Recent::new(limits.lease),
             sketch: Sketch::new(HOT_WINDOW),
             attempts: Attempts::default(),
             limits: *limits,
@@ -147,6 +149,7 @@ impl Caches {
     pub(crate) fn tick(&mut self, pool: usize, part: &PoolPart, now: Nanos) {
         let Some(cache) = &mut self.by_pool[pool] else { return };
         cache.sketch.tick(now);
+        cache.recent.tick(now);
         part.view.status.publish_cache(&cache.table, &mut cache.hottest);
         part.shared.coherence().sweep(now, SWEPT_WRITES);
     }
@@ -206,6 +209,11 @@ impl Caches {
     ) -> Option<(Hit<'_>, ItemPlace, &mut Vec<u8>)> {
         let (now, part) = (servers.now, &mut servers.pools[home.index()]);
         let cache = self.by_pool[home.index()].as_mut()?;
+        if !cache.recent.may_contain(hash) {
+            // The key has no value that can be answered. `observe` will need its counters.
+            cache.sketch.prefetch(hash);
+            return None;
+        }
         let coherence = part.shared.coherence();
         let (hit, place) = cache.table.find_item(hash, key)?;
         if hit.expires() <= now || !coherence.is_current(&coherence.snapshot(now), hash, hit.stamp()) {
@@ -285,7 +293,10 @@ impl Caches {
             let is_current = coherence.is_current(&coherence.snapshot(servers.now), fill.hash, fill.stamp);
             let (table, attempts) = (&mut cache.table, &mut cache.attempts);
             match fill.install(parsed, is_current, table, attempts, cache.limits.lease, servers.now) {
-                Filled::Installed => part.counters.fills_installed += 1,
+                Filled::Installed => {
+                    cache.recent.insert(fill.hash);
+                    part.counters.fills_installed += 1;
+                }
                 Filled::Missed => part.counters.fills_missed += 1,
                 Filled::Unfit => part.counters.fills_unfit += 1,
                 Filled::Overtaken => part.counters.fills_overtaken += 1,

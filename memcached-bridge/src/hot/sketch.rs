@@ -44,6 +44,14 @@ impl Sketch {
         Self { lines: vec![line; LINES].into_boxed_slice(), epoch: 0, window, next: None }
     }
 
+    /// Hints the processor to load the counters of a key.
+    #[inline]
+    pub fn prefetch(&self, hash: u64) {
+        for (line, _) in places_of(hash) {
+            prefetch_index::prefetch_index(&self.lines, line);
+        }
+    }
+
     /// Counts `weight` more requests for a key and returns the estimate of their number, these included.
     #[inline]
     pub fn observe(&mut self, hash: u64, weight: u16) -> u16 {
