@@ -10,6 +10,7 @@ use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
 use super::long_get::LongGet;
+use super::queue::Queue;
 use crate::buffer::{Buffer, Spares};
 use crate::frontend::Frontend;
 use crate::in_flight::Place;
@@ -112,7 +113,7 @@ pub(crate) struct Client {
     /// What is not read yet. Holds no whole request before it is `awaited` bytes long.
     pub(crate) input: Vec<u8>,
     pub(crate) awaited: usize,
-    queue: VecDeque<Reply>,
+    queue: Queue<Reply>,
     /// Keys of all replies in the queue.
     keys: u32,
     /// As many keys it may wait for: few until it has taken some replies.
@@ -180,7 +181,7 @@ impl Client {
             announced: false,
             input: Vec::new(),
             awaited: 0,
-            queue: VecDeque::new(),
+            queue: Queue::default(),
             keys: 0,
             window: FIRST_KEYS,
             front: Place::default(),
@@ -424,7 +425,7 @@ impl Client {
             self.window = MAX_KEYS.min(self.window + u32::from(done.keys > 0));
             self.front = self.front.next();
             self.front_bytes = 0;
-            let Some(next) = self.queue.front_mut() else { break };
+            let Some(next) = self.queue.get_mut(0) else { break };
             let held = std::mem::take(&mut next.held);
             self.front_bytes = held.len();
             if held.capacity() > 0 {
@@ -474,24 +475,19 @@ impl Client {
                 early
             });
         }
-        if self.queue.is_empty() {
-            if self.queue.capacity() > IDLE_QUEUE {
-                self.queue = VecDeque::new();
-            }
-            if self.out.is_empty() && (self.ending || commons.draining || commons.retired) {
-                commons.finished.push(id);
-            }
+        if self.queue.is_empty()
+            && self.out.is_empty()
+            && (self.ending || commons.draining || commons.retired)
+        {
+            commons.finished.push(id);
         }
     }
 
     /// Gives back what it held. Returns the connections that waited for it.
     pub(crate) fn dismantle(mut self, commons: &mut Commons) -> Vec<(BackendId, Place)> {
         commons.held -= self.owed;
-        self.queue.drain(..).for_each(|reply| commons.spares.put(reply.held));
+        self.queue.into_entries().for_each(|reply| commons.spares.put(reply.held));
         commons.spares.put(std::mem::take(&mut self.input));
         self.holding_up
     }
 }
-
-/// Room in the queue that an idle client keeps.
-const IDLE_QUEUE: usize = 16;

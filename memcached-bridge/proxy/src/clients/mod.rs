@@ -5,6 +5,7 @@
 pub(crate) mod client;
 pub(crate) mod gather;
 pub(crate) mod long_get;
+mod queue;
 pub(crate) mod sasl;
 
 use std::ops::{Index, IndexMut};
