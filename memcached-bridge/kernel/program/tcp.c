@@ -7,12 +7,20 @@
 // Lets the next program or filter of the hook decide.
 #define NEXT TC_ACT_UNSPEC
 
+// Whether no tracked connection has the client port of a frame. Most frames end here, before their headers are copied. Unusual frames give false.
+static __always_inline bool is_untracked(void *data, void *end, const bool is_from_client)
+{
+	struct iphdr *ip = data + ETH_HLEN;
+	struct tcp *tcp = data + TCP_AT;
+	if ((void *)tcp + BARE_TCP > end || ip->protocol != IPPROTO_TCP || ip->ihl != 5)
+		return false;
+	__u16 port = bpf_ntohs(is_from_client ? tcp->source : tcp->dest);
+	__u64 *marks = entry(&ports, port / 64);
+	return !marks || !(*marks >> port % 64 & 1);
+}
+
 static __always_inline struct connection *find(struct flow flow, __u32 interface)
 {
-	__u16 port = bpf_ntohs(flow.client_port);
-	__u64 *marks = entry(&ports, port / 64);
-	if (!marks || !(*marks >> port % 64 & 1))
-		return 0;
 	struct connection *c = bpf_map_lookup_elem(&connections, &flow);
 	return c && c->interface == interface && !(c->state & GONE) ? c : 0;
 }
@@ -58,7 +66,7 @@ static __always_inline int answer_in_driver(struct xdp_md *frame, struct connect
 SEC("xdp") int smartswitch_xdp(struct xdp_md *frame)
 {
 	void *data = (void *)(long)frame->data, *end = (void *)(long)frame->data_end;
-	if (data + HEADERS > end)
+	if (is_untracked(data, end, true) || data + HEADERS > end)
 		return XDP_PASS;
 	struct headers h = {};
 	copy_headers(h.ethernet, data);
@@ -115,6 +123,8 @@ static __always_inline void translate_error(struct __sk_buff *skb)
 
 SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 {
+	if (is_untracked((void *)(long)skb->data, (void *)(long)skb->data_end, true))
+		return NEXT;
 	struct headers h = {};
 	if (!read_headers(skb, &h)) {
 		if (h.ip.protocol == IPPROTO_ICMP && h.ip.ihl == 5 && !(h.ip.frag_off & FRAGMENT_OFFSET))
@@ -152,9 +162,11 @@ SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 
 SEC("classifier") int smartswitch_out(struct __sk_buff *skb)
 {
-	struct headers h = {};
 	// A frame that came in by an interface is forwarded, or is a reply of the program above.
-	if (skb->ingress_ifindex || !read_headers(skb, &h))
+	if (skb->ingress_ifindex || is_untracked((void *)(long)skb->data, (void *)(long)skb->data_end, false))
+		return NEXT;
+	struct headers h = {};
+	if (!read_headers(skb, &h))
 		return NEXT;
 	struct connection *c = find((struct flow){ h.ip.daddr, h.ip.saddr, h.tcp.dest, h.tcp.source }, skb->ifindex);
 	if (!c)
