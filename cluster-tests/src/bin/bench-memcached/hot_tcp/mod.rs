@@ -205,6 +205,14 @@ impl Arm {
         self.processes.iter().filter_map(|process| cpu_time::of(*process)).sum()
     }
 
+    /// Returns how many requests the programs have answered. `None` for an arm without them.
+    fn answered_in_kernel(&self) -> Result<Option<u64>, Box<dyn Error>> {
+        if !matches!(self.name, "auto" | "xdp") {
+            return Ok(None);
+        }
+        Ok(Some(self.hosts.kernel_path(PORT)?["answered"].as_u64().ok_or("the status has no `answered`")?))
+    }
+
     /// Runs a load for `time`. Returns the arm's processor time, and the number of replies.
     fn run(&self, load: &mut Closed<'_>, time: Duration) -> io::Result<(Duration, u64)> {
         let before = self.spent();
@@ -217,15 +225,18 @@ impl Arm {
         let name = self.name;
         let rebound = Rebound::attach(&self.hosts.clients, &mut load)?;
         thread::sleep(plan.warm_up);
+        let in_kernel_before = self.answered_in_kernel()?;
         let (before, first) = (self.spent(), rebound.replies()?);
         thread::sleep(plan.measure);
         let (spent, last) = (self.spent().saturating_sub(before), rebound.replies()?);
         let replies = last.values().sum::<u64>() - first.values().sum::<u64>();
-        let live = last.iter().filter(|(port, count)| first.get(port) != Some(count)).count();
+        // These clients repeat nothing. So a connection that gets replies now has never stood still.
+        thread::sleep(plan.warm_up);
+        let live = rebound.replies()?.iter().filter(|(port, count)| last.get(port) != Some(count)).count();
         if live < CONNECTIONS * 9 / 10 {
             return Err(format!("{name} answers only {live} of the clients without a TCP stack").into());
         }
-        if matches!(name, "auto" | "xdp") && self.hosts.kernel_path(PORT)?["answered"] == 0 {
+        if in_kernel_before.is_some() && self.answered_in_kernel()? == in_kernel_before {
             return Err(format!("the kernel has answered nothing:\n{}", self.middle_box.log_tail()).into());
         }
         Ok(each_us(spent, replies))

@@ -15,7 +15,7 @@ use cluster_tests::rack::{Host, LINK};
 use super::{HOT, PORT};
 
 const PROGRAM: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/rebound.o"));
-/// Time for each socket to send its last request. It must be well below the 200 ms after which the socket would repeat it.
+/// Time for each socket to send its last request. The socket must be blocked within 200 ms, or it repeats the request.
 const HANDOVER: Duration = Duration::from_millis(30);
 
 /// The program in `rebound.c`, until this is dropped.
@@ -36,7 +36,7 @@ impl Rebound {
         program.load()?;
         host.run(|| program.attach(LINK, XdpMode::Driver))?;
         load.run(HANDOVER)?;
-        // The sockets never see their last replies. Their retransmissions would make connections stand still, so they get no route.
+        // This rule blocks the sockets for good. They never see their last replies, and their retransmissions would stall connections.
         host.exec("ip", &["rule", "add", "ipproto", "tcp", "dport", &PORT.to_string(), "blackhole"])?;
         Ok(Self(loaded))
     }
