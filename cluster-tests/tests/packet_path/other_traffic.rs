@@ -6,6 +6,8 @@ use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient};
 use cluster_tests::rack::{Driver, Host, LINK, MEMCACHED_PORT, Rack, RackBuilder, SwitchProgram};
 use cluster_tests::random::Random;
 use cluster_tests::wire::{Capture, Ethernet, FrameSender, Mac, ethertype};
+use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
+use nix::unistd::Pid;
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +63,7 @@ fn passes(rack: &Rack, memcached: SocketAddrV4) {
         ping(here, &there.address6.to_string());
         tcp(here, there);
         vlan(here, there);
-        frames_are_exact(here, there);
+        here.run(|| frames_are_exact(here, there));
         drop(_end);
         load.join().unwrap()
     });
@@ -135,6 +137,10 @@ fn vlan(here: &Host, there: &Host) {
 
 /// Random frames, tagged and not, known destination and broadcast: each arrives byte for byte, once, in order.
 fn frames_are_exact(here: &Host, there: &Host) {
+    // A veth queues frames on the sender's core. If the sender moved to another one, its frames could overtake each other.
+    let mut core = CpuSet::new();
+    core.set(sched_getcpu().unwrap()).unwrap();
+    sched_setaffinity(Pid::from_raw(0), &core).unwrap();
     let mut random = Random::new(11);
     let arrived = Capture::open(there, "ether src 02:0a:0b:0c:0d:0e").unwrap();
     let sender = FrameSender::open(here).unwrap();
