@@ -53,7 +53,7 @@ impl Kind for Memcached {
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        self.channels = declare(wiring, Channels::new());
+        self.channels = Some(declare(wiring, Channels::new()));
         let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
         let config = config(document);
         let store = store(&config)?;

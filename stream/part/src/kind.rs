@@ -44,7 +44,7 @@ impl Kind for Kafka {
     }
 
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        self.channels = declare(wiring, Channels::new());
+        self.channels = Some(declare(wiring, Channels::new()));
         Ok(())
     }
 

@@ -15,12 +15,12 @@ use std::time::Duration;
 use fabric_content::chunk;
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
-use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::packet::udp4::Udp4;
 use fabric_interests::function::InterestCounters;
 use fabric_interests::packet::MAX_DATA;
 use fabric_interests::{Answer, Answers, Data, Interest, Known, Node, Question};
+use fabric_switch::{Functions, Packet};
 use naming::component::ComponentType;
 use naming::{Component, Digest, Name, NameRef};
 use nix::fcntl::OFlag;
@@ -72,6 +72,24 @@ struct Channel {
     answers: Answers,
 }
 
+impl Functions for Interests {
+    fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
+        let Some(channel) = self.workers.get(usize::from(worker.0)) else { return Vec::new() };
+        let pipe = Arc::clone(&channel.asks);
+        let ask = Box::new(move |question: &[u8]| {
+            let length = (question.len() as u16).to_be_bytes();
+            let fits = question.len() <= MAX_QUESTION - length.len();
+            fits && writev(&*pipe, &[IoSlice::new(&length), IoSlice::new(question)]).is_ok()
+        });
+        let (answers, published) = (channel.answers.clone(), self.counters.of_worker(worker));
+        vec![Box::new(fabric_interests::Interests::new(Arc::clone(&self.node), ask, answers, published))]
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        vec![self.counters.clone()]
+    }
+}
+
 impl Interests {
     /// Prepares the workers of a node.
     ///
@@ -88,19 +106,6 @@ impl Interests {
         };
         let workers = (0..workers).map(channel).collect::<io::Result<_>>()?;
         Ok(Self { node: Arc::new(node), workers, counters })
-    }
-
-    /// Returns the network function of a worker.
-    pub fn of_worker<P: PacketBuf>(&self, worker: WorkerId) -> Option<Box<dyn NetworkFunction<P>>> {
-        let channel = self.workers.get(usize::from(worker.0))?;
-        let pipe = Arc::clone(&channel.asks);
-        let ask = Box::new(move |question: &[u8]| {
-            let length = (question.len() as u16).to_be_bytes();
-            let fits = question.len() <= MAX_QUESTION - length.len();
-            fits && writev(&*pipe, &[IoSlice::new(&length), IoSlice::new(question)]).is_ok()
-        });
-        let (answers, published) = (channel.answers.clone(), self.counters.of_worker(worker));
-        Some(Box::new(fabric_interests::Interests::new(Arc::clone(&self.node), ask, answers, published)))
     }
 
     /// Returns what neighbours need to pass Interests on to this node.

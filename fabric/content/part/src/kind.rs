@@ -59,12 +59,12 @@ impl Kind for Content {
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(config) = Config::read(document) else { return Ok(()) };
-        self.channels = declare(wiring, Channels::new());
+        self.channels = Some(declare(wiring, Channels::new()));
         if let Some(switch) = fabric_switch::Config::read(document) {
             self.interests = interests::open(&config, &switch)?;
         }
         if let Some(interests) = self.interests.clone() {
-            add_functions(wiring, Arc::new(interests::OnPath(interests)));
+            add_functions(wiring, interests);
         }
         Ok(())
     }

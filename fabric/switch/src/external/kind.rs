@@ -32,7 +32,7 @@ impl Kind for Functions {
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         if let Some(workers) = wiring.shared.slot::<Offer>().workers.take() {
             let functions = ExternalFunctions::new(workers, &wiring.node);
-            self.0 = declare(wiring, functions);
+            self.0 = Some(declare(wiring, functions));
         }
         Ok(())
     }

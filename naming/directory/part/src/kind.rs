@@ -19,9 +19,9 @@ pub fn new() -> Box<dyn Kind> {
 
 /// Registers a part's QUIC channels: `serve` adds them to the endpoint when the directory opens. Returns `channels`, by which the part
 /// talks to other nodes. Must be called in [`Kind::prepare`].
-pub fn declare<C>(wiring: &mut Wiring, (channels, serve): (C, Serve)) -> Option<C> {
+pub fn declare<C>(wiring: &mut Wiring, (channels, serve): (C, Serve)) -> C {
     wiring.shared.slot::<Offer>().channels.push(serve);
-    Some(channels)
+    channels
 }
 
 /// Returns the directory, if it is open.

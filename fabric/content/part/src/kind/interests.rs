@@ -2,26 +2,10 @@
 
 use std::sync::Arc;
 
-use fabric_dataplane::counters::CounterSet;
-use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_interests::Node;
-use fabric_switch::{Functions, Packet};
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::interests::Interests;
-
-/// Lets a switch run the functions of content.
-pub(crate) struct OnPath(pub(crate) Arc<Interests>);
-
-impl Functions for OnPath {
-    fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
-        self.0.of_worker(worker).into_iter().collect()
-    }
-
-    fn counters(&self) -> Vec<CounterSet> {
-        vec![self.0.counters().clone()]
-    }
-}
 
 /// Prepares the workers of a switch. `None` if the node serves content to no other host, or has no address at which clients
 /// reach its kernel, which tells them the MAC address.
