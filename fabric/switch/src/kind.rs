@@ -1,4 +1,4 @@
-//! Joins the packet path to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Reads the configuration of the packet path and starts it.
 //! Other parts hand in their packet functions here.
 
 use std::fmt::Debug;
@@ -11,7 +11,7 @@ use node_part::kind::{About, Kind, Opening, Wiring};
 use crate::external::Workers;
 use crate::{Clock, Config, Functions, Switch};
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the packet path.
 pub fn new() -> Box<dyn Kind> {
     Box::<PacketPath>::default()
 }

@@ -1,4 +1,4 @@
-//! Joins the part for HDFS to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Reads the configuration of the HDFS cache and starts it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wi
 
 use crate::{Config, HdfsPart, Opened, cli};
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the HDFS cache.
 pub fn new() -> Box<dyn Kind> {
     Box::new(Hdfs)
 }

@@ -7,7 +7,8 @@
 // Lets the next program or filter of the hook decide.
 #define NEXT TC_ACT_UNSPEC
 
-// Whether no tracked connection has the client port of a frame. Most frames end here, before their headers are copied. Unusual frames give false.
+// Returns true if a TCP segment's client port belongs to no tracked connection. The caller can then pass it on without copying its headers.
+// Returns false for short frames, other protocols, and frames with IP options.
 static __always_inline bool is_untracked(void *data, void *end, const bool is_from_client)
 {
 	struct iphdr *ip = data + ETH_HLEN;

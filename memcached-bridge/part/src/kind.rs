@@ -1,5 +1,5 @@
-//! Joins the part for memcached to the program `smartswitch`: its configuration, its start, and its place in the status.
-//! Every node has this part, because other nodes ask it about their pools.
+//! Reads the configuration of the memcached service and starts it.
+//! The service also runs on a node without pools, because other nodes send it requests about theirs.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::embedded::{self, Backing};
 use crate::path::PathPools;
 use crate::proxy::Spans;
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the memcached service.
 pub fn new() -> Box<dyn Kind> {
     Box::<Memcached>::default()
 }

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
-/// The number of groups into which keys fall by their hash.
-const GROUPS: usize = 8192;
+/// The size of each bit set. A key's hash selects one bit, which other keys may share.
+const BITS: usize = 8192;
 
 /// The keys that got a value within the last lease, and some others. Only these can have a value that has not expired.
 #[derive(Debug)]
 pub struct Recent {
-    /// A bit for each group: in the current period, and in the one before. A period lasts at least a lease.
-    words: [[u64; 2]; GROUPS / 64],
+    /// Two interleaved bit sets: the keys inserted in the current period, and those of the period before.
+    /// A period lasts at least `lease`, so a key stays in the filter until its value has expired.
+    words: [[u64; 2]; BITS / 64],
     lease: Duration,
     period_end: Nanos,
 }
@@ -47,8 +48,8 @@ impl Recent {
 
 #[inline]
 fn place(hash: u64) -> (usize, u64) {
-    let group = hash as usize % GROUPS;
-    (group / 64, 1 << (group % 64))
+    let bit = hash as usize % BITS;
+    (bit / 64, 1 << (bit % 64))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Joins the part for Kafka to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Reads the configuration of the Kafka proxy and starts it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wi
 use crate::filters::kind::filters;
 use crate::{Channels, Config, KafkaPart, Opened, cli};
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the Kafka proxy.
 pub fn new() -> Box<dyn Kind> {
     Box::<Kafka>::default()
 }

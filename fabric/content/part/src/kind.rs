@@ -1,4 +1,4 @@
-//! Joins the part for files to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Reads the configuration of the file cache and starts it.
 
 mod interests;
 
@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use crate::interests::Interests;
 use crate::{Channels, Config, ContentPart, Opened, cli};
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the file cache.
 pub fn new() -> Box<dyn Kind> {
     Box::<Content>::default()
 }

@@ -1,4 +1,4 @@
-//! Joins the part for external functions to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Starts the management of network functions that run outside the node.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
 use super::{ExternalFunctions, cli};
 use crate::kind::Offer;
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts external network functions.
 pub fn new() -> Box<dyn Kind> {
     Box::<Functions>::default()
 }

@@ -1,8 +1,9 @@
-//! A queue that holds its first entry inline. Most clients wait for one reply at a time, and an entry on the heap costs them two cache misses.
+//! The queue of replies that a client waits for. Most clients wait for only one, so the first entry is stored in the struct itself.
+//! On the heap, it would cost two CPU cache misses for each request.
 
 use std::collections::VecDeque;
 
-/// Room on the heap that an empty queue keeps, in entries.
+/// A queue that becomes empty frees its heap buffer if the buffer has room for more entries than this.
 const KEPT: usize = 16;
 
 #[derive(Debug, Default)]

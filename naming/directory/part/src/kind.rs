@@ -1,4 +1,4 @@
-//! Joins the directory to the program `smartswitch`: its configuration, its start, and its place in the status.
+//! Reads the configuration of the name directory and starts it.
 //! The functions here give other parts the directory, and its QUIC endpoint for their own messages to other nodes.
 
 use std::fmt::Debug;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::{Config, Directory, Serve, cli};
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the name directory.
 pub fn new() -> Box<dyn Kind> {
     Box::new(Names)
 }

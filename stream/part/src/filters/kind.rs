@@ -1,4 +1,4 @@
-//! Joins the filters of datagrams to the program `smartswitch`: their configuration and their start.
+//! Reads the configuration of the datagram filters and starts them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use node_part::kind::{About, Kind, Opening, Wiring};
 
 use super::{FilterConfig, Filters};
 
-/// Returns this part's entry for the list of parts in `node/src/parts.rs`.
+/// Returns the object through which a node configures and starts the datagram filters.
 pub fn new() -> Box<dyn Kind> {
     Box::new(Datagrams)
 }

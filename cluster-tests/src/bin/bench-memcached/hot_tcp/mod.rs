@@ -205,7 +205,7 @@ impl Arm {
         self.processes.iter().filter_map(|process| cpu_time::of(*process)).sum()
     }
 
-    /// Returns how many requests the programs have answered. `None` for an arm without them.
+    /// Returns how many requests the node's eBPF programs have answered. `None` if the server under test uses no such programs.
     fn answered_in_kernel(&self) -> Result<Option<u64>, Box<dyn Error>> {
         if !matches!(self.name, "auto" | "xdp") {
             return Ok(None);
@@ -230,7 +230,7 @@ impl Arm {
         thread::sleep(plan.measure);
         let (spent, last) = (self.spent().saturating_sub(before), rebound.replies()?);
         let replies = last.values().sum::<u64>() - first.values().sum::<u64>();
-        // These clients repeat nothing. So a connection that gets replies now has never stood still.
+        // The clients never retransmit, so a stalled connection stays stalled. One that still gets replies was alive during the measurement.
         thread::sleep(plan.warm_up);
         let live = rebound.replies()?.iter().filter(|(port, count)| last.get(port) != Some(count)).count();
         if live < CONNECTIONS * 9 / 10 {
