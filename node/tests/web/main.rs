@@ -18,6 +18,7 @@ mod s3;
 // Rules that hold for all clients.
 mod commands;
 mod digests;
+mod leaks;
 mod permissions;
 mod relay;
 mod tls;

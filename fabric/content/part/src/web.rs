@@ -108,7 +108,8 @@ impl Web {
 
     /// Answers a request of a client or of another node.
     pub(crate) async fn answer(self: &Arc<Self>, method: Method, request: Request, body: Body) -> Response {
-        let reply = if method == Method::GET && body.is_end_stream() && request.role != Role::Relay {
+        let is_plain = body.is_end_stream() && !fabric_web::vendor::has_unknown(&request.headers);
+        let reply = if method == Method::GET && is_plain && request.role != Role::Relay {
             self.get(Arc::new(request)).await
         } else {
             Box::pin(self.relay(method, &request, body)).await

@@ -167,7 +167,9 @@ pub(crate) fn is_cut(headers: &HeaderMap) -> bool {
 
 /// Whether the origin forbids to keep a reply.
 fn forbids(headers: &HeaderMap) -> bool {
-    has_directive(headers, &["no-store"]) || words(headers, header::VARY).any(|word| word == "*")
+    crate::vendor::has_customer_key(headers)
+        || has_directive(headers, &["no-store"])
+        || words(headers, header::VARY).any(|word| word == "*")
 }
 
 #[cfg(test)]

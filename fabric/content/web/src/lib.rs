@@ -29,6 +29,7 @@ pub mod place;
 pub mod record;
 pub mod rules;
 pub mod sha256;
+pub mod vendor;
 
 pub use body::{Body, Part};
 pub use place::Place;
