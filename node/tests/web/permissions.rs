@@ -66,15 +66,25 @@ fn a_node_without_the_origin_keeps_the_same_rules() {
 fn users_with_files_of_their_own_at_one_url_get_their_own() {
     let (shell, address) = (Shell::new(), free_address().unwrap());
     shell.write("users", "alice:{PLAIN}secret\nbob:{PLAIN}secret\n");
-    shell.run("mkdir alice bob; echo hers > alice/key; echo mine > bob/key; touch -r alice/key bob/key");
-    let server =
-        format!("root '{}/$remote_user'; auth_basic a; auth_basic_user_file ../users;", shell.home.display());
+    let sizes = [("small", 5), ("large", 2 * MIB), ("private", 2 * MIB)];
+    for (name, length) in sizes {
+        shell.write(&format!("alice/{name}"), random(1, length));
+        shell.write(&format!("bob/{name}"), random(2, length));
+    }
+    shell.run("touch -r users alice/* bob/*");
+    let server = format!(
+        "root '{}/$remote_user'; auth_basic a; auth_basic_user_file ../users;
+         location = /private {{ add_header cache-control private; }}",
+        shell.home.display()
+    );
     let _nginx = Nginx::start(&shell.home, address.into(), "", &server).unwrap();
     let origin = Origin::before(address);
     let nodes = Nodes::start(&origin.section("web", ""));
-    for url in [0, 1, 0].map(|node| nodes.url(node, "web/key")) {
-        get(&url, ALICE).assert(200, b"hers\n");
-        get(&url, &[("authorization", "Basic Ym9iOnNlY3JldA==")]).assert(200, b"mine\n");
+    for (name, length) in sizes {
+        for url in [0, 1, 0].map(|node| nodes.url(node, &format!("web/{name}"))) {
+            get(&url, ALICE).assert(200, random(1, length));
+            get(&url, &[("authorization", "Basic Ym9iOnNlY3JldA==")]).assert(200, random(2, length));
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use fabric_content::chunk::CHUNK_LEN;
 use headers::{ContentRange, Date, HeaderMapExt as _, LastModified};
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -125,7 +124,7 @@ impl Body {
         let is_varied = |name: &header::HeaderName| {
             !SAME_CONTENT.contains(&name.as_str()) && words(reply, header::VARY).any(|word| name == word)
         };
-        let is_personal = self.may_be_personal();
+        let is_personal = self.may_be_personal(reply);
         let fields = request.iter().filter(|(name, _)| is_varied(name) || is_personal && !is_harmless(name));
         let mut lines: Vec<_> =
             fields.map(|(name, value)| [name.as_ref(), value.as_bytes()].join(&b':')).collect();
@@ -138,12 +137,13 @@ impl Body {
 
     /// Whether another user may get other bytes with the same validator at the same URL.
     ///
-    /// Two users' keys or settings often have the same length and time, and nginx makes its `ETag` of these two. Large bodies with an
-    /// `ETag` are still shared: a copy for each user would make the cache useless.
-    fn may_be_personal(&self) -> bool {
+    /// Two users' files may have the same length and time, and nginx makes its `ETag` of these two.
+    fn may_be_personal(&self, reply: &HeaderMap) -> bool {
         match &self.validator {
             Validator::Digest(_) => false,
-            Validator::Tag(tag) => tag.len() < MIN_DIGEST_TAG && self.length < CHUNK_LEN,
+            _ if has_directive(reply, &["private"]) => true,
+            _ if has_directive(reply, &["public"]) => false,
+            Validator::Tag(tag) => tag.len() < MIN_DIGEST_TAG,
             Validator::Modified(_) => true,
         }
     }

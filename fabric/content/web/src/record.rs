@@ -312,9 +312,12 @@ mod tests {
         let [alice, bob] = ["alice", "bob"].map(|user| headers(&[("authorization", user)]));
         let rested =
             [("last-modified", "Tue, 14 Nov 2023 22:13:20 GMT"), ("date", "Wed, 15 Nov 2023 22:13:20 GMT")];
-        for (fields, is_shared) in
-            [([TAG, ("x-auth-token", "a")], true), ([TAG, ("vary", "Authorization")], false), (rested, false)]
-        {
+        for (fields, is_shared) in [
+            ([TAG, ("x-auth-token", "a")], false),
+            ([TAG, ("cache-control", "public")], true),
+            ([TAG, ("vary", "Authorization")], false),
+            (rested, false),
+        ] {
             let reply = headers(&[LENGTH, fields[0], fields[1]]);
             let body = Part::of(StatusCode::OK, &reply).unwrap().body;
             let [hers, his] = [&alice, &bob]
