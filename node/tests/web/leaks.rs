@@ -28,3 +28,26 @@ fn a_wrong_encryption_key_gets_nothing() {
         get(&url, &[]).assert(403, b"no");
     }
 }
+
+/// S3 answers a range of AWS's Java SDK with status 200, and appends a checksum. Azure frames its structured bodies.
+#[test]
+fn a_framed_range_is_not_taken_for_the_object() {
+    let file = random(1, 2 * MIB);
+    let framed = [&file[MIB..], &[0; 16]].concat().leak() as &[u8];
+    let origin = Origin::start(move |request| {
+        let marker = match (request.header("x-amz-te"), request.header("x-ms-structured-body")) {
+            _ if !request.header("if-none-match").is_empty() => return request.file(MD5, file),
+            ("", "") => return request.file(MD5, file),
+            (_, "") => "x-amz-transfer-encoding",
+            _ => "x-ms-structured-body",
+        };
+        Reply::new(200, framed).with("etag", format!("\"{MD5}\"")).with(marker, "1")
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for name in ["x-amz-te", "x-ms-structured-body"] {
+        for url in [0, 1].map(|node| nodes.url(node, &format!("web/{name}"))) {
+            get(&url, &[(name, "1"), ("range", "bytes=1048576-")]).assert(200, framed);
+            get(&url, &[]).assert(200, file);
+        }
+    }
+}

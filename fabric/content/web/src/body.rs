@@ -66,7 +66,7 @@ impl Part {
             }
             _ => return None,
         };
-        if range.is_empty() || range.end > length || forbids(headers) {
+        if range.is_empty() || range.end > length || forbids(headers) || crate::vendor::is_framed(headers) {
             return None;
         }
         let validator = Validator::of(headers)?;

@@ -36,6 +36,8 @@ const CUSTOMER_KEY: [&str; 3] = [
     "x-goog-encryption-key-sha256",
     "x-ms-encryption-key-sha256",
 ];
+/// Response headers of a body that is framed, or that is a range although its status is 200.
+const FRAMING: [&str; 3] = ["x-amz-content-range", "x-amz-transfer-encoding", "x-ms-structured-body"];
 
 /// Whether a request has a vendor header that is not known to be harmless.
 pub fn has_unknown(request: &HeaderMap) -> bool {
@@ -47,4 +49,9 @@ pub fn has_unknown(request: &HeaderMap) -> bool {
 /// Whether a response was decrypted with the client's own key.
 pub fn has_customer_key(response: &HeaderMap) -> bool {
     CUSTOMER_KEY.iter().any(|name| response.contains_key(*name))
+}
+
+/// Whether a response has other bytes than those of the object.
+pub fn is_framed(response: &HeaderMap) -> bool {
+    FRAMING.iter().any(|name| response.contains_key(*name))
 }
