@@ -215,18 +215,19 @@ impl Content {
     /// Stores a chunk that the caller has fetched itself. Returns `false`, and drops the chunk, if the directory knows another digest.
     pub fn keep(&self, name: Name, bytes: Bytes, from: FetchedFrom) -> bool {
         let (chunk, counts) = (Chunk::of(bytes), &self.0.counts);
-        let (fetched, wrong) = match from {
-            FetchedFrom::Node(_) => (&counts.nodes, &counts.damaged),
-            _ => (&counts.origin, &counts.differing),
-        };
-        add(fetched, chunk.bytes.len());
+        self.count_fetched(from, chunk.bytes.len());
         if self.0.directory.copies(name.as_name()).is_some_and(|copies| copies.digest != chunk.digest()) {
-            add(wrong, 1);
+            add(if from == FetchedFrom::Origin { &counts.differing } else { &counts.damaged }, 1);
             tracing::warn!(%name, ?from, "a chunk differs from its other copies; it is not kept");
             return false;
         }
         self.0.store.put(name, chunk, Keep::Disk);
         true
+    }
+
+    /// Counts bytes that the caller has fetched itself, from a node or the origin.
+    pub fn count_fetched(&self, from: FetchedFrom, bytes: usize) {
+        add(if from == FetchedFrom::Origin { &self.0.counts.origin } else { &self.0.counts.nodes }, bytes);
     }
 
     /// Counts bytes that the caller has sent to another node itself.

@@ -232,12 +232,21 @@ impl Store {
     /// Removes all chunks whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
     /// the disk does not answer.
     pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
-        let waiting = self.0.disk.iter().flat_map(|running| running.disk.queue.names());
-        let mut names: BTreeSet<Name> =
-            self.0.memory.names().chain(waiting).filter(|name| name.as_name().starts_with(prefix)).collect();
+        self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await
+    }
+
+    /// The same as [`remove_below`](Self::remove_below), for many prefixes at once.
+    pub async fn remove_all_below(&self, prefixes: &BTreeSet<Name>) -> Option<u64> {
+        let is_below = |name: &Name| {
+            (0..=name.as_name().len()).any(|len| prefixes.contains(name.as_name().prefix(len).as_bytes()))
+        };
+        let mut names: BTreeSet<Name> = self.names_in_memory().filter(is_below).collect();
         names.iter().for_each(|name| self.remove(name.as_name()));
         while let Some(running) = &self.0.disk {
-            let stored = self.try_list(prefix, usize::MAX).await?;
+            let mut stored = Vec::new();
+            for prefix in prefixes {
+                stored.extend(self.try_list(prefix.as_name(), usize::MAX).await?);
+            }
             if stored.is_empty() {
                 break;
             }
@@ -251,6 +260,19 @@ impl Store {
             tokio::time::sleep(POLL).await;
         }
         Some(names.len() as u64)
+    }
+
+    /// Returns the names in memory and on disk that begin with `prefix`, or `None` if the disk does not answer.
+    pub async fn names_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
+        let mut names: BTreeSet<Name> =
+            self.names_in_memory().filter(|name| name.as_name().starts_with(prefix)).collect();
+        names.extend(self.try_list(prefix, usize::MAX).await?.into_iter().map(|stored| stored.name));
+        Some(names)
+    }
+
+    /// Returns the names in memory, and those that wait for the disk.
+    fn names_in_memory(&self) -> impl Iterator<Item = Name> {
+        self.0.memory.names().chain(self.0.disk.iter().flat_map(|running| running.disk.queue.names()))
     }
 
     /// Returns chunks on disk that are not [marked](Self::mark_published) as published, the oldest first. Waits until

@@ -12,7 +12,7 @@ use node_part::config::values::{absolute, disk, listen, loopback, name, networks
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
 
-pub use web::WebOrigin;
+pub use web::{Proxy, WebOrigin};
 
 /// The least memory for chunks: readers need some of it for what they read next.
 const LEAST_MEMORY: u64 = 64 << 20;

@@ -303,7 +303,7 @@ impl Files {
     /// Returns the entries of an origin in the directory. Its name is `/origin/NAME/IDENTITY`, so that it can move to another node
     /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end.
     fn entries(&self, name: &str, place: &Place, node: NodeId) -> Vec<Copy> {
-        let digest = origin::identity(place, node);
+        let digest = origin::identity(name, place, node);
         let parts = [name.as_bytes(), digest.as_bytes(), MARK].map(Component::generic);
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();

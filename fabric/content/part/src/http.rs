@@ -78,8 +78,8 @@ impl Frontend {
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
             return to_folder(&request.uri);
         }
-        match web::Request::new(target, request.headers, peer) {
-            Some(relayed) => self.web.answer(request.method, relayed, body).await,
+        match web::Request::new(request.method, target, request.headers, peer) {
+            Some(relayed) => self.web.answer(relayed, body).await,
             None => (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response(),
         }
     }
@@ -114,7 +114,7 @@ impl Frontend {
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
     pub(crate) fn web_request(&self, path: &str) -> Option<web::Request> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        web::Request::new(target, HeaderMap::new(), crate::orders::THIS_NODE)
+        web::Request::new(Method::GET, target, HeaderMap::new(), crate::orders::THIS_NODE)
     }
 }
 

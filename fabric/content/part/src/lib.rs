@@ -12,10 +12,9 @@
 //! | [`config`] | `[content]` and `[[origin]]` |
 //! | `listeners` | the addresses for clients |
 //! | `http` | the HTTP server: ranges, conditions, listings |
-//! | [`range`] | which part of a file a request asks for |
 //! | `files` | which origin has a file, and its current version |
 //! | `origin` | folders, HTTP servers, and origins of other nodes |
-//! | `web` | the relay for HTTP origins |
+//! | `web` | the cache for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
 //! | `serve` | answers to other nodes |
 //! | `orders` | fetches or forgets a file on many nodes |
@@ -35,7 +34,6 @@ mod listeners;
 mod neighbours;
 mod orders;
 mod origin;
-pub mod range;
 mod serve;
 mod status;
 mod trace;
@@ -73,7 +71,6 @@ use listeners::{Bound, Listeners};
 use neighbours::Neighbours;
 use serve::Calls;
 use web::Web;
-use web::sites::Site;
 
 /// Characters that stay as they are in a part of a URL: RFC 3986, "unreserved".
 const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -188,7 +185,7 @@ impl ContentPart {
     /// Serves the origins and addresses of a configuration, at the start and after a reload.
     fn apply(&self, config: &Config, own: OwnOrigins, bound: Bound) {
         self.web.sites.set(config.origins.iter().filter_map(|(name, place)| match place {
-            Place::Web(web) => Some(Site::new(name, origin::identity(place, self.node), web)),
+            Place::Web(web) => Some((name, &**web)),
             Place::Folder(_) => None,
         }));
         self.files.set_own(own);

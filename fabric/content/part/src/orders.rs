@@ -168,7 +168,7 @@ impl ContentPart {
         let reply = self.open(order).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
         if reply.extensions().get::<FetchedFrom>().is_none() && length != Some(0) {
-            return Err("it cannot be kept: it is a folder, or its origin gives it no certain name".into());
+            return Err("it cannot be kept: it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status".into());
         }
         report.length = length.unwrap_or_default();
         let is_own_folder = order.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
@@ -224,25 +224,18 @@ impl ContentPart {
         Err("the origin redirects too often".into())
     }
 
-    /// Removes all versions of a file from this node. Returns the number of chunks.
+    /// Removes all versions of a file, or all files of a folder, from this node. Returns the number of chunks.
     async fn forget(&self, path: &str) -> Result<u64, BoxError> {
         let file = http::name(path)?;
         if file.as_name().len() < 3 {
             return Err("give an origin and a path, such as models/llama/weights.bin".into());
         }
         self.files.forget(file.as_name());
-        let mut prefixes = vec![file];
-        if let Some(request) = self.frontend.web_request(path) {
-            prefixes.extend(self.web.forget(&request).await);
-        }
-        let mut chunks = 0;
-        for prefix in prefixes {
-            chunks += self
-                .store
-                .remove_below(prefix.as_name())
-                .await
-                .ok_or("its disk does not answer; try again")?;
-        }
-        Ok(chunks)
+        let of_web = match self.frontend.web_request(path) {
+            Some(request) => self.web.forget(&request).await,
+            None => Some(0),
+        };
+        let chunks = of_web.zip(self.store.remove_below(file.as_name()).await);
+        Ok(chunks.map(|(of_web, of_files)| of_web + of_files).ok_or("its disk does not answer; try again")?)
     }
 }

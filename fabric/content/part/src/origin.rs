@@ -39,7 +39,7 @@ pub(crate) trait Origin: Send + Sync {
 pub(crate) fn open(place: &Place) -> Result<Arc<dyn Origin>, String> {
     Ok(match place {
         Place::Folder(path) => Arc::new(folder::Folder::new(path)),
-        Place::Web(web) => Arc::new(http::Server::new(web.url.clone())?),
+        Place::Web(web) => Arc::new(http::Server::new(web.url.clone(), &web.proxy)?),
     })
 }
 
@@ -53,10 +53,10 @@ pub(crate) fn probe(place: &Place) -> Result<(), String> {
 
 /// Returns the identity of an origin. Two nodes with the same URL have the same origin, two nodes with a folder have different
 /// ones.
-pub(crate) fn identity(place: &Place, node: NodeId) -> Digest {
+pub(crate) fn identity(name: &str, place: &Place, node: NodeId) -> Digest {
     match place {
         Place::Folder(path) => Digest::of(format!("folder {node} {}", path.display()).as_bytes()),
-        Place::Web(web) => Digest::of(format!("url {}", web.url).as_bytes()),
+        Place::Web(web) => web.identity(name),
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::files::Files;
 use crate::interests::Station;
 use crate::trace;
-use crate::web::{tunnel, upstream};
+use crate::web::{peers, tunnel, upstream};
 use crate::wire::{CHUNKS, Failure, MAX_QUESTIONS, ORIGINS, Question, STATIONS, Serves, Wanted, answer};
 use crate::{ContentPart, orders};
 
@@ -57,8 +57,8 @@ impl Calls {
                 Served::Chunks(calls) => tokio::spawn(chunks(calls, content.clone())),
                 Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(files))),
                 Served::Stations(calls) => tokio::spawn(stations(calls, station)),
-                Served::Web(streams) => tokio::spawn(tunnel::serve(streams, Arc::clone(web))),
-                Served::Claims(calls) => tokio::spawn(upstream::serve(calls, Arc::clone(web))),
+                Served::Web(streams) => tokio::spawn(peers::serve_requests(streams, Arc::clone(web))),
+                Served::Claims(calls) => tokio::spawn(peers::serve_claims(calls, Arc::clone(web))),
                 Served::Orders(streams) => tokio::spawn(orders::serve(streams, Arc::clone(&part))),
             };
         }

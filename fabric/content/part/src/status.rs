@@ -74,7 +74,7 @@ impl ContentPart {
             listen: self.listeners().shared().unwrap_or(self.config.listen).to_string(),
             origins: self.files.own().into_keys().collect(),
             counters: self.content.counters(),
-            received_bytes: self.web.received(),
+            received_bytes: self.web.sites.received(),
             store: self.store.status(),
             interests: self
                 .interests
@@ -115,7 +115,8 @@ impl ContentPart {
             metrics.counter(&format!("smartswitch_content_{name}_total"), help, &[], value);
         }
         let help = "Bytes that HTTP origins sent to this node, headers included.";
-        metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.received());
+        metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.sites.received());
+        self.web.sites.collect(metrics);
     }
 
     /// Returns what copies of a file of an HTTP origin are called.

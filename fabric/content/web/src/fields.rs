@@ -1,6 +1,7 @@
 //! Header fields: which of them pass the relay, and which the node adds.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
@@ -8,17 +9,15 @@ use prost::Message;
 /// Proxies that a request may have passed. More of them mean that it goes round in a circle.
 const MAX_PROXIES: usize = 8;
 /// Fields that the node adds to a request: those of a proxy, a condition, a range, and `Host`.
-const ADDED: usize = 7;
+pub(crate) const ADDED: usize = 7;
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 
 /// Azure's field for a range. It overrides `Range`.
 const AZURE_RANGE: HeaderName = HeaderName::from_static("x-ms-range");
 
-/// Fields that belong to one connection, and not to the message (RFC 9110, section 7.6.1). `Expect` is among them, because the node
-/// itself tells the client to go on.
-static OF_CONNECTION: [HeaderName; 9] = [
+/// Fields that belong to one connection, and not to the message (RFC 9110, section 7.6.1).
+static OF_CONNECTION: [HeaderName; 8] = [
     header::CONNECTION,
-    header::EXPECT,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
     header::PROXY_AUTHORIZATION,
@@ -30,9 +29,11 @@ static OF_CONNECTION: [HeaderName; 9] = [
 
 /// Whether a field is one that clients send by habit, and that gives no rights. Any other field may be a credential.
 pub fn is_harmless(name: &HeaderName) -> bool {
-    const STARTS: [&str; 5] = ["accept", "if-", "pacote-", "sec-ch-", "sec-fetch-"];
-    const NAMES: [&str; 18] = [
+    const STARTS: [&str; 6] = ["accept", "amz-sdk-", "if-", "pacote-", "sec-ch-", "sec-fetch-"];
+    const NAMES: [&str; 23] = [
         "cache-control",
+        "content-length",
+        "content-type",
         "dnt",
         "docker-distribution-api-version",
         "host",
@@ -46,10 +47,13 @@ pub fn is_harmless(name: &HeaderName) -> bool {
         "referer",
         "sec-gpc",
         "traceparent",
+        "tracestate",
         "upgrade-insecure-requests",
         "user-agent",
         "via",
         "x-amzn-trace-id",
+        "x-hf-download-counter",
+        "x-request-id",
     ];
     NAMES.contains(&name.as_str()) || STARTS.iter().any(|start| name.as_str().starts_with(start))
 }
@@ -86,10 +90,37 @@ pub fn words(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-/// Whether `Cache-Control` has one of the `directives`.
-pub fn has_directive(headers: &HeaderMap, directives: &[&str]) -> bool {
-    words(headers, header::CACHE_CONTROL)
-        .any(|word| directives.iter().any(|known| word.eq_ignore_ascii_case(known)))
+/// Returns the directives of `Cache-Control`, each with its argument, which may be empty.
+fn directives(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    words(headers, header::CACHE_CONTROL).map(|word| word.split_once('=').unwrap_or((word, "")))
+}
+
+/// Whether `Cache-Control` has a directive with one of the `names`, with or without an argument.
+pub fn has_directive(headers: &HeaderMap, names: &[&str]) -> bool {
+    directives(headers).any(|(name, _)| names.iter().any(|known| name.eq_ignore_ascii_case(known)))
+}
+
+/// Returns the seconds of a directive such as `max-age=60`. An argument that is no number counts as 0.
+pub fn directive(headers: &HeaderMap, name: &str) -> Option<Duration> {
+    let (_, seconds) = directives(headers).find(|(found, _)| found.eq_ignore_ascii_case(name))?;
+    Some(Duration::from_secs(seconds.trim_matches('"').parse().unwrap_or(0)))
+}
+
+/// Whether a list such as `Accept-Encoding` names `value`, and not with the weight 0.
+pub fn accepts(request: &HeaderMap, list: HeaderName, value: &HeaderValue) -> bool {
+    let wanted = value.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
+    let is_zero =
+        |parameter: &str| parameter.trim().strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
+    words(request, list).any(|word| {
+        let mut parts = word.split(';');
+        parts.next().is_some_and(|name| name.trim().eq_ignore_ascii_case(wanted)) && !parts.any(is_zero)
+    })
+}
+
+/// Returns an `ETag` without `W/` and without quotes.
+pub(crate) fn bare_tag(tag: &[u8]) -> &[u8] {
+    let tag = tag.strip_prefix(b"W/").unwrap_or(tag);
+    tag.strip_prefix(b"\"").and_then(|inner| inner.strip_suffix(b"\"")).unwrap_or(tag)
 }
 
 /// Returns the fields that fulfil a condition.
@@ -142,11 +173,6 @@ pub fn leave_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether a request comes without anything that may be a credential. Its reply is for everybody.
-pub fn is_anonymous(headers: &HeaderMap) -> bool {
-    headers.keys().all(is_harmless)
-}
-
 /// Whether the client has a copy of its own, and asks whether it is still right.
 pub fn revalidates(headers: &HeaderMap) -> bool {
     headers.contains_key(header::IF_NONE_MATCH) || headers.contains_key(header::IF_MODIFIED_SINCE)
@@ -195,13 +221,6 @@ pub(crate) mod tests {
         ]);
         leave_connection(&mut fields);
         assert_eq!(fields, headers(&[("x-repo-commit", "ab"), ("authorization", "Bearer a")]));
-    }
-
-    #[test]
-    fn unknown_fields_may_be_credentials() {
-        assert!(is_anonymous(&headers(&[("user-agent", "curl"), ("range", "bytes=0-1")])));
-        assert!(!is_anonymous(&headers(&[("private-token", "a")])));
-        assert!(!is_anonymous(&headers(&[("cookie", "a=b")])));
     }
 
     #[test]

@@ -1,38 +1,49 @@
-//! Rules of the relay for HTTP origins, without I/O.
-//!
-//! The relay passes each request and each reply on as it came. Only the body of a `GET` may come from the fabric instead of the origin:
+//! The decisions of the cache for HTTP origins, without I/O. `content-part` carries them out.
 //!
 //! ```text
-//!  GET ─► is there a record of this URL, and a copy of its body?
-//!           no  ─► the origin's reply; its body is kept while it passes, if it has a certain name
-//!           yes ─► the origin is asked by a conditional request, with the client's own credentials
-//!                    the same body ─► the copy
-//!                    anything else ─► the origin's reply
+//!  request ─► bypass? ─► select a record ─► plan ─► hit
+//!                                            ├────► revalidate ─► judge ─► revalidated, partial hit, stale, or a miss
+//!                                            └────► miss ───────► admit ─► cached while it passes, or a bypass with a reason
 //! ```
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`place`] | the address of a server, and URLs there |
-//! | [`rules`] | the needs of an origin's clients, and those of the known kinds |
-//! | [`fields`] | header fields: which of them pass, and which the node adds |
-//! | [`links`] | points the links in replies at the node |
-//! | [`name`] | the names of URLs and digests in the fabric |
-//! | [`body`] | which body a reply has |
-//! | [`sha256`] | digests of bodies, and their check |
-//! | [`record`] | the stored description of a URL, and whether a reply permits its copy |
+//! | [`decision`] | the steps above. Start here |
+//! | [`outcome`] | their result, as `Cache-Status`, the log and the metrics show it |
+//! | [`request`] | a request, as the decisions see it |
+//! | [`body`] | which bytes of which body a response has |
+//! | [`sharing`] | which clients may share a body |
+//! | [`record`] | a cached response without its body, and its stored format |
+//! | [`sparse`] | the cached byte ranges of a body |
+//! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
+//! | [`registry`] | the login of OCI registries |
+//! | [`rules`] | the settings of an origin, and those of the known kinds |
+//! | [`place`], [`links`], [`page`] | the address of a server, and the links to it in headers and pages |
+//! | [`name`] | cache keys: the names of URLs and digests in the fabric |
+//! | [`fields`], [`range`], [`sha256`] | headers, `Range`, and digests |
 
 pub mod body;
+pub mod decision;
 pub mod fields;
 pub mod links;
 pub mod name;
+pub mod outcome;
+pub mod page;
 pub mod place;
+pub mod range;
 pub mod record;
+pub mod registry;
+pub mod request;
 pub mod rules;
 pub mod sha256;
+pub mod sharing;
+pub mod sparse;
 pub mod vendor;
 
 pub use body::{Body, Part};
+pub use outcome::{Outcome, Reason};
 pub use place::Place;
 pub use record::Record;
+pub use request::Request;
 pub use rules::Rules;
 pub use sha256::Sha256;

@@ -2,12 +2,10 @@
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::percent_decode_str;
 
+use crate::rules::LINKED;
 use crate::{Place, Rules};
 
-/// Begins the paths of the further servers of an origin: `/_link/HOST/PATH`.
-const LINKED: &str = "/_link/";
 /// Texts that stand before a link without a host, in HTML and in JSON.
 const BEFORE_PATHS: [&str; 4] = ["href=\"", "href='", "\"url\":\"", "\"url\": \""];
 
@@ -26,13 +24,7 @@ pub struct Links<'a> {
 impl<'a> Links<'a> {
     /// Returns the server that has a path of the origin, and the path there.
     pub fn resolve<'p>(&self, path: &'p str) -> (&'a Place, &'p str) {
-        let linked = path.strip_prefix(LINKED).and_then(|rest| {
-            let (host, path) = rest.split_at(rest.find('/')?);
-            // pip encodes the colon before a port.
-            let host = percent_decode_str(host).decode_utf8_lossy();
-            self.rules.links.iter().find_map(|place| Some((place, place.below(&host, path)?)))
-        });
-        linked.unwrap_or((self.origin, path))
+        self.rules.linked(path).unwrap_or((self.origin, path))
     }
 
     /// Returns the path in front of a server's paths at the node.

@@ -49,14 +49,7 @@ pub fn is_web(name: NameRef<'_>) -> bool {
 /// # Errors
 /// Never: the name is short.
 pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> Result<Name, NameError> {
-    let mut plain = String::with_capacity(path.len());
-    for part in path.split('/').skip(1) {
-        plain.push('/');
-        plain.extend(percent_encode(&std::borrow::Cow::from(percent_decode_str(part)), ENCODED));
-    }
-    if plain.len() > MAX_PLAIN {
-        plain = Digest::of(plain.as_bytes()).to_string();
-    }
+    let plain = plain(path);
     let is_signed = is_signed(query);
     let mut variant = vec![host.and_then(virtual_host).unwrap_or_default()];
     variant
@@ -65,6 +58,33 @@ pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> R
     Name::of(
         [ROOT, &origin.as_bytes()[..16], plain.as_bytes(), &variant.as_bytes()[..16]].map(Component::generic),
     )
+}
+
+/// Returns a path as it stands in a name.
+pub fn plain(path: &str) -> String {
+    let mut plain = String::with_capacity(path.len());
+    for part in path.split('/').skip(1) {
+        plain.push('/');
+        plain.extend(percent_encode(&std::borrow::Cow::from(percent_decode_str(part)), ENCODED));
+    }
+    if plain.len() > MAX_PLAIN { Digest::of(plain.as_bytes()).to_string() } else { plain }
+}
+
+/// Returns the name of the URL that differs from that of `key` only by its path.
+///
+/// # Errors
+/// Never: the name is short.
+pub fn with_path(key: &Name, path: &str) -> Result<Name, NameError> {
+    let path = plain(path);
+    let parts = key.as_name().components().enumerate();
+    Name::of(parts.map(|(index, part)| if index == 2 { Component::generic(path.as_bytes()) } else { part }))
+}
+
+/// Returns a query without the name of the operation, which some of AWS's SDKs add. `None` if it has none.
+pub fn without_operation(query: &str) -> Option<String> {
+    let is_operation = |part: &&str| matches!(*part, "x-id=GetObject" | "x-id=HeadObject");
+    query.split('&').find(is_operation)?;
+    Some(query.split('&').filter(|part| !is_operation(part)).collect::<Vec<_>>().join("&"))
 }
 
 /// Returns the name of a digest within a group of origins.

@@ -76,9 +76,15 @@ impl Place {
 
     /// Returns the rest of a path at `host`, if the path lies below this place.
     pub fn below<'p>(&self, host: &str, path: &'p str) -> Option<&'p str> {
-        let bare = |host: &str| host.trim_end_matches(":80").trim_end_matches(":443").to_ascii_lowercase();
         let rest = path.strip_prefix(&self.path).filter(|_| bare(host) == bare(self.host()))?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
+    }
+
+    /// Returns the bucket that a host such as `BUCKET.HOST` names, if this place is the whole server `HOST`.
+    pub fn bucket(&self, host: &str) -> Option<String> {
+        let host = bare(host);
+        let bucket = host.strip_suffix(&bare(self.host()))?.strip_suffix('.')?;
+        (self.path.is_empty() && !bucket.is_empty()).then(|| bucket.to_owned())
     }
 
     /// Host and port.
@@ -149,6 +155,11 @@ impl Place {
     }
 }
 
+/// Returns a host in lower case and without a default port.
+fn bare(host: &str) -> String {
+    host.trim_end_matches(":80").trim_end_matches(":443").to_ascii_lowercase()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -191,6 +202,13 @@ mod tests {
         for wrong in ["ftp://host/", "host/path", "", "http://"] {
             assert!(Place::from_str(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_a_subdomain_names_a_bucket() {
+        let buckets = ["a.b.S3.example:80", "s3.example", "as3.example", "a.s3.example:81", ".s3.example"]
+            .map(|host| place("https://s3.example").bucket(host));
+        assert_eq!(buckets, [Some("a.b".to_owned()), None, None, None, None]);
     }
 
     #[test]

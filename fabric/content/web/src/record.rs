@@ -1,29 +1,32 @@
-//! The stored description of a URL, and whether a reply permits its copy.
+//! A cached response without its body.
 //!
-//! A record lies in the store as a chunk of its own: `URL/32=record/v=TIME`. So it is there after a restart, and the directory tells
-//! which nodes have read the URL. An old record does no harm, because the origin is asked before a copy is used.
+//! A URL has one record for each variant. Each is a chunk of its own in the store: `URL/32=record/v=TIME`. So it survives a restart, and
+//! the directory tells which nodes have read the URL.
+
+mod stored;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use fabric_content::Object;
-use fabric_content::chunk::CHUNK_LEN;
+use headers::{ContentRange, HeaderMapExt as _};
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use naming::component::ComponentType;
-use naming::{Component, Name, NameError, NameRef};
-use prost::Message;
+use naming::{Component, Digest, Name, NameError};
 
-use crate::Sha256;
-use crate::body::{Body, Part, is_cut};
-use crate::fields::{self, Field, has_directive, only};
+use crate::body::{Body, Part, Validator, settled_time};
+use crate::fields::{self, accepts, bare_tag, only, words};
+use crate::sharing::{self, Audience};
+use crate::{Reason, Request, Sha256, vendor};
+pub use stored::{DecodeError, FORMAT};
 
-/// Fields of a reply that are for its reader alone.
-const OF_READER: [HeaderName; 5] =
-    [header::AGE, header::LINK, header::LOCATION, header::SET_COOKIE, header::WWW_AUTHENTICATE];
-/// Beginnings of the names of fields that describe the bytes of one reply. They are wrong for another range.
-const OF_BYTES: [&str; 5] =
-    ["content-digest", "content-length", "content-md5", "content-range", "x-amz-checksum-"];
-/// Beginnings of the names of fields that describe a body. Any other field in the reply to a login may be a secret of that reader.
+/// Headers that belong to one response or one client.
+const OF_CLIENT: [&str; 7] =
+    ["age", "cache-status", "link", "location", "set-cookie", "www-authenticate", "x-cache"];
+/// Prefixes of the headers with a checksum of the bytes that follow. They are wrong for another range.
+const CHECKSUMS: [&str; 3] = ["content-digest", "content-md5", "x-amz-checksum-"];
+/// Prefixes of the headers that describe a body. Any other header in the response to a login may be a secret of that client.
 const OF_BODY: [&str; 15] = [
     "cache-control",
     "content-",
@@ -41,204 +44,221 @@ const OF_BODY: [&str; 15] = [
     "x-ms-",
     "x-repo-commit",
 ];
-/// Bytes of header fields in a record, at most. Bodies with more are only relayed.
-const MAX_FIELDS: usize = 8 << 10;
-/// The shortest range that is kept as an object of its own. Scattered small reads would fill the directory.
-const MIN_EXTENT: u64 = 64 << 10;
+/// Bytes of headers in a record, at most.
+const MAX_HEADERS: usize = 8 << 10;
 
-/// The last body of a URL, with the fields of its reply.
+/// A cached response without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The body.
+    /// The version of the body.
     pub body: Body,
-    /// The object with the body's bytes.
+    /// The sparse object with the body's bytes.
     pub object: Object,
-    /// Whether the origin gave the body to a client without credentials.
-    pub is_open: bool,
-    headers: HeaderMap,
+    /// 200, or the status of an index's redirect or 404. Those have no body.
+    pub status: StatusCode,
+    /// Whether an anonymous client can get the body from the origin.
+    pub is_public: bool,
+    pub(crate) audience: Audience,
+    /// Whether the headers have all the checksums that S3 sends on request.
+    pub(crate) has_checksums: bool,
+    /// The headers of a response with the whole body.
+    pub(crate) headers: HeaderMap,
     /// `Accept-Encoding` of the request, if the body is encoded.
     accepted: Option<HeaderValue>,
-    /// The [variant](Body::variant) of the request.
-    variant: Vec<u8>,
-}
-
-/// An object with the bytes of a body from `offset` on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Extent {
-    /// The object.
-    pub object: Object,
-    /// The position of the object's first byte in the body.
-    pub offset: u64,
-}
-
-/// A record as it is stored.
-#[derive(Clone, PartialEq, Message)]
-struct Stored {
-    #[prost(bytes = "vec", tag = "1")]
-    object: Vec<u8>,
-    /// The fields of a reply with the whole body.
-    #[prost(message, repeated, tag = "2")]
-    fields: Vec<Field>,
-    #[prost(bytes = "vec", optional, tag = "3")]
-    accepted: Option<Vec<u8>>,
-    #[prost(bool, tag = "4")]
-    is_open: bool,
-    #[prost(bytes = "vec", tag = "5")]
+    /// The secondary cache key.
     variant: Vec<u8>,
 }
 
 impl Record {
-    /// Makes a record of a reply. `None` if its fields are too long to be kept.
-    pub fn new(url: &Name, body: Body, request: &HeaderMap, query: &str, reply: &HeaderMap) -> Option<Self> {
-        let (is_anonymous, variant) = (fields::is_anonymous(request), body.variant(request, query, reply));
-        let is_for_all = |name: &HeaderName| {
-            if is_anonymous { !OF_READER.contains(name) } else { begins_with(name, &OF_BODY) }
-        };
-        let mut headers = only(reply, |name, _| is_for_all(name) && !begins_with(name, &OF_BYTES));
+    /// Makes the record of a response that has `body`, or a range of it.
+    ///
+    /// # Errors
+    /// If the response is private, or its headers are too long.
+    pub fn new(
+        request: &Request,
+        body: Body,
+        status: StatusCode,
+        response: &HeaderMap,
+    ) -> Result<Self, Reason> {
+        let audience = sharing::audience(request, &body.validator, response)?;
+        let (is_public, is_whole) = (request.is_anonymous(), status != StatusCode::PARTIAL_CONTENT);
+        let mut headers = only(response, |name, _| match name.as_str() {
+            // The next page of a list and the target of a redirect are the content of an index.
+            "link" | "location" if body.validator == Validator::Weak => {
+                is_public || audience == Audience::SameUser
+            }
+            "content-range" => false,
+            _ if begins_with(name, &CHECKSUMS) => is_whole,
+            name if is_public => !OF_CLIENT.contains(&name),
+            _ => begins_with(name, &OF_BODY),
+        });
         headers.insert(header::CONTENT_LENGTH, body.length.into());
-        let size: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-        let object = Object { name: body.name(url, &variant).ok()?, length: body.length };
-        let accepted = body.encoding.as_ref().and(request.get(header::ACCEPT_ENCODING)).cloned();
-        let record = Self { body, object, headers, accepted, variant, is_open: false };
-        // A decoded record has its own memory. The fields of a reply would keep the connection's whole buffer alive.
-        (size <= MAX_FIELDS).then(|| Self::decode(&record.encode()))?
+        if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > MAX_HEADERS
+        {
+            return Err(Reason::LargeHeaders);
+        }
+        let variant = sharing::variant(request, &body.validator, audience, response);
+        let record = Self {
+            object: object(&request.key, &body, audience, &variant, &[])?,
+            status: if is_whole { status } else { StatusCode::OK },
+            is_public,
+            audience,
+            has_checksums: is_whole && vendor::wants_checksums(&request.headers),
+            headers,
+            accepted: body.encoding.as_ref().and(request.headers.get(header::ACCEPT_ENCODING)).cloned(),
+            variant,
+            body,
+        };
+        // A decoded record has its own memory. The headers of a response would keep the connection's whole buffer alive.
+        Self::decode(&record.encode()).map_err(|_| Reason::Inconsistent)
     }
 
-    /// Returns a record for another URL that is said to have the same digest. It has none of this URL's fields.
-    pub fn at(&self, url: &Name) -> Option<Self> {
+    /// Returns a record for another URL that is said to have the same digest. It has none of this URL's headers.
+    pub fn borrowed_by(&self, request: &Request) -> Option<Self> {
         let mut headers = HeaderMap::new();
         self.body.digest().filter(|_| self.body.encoding.is_none())?.set(&mut headers);
-        Self::new(url, self.body.clone(), &HeaderMap::new(), "", &headers)
+        let record = Self::new(request, self.body.clone(), StatusCode::PARTIAL_CONTENT, &headers).ok()?;
+        Some(Self { is_public: false, ..record })
     }
 
-    /// Whether the body is the answer to a request: the client understands its encoding, and wants no other version or variant.
-    pub fn answers(&self, request: &HeaderMap, query: &str) -> bool {
-        let holds = |name| request.get(name).is_none_or(|tag| Some(tag) == self.headers.get(header::ETAG));
-        (self.body.encoding.is_none() || request.get(header::ACCEPT_ENCODING) == self.accepted.as_ref())
-            && self.body.variant(request, query, &self.headers) == self.variant
-            && holds(header::IF_MATCH)
-            && holds(header::IF_RANGE)
-            && !request.contains_key(header::IF_UNMODIFIED_SINCE)
+    /// Completes the record of an index, whose bytes are known only after they have passed. `content` identifies them.
+    pub fn with_content(&self, key: &Name, content: &[u8], length: u64) -> Option<Self> {
+        let mut record = self.clone();
+        record.object.name = object(key, &self.body, self.audience, &self.variant, content).ok()?.name;
+        (record.body.length, record.object.length) = (length, length);
+        record.headers.insert(header::CONTENT_LENGTH, length.into());
+        Some(record)
     }
 
-    /// Makes a `GET` a question with a short answer: does this client get this body?
-    ///
-    /// Some origins ignore conditions. They send one byte because of the range, unless the request `fixes_range`. A client's own conditions
-    /// stay, and a 304 is then about the client's copy.
-    pub fn ask(&self, request: &mut HeaderMap, fixes_range: bool) {
-        if let Some(tag) = self.headers.get(header::ETAG).filter(|_| !fields::revalidates(request)) {
-            request.insert(header::IF_NONE_MATCH, tag.clone());
-        }
-        if !fixes_range {
-            request.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
-        }
+    /// Whether this is the variant for a request: the client is in its audience, and accepts its encoding and type.
+    pub fn is_variant_for(&self, request: &Request) -> bool {
+        let offered = request.headers.get(header::ACCEPT_ENCODING);
+        let is_decodable = |encoding: &HeaderValue| {
+            offered == self.accepted.as_ref() || accepts(&request.headers, header::ACCEPT_ENCODING, encoding)
+        };
+        // A registry chooses a manifest by `Accept`, and sends no `Vary`.
+        let is_acceptable = |kind: &HeaderValue| {
+            request.manifest_of().is_none()
+                || request.digest().is_some()
+                || words(&request.headers, header::ACCEPT).all(|word| word == "*/*")
+                || accepts(&request.headers, header::ACCEPT, kind)
+        };
+        self.has_audience(request, &self.headers)
+            && sharing::variant(request, &self.body.validator, self.audience, &self.headers) == self.variant
+            && self.body.encoding.as_ref().is_none_or(is_decodable)
+            && self.headers.get(header::CONTENT_TYPE).is_none_or(is_acceptable)
     }
 
-    /// Returns a second question, if the reply to the first one does not settle what the client's `request` would get.
-    pub fn ask_again(
-        &self,
-        request: &HeaderMap,
-        fixes_range: bool,
-        status: StatusCode,
-        reply: &HeaderMap,
-    ) -> Option<HeaderMap> {
-        if status == StatusCode::NOT_MODIFIED && !fields::revalidates(request) && self.is_touched(reply) {
-            // A 304 does not have the new fields.
-            let mut question = request.clone();
-            self.ask(&mut question, fixes_range);
-            question.remove(header::IF_NONE_MATCH);
-            return Some(question);
-        }
-        // The origin may refuse only the fields that the node has added, for example because the client's signature covers them.
-        let is_refused = matches!(status.as_u16(), 400 | 403 | 405 | 406 | 412 | 500 | 501);
-        (is_refused || status == StatusCode::OK && is_cut(reply)).then(|| request.clone())
+    /// Whether `response` and the origin's present rules still allow this record's audience.
+    pub(crate) fn has_audience(&self, request: &Request, response: &HeaderMap) -> bool {
+        sharing::audience(request, &self.body.validator, response)
+            .is_ok_and(|allowed| allowed == Audience::Everyone || self.audience == Audience::SameUser)
     }
 
-    /// Whether a reply has another `Last-Modified`. S3 keeps the `ETag` of an object whose type or metadata are changed.
-    pub fn is_touched(&self, reply: &HeaderMap) -> bool {
-        let times = self.headers.get(header::LAST_MODIFIED).zip(reply.get(header::LAST_MODIFIED));
+    /// Whether the origin can confirm this version without sending it again.
+    pub fn has_validator(&self) -> bool {
+        self.body.validator != Validator::Weak
+            || self.headers.contains_key(header::ETAG)
+            || settled_time(&self.headers).is_some()
+    }
+
+    /// Whether the request's `If-Match` and `If-Range` allow this version.
+    pub(crate) fn meets_conditions(&self, request: &HeaderMap) -> bool {
+        let [tag, time] = [header::ETAG, header::LAST_MODIFIED].map(|name| self.headers.get(name));
+        (!request.contains_key(header::IF_MATCH) || self.is_listed(request, header::IF_MATCH))
+            && request.get(header::IF_RANGE).is_none_or(|known| [tag, time].contains(&Some(known)))
+    }
+
+    /// Whether the client has this version already.
+    pub fn is_known_to(&self, request: &HeaderMap) -> bool {
+        self.status == StatusCode::OK && self.is_listed(request, header::IF_NONE_MATCH)
+    }
+
+    /// Whether a list of `ETag`s has that of this version. Hadoop's S3A sends them without quotes.
+    fn is_listed(&self, request: &HeaderMap, list: HeaderName) -> bool {
+        let own = self.headers.get(header::ETAG).map(|tag| bare_tag(tag.as_bytes()));
+        words(request, list).any(|tag| tag == "*" || Some(bare_tag(tag.as_bytes())) == own)
+    }
+
+    /// Whether a response with a body has this version. A login page with status 200 has another validator or length.
+    pub fn has_body_of(&self, status: StatusCode, response: &HeaderMap) -> bool {
+        Part::of(status, response).is_ok_and(|part| part.body == self.body)
+    }
+
+    /// Whether the validators in a 304 are those of this version.
+    pub(crate) fn has_validators_of(&self, response: &HeaderMap) -> bool {
+        let tags = self.headers.get(header::ETAG).zip(response.get(header::ETAG));
+        tags.is_none_or(|(own, told)| bare_tag(own.as_bytes()) == bare_tag(told.as_bytes()))
+            && self.body.digest().is_none_or(|own| Sha256::of(response).is_none_or(|told| told == own))
+    }
+
+    /// Whether a response has another `Last-Modified`. S3 keeps the `ETag` of an object whose type or metadata are changed.
+    pub(crate) fn is_touched(&self, response: &HeaderMap) -> bool {
+        let times = self.headers.get(header::LAST_MODIFIED).zip(response.get(header::LAST_MODIFIED));
         times.is_some_and(|(own, told)| own != told)
     }
 
-    /// Whether this record stays in place of a newer one. An open record also outlasts the variant of a client with credentials: it is the
-    /// only one that serves while the origin is away.
-    pub fn covers(&self, newer: &Self) -> bool {
-        let is_same = self.object == newer.object && self.is_open >= newer.is_open;
-        let is_personal_variant = self.is_open && !newer.is_open && self.body == newer.body;
-        (is_same || is_personal_variant) && !self.is_touched(&newer.headers)
-    }
-
-    /// Whether the reply to a question says that the client may have this body, and that it is still the same. A page with status
-    /// 200, such as a login page, is no permission.
-    pub fn is_permitted(&self, status: StatusCode, reply: &HeaderMap) -> bool {
-        if status == StatusCode::NOT_MODIFIED {
-            let Some(tag) = self.headers.get(header::ETAG) else { return false };
-            return reply.get(header::ETAG).is_none_or(|other| weak(other) == weak(tag))
-                && Sha256::of(reply).zip(self.body.digest()).is_none_or(|(told, own)| told == own);
+    /// Returns the record that is to replace `known`, or `known` itself if this one has nothing new.
+    ///
+    /// The same version keeps its object, whose name may come from an earlier release. It also stays public when a client with
+    /// credentials reads it.
+    pub fn succeeding(mut self, known: Option<&Arc<Self>>) -> Arc<Self> {
+        let is_same_version = |known: &&Arc<Self>| {
+            let is_same = |name| self.headers.get(name) == known.headers.get(name);
+            self.body == known.body
+                && self.is_same_variant(known)
+                && (self.body.validator != Validator::Weak
+                    || (self.status, &self.object) == (known.status, &known.object)
+                        && ["etag", "link", "location", "x-repo-commit"].into_iter().all(is_same))
+        };
+        let Some(known) = known.filter(is_same_version) else { return Arc::new(self) };
+        if known.is_public >= self.is_public
+            && known.has_checksums >= self.has_checksums
+            && !known.is_touched(&self.headers)
+        {
+            return Arc::clone(known);
         }
-        Part::of(status, reply).is_some_and(|part| part.body == self.body)
+        (self.object, self.is_public) = (known.object.clone(), self.is_public || known.is_public);
+        Arc::new(self)
     }
 
-    /// Whether clients without credentials get the body while the origin is away.
-    pub fn outlives_origin(&self) -> bool {
-        self.is_open
-            && !has_directive(&self.headers, &["must-revalidate", "no-cache", "private", "proxy-revalidate"])
+    /// Whether this record, made for `request`, replaces an `older` one of the same URL.
+    pub fn replaces(&self, older: &Self, request: &Request) -> bool {
+        self.is_same_variant(older) || older.is_variant_for(request)
     }
 
-    /// Returns the fields of a reply with the whole copy. `fresh` has those that the origin has just sent for this client.
-    pub fn reply(&self, fresh: &HeaderMap) -> HeaderMap {
-        let of_body = [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::ETAG];
-        let is_renewed = |name: &HeaderName| !of_body.contains(name) && !begins_with(name, &OF_BYTES);
-        let kept = self.headers.iter().filter(|(name, _)| !(fresh.contains_key(*name) && is_renewed(name)));
-        let all = kept.chain(fresh.iter().filter(|(name, _)| is_renewed(name)));
-        let mut headers = HeaderMap::with_capacity(self.headers.len() + fresh.len());
+    fn is_same_variant(&self, other: &Self) -> bool {
+        (self.audience, &self.variant) == (other.audience, &other.variant)
+    }
+
+    /// Returns the headers of a response from the cache. `fresh` has those that the origin has just sent for this client.
+    pub fn response(&self, range: Option<&Range<u64>>, fresh: &HeaderMap) -> HeaderMap {
+        let is_renewed = |name: &HeaderName| {
+            !matches!(
+                name.as_str(),
+                "content-encoding" | "content-length" | "content-range" | "content-type" | "etag"
+            ) && !begins_with(name, &CHECKSUMS)
+        };
+        let stays = |name: &HeaderName| {
+            !(fresh.contains_key(name) && is_renewed(name)
+                || range.is_some() && begins_with(name, &CHECKSUMS))
+        };
+        let stored = self.headers.iter().filter(|(name, _)| stays(name));
+        let all = stored.chain(fresh.iter().filter(|(name, _)| is_renewed(name)));
+        let mut headers = HeaderMap::with_capacity(self.headers.len() + fresh.len() + fields::ADDED);
         for (name, value) in all.filter(|(name, _)| *name != header::DATE) {
             headers.append(name, value.clone());
         }
-        headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-        headers
-    }
-
-    /// Returns the object with the whole body.
-    pub fn whole(&self) -> Extent {
-        Extent { object: self.object.clone(), offset: 0 }
-    }
-
-    /// Returns the object that keeps the reply with a range. `None` if the range is too short to be kept.
-    ///
-    /// A range that begins or ends inside a chunk cannot fill that chunk, and a signed range cannot be widened. So it is an object of
-    /// its own, which serves readers of the same range.
-    pub fn extent(&self, range: &Range<u64>) -> Option<Extent> {
-        if [range.start, range.end].iter().all(|at| at.is_multiple_of(CHUNK_LEN) || *at == self.body.length) {
-            return Some(self.whole());
+        if self.body.validator != Validator::Weak {
+            headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         }
-        let bytes = format!("{}-{}", range.start, range.end);
-        let name = self.object.name.as_name().child(Component::generic(bytes.as_bytes())).ok()?;
-        let length = range.end - range.start;
-        (length >= MIN_EXTENT).then_some(Extent { object: Object { name, length }, offset: range.start })
-    }
-
-    /// Encodes the record.
-    pub fn encode(&self) -> Vec<u8> {
-        let stored = Stored {
-            object: self.object.name.as_bytes().to_vec(),
-            fields: fields::encode(&self.headers),
-            accepted: self.accepted.as_ref().map(|value| value.as_bytes().to_vec()),
-            is_open: self.is_open,
-            variant: self.variant.clone(),
-        };
-        stored.encode_to_vec()
-    }
-
-    /// Decodes a record. `None` if it is damaged.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let stored = Stored::decode(bytes).ok()?;
-        let headers = fields::decode(stored.fields)?;
-        let body = Part::of(StatusCode::OK, &headers)?.body;
-        let object =
-            Object { name: NameRef::from_bytes(&stored.object).ok()?.to_name(), length: body.length };
-        let accepted = stored.accepted.map(HeaderValue::try_from).transpose().ok()?;
-        Some(Self { body, object, headers, accepted, is_open: stored.is_open, variant: stored.variant })
+        if let Some(range) = range
+            && let Ok(stated) = ContentRange::bytes(range.clone(), self.body.length)
+        {
+            headers.typed_insert(stated);
+            headers.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
+        }
+        headers
     }
 }
 
@@ -246,123 +266,107 @@ impl Record {
 ///
 /// # Errors
 /// If the URL's name is nearly as long as names may be.
-pub fn prefix(url: &Name) -> Result<Name, NameError> {
-    url.as_name().child(Component::typed(ComponentType::KEYWORD, b"record")?)
+pub fn prefix(key: &Name) -> Result<Name, NameError> {
+    key.as_name().child(Component::typed(ComponentType::KEYWORD, b"record")?)
 }
 
-fn begins_with(name: &HeaderName, starts: &[&str]) -> bool {
-    starts.iter().any(|start| name.as_str().starts_with(start))
+/// Returns the object for a body. Its name differs from all that records of format 0 gave, whose objects may have another audience.
+fn object(
+    key: &Name,
+    body: &Body,
+    audience: Audience,
+    variant: &[u8],
+    content: &[u8],
+) -> Result<Object, Reason> {
+    let audience = if audience == Audience::Everyone { b"E" } else { b"U" };
+    let digest = Digest::of(&[audience, &body.identity()[..], variant, content].concat());
+    let version = digest.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
+    let name = key.as_name().numbered(ComponentType::VERSION, version).map_err(|_| Reason::LargeHeaders)?;
+    Ok(Object { name, length: body.length })
 }
 
-fn weak(tag: &HeaderValue) -> &[u8] {
-    tag.as_bytes().strip_prefix(b"W/").unwrap_or(tag.as_bytes())
+fn begins_with(name: &HeaderName, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
+pub(crate) mod tests {
     use super::*;
     use crate::fields::tests::headers;
+    use crate::request::tests::request;
 
-    const LENGTH: (&str, &str) = ("content-length", "3000000");
-    const TAG: (&str, &str) = ("etag", "\"a\"");
+    pub(crate) const LENGTH: (&str, &str) = ("content-length", "3000000");
+    pub(crate) const TAG: (&str, &str) = ("etag", "\"a\"");
 
-    fn record(fields: &[(&str, &str)]) -> Record {
-        let reply = headers(&[&[LENGTH, TAG], fields].concat());
-        let body = Part::of(StatusCode::OK, &reply).unwrap().body;
-        Record::new(&"/web/host/a".parse().unwrap(), body, &HeaderMap::new(), "", &reply).unwrap()
+    /// Returns the record of a whole response with `LENGTH`, `TAG` and further `fields`.
+    pub(crate) fn record(request: &Request, fields: &[(&str, &str)]) -> Record {
+        let response = headers(&[&[LENGTH, TAG], fields].concat());
+        let body = Part::of(StatusCode::OK, &response).unwrap().body;
+        Record::new(request, body, StatusCode::OK, &response).unwrap()
     }
 
     #[test]
-    fn a_copy_has_the_newest_fields_and_none_of_another_reader_or_range() {
-        let kind = ("content-type", "a/b");
-        let record = record(&[kind, ("x-commit", "1"), ("set-cookie", "a"), ("x-amz-checksum-crc32", "a")]);
-        let fresh = headers(&[("x-commit", "2"), ("content-type", "text/html"), ("content-length", "0")]);
+    fn a_response_has_the_newest_headers_and_none_of_another_client_or_range() {
+        let (kind, sum, ranges) =
+            (("content-type", "a/b"), ("x-amz-checksum-crc32", "a"), ("accept-ranges", "bytes"));
+        let record = record(&request("", "/a", &[]), &[kind, sum, ("x-commit", "1"), ("age", "5")]);
+        let fresh = headers(&[
+            ("x-commit", "2"),
+            ("content-type", "text/html"),
+            ("content-length", "0"),
+            (sum.0, "b"),
+        ]);
         assert_eq!(
-            record.reply(&fresh),
-            headers(&[LENGTH, TAG, kind, ("x-commit", "2"), ("accept-ranges", "bytes")])
+            record.response(None, &fresh),
+            headers(&[LENGTH, TAG, kind, sum, ("x-commit", "2"), ranges])
         );
+        let part = [
+            ("content-length", "2"),
+            ("content-range", "bytes 1-2/3000000"),
+            TAG,
+            kind,
+            ("x-commit", "2"),
+            ranges,
+        ];
+        assert_eq!(record.response(Some(&(1..3)), &fresh), headers(&part));
     }
 
     #[test]
-    fn a_page_with_another_name_or_length_is_no_permission() {
-        let permits = |status, fields: &[_]| record(&[]).is_permitted(status, &headers(fields));
-        assert!(permits(StatusCode::NOT_MODIFIED, &[]));
-        assert!(permits(StatusCode::NOT_MODIFIED, &[("etag", "W/\"a\"")]));
-        assert!(permits(StatusCode::OK, &[LENGTH, TAG]));
-        assert!(permits(StatusCode::PARTIAL_CONTENT, &[TAG, ("content-range", "bytes 0-0/3000000")]));
-        assert!(!permits(StatusCode::NOT_MODIFIED, &[("etag", "\"b\"")]));
-        assert!(!permits(StatusCode::OK, &[LENGTH]));
-        assert!(!permits(StatusCode::OK, &[("content-length", "11"), TAG]));
-        assert!(!permits(StatusCode::PARTIAL_CONTENT, &[TAG, ("content-range", "bytes 0-0/11")]));
-        assert!(!permits(StatusCode::FOUND, &[LENGTH, TAG]));
-        assert!(!permits(StatusCode::UNAUTHORIZED, &[LENGTH, TAG]));
-    }
-
-    #[test]
-    fn requests_for_another_version_get_no_copy() {
-        let answers = |field| record(&[]).answers(&headers(&[field]), "");
-        assert!(answers(("range", "bytes=0-1")) && answers(("if-range", "\"a\"")));
-        assert!(!answers(("if-range", "\"b\"")) && !answers(("if-match", "\"b\"")));
-    }
-
-    #[test]
-    fn users_share_neither_their_own_bodies_nor_their_own_fields() {
-        let [alice, bob] = ["alice", "bob"].map(|user| headers(&[("authorization", user)]));
-        let rested =
-            [("last-modified", "Tue, 14 Nov 2023 22:13:20 GMT"), ("date", "Wed, 15 Nov 2023 22:13:20 GMT")];
+    fn users_share_neither_their_own_bodies_nor_their_own_headers() {
+        let [alice, bob] = ["alice", "bob"].map(|user| request("", "/a", &[("authorization", user)]));
+        let (secret, public) = (("x-auth-token", "a"), ("cache-control", "public"));
         for (fields, is_shared) in [
-            ([TAG, ("x-auth-token", "a")], false),
-            ([TAG, ("cache-control", "public")], true),
-            ([TAG, ("vary", "Authorization")], false),
-            (rested, false),
+            ([secret, public], true),
+            ([secret, ("age", "1")], false),
+            ([public, ("vary", "Authorization")], false),
         ] {
-            let reply = headers(&[LENGTH, fields[0], fields[1]]);
-            let body = Part::of(StatusCode::OK, &reply).unwrap().body;
-            let [hers, his] = [&alice, &bob]
-                .map(|user| Record::new(&Name::root(), body.clone(), user, "", &reply).unwrap());
-            assert!(hers.answers(&alice, "") && !hers.headers.contains_key("x-auth-token"));
-            assert_eq!([hers.answers(&bob, ""), hers.object == his.object], [is_shared; 2], "{fields:?}");
+            let [hers, his] = [&alice, &bob].map(|user| record(user, &fields));
+            assert!(hers.is_variant_for(&alice) && !hers.headers.contains_key(secret.0));
+            assert_eq!([hers.is_variant_for(&bob), hers.object == his.object], [is_shared; 2], "{fields:?}");
+            assert_eq!(hers.is_variant_for(&request("", "/a", &[])), is_shared);
         }
     }
 
     #[test]
-    fn signed_queries_share_a_small_body_only_if_its_tag_can_be_a_digest() {
-        for (tag, is_shared) in [("\"6553f100-20\"", false), ("\"900150983cd24fb0d6963f7d28e17f72\"", true)] {
-            let (request, reply) = (HeaderMap::new(), headers(&[("content-length", "32"), ("etag", tag)]));
-            let body = Part::of(StatusCode::OK, &reply).unwrap().body;
-            let hers = Record::new(&Name::root(), body, &request, "sig=alice", &reply).unwrap();
-            let answers = ["sig=alice", "sig=bob", ""].map(|query| hers.answers(&request, query));
-            assert_eq!(answers, [true, is_shared, is_shared], "{tag}");
-        }
+    fn a_body_that_the_operator_shared_is_private_again_without_that_setting() {
+        let mut alice = request("", "/a", &[("authorization", "alice")]);
+        Arc::make_mut(&mut alice.rules).shared = true;
+        let (hers, anonymous) = (record(&alice, &[]), request("", "/a", &[]));
+        assert!(!hers.is_variant_for(&anonymous));
+        assert_ne!(hers.object, record(&anonymous, &[]).object);
     }
 
     #[test]
-    fn only_bodies_for_everybody_outlive_their_origin() {
-        let outlives = |field| Record { is_open: true, ..record(&[field]) }.outlives_origin();
-        assert!(outlives(("vary", "Accept-Encoding")) && !record(&[]).outlives_origin());
-        assert!(!outlives(("cache-control", "max-age=1, private")));
-    }
-
-    #[test]
-    fn ranges_inside_chunks_are_objects_of_their_own() {
-        let record = record(&[]);
-        assert_eq!(record.extent(&(CHUNK_LEN..3_000_000)), Some(record.whole()));
-        assert_eq!(record.extent(&(4..100)), None);
-        let own = record.extent(&(4..2_000_000)).unwrap();
-        assert_eq!((own.offset, own.object.length), (4, 1_999_996));
-        assert_ne!(own.object.name, record.object.name);
-    }
-
-    proptest! {
-        #[test]
-        fn a_changed_record_is_a_record_or_none(at: prop::sample::Index, byte: u8) {
-            let mut bytes = record(&[("content-encoding", "gzip")]).encode();
-            *at.get_mut(&mut bytes) = byte;
-            if let Some(record) = Record::decode(&bytes) {
-                prop_assert_eq!(Record::decode(&record.encode()), Some(record));
-            }
-        }
+    fn a_client_gets_only_encodings_and_manifests_that_it_accepts() {
+        let packed =
+            record(&request("", "/a", &[("accept-encoding", "gzip")]), &[("content-encoding", "gzip")]);
+        let fits = |offer| packed.is_variant_for(&request("", "/a", &[("accept-encoding", offer)]));
+        assert_eq!(["br, gzip;q=0.5", "gzip;q=0", "identity"].map(fits), [true, false, false]);
+        let pull = |kinds| request("registry", "/v2/a/manifests/1", &[("accept", kinds)]);
+        let list = record(&pull("a/list"), &[("content-type", "a/list")]);
+        assert_eq!(
+            ["a/one, a/list", "*/*", "a/one"].map(|kinds| list.is_variant_for(&pull(kinds))),
+            [true, true, false]
+        );
     }
 }

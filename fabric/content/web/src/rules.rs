@@ -1,5 +1,8 @@
 //! The needs of an origin's clients, beyond plain HTTP. They are data, so that a configuration can say the same for other servers.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::Uri;
 use http::{StatusCode, uri};
@@ -10,6 +13,10 @@ use crate::{Place, Sha256};
 
 /// Ends a pattern of paths that end with the digest of their body.
 pub const DIGEST: &str = "{sha256}";
+/// Begins the paths of the further servers of an origin: `/_link/HOST/PATH`.
+pub(crate) const LINKED: &str = "/_link/";
+/// The largest file that `huggingface_hub` reads over plain HTTP. It needs Xet for larger ones.
+const MAX_PLAIN_HTTP: u64 = 50_000_000_000;
 /// The `ETag` and the length of the body to which a hub redirects.
 const LINKED_TAG: &str = "x-linked-etag";
 const LINKED_SIZE: &str = "x-linked-size";
@@ -35,6 +42,18 @@ pub struct Rules {
     pub digest_paths: Vec<String>,
     /// Fields that have the digest of the body.
     pub digest_headers: Vec<HeaderName>,
+    /// Patterns of further paths whose responses are cached without a length or a strong validator. `!` excludes paths.
+    pub indexes: Vec<String>,
+    /// Request headers that are no credentials, and do not change the body.
+    pub harmless_headers: Vec<HeaderName>,
+    /// Whether each URL has one body for all clients that may read it.
+    pub shared: bool,
+    /// Whether anonymous requests skip revalidation while the origin's `max-age` lasts.
+    pub honor_max_age: bool,
+    /// How long after the origin's last permission the same credentials may read during an outage.
+    pub grace: Duration,
+    /// Whether the origin is an OCI registry.
+    pub is_registry: bool,
 }
 
 /// Returns the rules of a kind of origins.
@@ -52,6 +71,7 @@ pub const KINDS: [(&str, Kind); 6] = [
     ("huggingface", || Rules {
         follow: texts(&["*.huggingface.co", "*.hf.co"]),
         rewrite: texts(&["/api/*/tree/*", "/api/*/paths-info/*"]),
+        indexes: texts(&["/api/*", "*/resolve/*", "!*-token/*", "!*-token"]),
         drop_keys: texts(&["xetHash"]),
         drop_headers: texts(&["x-xet-hash", "x-xet-refresh-route", "link: xet-auth"]),
         digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
@@ -59,11 +79,17 @@ pub const KINDS: [(&str, Kind); 6] = [
     }),
     ("npm", || Rules { rewrite: texts(&["*", "!*.tgz"]), ..Rules::default() }),
     ("packages", || Rules {
-        rewrite: texts(&["*/", "*/config.json"]),
+        rewrite: texts(&["*/", "*/config.json", "*/index.yaml", "*repodata.json"]),
+        indexes: texts(&["*"]),
         digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
         ..Rules::default()
     }),
-    ("registry", || Rules { digest_paths: texts(&["*/blobs/sha256:{sha256}"]), ..Rules::default() }),
+    ("registry", || Rules {
+        digest_paths: texts(&["*/blobs/sha256:{sha256}", "*/manifests/sha256:{sha256}"]),
+        indexes: texts(&["*/tags/list"]),
+        is_registry: true,
+        ..Rules::default()
+    }),
     ("s3", || Rules { host_of_client: true, ..Rules::default() }),
 ];
 
@@ -74,9 +100,31 @@ fn texts(texts: &[&str]) -> Vec<String> {
 impl Rules {
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
-        let mut excluded = self.rewrite.iter().filter_map(|pattern| pattern.strip_prefix('!'));
-        self.rewrite.iter().any(|pattern| matches(pattern, path))
-            && !excluded.any(|pattern| matches(pattern, path))
+        is_listed(&self.rewrite, path)
+    }
+
+    /// Whether a path is listed in `indexes`.
+    pub fn is_index(&self, path: &str) -> bool {
+        is_listed(&self.indexes, path)
+    }
+
+    /// Returns the server and the path there, if a path leads to one of the `links`.
+    pub fn linked<'p>(&self, path: &'p str) -> Option<(&Place, &'p str)> {
+        let rest = path.strip_prefix(LINKED)?;
+        let (host, path) = rest.split_at(rest.find('/')?);
+        // pip encodes the colon before a port.
+        let host = percent_decode_str(host).decode_utf8_lossy();
+        self.links.iter().find_map(|place| Some((place, place.below(&host, path)?)))
+    }
+
+    /// Returns the repository, if a path is that of a manifest in a registry.
+    pub fn manifest_of<'p>(&self, path: &'p str) -> Option<&'p str> {
+        self.is_registry.then(|| path.rsplit_once('/')?.0.strip_suffix("/manifests"))?
+    }
+
+    /// Whether a path is that of a blob in a registry.
+    pub fn is_blob(&self, path: &str) -> bool {
+        self.is_registry && self.manifest_of(path).is_none() && self.digest_in_path(path).is_some()
     }
 
     /// Returns the digest at the end of a path such as `/v2/app/blobs/sha256:...`.
@@ -94,6 +142,14 @@ impl Rules {
             return None;
         }
         let in_field = |name: &str| Sha256::parse(told.get(name)?.to_str().ok()?);
+        if self.manifest_of(path).is_some() {
+            // The digest of a signed manifest of schema 1 leaves out the signature.
+            let is_signed =
+                words(reply, header::CONTENT_TYPE).any(|kind| kind.contains("manifest.v1+prettyjws"));
+            let is_asked_for =
+                |digest: &Sha256| self.digest_in_path(path).is_none_or(|asked| asked == *digest);
+            return in_field("docker-content-digest").filter(|digest| !is_signed && is_asked_for(digest));
+        }
         // A login page or the text of a refusal may come for any path, with status 200 and with any length.
         let is_text = || {
             let kind = words(reply, header::CONTENT_TYPE).next().unwrap_or_default().to_ascii_lowercase();
@@ -104,33 +160,70 @@ impl Rules {
         self.digest_headers.iter().find_map(|name| in_field(name.as_str())).or_else(in_path)
     }
 
-    /// Returns where the node itself goes after a reply. `None` if it is no redirect, or leads to a host that is not listed, such as that
-    /// of a login page.
-    pub fn next(&self, status: StatusCode, headers: &HeaderMap) -> Option<Uri> {
-        let is_redirect = matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308);
-        let location = headers.get(header::LOCATION).filter(|_| is_redirect)?.to_str().ok()?;
-        let place: Uri = location.parse().ok()?;
-        let is_http =
-            place.scheme().is_some_and(|scheme| [uri::Scheme::HTTP, uri::Scheme::HTTPS].contains(scheme));
-        let (host, authority) = (place.host()?.to_ascii_lowercase(), place.authority()?.as_str());
+    /// Whether `follow` lists the host of a redirect's target.
+    pub fn follows(&self, target: &Uri) -> bool {
+        let (Some(host), Some(authority)) = (target.host(), target.authority()) else { return false };
+        let host = host.to_ascii_lowercase();
         let is_listed = |listed: &String| match listed.strip_prefix('*') {
             Some(end) => host.ends_with(end),
-            None => host == *listed || authority == listed,
+            None => host == *listed || authority.as_str() == listed,
         };
-        (is_http && !authority.contains('@') && self.follow.iter().any(is_listed)).then_some(place)
+        is_plain(target) && self.follow.iter().any(is_listed)
     }
 
-    /// Removes the fields that clients must not see.
+    /// Removes the fields that clients must not see. A file that is too large for plain HTTP keeps them.
     pub fn drop_fields(&self, headers: &mut HeaderMap) {
         let fits = |rule: &String, name: &HeaderName, value: &HeaderValue| {
             let (field, text) = rule.split_once(':').unwrap_or((rule, ""));
             name == field && String::from_utf8_lossy(value.as_bytes()).contains(text.trim())
         };
-        if !self.drop_headers.is_empty() {
+        let size = || headers.get(LINKED_SIZE)?.to_str().ok()?.parse::<u64>().ok();
+        if !self.drop_headers.is_empty() && size().is_none_or(|size| size <= MAX_PLAIN_HTTP) {
             *headers =
                 only(headers, |name, value| !self.drop_headers.iter().any(|rule| fits(rule, name, value)));
         }
     }
+}
+
+/// Returns the `Location` of a redirect.
+pub fn redirect(status: StatusCode, headers: &HeaderMap) -> Option<&str> {
+    headers
+        .get(header::LOCATION)
+        .filter(|_| matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308))?
+        .to_str()
+        .ok()
+}
+
+/// Whether the node may request a URL that `origin` has named, although no setting lists its host.
+///
+/// An origin with TLS can only name servers with a valid certificate. No origin can name a link-local address, where clouds serve
+/// the credentials of a machine.
+pub fn may_visit(origin: &Place, target: &Uri) -> bool {
+    let is_link_local = match target
+        .host()
+        .unwrap_or_default()
+        .trim_matches(['[', ']'])
+        .parse()
+        .map(|address: IpAddr| address.to_canonical())
+    {
+        Ok(IpAddr::V4(address)) => address.is_link_local(),
+        Ok(IpAddr::V6(address)) => address.is_unicast_link_local(),
+        Err(_) => false,
+    };
+    let keeps_tls = target.scheme() == Some(&uri::Scheme::HTTPS) || !origin.root().starts_with("https:");
+    is_plain(target) && keeps_tls && !is_link_local
+}
+
+/// Whether a URL is one of HTTP, without a user.
+fn is_plain(target: &Uri) -> bool {
+    target.scheme().is_some_and(|scheme| [uri::Scheme::HTTP, uri::Scheme::HTTPS].contains(scheme))
+        && target.authority().is_some_and(|authority| !authority.as_str().contains('@'))
+}
+
+/// Whether a path fits one of the patterns, and none of those that begin with `!`.
+fn is_listed(patterns: &[String], path: &str) -> bool {
+    let mut excluded = patterns.iter().filter_map(|pattern| pattern.strip_prefix('!'));
+    patterns.iter().any(|pattern| matches(pattern, path)) && !excluded.any(|pattern| matches(pattern, path))
 }
 
 /// Whether a path fits a pattern, in which `*` stands for any text.
@@ -232,11 +325,33 @@ mod tests {
             ("ftp://eu.cdn.example/", false),
             ("/login", false),
         ] {
-            let next = rules.next(StatusCode::FOUND, &headers(&[("location", location)]));
-            assert_eq!(next.is_some(), is_followed, "{location}");
+            assert_eq!(rules.follows(&location.parse().unwrap()), is_followed, "{location}");
         }
-        let to = headers(&[("location", "https://eu.cdn.example/")]);
-        assert_eq!(rules.next(StatusCode::OK, &to), None);
+        assert_eq!(redirect(StatusCode::OK, &headers(&[("location", "https://eu.cdn.example/")])), None);
+    }
+
+    #[test]
+    fn an_unlisted_host_is_visited_only_with_tls_and_never_on_the_link() {
+        for (origin, target, expected) in [
+            ("https://a.example", "https://b.example/", true),
+            ("http://a.example", "http://b.example/", true),
+            ("https://a.example", "http://b.example/", false),
+            ("http://a.example", "http://169.254.0.1/", false),
+            ("http://a.example", "http://[::ffff:169.254.0.1]/", false),
+            ("http://a.example", "http://[fe80::1]/", false),
+            ("http://a.example", "http://user@b.example/", false),
+        ] {
+            assert_eq!(may_visit(&origin.parse().unwrap(), &target.parse().unwrap()), expected, "{target}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_too_large_for_plain_http_keeps_xet() {
+        for (size, keeps) in [("50000000000", false), ("50000000001", true)] {
+            let mut fields = headers(&[("x-linked-size", size), ("x-xet-hash", "a")]);
+            kind("huggingface").drop_fields(&mut fields);
+            assert_eq!(fields.contains_key("x-xet-hash"), keeps);
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! SHA-256 digests, by which registries, hubs and LFS servers name bodies.
 
+use std::fmt;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -38,6 +40,12 @@ impl Sha256 {
         if let Ok(value) = HeaderValue::try_from(format!("sha-256=:{}:", STANDARD.encode(self.0))) {
             headers.insert(REPR_DIGEST, value);
         }
+    }
+}
+
+impl fmt::Display for Sha256 {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
     }
 }
 
@@ -95,7 +103,7 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn digests_read_back(bytes: [u8; 32], other in ".{0,63}") {
-            let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let digits = Sha256(bytes).to_string();
             prop_assert_eq!(Sha256::parse(&format!("\"sha256:{digits}\"")), Some(Sha256(bytes)));
             prop_assert_eq!(Sha256::parse(&other), None);
             let mut headers = HeaderMap::new();

@@ -2,11 +2,14 @@
 #![no_main]
 
 use bytes::Bytes;
-use content_part::range::{Wanted, wanted};
-use fabric_content::chunk;
+use fabric_content::{Object, chunk};
 use fabric_web::links::Links;
+use fabric_web::page::Page;
+use fabric_web::range::{Wanted, wanted};
+use fabric_web::registry::Challenge;
 use fabric_web::rules::KINDS;
-use fabric_web::{Place, Record, Sha256};
+use fabric_web::sparse::Extent;
+use fabric_web::{Part, Place, Record, Sha256};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
@@ -14,8 +17,14 @@ fuzz_target!(|input: &[u8]| {
     if let (Some(data), Some(appendix)) = (chunk::data(&bytes), chunk::appendix(&bytes)) {
         assert_eq!(4 + data.len() + appendix.len(), bytes.len());
     }
-    if let Some(record) = Record::decode(input) {
-        assert_eq!(Record::decode(&record.encode()), Some(record));
+    if let Ok(record) = Record::decode(input) {
+        assert_eq!(Record::decode(&record.encode()), Ok(record));
+    }
+    let object = Object { name: naming::Name::root(), length: 3 << 20 };
+    if let Some(extent) =
+        naming::NameRef::from_bytes(input).ok().and_then(|name| Extent::parse(&object, name))
+    {
+        assert!(extent.range.start < extent.range.end && extent.range.end <= object.length);
     }
     let text = String::from_utf8_lossy(input);
     let hub: Place = "http://h/a/".parse().expect("an address");
@@ -34,6 +43,16 @@ fuzz_target!(|input: &[u8]| {
             .collect::<Vec<_>>()
     };
     assert_eq!(rewrite(3), rewrite(usize::MAX));
+    let mut page = Page::new(links.rewriter(&hub).expect("a few short texts"), true);
+    _ = (page.rewrite(Some(input)).and_then(|_| page.rewrite(None)), Challenge::parse(&text));
+    let lines = text.lines().filter_map(|line| line.split_once(':'));
+    let headers = lines.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect();
+    for status in [http::StatusCode::OK, http::StatusCode::PARTIAL_CONTENT] {
+        if let Ok(Part { body, range }) = Part::of(status, &headers) {
+            assert!(range.start < range.end && range.end <= body.length);
+        }
+    }
+    _ = (fabric_web::decision::lifetime(&headers), fabric_web::vendor::unknown(&headers, &text, &[]));
     let Some((length, text)) = input.split_first_chunk() else { return };
     let length = u64::from_le_bytes(*length);
     if let Wanted::Part(range) = wanted(&String::from_utf8_lossy(text), length) {

@@ -9,6 +9,7 @@ use axum::http::HeaderName;
 use axum::http::uri::Authority;
 use fabric_web::rules::{DIGEST, KINDS};
 use fabric_web::{Place, Rules};
+use naming::Digest;
 use node_part::config::values::{integer, tls};
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
@@ -16,8 +17,10 @@ use reqwest::Url;
 
 /// The longest time for which a revoked token may still read.
 const MAX_REMEMBER_S: u64 = 10;
+/// The longest grace period: one week.
+const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 20] = [
     "listen",
     "tls",
     "group",
@@ -32,6 +35,12 @@ const KEYS: [&str; 14] = [
     "drop_headers",
     "digest_paths",
     "digest_headers",
+    "indexes",
+    "harmless_headers",
+    "shared",
+    "honor_max_age",
+    "grace_s",
+    "proxy",
 ];
 
 /// An HTTP server.
@@ -51,9 +60,40 @@ pub struct WebOrigin {
     pub remember: Duration,
     /// The needs of its clients.
     pub rules: Rules,
+    /// The proxy through which the node reaches it.
+    pub proxy: Proxy,
+}
+
+/// The proxy for an origin.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Proxy {
+    /// As `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy` say.
+    Environment,
+    /// No proxy, whatever the environment says.
+    None,
+    /// This proxy.
+    Url(Url),
 }
 
 impl WebOrigin {
+    /// Returns the digest by which nodes recognize the origin, and under which they cache its bodies.
+    ///
+    /// A password or a token in the `url` may be renewed, so the origin's `name` stands in for it. That keeps two origins with
+    /// different tokens apart.
+    pub(crate) fn identity(&self, name: &str) -> Digest {
+        if !self.place.has_credentials() {
+            return self.former_identity();
+        }
+        // A user without a password is a token.
+        let user = self.url.password().map_or("", |_| self.url.username());
+        Digest::of(format!("login {name} {user} {}{}", self.place.root(), self.place.path()).as_bytes())
+    }
+
+    /// Returns the identity that earlier releases used.
+    pub(crate) fn former_identity(&self) -> Digest {
+        Digest::of(format!("url {}", self.url).as_bytes())
+    }
+
     /// Returns `None` without a valid `url`.
     pub(super) fn read(table: &mut Reader<'_, '_>, document: &Document<'_>) -> Option<Self> {
         let url = url(table);
@@ -62,7 +102,7 @@ impl WebOrigin {
         let tls = tls(table, "origin.");
         let group = table.text("group").map(|group| group.value);
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
-        let rules = rules(table);
+        let (rules, proxy) = (rules(table), proxy(table));
         for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
             table.error(
                 &table.span,
@@ -78,7 +118,16 @@ impl WebOrigin {
             );
         }
         let (url, place) = url?;
-        Some(Self { url, place, listen: listen.map(|listen| listen.value), tls, group, remember, rules })
+        Some(Self {
+            url,
+            place,
+            listen: listen.map(|listen| listen.value),
+            tls,
+            group,
+            remember,
+            rules,
+            proxy,
+        })
     }
 }
 
@@ -100,6 +149,20 @@ fn url(table: &mut Reader<'_, '_>) -> Option<(Url, Place)> {
     Some((url, place))
 }
 
+fn proxy(table: &mut Reader<'_, '_>) -> Proxy {
+    let Some(text) = table.text("proxy") else { return Proxy::Environment };
+    match Url::parse(&text.value) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") => return Proxy::Url(url),
+        _ if text.value == "none" => {}
+        _ => table.error(
+            &text.span,
+            "`proxy` is no address of an HTTP proxy",
+            "give `http://HOST:PORT`, or `none`",
+        ),
+    }
+    Proxy::None
+}
+
 /// Reads `kind`, and adds the lists of the other keys to its rules.
 fn rules(table: &mut Reader<'_, '_>) -> Rules {
     let mut rules = table.word("kind", &KINDS).map(|kind| (kind.value)()).unwrap_or_default();
@@ -109,6 +172,9 @@ fn rules(table: &mut Reader<'_, '_>) -> Rules {
     if let Some(sends) = table.boolean("link_credentials") {
         rules.link_credentials = sends.value;
     }
+    rules.shared = table.boolean("shared").is_some_and(|shared| shared.value);
+    rules.honor_max_age = table.boolean("honor_max_age").is_some_and(|honors| honors.value);
+    rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {
         let host = host.strip_prefix("*.").unwrap_or(host);
         !host.contains(['*', '@']) && host.parse::<Authority>().is_ok()
@@ -120,6 +186,14 @@ fn rules(table: &mut Reader<'_, '_>) -> Rules {
     let follow = list(table, "follow", "hosts such as \"*.cdn.example\" or \"store:9000\"", is_host);
     rules.follow.extend(follow.iter().map(|host| host.to_ascii_lowercase()));
     rules.rewrite.extend(list(table, "rewrite", "paths such as \"*/index.json\"", is_path));
+    rules.indexes.extend(list(table, "indexes", "paths such as \"/api/*\"", is_path));
+    let is_no_login = |name: &HeaderName| !matches!(name.as_str(), "authorization" | "cookie");
+    rules.harmless_headers = list(
+        table,
+        "harmless_headers",
+        "headers that are no credentials, such as \"x-trace-id\"",
+        is_no_login,
+    );
     rules.links.extend(list::<Place>(
         table,
         "links",

@@ -8,6 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::chunk;
+use fabric_web::range::{self, Wanted};
 use headers::{
     ContentRange, ETag, HeaderMapExt as _, IfMatch, IfModifiedSince, IfNoneMatch, IfRange, IfUnmodifiedSince,
     LastModified,
@@ -16,7 +17,6 @@ use naming::NameRef;
 
 use crate::files::{Files, Found};
 use crate::http::reader::from_copy;
-use crate::range::{self, Wanted};
 use crate::wire::{Failure, File};
 
 /// Asks for a body in frames that tell where the bytes come from. `smartswitch get` sends it.

@@ -15,6 +15,7 @@ use reqwest::{Client, Response, StatusCode, Url};
 
 use super::Origin;
 use crate::UNRESERVED;
+use crate::config::Proxy;
 use crate::wire::{Failure, File, Thing};
 
 /// How long the server may take to accept a connection, and to send the next bytes.
@@ -28,8 +29,15 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn new(url: Url) -> Result<Self, String> {
-        let client = Client::builder().connect_timeout(CONNECT).read_timeout(STALL).build();
+    pub(super) fn new(url: Url, proxy: &Proxy) -> Result<Self, String> {
+        let client = Client::builder().connect_timeout(CONNECT).read_timeout(STALL);
+        let client = match proxy {
+            Proxy::Environment => client.build(),
+            Proxy::None => client.no_proxy().build(),
+            Proxy::Url(proxy) => {
+                reqwest::Proxy::all(proxy.clone()).and_then(|proxy| client.proxy(proxy).build())
+            }
+        };
         let client = client.map_err(|error| format!("cannot ask {url}: {error}"))?;
         Ok(Self { url, client })
     }

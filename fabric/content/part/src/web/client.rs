@@ -1,125 +1,163 @@
-//! Connections to origins: HTTP/2 if a server offers it over TLS, else HTTP/1.1.
+//! Requests to an origin: over HTTP/2 if a server offers it with TLS, else over HTTP/1.1.
 
-use std::error::Error;
+use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
-use std::{io, iter};
 
-use axum::body::{Body, HttpBody as _, to_bytes};
-use axum::http::{HeaderMap, Method, Request, Uri, header};
+use axum::body::{Body, HttpBody as _};
+use axum::http::uri::{Authority, Scheme};
+use axum::http::{HeaderMap, Method, Request, StatusCode, Uri, header};
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use http_body_util::BodyExt as _;
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use node_part::BoxError;
-use tokio::net::TcpStream;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
-use tower::util::{BoxCloneSyncService, ServiceExt as _};
 
-use super::counted::{Counted, Received};
-use super::respond;
+use super::connector::{Connector, KEEP_ALIVE, Route};
+use super::error::UpstreamError;
+use super::response::respond;
+use crate::config::Proxy;
 
-/// How long an origin may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(3);
-/// How long it may take to answer a request without a body. A client that leaves earlier ends the request.
+/// How long an origin may take to answer a request without a body. A client that leaves earlier ends the request.
 const ANSWER: Duration = Duration::from_secs(600);
 /// How long an upload or a transfer may stand still.
 pub(super) const STALL: Duration = Duration::from_secs(60);
+/// How long an upload waits for `100 Continue`. Some servers never send it.
+const CONTINUE: Duration = Duration::from_secs(3);
 /// How long a connection without requests is kept.
 const IDLE: Duration = Duration::from_secs(60);
-/// How often the other end of a silent connection is asked whether it still lives.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
-/// Bytes that one HTTP/2 stream may have under way. A connection has room for 255 of them, so that slow readers stop no others.
+/// Requests at a time that may use HTTP/2. hyper opens one connection to a host, and queues requests behind the server's limit of
+/// streams. So further requests get HTTP/1.1 connections of their own.
+const MAX_STREAMS: u32 = 16;
+/// Bytes that one HTTP/2 stream may have in flight. The connection has capacity for all streams, so that slow readers stop no others.
 const WINDOW: u32 = 8 << 20;
-/// Header fields of a reply, at most. An object of S3 has one for each key of its metadata.
-const MAX_FIELDS: usize = 256;
-/// The longest unwanted body that is read to keep its connection, and how long that may take.
-const MAX_DISCARDED: usize = 64 << 10;
-const DISCARD: Duration = Duration::from_millis(100);
+/// Headers of a response, at most. An object of S3 has one for each key of its metadata.
+const MAX_HEADERS: usize = 256;
 
-/// An origin that does not answer, with the reason.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("the origin does not answer: {0}")]
-pub(super) struct Away(pub(super) String);
+type Pool = legacy::Client<HttpsConnector<Route>, Body>;
 
-type Pool = legacy::Client<HttpsConnector<BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError>>, Body>;
-
+/// The connections of one origin.
 pub(super) struct Client {
     any_version: Pool,
-    /// For requests with the client's `Host`. HTTP/2 would send the host of the URL.
     version_1: Pool,
-    received: Received,
+    streams: Arc<Semaphore>,
+    proxies: Arc<Matcher>,
 }
 
 impl Client {
-    pub(super) fn new() -> io::Result<Self> {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT));
-        tcp.set_keepalive(Some(KEEP_ALIVE));
-        let received = Received::default();
-        let count = received.clone();
-        let counted = move |tcp: TokioIo<TcpStream>| TokioIo::new(Counted::new(tcp.into_inner(), count));
-        let tcp = BoxCloneSyncService::new(tcp.map_response(counted).map_err(BoxError::from));
-        let tls = || {
-            let provider = rustls::crypto::ring::default_provider();
-            HttpsConnectorBuilder::new()
-                .with_provider_and_platform_verifier(provider)
-                .map(|tls| tls.https_or_http())
-        };
+    pub(super) fn new(connector: &Connector, proxy: &Proxy) -> Self {
+        let proxies = Arc::new(match proxy {
+            Proxy::Environment => Matcher::from_env(),
+            Proxy::None => Matcher::builder().build(),
+            Proxy::Url(url) => Matcher::builder().all(url.as_str()).build(),
+        });
         let mut pool = legacy::Client::builder(TokioExecutor::new());
         pool.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
-        pool.http2_initial_stream_window_size(WINDOW).http2_initial_connection_window_size(255 * WINDOW);
+        pool.http2_initial_stream_window_size(WINDOW)
+            .http2_initial_connection_window_size(2 * MAX_STREAMS * WINDOW);
         pool.http2_keep_alive_interval(KEEP_ALIVE);
-        // Keys of metadata may have characters that the name of a field must not have.
-        pool.http1_max_headers(MAX_FIELDS).http1_ignore_invalid_headers_in_responses(true);
-        // Folded lines and a space before the colon are accepted. The setting above would drop such fields.
+        // Keys of metadata may have characters that the name of a header must not have.
+        pool.http1_max_headers(MAX_HEADERS).http1_ignore_invalid_headers_in_responses(true);
+        // Folded lines and a space before the colon are accepted. The setting above would drop such headers.
         pool.http1_allow_spaces_after_header_name_in_responses(true);
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
-        Ok(Self {
-            any_version: pool.build(tls()?.enable_all_versions().wrap_connector(tcp.clone())),
-            version_1: pool.build(tls()?.enable_http1().wrap_connector(tcp)),
-            received,
-        })
+        let route = connector.route(Arc::clone(&proxies));
+        Self {
+            any_version: pool.build(connector.tls().enable_all_versions().wrap_connector(route.clone())),
+            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route)),
+            streams: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
+            proxies,
+        }
     }
 
-    /// Returns the bytes that all origins have sent, headers included.
-    pub(super) fn received(&self) -> u64 {
-        self.received.read()
-    }
-
-    /// Sends a request as it is, and returns the reply before its body has come. Follows no redirects.
+    /// Sends a request as it is, and returns the response before its body has come. Follows no redirects.
     pub(super) async fn send(
         &self,
         method: Method,
         uri: &Uri,
         headers: &HeaderMap,
         body: Body,
-    ) -> Result<Response, Away> {
-        let pool = if headers.contains_key(header::HOST) { &self.version_1 } else { &self.any_version };
-        let request = |body| {
+    ) -> Result<Response, UpstreamError> {
+        let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
+        // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
+        let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
+        let stream = may_multiplex.then(|| Arc::clone(&self.streams).try_acquire_owned().ok()).flatten();
+        let pool = if stream.is_some() { &self.any_version } else { &self.version_1 };
+        let build = |body| {
             let mut request = Request::new(body);
             (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
                 (method.clone(), uri.clone(), headers.clone());
-            pool.request(request)
+            if !has_tls {
+                self.address_proxy(&mut request);
+            }
+            request
         };
-        let reply = if body.is_end_stream() {
+        let response = if body.is_end_stream() {
             let twice = async {
-                match request(body).await {
+                match pool.request(build(body)).await {
                     // The origin may have closed an idle connection just now.
-                    Err(error) if method.is_safe() && !error.is_connect() => request(Body::empty()).await,
-                    reply => reply,
+                    Err(error) if method.is_safe() && !error.is_connect() => {
+                        pool.request(build(Body::empty())).await
+                    }
+                    response => response,
                 }
             };
-            timeout(ANSWER, twice).await.map_err(|_| Away(format!("nothing came within {ANSWER:?}")))?
+            timeout(ANSWER, twice).await.map_err(|_| UpstreamError::Timeout(ANSWER))?
         } else {
-            request(limit_stall(body)).await
+            let (body, go_on) = after_continue(limit_stall(body), expects);
+            let mut request = build(body);
+            hyper::ext::on_informational(&mut request, move |response| {
+                if response.status() == StatusCode::CONTINUE {
+                    go_on.notify_one();
+                }
+            });
+            pool.request(request).await
         };
-        let (head, body) = reply.map_err(|error| Away(with_causes(&error)))?.into_parts();
-        Ok(respond(head.status, head.headers, Body::new(body)))
+        let (head, body) = response?.into_parts();
+        let body = match stream {
+            // The body holds the permit until it is dropped.
+            Some(stream) => Body::new(body.inspect_frame(move |_| _ = stream.num_permits())),
+            None => Body::new(body),
+        };
+        Ok(respond(head.status, head.headers, body))
     }
+
+    /// Prepares a request without TLS for its proxy, if it has one.
+    fn address_proxy(&self, request: &mut Request<Body>) -> Option<()> {
+        let proxy = self.proxies.intercept(request.uri())?;
+        if let Some(login) = proxy.basic_auth() {
+            request.headers_mut().insert(header::PROXY_AUTHORIZATION, login.clone());
+        }
+        // A proxy replaces `Host` with the host of the URL, and so would drop the bucket in `BUCKET.HOST`.
+        let host = Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok()?;
+        host.as_str().strip_suffix(request.uri().authority()?.as_str())?.strip_suffix('.')?;
+        let mut parts = request.uri().clone().into_parts();
+        parts.authority = Some(host);
+        *request.uri_mut() = Uri::from_parts(parts).ok()?;
+        Some(())
+    }
+}
+
+/// Holds back an upload that `expects` `100 Continue`, until it is notified. hyper tells the client to go on once its body is read.
+pub(super) fn after_continue(body: Body, expects: bool) -> (Body, Arc<Notify>) {
+    let go_on = Arc::new(Notify::new());
+    let signal = Arc::clone(&go_on);
+    let body = if expects {
+        before_reading(body, async move { _ = timeout(CONTINUE, signal.notified()).await })
+    } else {
+        body
+    };
+    (body, go_on)
+}
+
+/// Returns a body that runs `first` when it is first read.
+pub(super) fn before_reading(body: Body, first: impl Future<Output = ()> + Send + 'static) -> Body {
+    Body::from_stream(stream::once(first).filter_map(|()| ready(None)).chain(body.into_data_stream()))
 }
 
 /// Ends an upload whose client sends nothing more.
@@ -127,21 +165,4 @@ fn limit_stall(body: Body) -> Body {
     Body::from_stream(stream::try_unfold(body.into_data_stream(), async |mut body| {
         Ok::<_, BoxError>(timeout(STALL, body.next()).await?.transpose()?.map(|data| (data, body)))
     }))
-}
-
-/// Returns the fields of a reply whose body is not wanted. A short body is read, so that its connection can be used again.
-pub(super) async fn discard(reply: Response) -> HeaderMap {
-    let (head, body) = reply.into_parts();
-    if !body.is_end_stream() && body.size_hint().lower() <= MAX_DISCARDED as u64 {
-        _ = timeout(DISCARD, to_bytes(body, MAX_DISCARDED)).await;
-    }
-    head.headers
-}
-
-/// Returns the text of an error with all that caused it.
-pub(crate) fn with_causes(error: &dyn Error) -> String {
-    iter::successors(Some(error), |&error| error.source())
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
 }

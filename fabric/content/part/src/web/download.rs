@@ -1,37 +1,34 @@
-//! The meeting point of an object's readers and of the transfers that fill its chunks.
+//! The meeting point of an object's readers and of the transfers that fill it.
 //!
-//! A reader waits for a transfer that brings its chunk soon. A transfer waits until a reader is close behind it.
+//! A reader waits for a transfer that brings its next byte soon. A transfer waits until a reader is close behind it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use bytes::Bytes;
-use fabric_content::FetchedFrom;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::sha256::Check;
 use naming::Name;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 
-/// Chunks that a reader waits for, rather than to ask for another range.
-const REACH: u64 = 8;
-/// Chunks by which a transfer may be ahead of its fastest reader.
-const AHEAD: u64 = 3;
-/// The memory that a transfer holds for a reader that stands still.
-pub(super) const TRANSFER_BYTES: u64 = (AHEAD + 1) * CHUNK_LEN;
+use super::objects::Segment;
 
-/// The data of a chunk, or its beginning, and where it came from.
-pub(super) type Data = (FetchedFrom, Bytes);
+/// Bytes of a whole-object download that a reader waits for, rather than to request a range of its own.
+const REACH: u64 = 8 * CHUNK_LEN;
+/// Bytes by which a transfer may be ahead of its fastest reader.
+pub(super) const MAX_AHEAD: u64 = 3 * CHUNK_LEN;
+/// The memory that a transfer holds for a reader that stands still.
+pub(super) const TRANSFER_BYTES: u64 = MAX_AHEAD + CHUNK_LEN;
 
 /// All downloads, by the name of their object.
 #[derive(Default)]
 pub(super) struct Downloads(Mutex<HashMap<Name, Weak<Download>>>);
 
 impl Downloads {
-    /// Whether a transfer brings a chunk of an object soon.
-    pub(super) fn brings(&self, object: &Name, index: u64) -> bool {
+    /// Returns the end of the bytes from `position` on that a transfer of an object brings soon.
+    pub(super) fn brings(&self, object: &Name, position: u64) -> Option<u64> {
         let download = lock(&self.0).get(object).and_then(Weak::upgrade);
-        download.is_some_and(|download| download.brings(index))
+        download?.brings(position)
     }
 
     /// Returns the download of an object. It lives as long as a reader or a transfer has it.
@@ -44,7 +41,7 @@ impl Downloads {
                 state: Mutex::default(),
                 arrived: Notify::new(),
                 moved: Notify::new(),
-                asking: AsyncMutex::default(),
+                requests: Mutex::default(),
                 check: AsyncMutex::default(),
             });
             downloads.insert(object.clone(), Arc::downgrade(&download));
@@ -67,8 +64,8 @@ pub(super) struct Download {
     arrived: Notify,
     /// Wakes the transfers.
     moved: Notify,
-    /// Held while a reader asks for missing chunks, so that readers next to each other ask once.
-    pub(super) asking: AsyncMutex<()>,
+    /// The locks of the requests for gaps, by their first byte.
+    requests: Mutex<HashMap<u64, Weak<AsyncMutex<()>>>>,
     /// The check of the object's digest, once it has begun.
     pub(super) check: AsyncMutex<Option<Check>>,
 }
@@ -78,17 +75,19 @@ struct State {
     /// The number of the last transfer or reader.
     last: u64,
     transfers: BTreeMap<u64, Coming>,
-    /// The chunk at which each reader is, with the reader's number.
-    readers: BTreeSet<(u64, u64)>,
-    /// Chunks that have come, until the readers close behind them have passed. A full store may drop a new chunk at once.
-    recent: BTreeMap<u64, Data>,
+    /// The end of each reader's range, by the reader's position and number.
+    readers: BTreeMap<(u64, u64), u64>,
+    /// Segments that have come, until the readers close behind them have passed. A full store may evict a new one at once.
+    recent: Vec<Segment>,
 }
 
-/// The chunks that a transfer still brings.
+/// The bytes that a transfer still brings.
 struct Coming {
-    chunks: Range<u64>,
-    /// The beginning of the first of them.
-    partial: Option<Data>,
+    range: Range<u64>,
+    /// How far beyond the start of `range` a reader may wait.
+    reach: u64,
+    /// The first of these bytes, before they are stored.
+    partial: Option<Segment>,
 }
 
 impl State {
@@ -97,56 +96,75 @@ impl State {
         self.last
     }
 
-    fn brings(&self, index: u64) -> bool {
-        self.recent.contains_key(&index)
-            || self
-                .transfers
-                .values()
-                .any(|coming| coming.chunks.contains(&index) && index - coming.chunks.start <= REACH)
+    fn brings(&self, position: u64) -> Option<u64> {
+        let coming = self.transfers.values().filter(|coming| position <= coming.range.start + coming.reach);
+        let ranges = coming.map(|coming| coming.range.clone()).chain(self.recent.iter().map(Segment::range));
+        ranges.filter(|range| range.contains(&position)).map(|range| range.end).max()
+    }
+
+    /// Returns the position of the fastest reader that is near a transfer and wants its bytes.
+    fn fastest(&self, transfer: u64) -> Option<u64> {
+        let Coming { range, reach, .. } = self.transfers.get(&transfer)?;
+        let near = (range.start.saturating_sub(REACH), 0)..(range.end.min(range.start + reach + 1), 0);
+        self.readers.range(near).rfind(|(_, end)| **end > range.start).map(|((position, _), _)| *position)
     }
 
     fn drop_passed(&mut self) {
         let readers = &self.readers;
-        self.recent.retain(|index, _| {
-            readers.range((index.saturating_sub(AHEAD), 0)..(index + 1, 0)).next().is_some()
+        self.recent.retain(|segment| {
+            let behind = (segment.start.saturating_sub(MAX_AHEAD), 0)..(segment.range().end, 0);
+            readers.range(behind).any(|(_, end)| *end > segment.start)
         });
     }
 }
 
 impl Download {
-    pub(super) fn brings(&self, index: u64) -> bool {
-        lock(&self.state).brings(index)
+    pub(super) fn brings(&self, position: u64) -> Option<u64> {
+        lock(&self.state).brings(position)
     }
 
-    /// Waits until more than `known` bytes of a chunk have come. `None`: no transfer brings the chunk.
-    pub(super) async fn wait(&self, index: u64, known: usize) -> Option<Data> {
+    /// Waits for the byte at `position`. `None`: no transfer brings it.
+    pub(super) async fn wait(&self, position: u64) -> Option<Segment> {
         loop {
             let arrived = self.arrived.notified();
             {
                 let state = lock(&self.state);
-                let coming = state.transfers.values().filter(|coming| coming.chunks.start == index);
-                let mut partial = coming.filter_map(|coming| coming.partial.as_ref());
-                let data = state.recent.get(&index).or_else(|| partial.find(|(_, data)| data.len() > known));
-                if data.is_some() || !state.brings(index) {
-                    return data.cloned();
+                let partial = state.transfers.values().filter_map(|coming| coming.partial.as_ref());
+                let segment =
+                    state.recent.iter().chain(partial).find(|segment| segment.range().contains(&position));
+                if segment.is_some() || state.brings(position).is_none() {
+                    return segment.cloned();
                 }
             }
             arrived.await;
         }
     }
 
-    /// Adds a transfer that brings `chunks`.
-    pub(super) fn add_transfer(self: &Arc<Self>, chunks: Range<u64>) -> Progress {
+    /// Returns the lock that a reader holds while it requests the gap at `position`. So readers of the same gap send one request.
+    pub(super) fn request_lock(&self, position: u64) -> Arc<AsyncMutex<()>> {
+        let mut requests = lock(&self.requests);
+        requests.retain(|_, lock| lock.strong_count() > 0);
+        requests.get(&position).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let new = Arc::default();
+            requests.insert(position, Arc::downgrade(&new));
+            new
+        })
+    }
+
+    /// Adds a transfer that brings `range`. Only a whole-object download lets distant readers wait: the reader of a range may
+    /// leave at any time, and the bytes in between would then be fetched for nobody.
+    pub(super) fn add_transfer(self: &Arc<Self>, range: Range<u64>, is_whole: bool) -> Progress {
         let mut state = lock(&self.state);
-        let number = state.number();
-        state.transfers.insert(number, Coming { chunks, partial: None });
+        let (number, reach) = (state.number(), if is_whole { REACH } else { CHUNK_LEN });
+        state.transfers.insert(number, Coming { range, reach, partial: None });
         Progress { download: Arc::clone(self), number }
     }
 
-    /// Adds a reader that is at chunk `index`.
-    pub(super) fn add_reader(self: &Arc<Self>, index: u64) -> Position {
-        let mut position = Position { download: Arc::clone(self), key: (index, lock(&self.state).number()) };
-        position.set(Some(index));
+    /// Adds a reader of `range`.
+    pub(super) fn add_reader(self: &Arc<Self>, range: &Range<u64>) -> Position {
+        let key = (range.start, lock(&self.state).number());
+        let mut position = Position { download: Arc::clone(self), key, end: range.end };
+        position.set(Some(range.start));
         position
     }
 }
@@ -167,8 +185,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Gives readers the beginning of the next chunk.
-    pub(super) fn show(&self, partial: Data) {
+    /// Gives readers bytes that are not stored yet.
+    pub(super) fn show(&self, partial: Segment) {
         lock(&self.download.state)
             .transfers
             .entry(self.number)
@@ -176,29 +194,34 @@ impl Progress {
         self.download.arrived.notify_waiters();
     }
 
-    /// Gives readers a whole chunk.
-    pub(super) fn give(&self, index: u64, data: Data) {
+    /// Gives readers stored bytes. The transfer goes on at `next`.
+    pub(super) fn advance(&self, segment: Segment, next: u64) {
         let mut state = lock(&self.download.state);
         state
             .transfers
             .entry(self.number)
-            .and_modify(|coming| (coming.chunks.start, coming.partial) = (index + 1, None));
-        state.recent.insert(index, data);
+            .and_modify(|coming| (coming.range.start, coming.partial) = (next, None));
+        state.recent.push(segment);
         state.drop_passed();
         drop(state);
         self.download.arrived.notify_waiters();
     }
 
-    /// Waits until a reader is close behind chunk `index`, or beyond it. Returns `false` if all readers have left.
-    pub(super) async fn has_reader(&self, index: u64) -> bool {
+    /// Waits until a reader is at `position` or beyond it. Returns `false` if the transfer has no readers.
+    pub(super) async fn reader_reaches(&self, position: u64) -> bool {
         loop {
             let moved = self.download.moved.notified();
-            let fastest = lock(&self.download.state).readers.last().copied();
+            let fastest = lock(&self.download.state).fastest(self.number);
             match fastest {
-                Some((at, _)) if at + AHEAD < index => moved.await,
+                Some(fastest) if fastest < position => moved.await,
                 _ => return fastest.is_some(),
             }
         }
+    }
+
+    /// Waits until the transfer has no readers.
+    pub(super) async fn abandoned(&self) {
+        self.reader_reaches(u64::MAX).await;
     }
 }
 
@@ -213,16 +236,17 @@ impl Drop for Progress {
 pub(super) struct Position {
     download: Arc<Download>,
     key: (u64, u64),
+    end: u64,
 }
 
 impl Position {
-    /// Moves the reader to a chunk. `None`: the reader leaves.
-    pub(super) fn set(&mut self, index: Option<u64>) {
+    /// Moves the reader to a byte. `None`: the reader leaves.
+    pub(super) fn set(&mut self, position: Option<u64>) {
         let mut state = lock(&self.download.state);
         state.readers.remove(&self.key);
-        if let Some(index) = index {
-            self.key.0 = index;
-            state.readers.insert(self.key);
+        if let Some(position) = position {
+            self.key.0 = position;
+            state.readers.insert(self.key, self.end);
         }
         state.drop_passed();
         drop(state);
@@ -242,40 +266,45 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use fabric_content::FetchedFrom;
     use futures_util::FutureExt as _;
 
     use super::*;
 
-    const DATA: Data = (FetchedFrom::Origin, Bytes::from_static(b"abc"));
+    const END: u64 = 100 * CHUNK_LEN;
+    const ABC: Segment = Segment { from: FetchedFrom::Origin, start: 2, data: Bytes::from_static(b"abc") };
 
     fn download() -> Arc<Download> {
         Arc::<Downloads>::default().of(&"/web/host/a/v=1".parse().unwrap())
     }
 
     #[test]
-    fn readers_wait_for_the_next_chunks_only() {
-        let download = download();
-        let _transfer = download.add_transfer(2..100);
-        let waits = |index| download.wait(index, 0).now_or_never().is_none();
-        assert_eq!([1, 2, 2 + REACH, 3 + REACH].map(waits), [false, true, true, false]);
+    fn readers_wait_for_the_next_bytes_only() {
+        for (is_whole, reach) in [(true, REACH), (false, CHUNK_LEN)] {
+            let download = download();
+            let _transfer = download.add_transfer(2..END, is_whole);
+            let waits = |position| download.wait(position).now_or_never().is_none();
+            assert_eq!([1, 2, 2 + reach, 3 + reach].map(waits), [false, true, true, false]);
+        }
     }
 
     #[test]
-    fn a_chunk_stays_until_its_reader_has_passed() {
+    fn a_segment_stays_until_its_reader_has_passed() {
         let download = download();
-        let mut reader = download.add_reader(0);
-        download.add_transfer(1..2).give(1, DATA);
-        assert_eq!(download.wait(1, 0).now_or_never(), Some(Some(DATA)));
-        reader.set(Some(2));
-        assert_eq!(download.wait(1, 0).now_or_never(), Some(None));
+        let mut reader = download.add_reader(&(0..END));
+        download.add_transfer(2..5, false).advance(ABC, 5);
+        assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
+        reader.set(Some(5));
+        assert_eq!(download.wait(4).now_or_never(), Some(None));
     }
 
     #[test]
     fn a_transfer_waits_for_its_fastest_reader() {
         let download = download();
-        let transfer = download.add_transfer(0..100);
-        let mut readers = [download.add_reader(0), download.add_reader(0)];
-        let goes_on = || transfer.has_reader(AHEAD + 1).now_or_never();
+        let transfer = download.add_transfer(0..END, true);
+        let mut readers = [download.add_reader(&(0..END)), download.add_reader(&(0..END))];
+        let goes_on = || transfer.reader_reaches(1).now_or_never();
         assert_eq!(goes_on(), None);
         readers[0].set(Some(1));
         assert_eq!(goes_on(), Some(true));
@@ -284,12 +313,21 @@ mod tests {
     }
 
     #[test]
-    fn readers_get_bytes_before_their_chunk_is_whole() {
+    fn readers_of_other_ranges_keep_no_transfer_going() {
+        let (download, start) = (download(), 50 * CHUNK_LEN);
+        let transfer = download.add_transfer(start..END, false);
+        let _readers =
+            [0..END, start - 1..start, start + REACH..END].map(|range| download.add_reader(&range));
+        assert_eq!(transfer.abandoned().now_or_never(), Some(()));
+    }
+
+    #[test]
+    fn readers_get_bytes_before_they_are_stored() {
         let download = download();
-        let transfer = download.add_transfer(0..1);
-        transfer.show(DATA);
-        assert_eq!(download.wait(0, 2).now_or_never(), Some(Some(DATA)));
-        assert_eq!(download.wait(0, 3).now_or_never(), None);
+        let transfer = download.add_transfer(2..END, true);
+        transfer.show(ABC);
+        assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
+        assert_eq!(download.wait(5).now_or_never(), None);
     }
 
     #[test]

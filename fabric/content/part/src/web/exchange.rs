@@ -1,57 +1,154 @@
 //! A request to the origin, with the origin's rules applied: redirects are followed, links lead to the node, and a digest stands in
-//! `Repr-Digest`. So the rest of the relay, and nodes without the origin, need no rules to handle the reply.
+//! `Repr-Digest`. So nodes without the origin need no rules to cache the response.
 
-use std::sync::atomic::Ordering;
+use std::net::IpAddr;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::links::{Links, Rewriter};
-use fabric_web::rules::{add_redirect, describe_redirect, follow_redirect};
+use fabric_web::page::{MAX_PIECE, Page};
+use fabric_web::rules::{self, add_redirect, describe_redirect, follow_redirect, may_visit};
 use fabric_web::sha256::REPR_DIGEST;
-use fabric_web::{Sha256, fields, name};
+use fabric_web::{Place, Request, Rules, Sha256, decision, fields, name, registry};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
+use node_part::BoxError;
+use quick_cache::sync::Cache;
+use tokio::sync::Semaphore;
 
-use super::Request;
-use super::client::{Away, Client, discard};
-use super::sites::{MAX_WAITING, Server};
+use super::client::Client;
+use super::error::UpstreamError;
+use super::response::{discard, respond};
 
 /// Redirects that the node follows for one request.
 const MAX_REDIRECTS: usize = 5;
+/// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
+const MAX_WAITING: usize = 2048;
+/// Repositories of a registry whose anonymous login is remembered.
+const MAX_LOGINS: usize = 1024;
+static GZIP: HeaderValue = HeaderValue::from_static("gzip");
+
+/// The server of an origin that this node has in its configuration.
+pub(super) struct Server {
+    pub(super) place: Place,
+    pub(super) client: Client,
+    /// The last anonymous login to each repository of a registry.
+    pub(super) logins: Cache<String, Login>,
+    /// The challenge of a registry that wants a password with each request.
+    pub(super) basic_challenge: OnceLock<HeaderValue>,
+    /// Limits the requests that wait for the headers of a response.
+    waiting: Semaphore,
+    /// Whether the log has told of a redirect that the node does not follow.
+    has_told_redirect: AtomicBool,
+}
+
+/// The result of an anonymous login to a repository.
+#[derive(Clone)]
+pub(super) enum Login {
+    /// It reads with this `Authorization`, or without any.
+    Token(Option<HeaderValue>),
+    /// It failed at this time.
+    Refused(Instant),
+}
+
+/// A request on its way to a server.
+struct Outgoing<'a> {
+    rules: &'a Rules,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+}
 
 impl Server {
+    pub(super) fn new(place: Place, client: Client) -> Self {
+        Self {
+            place,
+            client,
+            logins: Cache::new(MAX_LOGINS),
+            basic_challenge: OnceLock::new(),
+            waiting: Semaphore::new(MAX_WAITING),
+            has_told_redirect: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends a request for the URL of `request`, on behalf of `client`.
     pub(super) async fn exchange(
         &self,
-        client: &Client,
         request: &Request,
+        client: IpAddr,
         method: Method,
         mut headers: HeaderMap,
         body: Body,
-    ) -> Result<Response, Away> {
+    ) -> Result<Response, UpstreamError> {
         let Ok(_waiting) = self.waiting.try_acquire() else {
             let text = format!("{MAX_WAITING} requests wait for this origin already: it is slow, or hangs\n");
             return Ok((StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], text).into_response());
         };
         if fields::is_circling(&headers) {
-            return Ok((StatusCode::LOOP_DETECTED, "the `url` of this origin leads back to a node\n")
+            return Ok((
+                StatusCode::LOOP_DETECTED,
+                "the `url` or the proxy of this origin leads back to a node\n",
+            )
                 .into_response());
         }
-        let links =
-            Links { origin: &self.place, rules: &self.rules, node: &request.node, front: &request.front };
+        if !method.is_safe() && self.place.has_credentials() || method == Method::TRACE {
+            let text = "the node uses the credentials in the `url` of an origin only for reading, and relays no TRACE\n";
+            return Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response());
+        }
+        let rules = &*request.rules;
+        let links = Links { origin: &self.place, rules, node: &request.node, front: &request.front };
         let (place, path) = links.resolve(&request.path);
         let uri = match place.url(path, request.query.as_deref()) {
             Ok(uri) => uri,
             Err(error) => return Ok((StatusCode::BAD_REQUEST, format!("{error}\n")).into_response()),
         };
+        self.prepare(request, place, &mut headers);
+        fields::add_proxy(&mut headers, client);
+        let outgoing = Outgoing { rules, method, uri, headers };
+        let mut result =
+            self.client.send(outgoing.method.clone(), &outgoing.uri, &outgoing.headers, body).await;
+        if matches!(outgoing.method, Method::GET | Method::HEAD) {
+            result = self.complete(&outgoing, result?).await;
+        }
+        let finish = |headers: &mut HeaderMap| {
+            fields::leave_connection(headers);
+            rules.drop_fields(headers);
+            links.rewrite_fields(place, headers);
+        };
+        if let Err(UpstreamError::Redirect { headers, .. }) = &mut result {
+            finish(headers);
+        }
+        let mut response = result?;
+        finish(response.headers_mut());
+        if let Some(challenge) =
+            rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()
+        {
+            self.basic_challenge.get_or_init(|| challenge.clone());
+        }
+        if response.status() == StatusCode::OK
+            && request.is_page()
+            && let Some(rewriter) = links.rewriter(place)
+        {
+            response = rewrite(response, rewriter, outgoing.method == Method::HEAD);
+        }
+        Ok(response)
+    }
+
+    /// Changes the headers of a request for the server at `place`.
+    fn prepare(&self, request: &Request, place: &Place, headers: &mut HeaderMap) {
         let is_linked = *place != self.place;
-        if is_linked || !self.rules.host_of_client {
+        if is_linked || !request.rules.host_of_client {
             headers.remove(header::HOST);
         }
-        if is_linked && !self.rules.link_credentials {
-            headers = fields::only(&headers, |name, _| {
-                fields::is_harmless(name) || name.as_str().starts_with("content-")
+        if is_linked && !request.rules.link_credentials {
+            *headers = fields::only(headers, |name, _| {
+                fields::is_harmless(name) || name.as_str().starts_with("content-") || name == header::EXPECT
             });
         } else if is_linked && name::is_signed(request.query()) {
             // Stores refuse two kinds of credentials.
@@ -59,95 +156,132 @@ impl Server {
         } else if let Some(password) = place.authorization() {
             headers.entry(header::AUTHORIZATION).or_insert(password.clone());
         }
-        if !method.is_safe() && self.place.has_credentials() || method == Method::TRACE {
-            let text = "the node uses the credentials in the `url` of an origin only for reading, and relays no TRACE\n";
-            return Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response());
-        }
-        let is_page = self.rules.rewrites(path);
-        if is_page {
-            headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        if request.is_page() {
+            // The node can rewrite no other encoding.
+            let accepts_gzip = fields::accepts(headers, header::ACCEPT_ENCODING, &GZIP);
+            headers.insert(
+                header::ACCEPT_ENCODING,
+                if accepts_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") },
+            );
             headers.remove(header::RANGE);
         }
-        fields::add_proxy(&mut headers, request.client);
-        let mut reply = client.send(method.clone(), &uri, &headers, body).await?;
-        if matches!(method, Method::GET | Method::HEAD) {
-            reply = self.complete(client, &method, &uri, &headers, reply).await?;
-        }
-        fields::leave_connection(reply.headers_mut());
-        self.rules.drop_fields(reply.headers_mut());
-        links.rewrite_fields(place, reply.headers_mut());
-        if is_page
-            && reply.status() == StatusCode::OK
-            && !reply.headers().contains_key(header::CONTENT_ENCODING)
-            && let Some(rewriter) = links.rewriter(place)
-        {
-            reply = rewrite(reply, rewriter);
-        }
-        Ok(reply)
     }
 
-    /// Follows the redirects of a reply to listed hosts, and finds the digest of its body.
+    /// Follows the redirects of a response, and finds the digest of its body.
     async fn complete(
         &self,
-        client: &Client,
-        method: &Method,
-        uri: &Uri,
-        headers: &HeaderMap,
-        mut reply: Response,
-    ) -> Result<Response, Away> {
+        outgoing: &Outgoing<'_>,
+        mut response: Response,
+    ) -> Result<Response, UpstreamError> {
         let mut redirect = None;
-        for _ in 0..MAX_REDIRECTS {
-            let Some(next) = self.rules.next(reply.status(), reply.headers()) else { break };
-            if method == Method::HEAD
-                && let Some(described) = describe_redirect(reply.headers())
-            {
-                (*reply.status_mut(), *reply.headers_mut()) = (StatusCode::OK, described);
-                break;
-            }
-            let headers = follow_redirect(redirect.get_or_insert(discard(reply).await), headers);
-            reply = Box::pin(client.send(method.clone(), &next, &headers, Body::empty())).await?;
-            make_absolute(&next, reply.headers_mut());
+        if response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED {
+            (response, redirect) = Box::pin(self.follow(outgoing, response)).await?;
         }
-        if !matches!(reply.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED)
-        {
-            self.tell_redirect(reply.headers());
-            return Ok(reply);
+        if !matches!(
+            response.status(),
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED
+        ) {
+            self.tell_redirect(response.headers());
+            return Ok(response);
         }
-        let mut digest =
-            self.rules.digest(uri.path(), redirect.as_ref().unwrap_or(reply.headers()), reply.headers());
-        if digest.is_none() && method == Method::GET {
-            digest = self.digest_at_head(client, uri, headers, reply.headers()).await;
+        let told = redirect.as_ref().unwrap_or(response.headers());
+        let mut digest = outgoing.rules.digest(outgoing.uri.path(), told, response.headers());
+        if digest.is_none() && outgoing.method == Method::GET {
+            digest = self.digest_at_head(outgoing, response.headers()).await;
         }
-        redirect.inspect(|redirect| add_redirect(redirect, reply.headers_mut()));
-        digest.inspect(|digest| digest.set(reply.headers_mut()));
-        Ok(reply)
+        redirect.inspect(|redirect| add_redirect(redirect, response.headers_mut()));
+        digest.inspect(|digest| digest.set(response.headers_mut()));
+        Ok(response)
     }
 
-    /// Asks for the digest of a large body that has no name. Some mirrors of hubs tell it only in the reply to a `HEAD`.
-    async fn digest_at_head(
+    /// Follows redirects to listed hosts, and for a blob of a registry to any host. Returns the last response, and the headers of the
+    /// origin's own redirect if the node has followed it.
+    ///
+    /// The response of an unlisted host counts only if it is the blob. Otherwise, as with a login page, the client gets the redirect.
+    async fn follow(
         &self,
-        client: &Client,
-        uri: &Uri,
-        headers: &HeaderMap,
-        reply: &HeaderMap,
-    ) -> Option<Sha256> {
-        if self.rules.digest_headers.is_empty()
-            || reply.contains_key(header::ETAG)
-            || length(reply)? < CHUNK_LEN
+        outgoing: &Outgoing<'_>,
+        mut response: Response,
+    ) -> Result<(Response, Option<HeaderMap>), UpstreamError> {
+        let Outgoing { rules, method, uri, headers } = outgoing;
+        let (status, mut first, mut is_unlisted) = (response.status(), None, false);
+        let mut at = uri.clone();
+        for _ in 0..MAX_REDIRECTS {
+            let Some(location) = rules::redirect(response.status(), response.headers()) else { break };
+            let Some(next) = resolve(&at, location) else { break };
+            let is_listed = rules.follows(&next) && (first.is_some() || !location.starts_with('/'));
+            if !(is_listed || rules.is_blob(uri.path()) && may_visit(&self.place, &next)) {
+                break;
+            }
+            if let Some(described) = describe_redirect(response.headers()).filter(|_| method == Method::HEAD)
+            {
+                (*response.status_mut(), *response.headers_mut()) = (StatusCode::OK, described);
+                break;
+            }
+            is_unlisted |= !is_listed;
+            let redirect = first.get_or_insert(discard(response).await);
+            let is_same_server =
+                |other: &Uri| (other.scheme(), other.authority()) == (uri.scheme(), uri.authority());
+            let headers = if !is_listed && is_same_server(&at) && is_same_server(&next) {
+                headers.clone()
+            } else {
+                follow_redirect(redirect, headers)
+            };
+            response =
+                self.client.send(method.clone(), &next, &headers, Body::empty()).await.map_err(|error| {
+                    match is_unlisted {
+                        true => UpstreamError::Redirect {
+                            status,
+                            headers: Box::new(without_body(redirect)),
+                            error: Box::new(error),
+                        },
+                        false => error,
+                    }
+                })?;
+            // A path alone would be taken for one of the origin.
+            if let Some(location) = response.headers_mut().get_mut(header::LOCATION)
+                && let Some(whole) = location
+                    .to_str()
+                    .ok()
+                    .and_then(|location| resolve(&next, location)?.to_string().parse().ok())
+            {
+                *location = whole;
+            }
+            at = next;
+        }
+        let Some(redirect) = first.as_ref().filter(|_| is_unlisted) else { return Ok((response, first)) };
+        let is_blob = match response.status().as_u16() {
+            200 | 206 => rules.digest(uri.path(), redirect, response.headers()).is_some(),
+            304 | 412 | 416 => true,
+            _ => decision::is_unavailable(response.status()),
+        };
+        Ok(if is_blob {
+            (response, first)
+        } else {
+            (respond(status, without_body(redirect), Body::empty()), None)
+        })
+    }
+
+    /// Asks for the digest of a large body that has no validator. Some mirrors of hubs tell it only in the response to a `HEAD`.
+    async fn digest_at_head(&self, outgoing: &Outgoing<'_>, response: &HeaderMap) -> Option<Sha256> {
+        let Outgoing { rules, uri, headers, .. } = outgoing;
+        if rules.digest_headers.is_empty()
+            || response.contains_key(header::ETAG)
+            || length(response)? < CHUNK_LEN
         {
             return None;
         }
         let mut headers = headers.clone();
         headers.remove(header::RANGE);
-        let head = Box::pin(client.send(Method::HEAD, uri, &headers, Body::empty())).await.ok()?;
-        let is_same = head.status() == StatusCode::OK && length(head.headers()) == length(reply);
-        is_same.then(|| self.rules.digest(uri.path(), head.headers(), reply))?
+        let head = Box::pin(self.client.send(Method::HEAD, uri, &headers, Body::empty())).await.ok()?;
+        let is_same = head.status() == StatusCode::OK && length(head.headers()) == length(response);
+        is_same.then(|| rules.digest(uri.path(), head.headers(), response))?
     }
 
     /// Tells the log once that the origin sends its clients to a store, past the node.
-    fn tell_redirect(&self, reply: &HeaderMap) {
+    fn tell_redirect(&self, response: &HeaderMap) {
         if let Some(place) =
-            reply.get(header::LOCATION).and_then(|place| Uri::try_from(place.as_bytes()).ok())
+            response.get(header::LOCATION).and_then(|place| Uri::try_from(place.as_bytes()).ok())
             && let Some(host) =
                 place.host().filter(|_| place.authority().is_some_and(|host| host != self.place.host()))
             && !self.has_told_redirect.swap(true, Ordering::Relaxed)
@@ -162,29 +296,48 @@ impl Server {
     }
 }
 
-/// Completes the `Location` in the reply for `uri`. A path alone would be taken for one of the origin.
-fn make_absolute(uri: &Uri, reply: &mut HeaderMap) -> Option<()> {
-    let place = reply.get_mut(header::LOCATION)?;
-    let whole = reqwest::Url::parse(&uri.to_string()).ok()?.join(place.to_str().ok()?).ok()?;
-    *place = whole.as_str().parse().ok()?;
-    Some(())
+/// Returns the URL that a `Location` in the response for `base` names. An absolute one stays as it is, because it may be signed.
+fn resolve(base: &Uri, location: &str) -> Option<Uri> {
+    let absolute = location.parse().ok().filter(|uri: &Uri| uri.scheme().is_some());
+    absolute
+        .or_else(|| reqwest::Url::parse(&base.to_string()).ok()?.join(location).ok()?.as_str().parse().ok())
+}
+
+/// Returns the headers of a redirect whose body is gone.
+fn without_body(redirect: &HeaderMap) -> HeaderMap {
+    fields::only(redirect, |name, _| !name.as_str().starts_with("content-"))
 }
 
 /// Returns the length of the whole body.
-fn length(reply: &HeaderMap) -> Option<u64> {
-    match reply.typed_get::<ContentRange>() {
+fn length(response: &HeaderMap) -> Option<u64> {
+    match response.typed_get::<ContentRange>() {
         Some(range) => range.bytes_len(),
-        None => reply.typed_get().map(|ContentLength(length)| length),
+        None => response.typed_get().map(|ContentLength(length)| length),
     }
 }
 
-/// Rewrites a page while it passes. It loses its length, and so it is never kept.
-fn rewrite(mut reply: Response, mut rewriter: Rewriter) -> Response {
-    for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, header::ETAG, REPR_DIGEST] {
-        reply.headers_mut().remove(name);
+/// Rewrites a page while it passes. It keeps its validators and its compression, and loses its length.
+fn rewrite(mut response: Response, rewriter: Rewriter, is_head: bool) -> Response {
+    let mut page = match response.headers().get(header::CONTENT_ENCODING) {
+        Some(encoding) if encoding != GZIP => return response,
+        encoding => Page::new(rewriter, encoding.is_some() && !is_head),
+    };
+    for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, REPR_DIGEST] {
+        response.headers_mut().remove(name);
     }
-    reply.map(|body| {
-        let pieces = body.into_data_stream().map_ok(Some).chain(stream::iter([Ok(None)]));
-        Body::from_stream(pieces.map_ok(move |piece| rewriter.rewrite(piece.as_deref())))
+    let cut = |data: Bytes| {
+        let starts = (0..data.len()).step_by(MAX_PIECE);
+        stream::iter(starts.map(move |start| Ok(Some(data.slice(start..data.len().min(start + MAX_PIECE))))))
+    };
+    response.map(|body| {
+        let pieces = body
+            .into_data_stream()
+            .map_err(BoxError::from)
+            .map_ok(cut)
+            .try_flatten()
+            .chain(stream::iter([Ok(None)]));
+        Body::from_stream(pieces.map(move |piece: Result<Option<Bytes>, BoxError>| {
+            Ok::<_, BoxError>(page.rewrite(piece?.as_deref())?)
+        }))
     })
 }

@@ -1,252 +1,445 @@
-//! `GET`: a copy, if the origin permits it; else a reply whose body is kept while it passes.
+//! `GET` and `HEAD`: carries out the [decisions](fabric_web::decision) for one request.
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use fabric_content::FetchedFrom;
-use fabric_content::chunk::CHUNK_LEN;
-use fabric_web::fields::{self, revalidates};
-use fabric_web::{Part, Record};
-use tokio::time::timeout;
+use fabric_content::{FetchedFrom, Object};
+use fabric_web::body::Validator;
+use fabric_web::decision::{self, Admission, Cached, Coverage, Plan, Probe, Selection, Verdict};
+use fabric_web::{Outcome, Reason, Record, Sha256, fields, registry};
 
-use super::client::{Away, STALL, discard};
-use super::copies::Copy;
+use super::cache::Cache;
 use super::download::TRANSFER_BYTES;
-use super::permits::Entry;
+use super::error::UpstreamError;
+use super::index::{INDEX_BYTES, Index};
+use super::permits::Stamp;
 use super::reader::Reader;
-use super::request::Role;
+use super::request::{Request, Role};
+use super::response::{discard, respond};
 use super::transfer::ReadError;
-use super::{Request, Web, announce_frames, is_away, pass, respond};
+use super::{earlier, public};
 use crate::http::reader::from_copy;
 
-/// How long an origin may take to confirm a copy that is open to everybody. After that it counts as away.
-const PATIENCE: Duration = Duration::from_secs(5);
+type Answer = Result<(Outcome, Response), UpstreamError>;
 
-impl Web {
-    pub(super) async fn get(self: &Arc<Self>, request: Arc<Request>) -> Result<Response, Away> {
-        let entry = Entry::of(&request);
-        match entry.as_ref().and_then(Entry::get) {
-            Some(permit) => self.give(&request, &permit.copy, permit.headers.clone()).await,
-            // This future is large. Without the box, each request would allocate and copy it.
-            None => Box::pin(self.find(&request, entry.as_ref())).await,
+/// The result of a lookup.
+struct Found {
+    cached: Cached,
+    /// The object with the verified bytes of the same digest.
+    verified: Option<Object>,
+    /// Whether the record comes from another URL with the same digest, and is not stored for this one.
+    is_borrowed: bool,
+}
+
+/// One request on its way through the cache.
+#[derive(Clone, Copy)]
+struct Get<'a> {
+    cache: &'a Arc<Cache>,
+    request: &'a Arc<Request>,
+    stamp: Stamp,
+}
+
+/// Answers a request that may use the cache.
+pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
+    let get = Get { cache, request, stamp: request.site.permits.now() };
+    match request
+        .site
+        .permits
+        .permit(&request.http, request.client, get.stamp)
+        .filter(|_| request.role == Role::Client)
+    {
+        Some(permit) => {
+            get.serve(&permit.selection, &permit.verified, permit.headers.clone(), Outcome::Hit).await
         }
+        // This future is large. Without the box, each request would allocate and copy it.
+        None => Box::pin(get.run()).await,
     }
+}
 
-    /// Answers from this node's copy, or else from another node or the origin.
-    async fn find(
-        self: &Arc<Self>,
-        request: &Arc<Request>,
-        entry: Option<&Entry<'_>>,
-    ) -> Result<Response, Away> {
-        let first = self.copy(request).await;
-        if let Some(copy) = &first
-            && let Some(reply) = self.ask(request, copy, entry).await?
+/// Relays a request that must not use the cache.
+pub(super) async fn bypass(cache: &Cache, request: &Arc<Request>, reason: Reason, body: Body) -> Answer {
+    if reason == Reason::VendorHeader {
+        // Loading the records removes a decrypted object that an earlier release has cached.
+        _ = cache.records.all(request.former_key.as_ref().unwrap_or(&request.http.key)).await;
+    }
+    let (response, from) = cache.upstream.relay(request, body).await?;
+    Ok((Outcome::Bypass(reason), request.pass(response, from)))
+}
+
+/// Gives the response with a blob of a registry its own URL as `Location`. ollama reads a blob only from there.
+pub(super) fn point_at_blob(request: &Request, response: &mut Response) {
+    let http = &request.http;
+    if response.status() == StatusCode::OK
+        && http.rules.is_blob(&http.path)
+        && let Ok(location) = [http.front.as_str(), &http.path].concat().try_into()
+    {
+        response.headers_mut().entry(header::LOCATION).or_insert(location);
+    }
+}
+
+impl Get<'_> {
+    async fn run(self) -> Answer {
+        let found = self.lookup().await;
+        if let Some(found) = &found
+            && let Some(answer) = self.handle_cached(found).await?
         {
-            return Ok(reply);
+            return Ok(answer);
         }
-        if request.role == Role::Holder {
-            return Ok(no_copy());
+        if self.request.role == Role::Holder {
+            return Ok(not_cached());
         }
-        Box::pin(self.get_new(request, first, entry)).await
+        Box::pin(self.handle_miss(found)).await
     }
 
-    /// Answers a request for which this node has no copy, or only the outdated `first` one.
-    async fn get_new(
-        self: &Arc<Self>,
-        request: &Arc<Request>,
-        first: Option<Copy>,
-        entry: Option<&Entry<'_>>,
-    ) -> Result<Response, Away> {
-        let mut gate = None;
-        if !self.records.is_nameless(request) {
-            gate = self.gates.enter(&request.url, fields::range(&request.headers)).await;
-            self.adopt_earlier(request).await;
-            // Another reader may have had its reply meanwhile.
-            let is_new =
-                |copy: &Copy| first.as_ref().is_none_or(|first| first.record.object != copy.record.object);
-            if let Some(copy) = self.copy(request).await.filter(is_new) {
-                gate = None;
-                if let Some(reply) = self.ask(request, &copy, entry).await? {
-                    return Ok(reply);
-                }
-            }
+    /// Returns the record for this request, with what the cache has of its bytes.
+    async fn lookup(self) -> Option<Found> {
+        let Self { cache, request, stamp } = self;
+        let mut known = cache.records.lookup(&request.http).await;
+        if let (None, Some(former)) = (&known, &request.former_key) {
+            Box::pin(cache.records.adopt(former, &request.http.key)).await;
+            known = cache.records.lookup(&request.http).await;
         }
-        let (reply, from) = self.fetch(request, &request.headers).await?;
-        let reply = self.take(request, reply, from, entry).await;
-        drop(gate);
-        reply
-    }
-
-    /// Asks the origin whether this client may have a copy, and returns the reply for the client. `None`: the copy is out of date.
-    async fn ask(
-        self: &Arc<Self>,
-        request: &Arc<Request>,
-        copy: &Copy,
-        entry: Option<&Entry<'_>>,
-    ) -> Result<Option<Response>, Away> {
-        let mut headers = fields::with_room(&request.headers);
-        copy.record.ask(&mut headers, request.fixes_range());
-        let has_own_range = headers.get(header::RANGE) != request.headers.get(header::RANGE);
-        let mut question =
-            Box::pin(Arc::clone(self).question(Arc::clone(request), Arc::clone(&copy.record), headers));
-        let reply = if is_open(request, copy) {
-            match timeout(PATIENCE, &mut question).await {
-                Ok(reply) if !is_away(&reply) => reply?,
-                failed => {
-                    if failed.is_err() {
-                        // A late refusal still closes the copy for the next reader.
-                        tokio::spawn(timeout(STALL, question));
-                    }
-                    return self.give(request, copy, copy.headers(&HeaderMap::new())).await.map(Some);
-                }
+        let is_borrowed = known.is_none();
+        let record = match known {
+            Some(record) => record,
+            None => {
+                let digest =
+                    cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);
+                Arc::new(cache.verified(request, digest).await?.borrowed_by(&request.http)?)
             }
-        } else {
-            question.await?
         };
-        let status = reply.status();
-        if status == StatusCode::NOT_MODIFIED && revalidates(&request.headers) {
-            return Ok(Some(reply));
-        }
-        if copy.record.is_permitted(status, reply.headers()) {
-            let fresh = discard(reply).await;
-            let mut copy = Cow::Borrowed(copy);
-            // A copy without a record came from another URL with the same digest.
-            if copy.record.is_touched(&fresh) || self.records.find(&request.url).await.is_none() {
-                if let Some(record) = record(request, copy.record.body.clone(), &fresh) {
-                    copy.to_mut().record = record;
-                }
-                self.records.keep(&request.url, &copy.record);
+        let selection = decision::select(&request.http, &record)?;
+        let (coverage, verified) = cache.locate(request, &selection).await;
+        let confirmation = request.site.permits.confirmation(&request.http, &record, stamp);
+        Some(Found { cached: Cached { selection, coverage, confirmation }, verified, is_borrowed })
+    }
+
+    /// Answers with the help of a record. `None`: the request is a miss after all.
+    async fn handle_cached(self, found: &Found) -> Result<Option<(Outcome, Response)>, UpstreamError> {
+        let (cached, request) = (&found.cached, self.request);
+        let probe = match decision::plan(&request.http, cached) {
+            Plan::Hit => return self.serve_alone(found, Outcome::Hit).await.map(Some),
+            Plan::Revalidate(probe) => probe,
+            Plan::Miss => return Ok(None),
+        };
+        let may_serve_stale = decision::may_serve_stale(&request.http, cached);
+        let revalidation =
+            revalidate(Arc::clone(self.cache), Arc::clone(request), cached.selection.clone(), probe);
+        let result = if may_serve_stale {
+            request.site.state.health.guard(revalidation).await
+        } else {
+            Box::pin(revalidation).await
+        };
+        let (reason, failure) = match result {
+            Ok((Verdict::Confirmed { headers, renews }, response)) => {
+                return self.serve_confirmed(found, headers, renews, response).await.map(Some);
             }
-            entry.inspect(|entry| entry.set(&copy, &fresh));
-            return self.give(request, &copy, copy.headers(&fresh)).await.map(Some);
+            Ok((Verdict::Forward, response)) => {
+                return Box::pin(self.admit(response, FetchedFrom::Origin, Reason::Changed)).await.map(Some);
+            }
+            Ok((Verdict::Refetch | Verdict::Retry(_), response)) => {
+                discard(response).await;
+                return Ok(None);
+            }
+            Ok((Verdict::Unavailable, response)) => (Reason::OriginError, Ok(response)),
+            Err(error) => (error.reason(), Err(error)),
+        };
+        if may_serve_stale {
+            return self.serve_alone(found, Outcome::Stale(reason)).await.map(Some);
         }
-        let is_about_range =
-            matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE);
-        // Another node may have a large new version already.
-        let is_large = Part::of(status, reply.headers()).is_some_and(|part| part.body.length > CHUNK_LEN);
-        if status == StatusCode::NOT_MODIFIED || has_own_range && is_about_range || is_large {
-            discard(reply).await;
+        // The node with the origin knows its rules, and may serve the request after all.
+        if request.site.server.is_none() {
             return Ok(None);
         }
-        Box::pin(self.take(request, reply, FetchedFrom::Origin, entry)).await.map(Some)
-    }
-
-    /// Sends the question about a record, and notes whether its body is open to clients without credentials.
-    async fn question(
-        self: Arc<Self>,
-        request: Arc<Request>,
-        record: Arc<Record>,
-        headers: HeaderMap,
-    ) -> Result<Response, Away> {
-        let mut reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
-        if let Some(headers) =
-            record.ask_again(&request.headers, request.fixes_range(), reply.status(), reply.headers())
-        {
-            discard(reply).await;
-            reply = self.send(&request, Method::GET, headers, Body::empty()).await?;
-        }
-        let status = reply.status();
-        let says_nothing = status.is_server_error()
-            || status == StatusCode::TOO_MANY_REQUESTS
-            || status == StatusCode::NOT_MODIFIED && revalidates(&request.headers);
-        if request.is_anonymous() && !says_nothing {
-            self.records.set_open(&request.url, &record, record.is_permitted(status, reply.headers()));
-        }
-        Ok(reply)
-    }
-
-    /// Passes a reply on, and keeps its body if it has a certain name.
-    async fn take(
-        self: &Arc<Self>,
-        request: &Arc<Request>,
-        reply: Response,
-        from: FetchedFrom,
-        entry: Option<&Entry<'_>>,
-    ) -> Result<Response, Away> {
-        let status = reply.status();
-        // A part that no range has chosen, as with `?partNumber=2` of S3, would later be taken for the whole body.
-        let is_expected = status == StatusCode::OK || fields::range(&request.headers).is_some();
-        let named = Part::of(status, reply.headers()).filter(|_| is_expected);
-        let named = named.and_then(|part| Some((record(request, part.body, reply.headers())?, part.range)));
-        let Some((record, range)) = named else {
-            if status.is_success() {
-                self.records.set_nameless(request);
+        let failure = failure.map(|mut response| {
+            if probe == Probe::Head {
+                response.headers_mut().remove(header::CONTENT_LENGTH);
             }
-            return Ok(pass(request, reply));
-        };
-        self.sites.note(&request.site);
-        if let Some(copy) = self.locate(request, Arc::clone(&record), status, range.clone()).await {
-            // Another reader or another URL has brought these bytes.
-            self.records.keep(&request.url, &record);
-            return self.give(request, &copy, discard(reply).await).await;
+            (response, FetchedFrom::Origin)
+        });
+        let (outcome, response) = Box::pin(self.handle_response(failure, reason)).await?;
+        Ok(Some((outcome, response)))
+    }
+
+    /// Answers a request whose bytes this node does not have, or has only in the outdated version `first`.
+    async fn handle_miss(self, first: Option<Found>) -> Answer {
+        let Self { cache, request, .. } = self;
+        let http = &request.http;
+        let first = first.filter(|first| decision::plan(http, &first.cached) != Plan::Miss);
+        let is_login = self.login_during_outage().is_some();
+        let mut gate = None;
+        if http.method == Method::GET && !is_login && cache.records.is_shareable(http) {
+            gate = cache.gates.enter(&http.key, fields::range(&http.headers)).await;
+            earlier::adopt(cache, request).await;
+            // Another reader may have had its response meanwhile.
+            let object = |found: &Found| found.cached.selection.record.object.clone();
+            let is_new = |found: &Found| {
+                decision::plan(http, &found.cached) != Plan::Miss
+                    && first.as_ref().map(object) != Some(object(found))
+            };
+            if let Some(found) = self.lookup().await.filter(is_new) {
+                gate = None;
+                if let Some(answer) = self.handle_cached(&found).await? {
+                    return Ok(answer);
+                }
+            }
         }
-        let slot = Arc::clone(&self.transfers)
-            .try_acquire_many_owned((range.end - range.start).min(TRANSFER_BYTES) as u32);
-        let (Some(extent), Ok(slot)) = (record.extent(&range), slot) else {
-            return Ok(pass(request, reply));
+        let fetch = {
+            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+            async move { cache.upstream.fetch(&request, &request.http.headers).await }
+        };
+        let fetched = if is_login { request.site.state.health.guard(fetch).await } else { fetch.await };
+        if let Ok((status, headers)) =
+            fetched.as_ref().map(|(response, _)| (response.status(), response.headers()))
+            && let Some(record) = cache.records.lookup(http).await
+        {
+            observe(cache, request, &record, &Verdict::Forward, status, headers).await;
+        }
+        let answer = self
+            .handle_response(fetched, if first.is_some() { Reason::Changed } else { Reason::NotCached })
+            .await;
+        drop(gate);
+        answer
+    }
+
+    /// Answers with the result of the client's own request. During an outage, the node stands in for the login of a registry.
+    async fn handle_response(
+        self,
+        fetched: Result<(Response, FetchedFrom), UpstreamError>,
+        miss: Reason,
+    ) -> Answer {
+        let outage = match &fetched {
+            Ok((response, _)) => decision::is_unavailable(response.status()).then_some(Reason::OriginError),
+            Err(error) => Some(error.reason()),
+        };
+        if let Some((reason, response)) =
+            outage.and_then(|reason| Some((reason, self.login_during_outage()?)))
+        {
+            return Ok((Outcome::Stale(reason), response));
+        }
+        let (response, from) = fetched?;
+        self.admit(response, from, miss).await
+    }
+
+    fn login_during_outage(self) -> Option<Response> {
+        let basic = self.request.site.server.as_ref()?.basic_challenge.get();
+        let (status, headers, body) = registry::login_during_outage(&self.request.http, basic)?;
+        Some(respond(status, headers, body.into()))
+    }
+
+    /// Passes a response on, and caches it if it may be cached.
+    async fn admit(self, response: Response, from: FetchedFrom, miss: Reason) -> Answer {
+        let Self { cache, request, stamp } = self;
+        let (http, is_head) = (&request.http, request.http.method == Method::HEAD);
+        let known = cache.records.lookup(http).await;
+        let admission = decision::admit(http, known.as_ref(), response.status(), response.headers());
+        if is_head {
+            cache.records.expect(&http.key, Sha256::of(response.headers()));
+        } else if response.status().is_success() {
+            cache.records.set_shareable(http, matches!(admission, Ok(Admission::Bytes(_))));
+        }
+        let reason = match admission {
+            Ok(Admission::Bytes(selection)) => {
+                return self.admit_bytes(selection, response, from, miss).await;
+            }
+            Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
+                Some(memory) => {
+                    let response = Index::new(cache, request, *record, from, stamp, memory).follow(response);
+                    return Ok((Outcome::Miss(miss), from_copy(request.pass(response, from), from)));
+                }
+                None => Reason::NoMemory,
+            },
+            Ok(Admission::Headers(record)) => {
+                cache.records.insert(http, &record).await;
+                self.confirm(&record, response.headers(), from).await;
+                if is_head { Reason::Method } else { Reason::Status }
+            }
+            Err(reason) => reason,
+        };
+        Ok((Outcome::Bypass(reason), request.pass(response, from)))
+    }
+
+    /// Lets a response fill its range of an object, while the client reads it.
+    async fn admit_bytes(
+        self,
+        selection: Selection,
+        response: Response,
+        from: FetchedFrom,
+        miss: Reason,
+    ) -> Answer {
+        let Self { cache, request, .. } = self;
+        let record = Arc::clone(&selection.record);
+        cache.sites.note(&request.site);
+        if let (Coverage::Complete, verified) = cache.locate(request, &selection).await {
+            // Another reader or another URL has brought these bytes.
+            let headers = discard(response).await;
+            cache.records.insert(&request.http, &record).await;
+            self.confirm(&record, &headers, from).await;
+            return self.serve(&selection, &verified, headers, Outcome::Revalidated).await;
+        }
+        let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
+        else {
+            return Ok((Outcome::Bypass(Reason::NoMemory), request.pass(response, from)));
         };
         if let Some(digest) = record.body.digest().filter(|_| from == FetchedFrom::Origin) {
-            tokio::spawn(Arc::clone(self).claim_both(Arc::clone(request), digest));
+            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+            tokio::spawn(async move { cache.upstream.claim_both(&request, digest).await });
         }
-        let (head, body) = reply.into_parts();
-        let copy = Copy { record, status, range, extent, checked: None };
-        entry.inspect(|entry| entry.set(&copy, &head.headers));
-        let body = Reader::new(self, request, copy.clone()).follow(body, from, slot);
+        let (status, headers) = (response.status(), response.headers().clone());
+        self.remember(&selection, &None, &headers);
+        let body = Reader::new(cache, request, selection, None).follow(response, from, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
-        self.records.keep(&request.url, &copy.record);
-        Ok(answer(request, status, head.headers, from, body))
+        cache.records.insert(&request.http, &record).await;
+        self.confirm(&record, &headers, from).await;
+        Ok((Outcome::Miss(miss), from_copy(request.respond(status, headers, body), from)))
     }
 
-    /// Answers with a copy.
-    async fn give(
-        self: &Arc<Self>,
-        request: &Arc<Request>,
-        copy: &Copy,
-        headers: HeaderMap,
-    ) -> Result<Response, Away> {
-        match Reader::read(self, request, copy).await {
-            Ok((from, body)) => Ok(answer(request, copy.status, headers, from, body)),
-            Err(_) if request.role == Role::Holder => Ok(no_copy()),
-            Err(error @ ReadError::WrongDigest) => {
-                Ok((StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response())
+    /// Serves a record that the origin has just confirmed with `response`.
+    async fn serve_confirmed(
+        self,
+        found: &Found,
+        mut headers: HeaderMap,
+        renews: bool,
+        response: Response,
+    ) -> Answer {
+        let Self { cache, request, .. } = self;
+        let (mut selection, status) = (found.cached.selection.clone(), response.status());
+        let fresh = discard(response).await;
+        if (renews || found.is_borrowed)
+            && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, &fresh)
+        {
+            let object = selection.record.object.clone();
+            let mut record = record.succeeding(Some(&selection.record).filter(|_| !found.is_borrowed));
+            if record.object != object {
+                Arc::make_mut(&mut record).object = object;
             }
+            cache.records.insert(&request.http, &record).await;
+            selection.record = record;
+            headers = selection.headers(&fresh);
+        }
+        self.confirm(&selection.record, &headers, FetchedFrom::Origin).await;
+        self.remember(&selection, &found.verified, &fresh);
+        let outcome =
+            if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
+        self.serve(&selection, &found.verified, headers, outcome).await
+    }
+
+    /// Notes the origin's permission for later requests and for an outage.
+    async fn confirm(self, record: &Arc<Record>, headers: &HeaderMap, from: FetchedFrom) {
+        let Self { cache, request, stamp } = self;
+        // A peer may have answered without the origin.
+        if from == FetchedFrom::Origin {
+            request.site.permits.confirm(&request.http, record, headers, stamp);
+        }
+        if request.http.rules.is_registry {
+            Box::pin(public::check(cache, request, record)).await;
+        }
+    }
+
+    fn remember(self, selection: &Selection, verified: &Option<Object>, fresh: &HeaderMap) {
+        let request = self.request;
+        if request.role == Role::Client {
+            request.site.permits.remember(
+                &request.http,
+                request.client,
+                (selection, verified),
+                fresh,
+                self.stamp,
+            );
+        }
+    }
+
+    /// Serves a record without a response of the origin.
+    async fn serve_alone(self, found: &Found, outcome: Outcome) -> Answer {
+        let Cached { selection, confirmation, .. } = &found.cached;
+        let mut headers = selection.headers(&HeaderMap::new());
+        headers.extend(confirmation.map(|last| (header::AGE, last.age.as_secs().into())));
+        if selection.record.is_known_to(&self.request.http.headers) {
+            let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
+            return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
+        }
+        self.serve(selection, &found.verified, headers, outcome).await
+    }
+
+    /// Serves cached bytes. If they cannot be read, the client gets the origin's response.
+    async fn serve(
+        self,
+        selection: &Selection,
+        verified: &Option<Object>,
+        mut headers: HeaderMap,
+        outcome: Outcome,
+    ) -> Answer {
+        let Self { cache, request, .. } = self;
+        if selection.range.is_empty() {
+            return Ok((outcome, request.respond(selection.status(), headers, Body::empty())));
+        }
+        if request.is_from_peer && selection.record.body.validator == Validator::Weak {
+            // With a length, the peer might take an index for an object whose ranges can be fetched.
+            headers.remove(header::CONTENT_LENGTH);
+        }
+        match Reader::read(cache, request, selection, verified).await {
+            Ok((from, body)) => {
+                Ok((outcome, from_copy(request.respond(selection.status(), headers, body), from)))
+            }
+            Err(_) if request.role == Role::Holder => Ok(not_cached()),
+            Err(error @ ReadError::WrongDigest) => Ok((
+                Outcome::Bypass(Reason::Inconsistent),
+                (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
+            )),
             Err(error) => {
-                tracing::debug!(path = request.path, %error, "a copy cannot be read; the client gets the origin's reply");
-                Box::pin(self.relay(Method::GET, request, Body::empty())).await
+                tracing::debug!(path = request.http.path, %error, "cached bytes cannot be read; the request is relayed");
+                Box::pin(bypass(cache, request, Reason::Unreadable, Body::empty())).await
             }
         }
     }
 }
 
-fn record(request: &Request, body: fabric_web::Body, reply: &HeaderMap) -> Option<Arc<Record>> {
-    let mut record = Record::new(&request.url, body, &request.headers, request.query(), reply)?;
-    record.is_open = request.is_anonymous();
-    Some(Arc::new(record))
-}
-
-/// Whether a client gets a copy while the origin is away.
-fn is_open(request: &Request, copy: &Copy) -> bool {
-    request.is_anonymous() && copy.record.outlives_origin()
-}
-
-fn answer(
-    request: &Request,
-    status: StatusCode,
-    mut headers: HeaderMap,
-    from: FetchedFrom,
-    body: Body,
-) -> Response {
-    if request.with_sources {
-        announce_frames(&mut headers);
+/// Sends probes to the origin until one settles what the client gets.
+async fn revalidate(
+    cache: Arc<Cache>,
+    request: Arc<Request>,
+    selection: Selection,
+    mut probe: Probe,
+) -> Result<(Verdict, Response), UpstreamError> {
+    loop {
+        let (method, headers) = probe.request(&request.http, &selection.record);
+        let response = cache.upstream.send(&request, method, headers, Body::empty()).await?;
+        match decision::judge(&request.http, &selection, probe, response.status(), response.headers()) {
+            Verdict::Retry(next) => {
+                discard(response).await;
+                probe = next;
+            }
+            verdict => {
+                observe(&cache, &request, &selection.record, &verdict, response.status(), response.headers())
+                    .await;
+                return Ok((verdict, response));
+            }
+        }
     }
-    from_copy(respond(status, headers, body), from)
 }
 
-/// Tells another node to ask elsewhere, with the status that `only-if-cached` has for it (RFC 9111, section 5.2.1.7).
-fn no_copy() -> Response {
-    StatusCode::GATEWAY_TIMEOUT.into_response()
+/// Notes what a response tells about who may get a record during an outage.
+async fn observe(
+    cache: &Cache,
+    request: &Request,
+    record: &Record,
+    verdict: &Verdict,
+    status: StatusCode,
+    headers: &HeaderMap,
+) {
+    if decision::revokes(record, verdict, status, headers) {
+        request.site.permits.revoke(&request.http);
+    }
+    if let Some(is_public) = decision::is_public(&request.http, record, verdict, status, headers)
+        .filter(|is| *is != record.is_public)
+    {
+        Box::pin(cache.records.set_public(&request.http, record, is_public)).await;
+    }
+}
+
+/// Tells a peer to ask elsewhere, with the status that `only-if-cached` has for it (RFC 9111, section 5.2.1.7).
+fn not_cached() -> (Outcome, Response) {
+    (Outcome::Bypass(Reason::NotCached), StatusCode::GATEWAY_TIMEOUT.into_response())
 }

@@ -1,4 +1,4 @@
-//! Sends a copy to one client, chunk by chunk: from the store, or from a transfer.
+//! Sends the selected bytes to one client, segment by segment: from the store, or from a transfer.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -6,58 +6,69 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::response::Response;
 use bytes::Bytes;
-use fabric_content::chunk::{self, CHUNK_LEN};
-use fabric_content::{Ahead, FetchedFrom, OriginError, OriginObject};
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::{Ahead, FetchedFrom, Object, OriginError, OriginObject};
 use fabric_store::Keep;
+use fabric_web::decision::Selection;
+use fabric_web::sparse::chunk_around;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::copies::Copy;
-use super::download::{Data, Position};
-use super::request::Role;
+use super::cache::Cache;
+use super::download::Position;
+use super::objects::Segment;
+use super::request::{Request, Role};
 use super::transfer::{ReadError, Source};
-use super::{Request, Web};
-use crate::http::reader::{READ_AHEAD, frame};
+use crate::http::reader::READ_AHEAD;
 
-/// Transfers that a reader begins for one chunk before it gives up.
+/// Transfers that a reader begins for one byte before it gives up.
 const ATTEMPTS: usize = 3;
 
 pub(super) struct Reader {
     source: Arc<Source>,
     position: Position,
-    /// The bytes of the extent that are not sent yet.
+    /// The bytes that are not sent yet.
     rest: Range<u64>,
     /// The next chunks, which the disk reads already, with their indices.
     ahead: VecDeque<(u64, Ahead)>,
 }
 
 impl Reader {
-    pub(super) fn new(web: &Arc<Web>, request: &Arc<Request>, copy: Copy) -> Self {
-        let download = web.downloads.of(&copy.extent.object.name);
-        let (position, rest) = (download.add_reader(copy.chunks().start), copy.bytes());
-        let source = Arc::new(Source { web: Arc::clone(web), request: Arc::clone(request), copy, download });
-        Self { source, position, rest, ahead: VecDeque::new() }
+    pub(super) fn new(
+        cache: &Arc<Cache>,
+        request: &Arc<Request>,
+        selection: Selection,
+        verified: Option<Object>,
+    ) -> Self {
+        let download = cache.downloads.of(&selection.record.object.name);
+        let (position, rest) = (download.add_reader(&selection.range), selection.range.clone());
+        let source =
+            Source { cache: Arc::clone(cache), request: Arc::clone(request), selection, verified, download };
+        Self { source: Arc::new(source), position, rest, ahead: VecDeque::new() }
     }
 
-    /// Returns the body with a copy, and where its first bytes come from. These are read now, so that a failure can still become a reply.
+    /// Returns the body with the selected bytes, and the source of the first ones. These are read now, so that a failure can still
+    /// become a response.
     pub(super) async fn read(
-        web: &Arc<Web>,
+        cache: &Arc<Cache>,
         request: &Arc<Request>,
-        copy: &Copy,
+        selection: &Selection,
+        verified: &Option<Object>,
     ) -> Result<(FetchedFrom, Body), ReadError> {
-        if let Some(bytes) = in_memory(web, request, copy) {
-            return Ok((FetchedFrom::Memory, bytes.into()));
+        if let Some(bytes) = in_memory(cache, selection, verified) {
+            return Ok((FetchedFrom::Memory, request.deliver(FetchedFrom::Memory, bytes).into()));
         }
-        let mut reader = Self::new(web, request, copy.clone());
+        let mut reader = Self::new(cache, request, selection.clone(), verified.clone());
         let (from, first) = Box::pin(reader.next()).await?;
         Ok((from, reader.body(Some(first))))
     }
 
-    /// Lets a reply with just the wanted bytes fill the copy, and returns the body that follows it.
-    pub(super) fn follow(self, reply: Body, from: FetchedFrom, slot: OwnedSemaphorePermit) -> Body {
-        self.source.begin(reply, from, slot);
+    /// Lets a response with just the selected bytes fill the object, and returns the body that follows it.
+    pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: OwnedSemaphorePermit) -> Body {
+        self.source.begin(response, from, memory);
         self.body(None)
     }
 
@@ -69,8 +80,8 @@ impl Reader {
             }
             let (_, bytes) = reader.next().await.inspect_err(|error| {
                 let request = &reader.source.request;
-                if !matches!(error, ReadError::NoCopy) {
-                    tracing::warn!(origin = request.site.name, path = request.path, %error, "a reader gets only a part of a file");
+                if request.role != Role::Holder {
+                    tracing::warn!(origin = request.site.name, path = request.http.path, %error, "a reader gets only a part of a file");
                 }
             })?;
             Ok(Some((bytes, reader)))
@@ -78,81 +89,81 @@ impl Reader {
         Body::from_stream(stream::iter(first.map(Ok)).chain(rest))
     }
 
-    /// Returns the next bytes, up to the end of their chunk.
-    async fn next(&mut self) -> Result<Data, ReadError> {
-        let (index, start) = (self.rest.start / CHUNK_LEN, (self.rest.start % CHUNK_LEN) as usize);
-        self.position.set(Some(index));
-        let (from, data) = self.chunk(index, start).await?;
-        let copy = &self.source.copy;
-        if data.len() == copy.extent.object.chunk_len(index) && copy.checked.is_none() {
-            self.source.check(index, &data).await?;
+    /// Returns the next bytes, up to the end of their segment.
+    async fn next(&mut self) -> Result<(FetchedFrom, Bytes), ReadError> {
+        self.position.set(Some(self.rest.start));
+        let segment = self.segment(self.rest.start).await?;
+        if self.source.verified.is_none() {
+            self.source.check(&segment).await?;
         }
-        let end = (self.rest.end - index * CHUNK_LEN).min(data.len() as u64) as usize;
-        self.rest.start += (end - start) as u64;
-        let bytes = data.slice(start..end);
-        Ok((from, if self.source.request.with_sources { frame(from, &bytes) } else { bytes }))
+        let bytes = segment.slice(&self.rest);
+        self.rest.start += bytes.len() as u64;
+        Ok((segment.from, self.source.request.deliver(segment.from, bytes)))
     }
 
-    /// Returns a chunk, or a beginning of it with more than `known` bytes.
-    async fn chunk(&mut self, index: u64, known: usize) -> Result<Data, ReadError> {
+    /// Returns a segment that has the byte at `position`.
+    async fn segment(&mut self, position: u64) -> Result<Segment, ReadError> {
         let source = Arc::clone(&self.source);
         if source.request.role == Role::Holder {
-            return self.stored(index).await.ok_or(ReadError::NoCopy);
+            return self.stored(position).await.ok_or(ReadError::NotCached);
         }
         for attempt in 0..=ATTEMPTS {
-            if let Some(data) = source.download.wait(index, known).await {
-                return Ok(data);
+            if let Some(segment) = source.download.wait(position).await {
+                return Ok(segment);
             }
-            if let Some(data) = self.stored(index).await {
-                return Ok(data);
+            if let Some(segment) = self.stored(position).await {
+                return Ok(segment);
             }
-            let _alone = source.download.asking.lock().await;
-            if attempt < ATTEMPTS && !source.download.brings(index) {
-                Box::pin(source.fill(index)).await?;
+            let lock = source.download.request_lock(position);
+            let _alone = lock.lock().await;
+            if attempt < ATTEMPTS && source.download.brings(position).is_none() {
+                Box::pin(source.fill(position)).await?;
             }
         }
         Err(ReadError::Broken)
     }
 
-    /// Returns a chunk from this node's memory or disk.
-    async fn stored(&mut self, index: u64) -> Option<Data> {
-        let Source { web, copy, .. } = &*self.source;
+    /// Returns a segment from this node's memory or disk.
+    async fn stored(&mut self, position: u64) -> Option<Segment> {
+        let Source { cache, verified, .. } = &*self.source;
+        let (own, index) = (self.source.object(), position / CHUNK_LEN);
+        let object = verified.as_ref().unwrap_or(own);
         self.ahead.retain(|(ahead, _)| *ahead >= index);
-        let mut fetched = match self.ahead.pop_front_if(|(ahead, _)| *ahead == index) {
-            Some((_, ahead)) => ahead.get().await.ok(),
-            None => web.content.local(&copy.object().chunk(index).ok()?).await,
-        };
-        if fetched.is_none() && *copy.object() != copy.extent.object {
-            fetched = web.content.local(&copy.extent.object.chunk(index).ok()?).await;
+        let mut segment = None;
+        if let Some((_, ahead)) = self.ahead.pop_front_if(|(ahead, _)| *ahead == index) {
+            segment = ahead
+                .get()
+                .await
+                .ok()
+                .and_then(|fetched| Segment::of(&fetched, &chunk_around(object, position)));
         }
-        let fetched = fetched?;
-        if fetched.from == FetchedFrom::Disk {
-            let nowhere: Arc<dyn OriginObject> = Arc::new(Nowhere);
-            let last = self.ahead.back().map_or(index, |(last, _)| *last);
-            for next in last + 1..copy.chunks().end.min(index + 1 + READ_AHEAD) {
-                self.ahead.push_back((
-                    next,
-                    web.content.fetch_ahead(copy.object().chunk(next).ok()?, next, &nowhere),
-                ));
+        for object in verified.iter().chain([own]) {
+            if segment.is_none() {
+                segment = cache.objects.read(object, position).await;
             }
         }
-        let data = chunk::data(&fetched.chunk.bytes)?;
-        (data.len() == copy.object().chunk_len(index)).then_some((fetched.from, data))
+        if segment.as_ref()?.from == FetchedFrom::Disk {
+            let nowhere: Arc<dyn OriginObject> = Arc::new(Nowhere);
+            let last = self.ahead.back().map_or(index, |(last, _)| *last);
+            for next in last + 1..self.rest.end.div_ceil(CHUNK_LEN).min(index + 1 + READ_AHEAD) {
+                self.ahead
+                    .push_back((next, cache.content.fetch_ahead(object.chunk(next).ok()?, next, &nowhere)));
+            }
+        }
+        segment
     }
 }
 
-/// Returns the wanted bytes if they need no reader: they lie in one chunk in memory, and no digest is left to check.
-fn in_memory(web: &Web, request: &Request, copy: &Copy) -> Option<Bytes> {
-    let mut pieces = copy.object().pieces(copy.bytes());
-    let piece = pieces.next()?;
-    if pieces.next().is_some()
-        || request.with_sources
-        || copy.record.body.digest().is_some() && copy.checked.is_none()
-    {
+/// Returns the selected bytes if they need no reader: they lie in one chunk in memory, and no digest is left to check.
+fn in_memory(cache: &Cache, selection: &Selection, verified: &Option<Object>) -> Option<Bytes> {
+    let Selection { record, range, .. } = selection;
+    let object = verified.as_ref().unwrap_or(&record.object);
+    let around = chunk_around(object, range.start);
+    if range.end > around.end || record.body.digest().is_some() && verified.is_none() {
         return None;
     }
-    let data = chunk::data(&web.content.in_memory(&copy.object().chunk(piece.chunk).ok()?)?.chunk.bytes)?;
-    (piece.range.end <= data.len()).then(|| data.slice(piece.range))
+    let fetched = cache.content.in_memory(&object.chunk(range.start / CHUNK_LEN).ok()?)?;
+    Some(Segment::of(&fetched, &around)?.slice(range))
 }
 
 /// The origin of chunks that are only looked for in the store.

@@ -1,26 +1,41 @@
 //! The records of URLs and digests: in the store, and the most used ones decoded in memory.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use fabric_content::chunk;
 use fabric_store::{Chunk, Keep, Store};
-use fabric_web::{Record, Sha256, record};
+use fabric_web::record::{self, DecodeError};
+use fabric_web::{Record, Request, Sha256};
 use naming::Name;
 use naming::component::ComponentType;
+use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
-use super::Request;
-
-/// URLs that are remembered without asking the disk.
+/// Records that are held in memory.
 const MAX_KNOWN: usize = 50_000;
+/// Variants of one URL, such as those of different users. A further one replaces the oldest.
+const MAX_VARIANTS: usize = 64;
+
+/// The records of one key, the newest last. Each has the name of its chunk.
+type Variants = Arc<[(Name, Arc<Record>)]>;
+
+#[derive(Clone)]
+struct ByCount;
+
+impl Weighter<Name, Variants> for ByCount {
+    fn weight(&self, _: &Name, variants: &Variants) -> u64 {
+        variants.len().max(1) as u64
+    }
+}
 
 pub(super) struct Records {
     store: Store,
-    /// Each record with the name of its chunk. `None`: the disk has no record either.
-    known: Cache<Name, Option<(Name, Arc<Record>)>>,
-    /// URLs whose last body had no certain name, and whether that reader was anonymous.
-    nameless: Cache<Name, bool>,
+    known: Cache<Name, Variants, ByCount>,
+    /// Held while the variants of a key change. It has the version of the last record, so that versions grow.
+    writing: Mutex<u64>,
+    /// URLs whose last body could not be shared between readers, and whether that request was anonymous.
+    unshared: Cache<Name, bool>,
     /// The digest that the last `HEAD` told for a URL.
     expected: Cache<Name, Sha256>,
 }
@@ -29,108 +44,147 @@ impl Records {
     pub(super) fn new(store: Store) -> Self {
         Self {
             store,
-            known: Cache::new(MAX_KNOWN),
-            nameless: Cache::new(MAX_KNOWN),
+            known: Cache::with_weighter(MAX_KNOWN, MAX_KNOWN as u64, ByCount),
+            writing: Mutex::default(),
+            unshared: Cache::new(MAX_KNOWN),
             expected: Cache::new(MAX_KNOWN),
         }
     }
 
-    /// Returns the record of a URL or of a digest.
-    pub(super) async fn find(&self, url: &Name) -> Option<Arc<Record>> {
-        let known = self.known.get_or_insert_async(url, async { Box::pin(self.load(url)).await }).await;
-        Some(known.ok()??.1)
+    /// Returns the records of a URL or of a digest, the newest first.
+    pub(super) async fn all(&self, key: &Name) -> impl Iterator<Item = Arc<Record>> + use<> {
+        let variants = self.variants(key).await;
+        (0..variants.len()).rev().map(move |index| Arc::clone(&variants[index].1))
     }
 
-    /// Reads the newest record from the disk. Fails if the disk does not answer.
-    async fn load(&self, url: &Name) -> Result<Option<(Name, Arc<Record>)>, ()> {
-        let prefix = record::prefix(url).map_err(drop)?;
-        let Some(stored) = self.store.try_list(prefix.as_name(), usize::MAX).await.ok_or(())?.pop() else {
-            return Ok(None);
-        };
-        let (chunk, _) = self.store.get(stored.name.as_name()).await.ok_or(())?;
-        let record = chunk::data(&chunk.bytes).and_then(|data| Record::decode(&data));
-        Ok(record.map(|record| (stored.name, Arc::new(record))))
+    /// Returns the record that is the variant for a request.
+    pub(super) async fn lookup(&self, request: &Request) -> Option<Arc<Record>> {
+        self.all(&request.key).await.find(|record| record.is_variant_for(request))
     }
 
-    /// Notes which body a URL has now. A body that was open to everybody stays so when a client with credentials reads it.
-    pub(super) fn keep(&self, url: &Name, record: &Arc<Record>) {
-        self.nameless.remove(url);
-        match self.known.get(url).flatten() {
-            Some((name, known)) if known.covers(record) => {
-                // The record may have left the disk together with its body.
-                if self.store.in_memory(name.as_name()).is_none() {
-                    self.put(name, &known);
+    async fn variants(&self, key: &Name) -> Variants {
+        self.known
+            .get_or_insert_async(key, async { Box::pin(self.load(key)).await.ok_or(()) })
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Reads the records of a key, and removes those that are damaged or unsafe. `None` if the disk does not answer.
+    async fn load(&self, key: &Name) -> Option<Variants> {
+        let mut variants = Vec::new();
+        for stored in self.store.try_list(record::prefix(key).ok()?.as_name(), usize::MAX).await? {
+            let Some((chunk, _)) = self.store.get(stored.name.as_name()).await else { continue };
+            match chunk::data(&chunk.bytes).map_or(Err(DecodeError::Damaged), |data| Record::decode(&data)) {
+                Ok(record) => variants.push((stored.name, Arc::new(record))),
+                Err(error) => {
+                    tracing::warn!(%error, "a record of the HTTP cache is removed");
+                    if let DecodeError::Unsafe(object) = error {
+                        self.store.remove_below(object.as_name()).await?;
+                    }
+                    self.store.remove(stored.name.as_name());
                 }
             }
-            _ => self.replace(url, Arc::clone(record)),
+        }
+        Some(variants.into())
+    }
+
+    /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
+    pub(super) async fn insert(&self, request: &Request, record: &Arc<Record>) {
+        for key in keys(request, record) {
+            self.replace(&key, Some(record), |older| record.replaces(older, request)).await;
         }
     }
 
-    /// Notes whether the origin gives a body of a URL to clients without credentials.
-    pub(super) fn set_open(&self, url: &Name, asked: &Record, is_open: bool) {
-        if let Some((_, mut record)) = self
-            .known
-            .get(url)
-            .flatten()
-            .filter(|(_, known)| known.object == asked.object && known.is_open != is_open)
+    /// Notes whether an anonymous client can get a record's body.
+    pub(super) async fn set_public(&self, request: &Request, record: &Record, is_public: bool) {
+        for key in keys(request, record) {
+            let is_outdated = |known: &Record| {
+                known.body == record.body && known.is_public != is_public && known.is_variant_for(request)
+            };
+            if let Some(mut known) = self.all(&key).await.find(|known| is_outdated(known)) {
+                let old = Arc::clone(&known);
+                Arc::make_mut(&mut known).is_public = is_public;
+                self.replace(&key, Some(&known), |known| *known == *old).await;
+            }
+        }
+    }
+
+    /// Moves the records that an earlier release has stored under another key.
+    pub(super) async fn adopt(&self, former: &Name, key: &Name) {
+        for (_, record) in &*self.variants(former).await {
+            self.replace(key, Some(record), |_| false).await;
+        }
+        self.replace(former, None, |_| true).await;
+    }
+
+    /// Removes the records of a key that are `outdated`, and adds a `new` one.
+    pub(super) async fn replace(
+        &self,
+        key: &Name,
+        new: Option<&Arc<Record>>,
+        outdated: impl Fn(&Record) -> bool,
+    ) {
+        let loaded = self.variants(key).await;
+        let mut version = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut variants = self.known.get(key).unwrap_or(loaded).to_vec();
+        // The new record may be a known one. It is written again only if it has left the store's memory, and so perhaps the disk.
+        let is_kept = |(name, known): &(Name, Arc<Record>)| {
+            new.is_some_and(|new| Arc::ptr_eq(new, known)) && self.store.is_in_memory(name.as_name())
+        };
+        let is_stored = variants.iter().any(is_kept);
+        let mut removed: Vec<_> =
+            variants.extract_if(.., |entry| !is_kept(entry) && outdated(&entry.1)).collect();
+        *version = (*version + 1)
+            .max(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64);
+        if let Some(record) = new.filter(|_| !is_stored)
+            && let Ok(name) = record::prefix(key)
+                .and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, *version))
         {
-            Arc::make_mut(&mut record).is_open = is_open;
-            self.replace(url, record);
+            let encoded = record.encode();
+            let mut bytes = chunk::empty(encoded.len());
+            bytes.extend_from_slice(&encoded);
+            self.store.put(name.clone(), Chunk::of(bytes.freeze()), Keep::Disk);
+            variants.push((name, Arc::clone(record)));
+        }
+        removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
+        removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));
+        self.known.insert(key.clone(), variants.into());
+    }
+
+    /// Drops the records of some keys from memory.
+    pub(super) fn forget(&self, is_gone: impl Fn(&Name) -> bool) {
+        self.known.retain(|key, _| !is_gone(key));
+    }
+
+    /// Notes whether the body of a request could be shared between readers.
+    pub(super) fn set_shareable(&self, request: &Request, is_shareable: bool) {
+        if is_shareable {
+            self.unshared.remove(&request.key);
+        } else {
+            self.unshared.insert(request.key.clone(), request.is_anonymous());
         }
     }
 
-    fn replace(&self, url: &Name, record: Arc<Record>) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
-        let name =
-            record::prefix(url).and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, now));
-        let Ok(name) = name else { return };
-        self.put(name.clone(), &record);
-        self.set(url, Some((name, record)));
+    /// Whether the readers of a URL may gain by waiting for each other, or by asking a peer to fetch it.
+    pub(super) fn is_shareable(&self, request: &Request) -> bool {
+        !request.is_page() && self.unshared.get(&request.key) != Some(request.is_anonymous())
     }
 
-    fn put(&self, name: Name, record: &Record) {
-        let encoded = record.encode();
-        let mut bytes = chunk::empty(encoded.len());
-        bytes.extend_from_slice(&encoded);
-        self.store.put(name, Chunk::of(bytes.freeze()), Keep::Disk);
-    }
-
-    /// Removes a record. Call [`find`](Self::find) first: it loads the name of the stored chunk.
-    pub(super) fn remove(&self, url: &Name) {
-        self.set(url, None);
-    }
-
-    fn set(&self, url: &Name, new: Option<(Name, Arc<Record>)>) {
-        if let Some((old, _)) = self.known.get(url).flatten() {
-            self.store.remove(old.as_name());
-        }
-        self.known.insert(url.clone(), new);
-    }
-
-    /// Drops the records below some prefixes from memory.
-    pub(super) fn forget(&self, prefixes: &[Name]) {
-        self.known
-            .retain(|url, _| !prefixes.iter().any(|prefix| url.as_name().starts_with(prefix.as_name())));
-    }
-
-    /// Notes that a URL had a body without a certain name. A record stays: this may have been a login page for a stranger.
-    pub(super) fn set_nameless(&self, request: &Request) {
-        self.nameless.insert(request.url.clone(), request.is_anonymous());
-    }
-
-    /// Whether the readers of a URL gain nothing by waiting for each other, or by asking other nodes.
-    pub(super) fn is_nameless(&self, request: &Request) -> bool {
-        self.nameless.get(&request.url) == Some(request.is_anonymous())
-    }
-
-    /// Notes the digest in the reply to a `HEAD`. The `GET` after it then looks for a copy that another URL has brought.
-    pub(super) fn expect(&self, url: &Name, digest: Option<Sha256>) {
+    /// Notes the digest in the response to a `HEAD`. The `GET` after it then looks for a body that another URL has brought.
+    pub(super) fn expect(&self, key: &Name, digest: Option<Sha256>) {
         if let Some(digest) = digest {
-            self.expected.insert(url.clone(), digest);
+            self.expected.insert(key.clone(), digest);
         }
     }
 
-    pub(super) fn expected(&self, url: &Name) -> Option<Sha256> {
-        self.expected.get(url)
+    /// Returns the digest that is known before the response: from the path, or from a `HEAD`.
+    pub(super) fn expected(&self, request: &Request) -> Option<Sha256> {
+        request.digest().or_else(|| self.expected.get(&request.key))
     }
+}
+
+fn keys(request: &Request, record: &Record) -> impl Iterator<Item = Name> + use<> {
+    [request.key.clone()]
+        .into_iter()
+        .chain(record.body.digest().and_then(|digest| request.key_by_digest(digest)))
 }

@@ -2,15 +2,20 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
 use axum::http::Uri;
-use fabric_web::{Place, Rules, Sha256, name};
+use fabric_web::{Rules, Sha256, name};
 use naming::{Component, Digest, Name, NodeId};
+use node_part::metrics::Metrics;
 use percent_encoding::percent_decode_str;
-use tokio::sync::Semaphore;
 
+use super::client::Client;
+use super::connector::Connector;
+use super::exchange::Server;
+use super::health::Health;
+use super::metrics::OriginMetrics;
 use super::permits::Permits;
 use crate::config::WebOrigin;
 use crate::files::Descriptions;
@@ -19,8 +24,6 @@ use crate::neighbours::Neighbours;
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
 /// asked for files instead.
 pub(crate) const MARK: &[u8] = b"web";
-/// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
-pub(super) const MAX_WAITING: usize = 2048;
 
 /// An HTTP origin.
 pub(crate) struct Site {
@@ -28,22 +31,22 @@ pub(crate) struct Site {
     pub(super) name: String,
     /// The same at all nodes that have the origin.
     pub(super) identity: Digest,
+    /// The identity in earlier releases. It differs if the `url` has credentials.
+    pub(super) former_identity: Digest,
     /// The same for all origins that share bodies with equal digests.
     group: Digest,
+    pub(super) rules: Arc<Rules>,
     /// `None` if only other nodes have the origin.
     pub(super) server: Option<Server>,
-    /// `None` if the origin is asked for each request.
-    pub(super) permits: Option<Permits>,
+    pub(super) permits: Permits,
+    pub(super) state: Arc<State>,
 }
 
-/// The server of an origin that this node has in its configuration.
-pub(super) struct Server {
-    pub(super) place: Place,
-    pub(super) rules: Rules,
-    /// Limits the requests that wait for the header of a reply.
-    pub(super) waiting: Semaphore,
-    /// Whether the log has told of a redirect that the node does not follow.
-    pub(super) has_told_redirect: AtomicBool,
+/// The state of an origin that outlasts a reload.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) metrics: OriginMetrics,
+    pub(super) health: Health,
 }
 
 /// The origin that a request is for.
@@ -57,37 +60,9 @@ pub(crate) struct Target {
 }
 
 impl Site {
-    pub(crate) fn new(name: &str, identity: Digest, origin: &WebOrigin) -> Self {
-        let server = Server {
-            place: origin.place.clone(),
-            rules: origin.rules.clone(),
-            waiting: Semaphore::new(MAX_WAITING),
-            has_told_redirect: AtomicBool::new(false),
-        };
-        Self {
-            name: name.to_owned(),
-            identity,
-            group: origin
-                .group
-                .as_ref()
-                .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
-            server: Some(server),
-            permits: (!origin.remember.is_zero()).then(|| Permits::new(origin.remember)),
-        }
-    }
-
-    /// Returns an origin that only other nodes have.
-    fn elsewhere(name: &str, identity: Digest) -> Arc<Self> {
-        Arc::new(Self { name: name.to_owned(), identity, group: identity, server: None, permits: None })
-    }
-
     /// Returns the name under which the body with a digest is noted once it is checked.
     pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
         name::of_digest(&self.group, digest?).ok()
-    }
-
-    pub(super) fn forget_permits(&self) {
-        self.permits.iter().for_each(Permits::forget);
     }
 }
 
@@ -100,20 +75,79 @@ impl Target {
 /// All HTTP origins.
 pub(crate) struct Sites {
     own: RwLock<BTreeMap<String, Arc<Site>>>,
+    states: Mutex<BTreeMap<String, Arc<State>>>,
+    connector: Connector,
     neighbours: Arc<Neighbours>,
     /// The identities of other nodes' origins, on this node's disk.
     noted: Descriptions,
 }
 
 impl Sites {
-    pub(super) fn new(neighbours: Arc<Neighbours>, noted: Descriptions) -> Self {
-        Self { own: RwLock::default(), neighbours, noted }
+    pub(super) fn new(neighbours: Arc<Neighbours>, noted: Descriptions) -> Result<Self, rustls::Error> {
+        Ok(Self {
+            own: RwLock::default(),
+            states: Mutex::default(),
+            connector: Connector::new()?,
+            neighbours,
+            noted,
+        })
     }
 
     /// Replaces the origins of this node. Requests under way keep theirs.
-    pub(crate) fn set(&self, sites: impl Iterator<Item = Site>) {
-        let sites = sites.map(|site| (site.name.clone(), Arc::new(site))).collect();
+    pub(crate) fn set<'a>(&self, origins: impl Iterator<Item = (&'a String, &'a WebOrigin)>) {
+        let sites = origins.map(|(name, origin)| (name.clone(), self.configured(name, origin))).collect();
         *self.own.write().unwrap_or_else(PoisonError::into_inner) = sites;
+    }
+
+    fn configured(&self, name: &str, origin: &WebOrigin) -> Arc<Site> {
+        let identity = origin.identity(name);
+        Arc::new(Site {
+            name: name.to_owned(),
+            identity,
+            former_identity: origin.former_identity(),
+            group: origin
+                .group
+                .as_ref()
+                .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
+            rules: Arc::new(origin.rules.clone()),
+            server: Some(Server::new(origin.place.clone(), Client::new(&self.connector, &origin.proxy))),
+            permits: Permits::new(origin.remember, &origin.rules),
+            state: self.state(name),
+        })
+    }
+
+    /// Returns an origin that only other nodes have.
+    fn elsewhere(&self, name: &str, identity: Digest) -> Arc<Site> {
+        let rules = Arc::<Rules>::default();
+        let (permits, state) = (Permits::new(Duration::ZERO, &rules), self.state(name));
+        Arc::new(Site {
+            name: name.to_owned(),
+            identity,
+            former_identity: identity,
+            group: identity,
+            rules,
+            server: None,
+            permits,
+            state,
+        })
+    }
+
+    fn state(&self, name: &str) -> Arc<State> {
+        Arc::clone(
+            self.states.lock().unwrap_or_else(PoisonError::into_inner).entry(name.to_owned()).or_default(),
+        )
+    }
+
+    /// Returns the bytes that all origins have sent, headers included.
+    pub(crate) fn received(&self) -> u64 {
+        self.connector.received()
+    }
+
+    /// Adds the metrics of each origin.
+    pub(crate) fn collect(&self, metrics: &mut Metrics) {
+        for (name, state) in &*self.states.lock().unwrap_or_else(PoisonError::into_inner) {
+            state.metrics.collect(name, metrics);
+        }
     }
 
     fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
@@ -129,7 +163,7 @@ impl Sites {
         let others = self.published(name).filter(|(_, node)| !self.neighbours.is_this(*node));
         let (identity, _) =
             others.max_by_key(|(identity, node)| (self.neighbours.living([*node]).len(), *identity))?;
-        Some(Site::elsewhere(name, identity))
+        Some(self.elsewhere(name, identity))
     }
 
     /// Notes the identity of another node's origin, so that its copies are found after a restart without the directory.
@@ -146,7 +180,7 @@ impl Sites {
     pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
         let (origin, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
         let identity: Vec<u8> = self.noted.find(name::of_origin(&origin).ok()?.as_name()).await?;
-        let site = Site::elsewhere(&origin, Digest::from_bytes(identity.try_into().ok()?));
+        let site = self.elsewhere(&origin, Digest::from_bytes(identity.try_into().ok()?));
         Some(Target::new(site, format!("/{origin}"), path, uri))
     }
 
@@ -177,10 +211,13 @@ impl Sites {
         Some(Target::new(self.named(&name)?, format!("/{name}"), path, uri))
     }
 
-    /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it.
+    /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it. `BUCKET.HOST` counts as `HOST`
+    /// if the origin gets the client's `Host`.
     pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
         let target = |site: &Arc<Site>| {
             let place = &site.server.as_ref()?.place;
+            let host =
+                if site.rules.host_of_client && place.bucket(host).is_some() { place.host() } else { host };
             Some(Target::new(Arc::clone(site), place.path().to_owned(), place.below(host, uri.path())?, uri))
         };
         self.own().values().filter_map(target).min_by_key(|target| target.path.len())

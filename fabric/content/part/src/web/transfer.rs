@@ -1,149 +1,176 @@
-//! One reply of an origin or of another node, which fills chunks while its readers read. It outlives the reader that began it.
+//! One response of an origin or a peer, which fills a range of an object while its readers read.
 
 use std::ops::Range;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream};
+use axum::body::BodyDataStream;
 use axum::http::{StatusCode, header};
-use bytes::{Buf as _, Bytes};
-use fabric_content::FetchedFrom;
+use axum::response::Response;
+use bytes::{Buf as _, Bytes, BytesMut};
 use fabric_content::chunk::{self, CHUNK_LEN};
+use fabric_content::{FetchedFrom, Object};
 use fabric_web::Part;
+use fabric_web::body::Validator;
+use fabric_web::decision::Selection;
 use fabric_web::sha256::Check;
+use fabric_web::sparse::chunk_around;
 use futures_util::StreamExt as _;
 use headers::HeaderMapExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::client::{Away, STALL};
-use super::copies::Copy;
-use super::download::{Download, Progress};
-use super::{Request, Web};
+use super::cache::Cache;
+use super::client::STALL;
+use super::download::{Download, MAX_AHEAD, Progress};
+use super::error::UpstreamError;
+use super::objects::Segment;
+use super::request::Request;
 
-/// How long readers wait for a whole chunk before they get its beginning.
+/// How long readers wait for a whole segment before they get its start. For a range this begins short and doubles, because its reader
+/// may want only a few bytes.
 const PARTIAL: Duration = Duration::from_millis(100);
+const FIRST_PARTIAL: Duration = Duration::from_millis(2);
+/// The transfer of a range reads ahead by this fraction of what it has brought.
+const AHEAD_DIVISOR: u64 = 16;
+/// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a gap follows them.
+const MIN_CACHED_REST: u64 = 64 << 10;
+const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
 /// Requests in a row that may bring no new byte.
 const ATTEMPTS: usize = 3;
 /// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
 const MAX_RETRY_S: u64 = 30;
-/// Chunks that are looked up to find the end of a gap in a copy. A longer gap is taken to reach to the end.
-const MAX_GAP: usize = 256;
 
 /// The reason why a reader does not get the next bytes.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
     #[error(transparent)]
-    Away(#[from] Away),
+    Upstream(#[from] UpstreamError),
     #[error("the origin does not send the rest of this version: it answers {0}")]
     Other(StatusCode),
-    #[error("the replies of the origin break off")]
+    #[error("the responses of the origin break off")]
     Broken,
     #[error("the body does not have the digest that the origin gives for it")]
     WrongDigest,
-    #[error("the copy of this node ends here")]
-    NoCopy,
+    #[error("the cached bytes of this node end here")]
+    NotCached,
 }
 
-/// A copy, with the request by which its missing chunks are fetched.
+/// The bytes that a client reads, with the request by which the missing ones are fetched.
 pub(super) struct Source {
-    pub(super) web: Arc<Web>,
+    pub(super) cache: Arc<Cache>,
     pub(super) request: Arc<Request>,
-    pub(super) copy: Copy,
+    pub(super) selection: Selection,
+    /// The object whose bytes were found to have the body's digest. It may belong to another URL, and is read first.
+    pub(super) verified: Option<Object>,
     pub(super) download: Arc<Download>,
 }
 
-/// A reply with bytes of a copy.
-struct Reply {
+/// The body of a response with bytes of the object.
+struct Incoming {
     body: BodyDataStream,
     from: FetchedFrom,
-    /// Bytes at its beginning that are not wanted. An origin without ranges begins anew, and so does a signed range.
+    /// Bytes at its start that are not wanted. An origin without ranges begins anew, and so does a signed range.
     skip: u64,
+    /// Bytes that have come, and are in no segment yet.
+    rest: Bytes,
+    /// Whether a further request can begin at any byte.
+    can_seek: bool,
 }
 
 impl Source {
-    /// Begins a transfer with the reply to the client's own request.
-    pub(super) fn begin(self: &Arc<Self>, body: Body, from: FetchedFrom, slot: OwnedSemaphorePermit) {
-        self.spawn(self.copy.chunks(), Reply { body: body.into_data_stream(), from, skip: 0 }, Some(slot));
+    /// Returns the object that transfers fill.
+    pub(super) fn object(&self) -> &Object {
+        &self.selection.record.object
     }
 
-    /// Begins a transfer for the gap at chunk `index`.
-    pub(super) async fn fill(self: &Arc<Self>, index: u64) -> Result<(), ReadError> {
-        self.ensure_digest().await?;
-        let mut end = self.copy.chunks().end;
-        for later in (index + 1..end).take(MAX_GAP) {
-            if self.web.is_stored(self.copy.object(), later).await {
-                end = later;
-                break;
-            }
+    /// Begins a transfer with the response to the client's own request.
+    pub(super) fn begin(
+        self: &Arc<Self>,
+        response: Response,
+        from: FetchedFrom,
+        memory: OwnedSemaphorePermit,
+    ) {
+        self.spawn(self.selection.range.clone(), self.incoming(response, from, 0), Some(memory));
+    }
+
+    /// Begins a transfer for the gap at `start`.
+    pub(super) async fn fill(self: &Arc<Self>, start: u64) -> Result<(), ReadError> {
+        if self.selection.record.body.validator == Validator::Weak {
+            return Err(ReadError::NotCached);
         }
-        let reply = self.ask(index * CHUNK_LEN, end).await?;
-        // An origin without ranges sends the body from its start for each gap. So this reply fills the later gaps, too.
-        let end = if reply.skip > 0 { self.copy.chunks().end } else { end };
-        self.spawn(index..end, reply, None);
+        self.ensure_digest().await?;
+        let rest = start..self.selection.range.end;
+        let gap = start
+            ..self.cache.objects.gap_end(self.verified.as_ref().unwrap_or(self.object()), rest.clone()).await;
+        let incoming = self.request_range(gap.clone()).await?;
+        // Otherwise each later gap would cost all the bytes before it again.
+        self.spawn(if incoming.can_seek { gap } else { rest }, incoming, None);
         Ok(())
     }
 
-    fn spawn(self: &Arc<Self>, chunks: Range<u64>, reply: Reply, slot: Option<OwnedSemaphorePermit>) {
-        let progress = self.download.add_transfer(chunks.clone());
-        let mut transfer =
-            Transfer { source: Arc::clone(self), progress, chunks, reply, rest: Bytes::new(), _slot: slot };
+    fn spawn(self: &Arc<Self>, range: Range<u64>, incoming: Incoming, memory: Option<OwnedSemaphorePermit>) {
+        let progress = self.download.add_transfer(range.clone(), !self.selection.is_range);
+        let transfer = Transfer { source: Arc::clone(self), progress, range };
         tokio::spawn(async move {
-            if let Err(error) = transfer.run().await {
-                tracing::debug!(path = transfer.source.request.path, %error, "a transfer ends early");
+            if let Err(error) = transfer.run(incoming).await {
+                tracing::debug!(path = transfer.source.request.http.path, %error, "a transfer ends early");
             }
+            drop(memory);
         });
     }
 
-    /// Asks for the extent from byte `start` up to chunk `end`, with the client's own request.
-    async fn ask(&self, start: u64, end: u64) -> Result<Reply, ReadError> {
-        let extent = &self.copy.extent;
-        let wanted =
-            extent.offset + start..extent.offset + end.saturating_mul(CHUNK_LEN).min(extent.object.length);
-        let mut headers = self.request.headers.clone();
-        if !self.request.fixes_range()
-            && let Ok(range) = headers::Range::bytes(wanted.clone())
+    /// Requests a range with the client's own request. A signed range stays as it is.
+    async fn request_range(&self, range: Range<u64>) -> Result<Incoming, ReadError> {
+        let (upstream, request) = (&self.cache.upstream, &*self.request);
+        let mut headers = request.http.headers.clone();
+        if !request.http.fixes_range()
+            && let Ok(range) = headers::Range::bytes(range.clone())
         {
             headers.typed_insert(range);
         }
-        let (mut reply, mut from) = self.web.fetch(&self.request, &headers).await?;
+        let (mut response, mut from) = upstream.fetch(request, &headers).await?;
         let pause =
-            reply.headers().get(header::RETRY_AFTER).and_then(|pause| pause.to_str().ok()?.parse().ok());
-        if let (Some(pause @ ..=MAX_RETRY_S), 429 | 503) = (pause, reply.status().as_u16()) {
+            response.headers().get(header::RETRY_AFTER).and_then(|pause| pause.to_str().ok()?.parse().ok());
+        if let (Some(pause @ ..=MAX_RETRY_S), 429 | 503) = (pause, response.status().as_u16()) {
             sleep(Duration::from_secs(pause)).await;
-            (reply, from) = self.web.fetch(&self.request, &headers).await?;
+            (response, from) = upstream.fetch(request, &headers).await?;
         }
-        match Part::of(reply.status(), reply.headers()) {
-            Some(part) if part.body == self.copy.record.body && part.range.contains(&wanted.start) => {
-                Ok(Reply {
-                    body: reply.into_body().into_data_stream(),
-                    from,
-                    skip: wanted.start - part.range.start,
-                })
+        match Part::of(response.status(), response.headers()) {
+            Ok(part) if part.body == self.selection.record.body && part.range.contains(&range.start) => {
+                let is_range = response.status() == StatusCode::PARTIAL_CONTENT;
+                let incoming = self.incoming(response, from, range.start - part.range.start);
+                Ok(Incoming { can_seek: incoming.can_seek && is_range, ..incoming })
             }
-            _ => Err(ReadError::Other(reply.status())),
+            _ => Err(ReadError::Other(response.status())),
         }
     }
 
-    /// Feeds a chunk to the check of the body's digest. The last chunk passes only if the digest is right. Then other URLs may use
-    /// the body. A wrong body is removed.
-    pub(super) async fn check(&self, index: u64, data: &[u8]) -> Result<(), ReadError> {
-        let (record, web) = (&self.copy.record, &self.web);
-        let Some(digest) = record.body.digest().filter(|_| self.copy.extent.object == record.object) else {
-            return Ok(());
-        };
+    fn incoming(&self, response: Response, from: FetchedFrom, skip: u64) -> Incoming {
+        let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
+            || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
+        let can_seek = has_ranges && !self.request.http.fixes_range();
+        Incoming { body: response.into_body().into_data_stream(), from, skip, rest: Bytes::new(), can_seek }
+    }
+
+    /// Feeds a segment to the check of the body's digest, if it is a whole chunk. The last chunk passes only if the digest is right.
+    /// Then other URLs may use the body. A wrong body is removed.
+    pub(super) async fn check(&self, segment: &Segment) -> Result<(), ReadError> {
+        let (record, cache) = (&self.selection.record, &self.cache);
+        let is_chunk = || segment.range() == chunk_around(&record.object, segment.start);
+        let Some(digest) = record.body.digest().filter(|_| is_chunk()) else { return Ok(()) };
         let mut check = self.download.check.lock().await;
         let check = check.get_or_insert_with(|| Check::new(digest, record.object.chunks()));
-        let is_last = check.feed(index, data);
+        let is_last = check.feed(segment.start / CHUNK_LEN, &segment.data);
         if check.has_failed() {
             if is_last {
-                web.store.remove_below(record.object.name.as_name()).await;
-                web.downloads.abandon(&record.object.name);
+                cache.store.remove_below(record.object.name.as_name()).await;
+                cache.downloads.abandon(&record.object.name);
             }
             return Err(ReadError::WrongDigest);
         }
         if is_last && let Some(name) = self.request.site.digest_name(Some(digest)) {
-            web.records.keep(&name, record);
+            cache.records.replace(&name, Some(record), |_| true).await;
         }
         Ok(())
     }
@@ -155,17 +182,10 @@ impl Source {
         }
     }
 
-    /// Withdraws the object from other URLs, because it gets bytes that are not checked yet.
-    async fn uncheck(&self) {
-        if let Some(name) = self.request.site.digest_name(self.copy.record.body.digest())
-            && self
-                .web
-                .records
-                .find(&name)
-                .await
-                .is_some_and(|checked| checked.object == self.copy.extent.object)
-        {
-            self.web.records.remove(&name);
+    /// Withdraws the object from other URLs, because it gets bytes that are not verified yet.
+    async fn withdraw_digest(&self) {
+        if let Some(name) = self.request.site.digest_name(self.selection.record.body.digest()) {
+            self.cache.records.replace(&name, None, |verified| verified.object == *self.object()).await;
         }
     }
 }
@@ -173,78 +193,132 @@ impl Source {
 struct Transfer {
     source: Arc<Source>,
     progress: Progress,
-    chunks: Range<u64>,
-    reply: Reply,
-    /// Bytes that have come, and are in no chunk yet.
-    rest: Bytes,
-    _slot: Option<OwnedSemaphorePermit>,
+    range: Range<u64>,
 }
 
 impl Transfer {
-    async fn run(&mut self) -> Result<(), ReadError> {
-        let source = Arc::clone(&self.source);
-        let (web, object) = (&source.web, &source.copy.extent.object);
-        source.uncheck().await;
-        for index in self.chunks.clone() {
-            if !self.progress.has_reader(index).await {
-                if object.length > web.kept_alone {
+    /// Fetches one segment after the other. A segment ends at the next border of a chunk.
+    async fn run(&self, mut incoming: Incoming) -> Result<(), ReadError> {
+        let Self { source, progress, range } = self;
+        let (cache, object, is_range) = (&source.cache, source.object(), source.selection.is_range);
+        let outlives_readers = !is_range && object.length <= cache.max_unattended;
+        source.withdraw_digest().await;
+        let (mut position, mut cached_until) = (range.start, range.start + 1);
+        while position < range.end {
+            if position >= cached_until {
+                let enough =
+                    if incoming.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
+                cached_until = cache.objects.cached_until(object, position..enough).await;
+                if cached_until == enough && enough - position >= MIN_CACHED_REST {
                     return Ok(());
                 }
-                web.store.caught_up().await;
             }
-            let chunk = self.chunk(index).await?;
-            let (Some(data), Ok(name)) = (chunk::data(&chunk), object.chunk(index)) else { return Ok(()) };
-            source.ensure_digest().await?;
-            if !web.content.keep(name, chunk, self.reply.from) && self.blame_node() {
-                return Err(ReadError::Broken);
+            let ahead =
+                if is_range { MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR) } else { MAX_AHEAD };
+            if !progress.reader_reaches(position.saturating_sub(ahead)).await {
+                if !outlives_readers {
+                    return Ok(());
+                }
+                cache.store.caught_up().await;
             }
-            source.check(index, &data).await?;
-            self.progress.give(index, (self.reply.from, data));
+            let next = position..chunk_around(object, position).end.min(range.end);
+            let mut buffer = chunk::empty((next.end - next.start) as usize);
+            tokio::select! {
+                biased;
+                received = self.receive(&mut incoming, &next, &mut buffer) => received?,
+                () = progress.abandoned(), if !outlives_readers => {
+                    let from = incoming.from;
+                    drop(incoming);
+                    return self.store_start(position, chunk::room(&mut buffer), from).await;
+                }
+            }
+            let is_cached = position > range.start && next.end <= cached_until;
+            let segment = self.store(position, buffer.freeze(), incoming.from, is_cached).await?;
+            position = next.end;
+            progress.advance(segment, position);
         }
         Ok(())
     }
 
-    /// Reads a chunk. If the reply breaks off, asks for the rest.
-    async fn chunk(&mut self, index: u64) -> Result<Bytes, ReadError> {
-        let len = self.source.copy.extent.object.chunk_len(index);
-        let (mut chunk, mut filled, mut shown, mut failures) = (chunk::empty(len), 0, 0, 0);
-        let mut show_at = Instant::now() + PARTIAL;
+    /// Stores and checks a segment, and returns it for the readers.
+    async fn store(
+        &self,
+        start: u64,
+        bytes: Bytes,
+        from: FetchedFrom,
+        is_cached: bool,
+    ) -> Result<Segment, ReadError> {
+        let source = &self.source;
+        let received = Segment { from, start, data: chunk::data(&bytes).ok_or(ReadError::Broken)? };
+        // The check of a digest must see the very bytes that are stored.
+        if is_cached && source.selection.record.body.digest().is_none() {
+            source.cache.content.count_fetched(from, bytes.len());
+            return Ok(received);
+        }
+        source.ensure_digest().await?;
+        let stored = source.cache.objects.write(source.object(), start, bytes, from).await;
+        if stored.is_none() && source.request.blame(from) {
+            return Err(ReadError::Broken);
+        }
+        let segment = stored.unwrap_or(received);
+        source.check(&segment).await?;
+        Ok(segment)
+    }
+
+    /// Stores the start of a segment whose rest nobody wants.
+    async fn store_start(&self, start: u64, data: &[u8], from: FetchedFrom) -> Result<(), ReadError> {
+        if !data.is_empty() {
+            let mut bytes = chunk::empty(data.len());
+            bytes.extend_from_slice(data);
+            self.store(start, bytes.freeze(), from, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends the bytes of `range` to `buffer`. If the response breaks off, requests the rest.
+    async fn receive(
+        &self,
+        incoming: &mut Incoming,
+        range: &Range<u64>,
+        buffer: &mut BytesMut,
+    ) -> Result<(), ReadError> {
+        let length = (range.end - range.start) as usize;
+        let (mut filled, mut shown, mut failures) = (0, 0, 0);
+        // A segment that ends the range is wanted whole.
+        let is_probing = self.source.selection.is_range
+            && range.start - self.range.start < CHUNK_LEN
+            && range.end < self.range.end;
+        let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
+        let mut show_at = Instant::now() + pause;
         loop {
-            let taken = self.rest.split_to(self.rest.len().min(len - filled));
-            chunk.extend_from_slice(&taken);
+            let taken = incoming.rest.split_to(incoming.rest.len().min(length - filled));
+            buffer.extend_from_slice(&taken);
             filled += taken.len();
-            if filled == len {
-                return Ok(chunk.freeze());
+            if filled == length {
+                return Ok(());
             }
             failures = if taken.is_empty() { failures } else { 0 };
             let until = if shown < filled { show_at } else { Instant::now() + STALL };
-            match timeout_at(until, self.reply.body.next()).await {
+            match timeout_at(until, incoming.body.next()).await {
                 Ok(Some(Ok(mut data))) => {
-                    let skipped = self.reply.skip.min(data.len() as u64);
+                    let skipped = incoming.skip.min(data.len() as u64);
                     data.advance(skipped as usize);
-                    (self.reply.skip, self.rest) = (self.reply.skip - skipped, data);
+                    (incoming.skip, incoming.rest) = (incoming.skip - skipped, data);
                 }
                 Err(_) if shown < filled => {
-                    self.progress.show((self.reply.from, Bytes::copy_from_slice(chunk::room(&mut chunk))));
-                    (shown, show_at) = (filled, Instant::now() + PARTIAL);
+                    let data = Bytes::copy_from_slice(chunk::room(buffer));
+                    self.progress.show(Segment { from: incoming.from, start: range.start, data });
+                    pause = PARTIAL.min(2 * pause);
+                    (shown, show_at) = (filled, Instant::now() + pause);
                 }
                 _ if failures == ATTEMPTS => return Err(ReadError::Broken),
                 _ => {
                     failures += 1;
-                    // The next node keeps whole chunks, so it is asked from the beginning of this one.
-                    let again = if self.blame_node() { filled } else { 0 };
-                    self.reply =
-                        self.source.ask(index * CHUNK_LEN + (filled - again) as u64, self.chunks.end).await?;
-                    self.reply.skip += again as u64;
+                    self.source.request.blame(incoming.from);
+                    *incoming =
+                        self.source.request_range(range.start + filled as u64..self.range.end).await?;
                 }
             }
         }
-    }
-
-    /// Notes that the node that sends the reply has failed. Returns `false` if the origin sends it.
-    fn blame_node(&self) -> bool {
-        let FetchedFrom::Node(node) = self.reply.from else { return false };
-        self.source.request.failed.lock().unwrap_or_else(PoisonError::into_inner).push(node);
-        true
     }
 }

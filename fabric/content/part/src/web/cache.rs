@@ -1,0 +1,121 @@
+//! The state that all requests share.
+
+use std::sync::Arc;
+
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::{Content, Object};
+use fabric_store::Store;
+use fabric_web::body::Validator;
+use fabric_web::decision::{Coverage, Selection};
+use fabric_web::{Record, Sha256};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::download::Downloads;
+use super::gate::Gates;
+use super::objects::Objects;
+use super::records::Records;
+use super::request::{Request, Role};
+use super::sites::Sites;
+use super::upstream::Upstream;
+use crate::neighbours::Neighbours;
+
+/// Bytes at the start of a response that are looked up before it begins. Later gaps are fetched on the way.
+const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+
+pub(super) struct Cache {
+    pub(super) content: Content,
+    pub(super) store: Store,
+    pub(super) sites: Arc<Sites>,
+    pub(super) records: Arc<Records>,
+    pub(super) objects: Objects,
+    pub(super) downloads: Arc<Downloads>,
+    pub(super) gates: Gates,
+    pub(super) upstream: Upstream,
+    /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
+    pub(super) max_unattended: u64,
+    /// Limits the bytes that transfers hold beside the store.
+    memory: Arc<Semaphore>,
+}
+
+impl Cache {
+    pub(super) fn new(
+        content: Content,
+        store: Store,
+        neighbours: Arc<Neighbours>,
+        sites: Arc<Sites>,
+        config: &crate::Config,
+    ) -> Self {
+        let records = Arc::new(Records::new(store.clone()));
+        Self {
+            objects: Objects::new(store.clone(), content.clone()),
+            upstream: Upstream::new(neighbours, Arc::clone(&sites), Arc::clone(&records)),
+            downloads: Arc::default(),
+            gates: Gates::default(),
+            max_unattended: config.capacity() / 4,
+            memory: Arc::new(Semaphore::new((config.memory as usize).min(Semaphore::MAX_PERMITS))),
+            content,
+            store,
+            sites,
+            records,
+        }
+    }
+
+    /// Reserves memory for a transfer. `None` if other transfers hold it all.
+    pub(super) fn reserve(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.memory).try_acquire_many_owned(bytes.try_into().ok()?).ok()
+    }
+
+    /// Returns the record of the body that was found to have a digest. It may belong to another URL.
+    pub(super) async fn verified(&self, request: &Request, digest: Option<Sha256>) -> Option<Arc<Record>> {
+        self.records.all(&request.site.digest_name(digest)?).await.next()
+    }
+
+    /// Returns how many of the selected bytes are cached, and the verified object if that is to be read first.
+    pub(super) async fn locate(
+        &self,
+        request: &Request,
+        selection: &Selection,
+    ) -> (Coverage, Option<Object>) {
+        let record = &selection.record;
+        if let Some(verified) =
+            self.verified(request, record.body.digest()).await.filter(|verified| verified.body == record.body)
+            && let coverage @ (Coverage::Start | Coverage::Complete) =
+                self.coverage(request, &verified.object, selection).await
+        {
+            return (coverage, Some(verified.object.clone()));
+        }
+        (self.coverage(request, &record.object, selection).await, None)
+    }
+
+    async fn coverage(&self, request: &Request, object: &Object, selection: &Selection) -> Coverage {
+        let Selection { record, range, .. } = selection;
+        // The gaps of a body without a strong validator cannot be filled.
+        let end = if record.body.validator == Validator::Weak {
+            range.end
+        } else {
+            range.end.min(range.start + LOOKAHEAD)
+        };
+        let mut position = range.start;
+        loop {
+            position = self.objects.cached_until(object, position..end).await;
+            if position == end {
+                return Coverage::Complete;
+            }
+            match self.downloads.brings(&object.name, position).filter(|_| request.role != Role::Holder) {
+                Some(coming) => position = coming.min(end),
+                // A transfer may have stored these bytes just before it ended.
+                None if self.objects.cached_until(object, position..position + 1).await > position => {}
+                None => break,
+            }
+        }
+        if position > range.start {
+            Coverage::Start
+        } else if request.role != Role::Holder
+            && self.objects.gap_end(object, range.clone()).await < range.end
+        {
+            Coverage::Later
+        } else {
+            Coverage::Nothing
+        }
+    }
+}

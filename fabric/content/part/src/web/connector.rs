@@ -1,0 +1,160 @@
+//! Opens connections to origins, directly or through a proxy, and counts the bytes that they receive.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::http::Uri;
+use axum::http::uri::Scheme;
+use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
+use hyper_rustls::builderstates::WantsProtocols1;
+use hyper_rustls::{ConfigBuilderExt as _, HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
+use node_part::BoxError;
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
+
+/// How long an origin or a proxy may take to accept a connection.
+const CONNECT: Duration = Duration::from_secs(3);
+/// How often the other end of a silent connection is asked whether it still lives.
+pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(30);
+
+/// Opens the connection below an origin's own TLS. The connection to a proxy may have TLS too.
+pub(super) type Route = BoxCloneSyncService<Uri, Stream, BoxError>;
+type Stream = MaybeHttpsStream<TokioIo<Counted>>;
+
+/// The settings that the connections of all origins share.
+#[derive(Clone)]
+pub(super) struct Connector {
+    tls: Arc<ClientConfig>,
+    received: Arc<AtomicU64>,
+}
+
+impl Connector {
+    /// Reads the machine's CA certificates.
+    pub(super) fn new() -> Result<Self, rustls::Error> {
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let tls =
+            tls.with_safe_default_protocol_versions()?.try_with_platform_verifier()?.with_no_client_auth();
+        Ok(Self { tls: Arc::new(tls), received: Arc::default() })
+    }
+
+    /// Returns the bytes that all origins have sent, headers included.
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Begins a connector that adds TLS for `https` URLs.
+    pub(super) fn tls(&self) -> HttpsConnectorBuilder<WantsProtocols1> {
+        HttpsConnectorBuilder::new().with_tls_config((*self.tls).clone()).https_or_http()
+    }
+
+    /// Returns the route to origins with these proxies. A proxy gets `CONNECT` for `https` URLs, and whole URLs otherwise.
+    pub(super) fn route(&self, proxies: Arc<Matcher>) -> Route {
+        let connector = self.clone();
+        BoxCloneSyncService::new(service_fn(move |origin: Uri| {
+            connector.connect(proxies.intercept(&origin), origin)
+        }))
+    }
+
+    fn connect(&self, proxy: Option<Intercept>, origin: Uri) -> BoxFuture<'static, Result<Stream, BoxError>> {
+        let Some(proxy) = proxy else {
+            return self.tcp(false).oneshot(origin).map_ok(MaybeHttpsStream::Http).boxed();
+        };
+        let (is_tunnel, url) = (origin.scheme() == Some(&Scheme::HTTPS), proxy.uri().clone());
+        let to_proxy = self.tls().enable_http1().wrap_connector(self.tcp(!is_tunnel));
+        let connected = if is_tunnel {
+            let tunnel = proxy
+                .basic_auth()
+                .into_iter()
+                .cloned()
+                .fold(Tunnel::new(url.clone(), to_proxy), Tunnel::with_auth);
+            tunnel.oneshot(origin).err_into().boxed()
+        } else {
+            to_proxy.oneshot(url.clone()).boxed()
+        };
+        connected.map_err(|source| ProxyError { proxy: url, source }).err_into().boxed()
+    }
+
+    fn tcp(&self, takes_whole_urls: bool) -> BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT));
+        tcp.set_keepalive(Some(KEEP_ALIVE));
+        let received = Arc::clone(&self.received);
+        let counted = move |tcp: TokioIo<TcpStream>| {
+            TokioIo::new(Counted { stream: tcp.into_inner(), received, takes_whole_urls })
+        };
+        BoxCloneSyncService::new(tcp.map_response(counted).map_err(BoxError::from))
+    }
+}
+
+/// A proxy that cannot be reached, or that refuses a tunnel.
+#[derive(Debug, thiserror::Error)]
+#[error("proxy {proxy}")]
+struct ProxyError {
+    /// Its URL, without the password.
+    proxy: Uri,
+    source: BoxError,
+}
+
+/// A connection to an origin or a proxy.
+pub(super) struct Counted {
+    stream: TcpStream,
+    received: Arc<AtomicU64>,
+    takes_whole_urls: bool,
+}
+
+impl Connection for Counted {
+    fn connected(&self) -> Connected {
+        self.stream.connected().proxy(self.takes_whole_urls)
+    }
+}
+
+impl AsyncRead for Counted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        self.received.fetch_add((buf.filled().len() - before) as u64, Ordering::Relaxed);
+        read
+    }
+}
+
+impl AsyncWrite for Counted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,49 @@
+//! The ways in which a request to an origin fails.
+
+use std::error::Error;
+use std::iter;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use fabric_web::Reason;
+use naming::NodeId;
+use node_part::BoxError;
+
+/// A request that got no response from the origin.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UpstreamError {
+    #[error("the origin does not answer: {}", with_causes(.0))]
+    Transport(#[from] hyper_util::client::legacy::Error),
+    #[error("the origin does not answer: nothing came within {0:?}")]
+    Timeout(Duration),
+    #[error("the origin does not answer: the nodes with this origin are down")]
+    NoNode,
+    #[error("the origin does not answer: node {node}: {error}")]
+    Peer { node: NodeId, error: BoxError },
+    /// The node has followed a redirect to a host that no setting lists. The client may still reach that host.
+    #[error("{error}")]
+    Redirect { status: StatusCode, headers: Box<HeaderMap>, error: Box<Self> },
+}
+
+impl UpstreamError {
+    pub(super) fn reason(&self) -> Reason {
+        if matches!(self, Self::Timeout(_)) { Reason::Timeout } else { Reason::Unreachable }
+    }
+
+    /// Returns the response for a client that the cache cannot serve either.
+    pub(super) fn into_response(self) -> Response {
+        match self {
+            Self::Redirect { status, headers, .. } => (status, *headers).into_response(),
+            error => (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
+        }
+    }
+}
+
+/// Returns the text of an error with all that caused it.
+pub(crate) fn with_causes(error: &dyn Error) -> String {
+    iter::successors(Some(error), |&error| error.source())
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
+}

@@ -1,0 +1,88 @@
+//! Answers the requests and claims of other nodes.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use fabric_quic::{IncomingCall, IncomingStream};
+use fabric_web::{Sha256, fields};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use node_part::BoxError;
+use node_part::http::Peer;
+use opentelemetry::trace::FutureExt as _;
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Web;
+use super::client::before_reading;
+use super::pipe::{Pipe, Side};
+use super::request::{Request, Role};
+use super::sites::Target;
+use super::tunnel::{RequestHeader, ResponseHeader};
+use crate::trace;
+
+/// Answers the claims of other nodes.
+pub(crate) async fn serve_claims(mut calls: mpsc::Receiver<IncomingCall>, web: Arc<Web>) {
+    while let Some(call) = calls.recv().await {
+        web.cache.upstream.answer_claim(call);
+    }
+}
+
+/// Answers the requests of other nodes.
+pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
+    while let Some(stream) = streams.recv().await {
+        tokio::spawn(serve_one(stream, Arc::clone(&web)));
+    }
+}
+
+/// An error resets the stream, which tells the other node.
+async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError> {
+    let header = RequestHeader::decode(stream.opening)?;
+    let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
+    let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
+    let body =
+        if header.has_body { before_reading(body, async move { _ = reads.send(()) }) } else { Body::empty() };
+    let mut response = Box::pin(async move {
+        // With status 502 the asking node would serve what it has cached of the former origin.
+        let unknown = || {
+            (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
+                .into_response()
+        };
+        let (head, body) = answer(&web, header, body).await.unwrap_or_else(unknown).into_parts();
+        let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
+        stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers))]).chain(body)
+    });
+    let with_interim = async move {
+        tokio::select! {
+            biased;
+            response = &mut response => response.boxed(),
+            Ok(()) = is_read, if expects_continue => {
+                let interim = ResponseHeader::encoded(StatusCode::CONTINUE, &Default::default());
+                stream::iter([Ok(interim)]).chain(stream::once(response).flatten()).boxed()
+            }
+        }
+    };
+    pipe.run(stream::once(with_interim).flatten().boxed(), Side::Replies).await
+}
+
+/// Answers the request of another node. `None` if it is not for an origin that this node knows.
+async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response> {
+    let role = Role::try_from(header.role).ok()?;
+    let site = web.sites.named(&header.origin)?;
+    let is_known = [site.identity, site.former_identity]
+        .iter()
+        .any(|identity| identity.as_bytes()[..] == header.identity)
+        && (site.server.is_some() || role == Role::Holder);
+    if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
+        return None;
+    }
+    let target = Target { site, front: header.front, path: header.path, query: header.query };
+    let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
+    let mut request =
+        Request::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
+    (request.role, request.is_from_peer) = (role, true);
+    web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
+    let context = trace::answer(request.http.key.as_name(), &header.trace);
+    Some(web.answer(request, body).with_context(context).await)
+}

@@ -1,0 +1,479 @@
+//! The decisions of the cache, in the order in which a request meets them.
+//!
+//! 1. [`bypass`]: may the request use the cache at all?
+//! 2. [`select`]: which bytes of which record does it want?
+//! 3. [`plan`]: is that a hit, a miss, or to be revalidated?
+//! 4. [`judge`]: what does the origin's response to the revalidation mean? If there is none: [`may_serve_stale`].
+//! 5. [`admit`]: may a new response be cached?
+//!
+//! [`is_public`] and [`revokes`] read each response of the origin for later outages.
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric_content::chunk::CHUNK_LEN;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, StatusCode};
+
+use crate::body::{self, Body, Part, Validator};
+use crate::fields::{self, directive, has_directive};
+use crate::range::{self, Wanted};
+use crate::sharing::{self, Audience};
+use crate::{Reason, Record, Request, name, registry, vendor};
+
+/// The bytes of a record that a request wants.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    /// The record.
+    pub record: Arc<Record>,
+    /// The wanted bytes of its body. Empty for a `HEAD`.
+    pub range: Range<u64>,
+    /// Whether the response has status 206.
+    pub is_range: bool,
+}
+
+/// How many of the selected bytes are cached, or arrive with a transfer under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// None of them.
+    Nothing,
+    /// Some, but not the first.
+    Later,
+    /// The first, but not all.
+    Start,
+    /// All of them.
+    Complete,
+}
+
+/// The origin's last confirmation of a record for the same credentials.
+#[derive(Clone, Copy, Debug)]
+pub struct Confirmation {
+    /// The time since its request was sent.
+    pub age: Duration,
+    /// The [freshness lifetime](lifetime) of its response.
+    pub lifetime: Duration,
+}
+
+/// What the cache has for a request.
+#[derive(Clone, Debug)]
+pub struct Cached {
+    /// The record and the wanted bytes.
+    pub selection: Selection,
+    /// How many of the bytes are there.
+    pub coverage: Coverage,
+    /// `None` if the node knows of no confirmation.
+    pub confirmation: Option<Confirmation>,
+}
+
+/// The first step for a request that has a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// Serve it without the origin.
+    Hit,
+    /// Send this probe to the origin, and [`judge`] the response.
+    Revalidate(Probe),
+    /// Fetch it from a peer or the origin, and [`admit`] the response.
+    Miss,
+}
+
+/// A form of the client's request whose response shows whether this client gets the cached version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Probe {
+    /// With the record's validator as a condition. It asks for one byte too, because some origins ignore conditions.
+    Conditional,
+    /// For one byte, without a condition.
+    OneByte,
+    /// As a `HEAD`. Docker Hub does not count those against its rate limit.
+    Head,
+    /// Unchanged.
+    Original,
+}
+
+/// The meaning of the response to a probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The client may have the cached bytes, with these headers.
+    Confirmed {
+        /// The headers for the client.
+        headers: HeaderMap,
+        /// Whether the response has headers that the record should get.
+        renews: bool,
+    },
+    /// The response settles nothing. Send this probe next.
+    Retry(Probe),
+    /// The response is the one for the client's own request. [`admit`] it.
+    Forward,
+    /// The record is outdated, and the response is of no use. Go on as with a miss.
+    Refetch,
+    /// The origin is failing or limits its rate.
+    Unavailable,
+}
+
+/// How a response is cached.
+#[derive(Clone, Debug)]
+pub enum Admission {
+    /// Its bytes fill a range of the record's sparse object.
+    Bytes(Selection),
+    /// Its body has no strong validator. The record is [completed](Record::with_content) after the last byte.
+    Index(Box<Record>),
+    /// Only its headers are cached, for an outage.
+    Headers(Arc<Record>),
+}
+
+/// Returns why a request must not use the cache, with the header that is the cause.
+pub fn bypass(request: &Request) -> Option<(Reason, Option<HeaderName>)> {
+    if !matches!(request.method, Method::GET | Method::HEAD) {
+        return Some((Reason::Method, None));
+    }
+    let unknown = vendor::unknown(&request.headers, request.query(), &request.rules.harmless_headers)?;
+    Some((Reason::VendorHeader, Some(unknown)))
+}
+
+/// Returns the bytes of its [variant](Record::is_variant_for) that a request wants. `None` if only the origin can answer it.
+pub fn select(request: &Request, record: &Arc<Record>) -> Option<Selection> {
+    if !record.meets_conditions(&request.headers) {
+        return None;
+    }
+    let selection = |range, is_range| Some(Selection { record: Arc::clone(record), range, is_range });
+    if request.method == Method::HEAD || record.status != StatusCode::OK {
+        return selection(0..0, false);
+    }
+    match wanted(request, record.body.length) {
+        None => selection(0..record.body.length, false),
+        Some(Wanted::Part(range)) if record.body.validator != Validator::Weak => selection(range, true),
+        // The origin answers several ranges, and those behind the end.
+        Some(_) => None,
+    }
+}
+
+/// Returns the first step for a request.
+pub fn plan(request: &Request, cached: &Cached) -> Plan {
+    let Selection { record, is_range, .. } = &cached.selection;
+    let is_usable = match cached.coverage {
+        Coverage::Complete => true,
+        Coverage::Nothing => false,
+        _ if record.body.validator == Validator::Weak => false,
+        Coverage::Start => true,
+        // A signed range cannot skip cached bytes that follow a gap.
+        Coverage::Later => !request.fixes_range(),
+    };
+    if !is_usable {
+        return Plan::Miss;
+    }
+    if is_fresh(request, cached) {
+        return Plan::Hit;
+    }
+    let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
+    Plan::Revalidate(
+        if request.method == Method::HEAD || record.status != StatusCode::OK || lacks_checksums {
+            Probe::Original
+        } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak {
+            Probe::Head
+        } else if vendor::needs_kms(&record.headers) {
+            Probe::OneByte
+        } else {
+            Probe::Conditional
+        },
+    )
+}
+
+impl Probe {
+    /// Returns the method and the headers to send. A client's own conditions stay, and a 304 is then about the client's cache.
+    pub fn request(self, request: &Request, record: &Record) -> (Method, HeaderMap) {
+        let mut headers = fields::with_room(&request.headers);
+        if let Some((name, value)) = self.condition(request, record) {
+            headers.insert(name, value.clone());
+        }
+        if self.changes_range(request, record) {
+            headers.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
+        }
+        if self == Self::Head {
+            headers.remove(header::RANGE);
+            return (Method::HEAD, headers);
+        }
+        (request.method.clone(), headers)
+    }
+
+    fn condition<'r>(self, request: &Request, record: &'r Record) -> Option<(HeaderName, &'r HeaderValue)> {
+        if self != Self::Conditional || fields::revalidates(&request.headers) {
+            return None;
+        }
+        match record.headers.get(header::ETAG) {
+            Some(tag) => Some((header::IF_NONE_MATCH, tag)),
+            None if record.body.validator == Validator::Weak => {
+                Some((header::IF_MODIFIED_SINCE, body::settled_time(&record.headers)?))
+            }
+            None => None,
+        }
+    }
+
+    fn changes_range(self, request: &Request, record: &Record) -> bool {
+        matches!(self, Self::Conditional | Self::OneByte)
+            && record.body.validator != Validator::Weak
+            && !request.fixes_range()
+    }
+}
+
+/// Returns what the response to a probe means.
+pub fn judge(
+    request: &Request,
+    selection: &Selection,
+    probe: Probe,
+    status: StatusCode,
+    response: &HeaderMap,
+) -> Verdict {
+    let record = &*selection.record;
+    let (has_condition, has_range) =
+        (probe.condition(request, record).is_some(), probe.changes_range(request, record));
+    let is_changed = has_condition || has_range || probe == Probe::Head;
+    // The origin may refuse only what the node has changed, for example because the client's signature covers it.
+    let is_refused = matches!(status.as_u16(), 400 | 403 | 405 | 406 | 412 | 500 | 501);
+    if is_changed && is_refused {
+        return Verdict::Retry(Probe::Original);
+    }
+    if is_unavailable(status) {
+        return Verdict::Unavailable;
+    }
+    let is_not_modified = status == StatusCode::NOT_MODIFIED;
+    if request.method == Method::HEAD || is_not_modified && fields::revalidates(&request.headers) {
+        return Verdict::Forward;
+    }
+    let is_same = match is_not_modified {
+        true => has_condition && record.has_validators_of(response),
+        false => record.has_body_of(status, response),
+    };
+    if is_same {
+        let is_touched = record.is_touched(response) && record.body.validator != Validator::Weak;
+        if is_not_modified && is_touched {
+            // A 304 does not have the new metadata.
+            return Verdict::Retry(Probe::OneByte);
+        }
+        let headers = selection.headers(response);
+        let renews = is_touched || probe == Probe::Original;
+        // The headers for this client may be stricter than those that the first client got.
+        return if record.has_audience(request, &headers) {
+            Verdict::Confirmed { headers, renews }
+        } else {
+            Verdict::Refetch
+        };
+    }
+    let is_about_range = status.is_success() || status == StatusCode::RANGE_NOT_SATISFIABLE;
+    // A peer may have a large new version already.
+    let is_large =
+        || Part::of(status, response).is_ok_and(|part| part.range.end - part.range.start > CHUNK_LEN);
+    if is_not_modified || has_range && is_about_range || probe == Probe::Head || has_condition && is_large() {
+        Verdict::Refetch
+    } else {
+        Verdict::Forward
+    }
+}
+
+/// Whether a status says that the origin is failing or limits its rate.
+pub fn is_unavailable(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 429 | 500 | 502..=504)
+}
+
+/// Whether a request gets the cached response while the origin is unavailable.
+pub fn may_serve_stale(request: &Request, cached: &Cached) -> bool {
+    let record = &cached.selection.record;
+    let says = |directives| has_directive(&record.headers, directives);
+    if !is_self_contained(request, cached) || says(&["must-revalidate", "no-cache", "proxy-revalidate"]) {
+        return false;
+    }
+    let is_anonymous = request.is_anonymous();
+    // Clients of a registry send a token for public images too.
+    let is_public = record.is_public
+        && !says(&["private"])
+        && (is_anonymous || request.rules.is_registry || says(&["public"]));
+    is_public || !is_anonymous && cached.confirmation.is_some_and(|last| last.age < request.rules.grace)
+}
+
+/// Whether the origin's `max-age` spares a request the revalidation.
+fn is_fresh(request: &Request, cached: &Cached) -> bool {
+    let record = &cached.selection.record;
+    let reloads = || {
+        has_directive(&request.headers, &["no-cache"])
+            || request.headers.contains_key(header::PRAGMA)
+            || directive(&request.headers, "max-age").is_some_and(|limit| {
+                cached.confirmation.is_some_and(|last| last.age >= limit)
+                    && !has_directive(&record.headers, &["immutable"])
+            })
+    };
+    request.rules.honor_max_age
+        && record.is_public
+        && request.is_anonymous()
+        && is_self_contained(request, cached)
+        && cached.confirmation.is_some_and(|last| last.age < last.lifetime)
+        && !reloads()
+}
+
+/// Whether the cache can answer a request without the origin's bytes, and without its verdict on a condition.
+fn is_self_contained(request: &Request, cached: &Cached) -> bool {
+    cached.coverage == Coverage::Complete && !request.headers.contains_key(header::IF_UNMODIFIED_SINCE)
+}
+
+/// Returns how long a response stays fresh by its `Cache-Control` and `Age`. There is no heuristic lifetime.
+pub fn lifetime(response: &HeaderMap) -> Duration {
+    if has_directive(response, &["no-cache", "no-store", "private"])
+        || response.contains_key(header::SET_COOKIE)
+    {
+        return Duration::ZERO;
+    }
+    let age = response.get(header::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
+    let stated = directive(response, "s-maxage").or_else(|| directive(response, "max-age"));
+    stated.unwrap_or_default().saturating_sub(Duration::from_secs(age))
+}
+
+/// Returns how the response to a client's own request is cached. `known` is the client's variant so far.
+///
+/// # Errors
+/// If the response is only relayed.
+pub fn admit(
+    request: &Request,
+    known: Option<&Arc<Record>>,
+    status: StatusCode,
+    response: &HeaderMap,
+) -> Result<Admission, Reason> {
+    if is_unavailable(status) {
+        return Err(Reason::OriginError);
+    }
+    if status == StatusCode::NOT_MODIFIED {
+        return Err(Reason::NotModified);
+    }
+    if request.is_index() && request.is_anonymous() && is_lasting(request, status, response) {
+        return Ok(Admission::Headers(index(request, status, response)?.succeeding(known)));
+    }
+    let part = Part::of(status, response);
+    if request.method == Method::HEAD {
+        // containerd resolves a tag by a `HEAD` alone.
+        let part = part.ok().filter(|part| request.manifest_of().is_some() && part.body.digest().is_some());
+        let record = Record::new(request, part.ok_or(Reason::Method)?.body, status, response)?;
+        return Ok(Admission::Headers(record.succeeding(known)));
+    }
+    let Part { body, range } = match part {
+        Err(reason @ (Reason::NoLength | Reason::NoValidator))
+            if status == StatusCode::OK && request.is_index() =>
+        {
+            let record = index(request, status, response)?;
+            let is_useful = record.has_validator() || record.is_public || !request.rules.grace.is_zero();
+            let is_whole = request.is_page() || fields::range(&request.headers).is_none();
+            return if is_useful && is_whole { Ok(Admission::Index(Box::new(record))) } else { Err(reason) };
+        }
+        part => part?,
+    };
+    let is_range = status == StatusCode::PARTIAL_CONTENT;
+    let is_requested = match (is_range, wanted(request, u64::MAX), wanted(request, body.length)) {
+        // A part that no range has chosen, as with `?partNumber=2` of S3, would later be taken for the whole body.
+        (true, _, asked) => asked == Some(Wanted::Part(range.clone())),
+        // A 200 with just the length of the requested range may be that range.
+        (false, Some(Wanted::Part(asked)), _) => asked.end - asked.start != body.length,
+        (false, ..) => true,
+    };
+    if !is_requested {
+        return Err(Reason::Inconsistent);
+    }
+    let record = Record::new(request, body, status, response)?.succeeding(known);
+    Ok(Admission::Bytes(Selection { record, range, is_range }))
+}
+
+/// Whether a response is a 404, or a redirect within the node without a signature. Clients of hubs need both during an outage.
+fn is_lasting(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
+    let location = response.get(header::LOCATION).and_then(|location| location.to_str().ok());
+    let is_here = |location: &str| {
+        let path = location.strip_prefix(&request.node).unwrap_or(location);
+        path.starts_with('/')
+            && !path.starts_with("//")
+            && !path.split_once('?').is_some_and(|(_, query)| name::is_signed(query))
+    };
+    status == StatusCode::NOT_FOUND || status.is_redirection() && location.is_some_and(is_here)
+}
+
+/// Returns the record of a response without a strong validator, still without its bytes.
+fn index(request: &Request, status: StatusCode, response: &HeaderMap) -> Result<Record, Reason> {
+    body::check_storable(response)?;
+    let mut response = response.clone();
+    if status != StatusCode::OK {
+        response =
+            fields::only(&response, |name, _| !name.as_str().starts_with("content-") && name != header::ETAG);
+    }
+    let encoding = response.get(header::CONTENT_ENCODING).cloned();
+    Record::new(request, Body { validator: Validator::Weak, length: 0, encoding }, status, &response)
+}
+
+/// Returns whether an anonymous client can get a record's body, if a response tells. `verdict` is that of [`judge`].
+pub fn is_public(
+    request: &Request,
+    record: &Record,
+    verdict: &Verdict,
+    status: StatusCode,
+    response: &HeaderMap,
+) -> Option<bool> {
+    if is_unavailable(status) {
+        return None;
+    }
+    let is_refusal = matches!(status.as_u16(), 401 | 403 | 404 | 410) && status != record.status;
+    if !request.is_anonymous() {
+        // The token may be one that anybody gets.
+        return (request.rules.is_registry && is_refusal).then_some(false);
+    }
+    if request.rules.is_registry && registry::Challenge::of(response).is_some() {
+        // A registry demands a token for public images too.
+        return None;
+    }
+    match verdict {
+        Verdict::Confirmed { .. } => Some(true),
+        _ if is_refusal => Some(false),
+        Verdict::Forward if matches!(status.as_u16(), 304 | 412 | 416) => None,
+        // A new index replaces the record once it is complete.
+        _ if record.body.validator == Validator::Weak
+            && status == record.status
+            && index(request, status, response).is_ok() =>
+        {
+            None
+        }
+        _ if request.method == Method::HEAD => {
+            Part::of(status, response).ok().map(|part| part.body == record.body)
+        }
+        _ => Some(record.has_body_of(status, response) && record.has_audience(request, response)),
+    }
+}
+
+/// Whether a response ends the origin's earlier [confirmations](Confirmation) of a record for the same credentials.
+pub fn revokes(record: &Record, verdict: &Verdict, status: StatusCode, response: &HeaderMap) -> bool {
+    match verdict {
+        Verdict::Confirmed { .. } => false,
+        Verdict::Forward if status == StatusCode::NOT_MODIFIED => !record.has_validators_of(response),
+        _ => !is_unavailable(status) && !record.has_body_of(status, response),
+    }
+}
+
+/// Whether a response from the cache of a node with records of format 0 may reach this client.
+pub fn trusts_format_0(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
+    Part::of(status, response).is_ok_and(|part| {
+        let audience = sharing::audience(request, &part.body.validator, response);
+        audience.is_ok_and(|audience| audience == Audience::Everyone || request.is_anonymous())
+    })
+}
+
+impl Selection {
+    /// Returns the status of the response.
+    pub fn status(&self) -> StatusCode {
+        if self.is_range { StatusCode::PARTIAL_CONTENT } else { self.record.status }
+    }
+
+    /// Returns the headers of the response. `fresh` has those that the origin has just sent for this client.
+    pub fn headers(&self, fresh: &HeaderMap) -> HeaderMap {
+        self.record.response(self.is_range.then_some(&self.range), fresh)
+    }
+}
+
+/// Returns the part of a body with `length` bytes that a request asks for. `None` if it has no range.
+fn wanted(request: &Request, length: u64) -> Option<Wanted> {
+    fields::range(&request.headers).map(|range| range::wanted(range.to_str().unwrap_or_default(), length))
+}

@@ -1,0 +1,336 @@
+//! A seeded model: users read ranges of one URL while its versions, its permissions and its origin's health change.
+//!
+//! While the origin is up, each user gets what the origin would have sent. During an outage, a user gets at most bytes of a version
+//! that the origin has given to that user.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use naming::Name;
+use test_kit::random::Random;
+
+use super::*;
+use crate::Outcome;
+use crate::fields::tests::headers;
+use crate::request::tests::request;
+
+const LENGTH: u64 = 24;
+/// User 0 is anonymous.
+const USERS: usize = 3;
+const KEY: &str = "x-amz-server-side-encryption-customer-key";
+
+/// One byte of a body. It tells whose file, which version and which position it is of.
+type Byte = (usize, u32, u64);
+type Response = (StatusCode, HeaderMap, Vec<Byte>);
+
+#[derive(Debug)]
+struct Origin {
+    /// Each user has a file of their own.
+    is_personal: bool,
+    /// The `ETag` is a hash of the content. Otherwise it is the same for all users' files.
+    has_hashes: bool,
+    cache_control: &'static str,
+    ignores_conditions: bool,
+    ignores_ranges: bool,
+    /// The file is encrypted with a client's key, which is checked after the conditions.
+    needs_key: bool,
+    version: u32,
+    may_read: [bool; USERS],
+    is_down: bool,
+    /// The users, each with the owners and versions of the files that the origin has offered to that user.
+    offered: BTreeSet<(usize, usize, u32)>,
+}
+
+impl Origin {
+    fn new(random: &mut Random) -> Self {
+        let is_personal = random.one_in(2);
+        Self {
+            is_personal,
+            has_hashes: random.one_in(2),
+            cache_control: random.choose(&[
+                "max-age=0",
+                "private",
+                if is_personal { "no-cache" } else { "public" },
+            ]),
+            ignores_conditions: random.one_in(4),
+            ignores_ranges: random.one_in(6),
+            needs_key: random.one_in(8),
+            version: 0,
+            may_read: [true; USERS],
+            is_down: false,
+            offered: BTreeSet::new(),
+        }
+    }
+
+    fn respond(&mut self, user: usize, request: &HeaderMap) -> Response {
+        let refuse = |status| (status, HeaderMap::new(), Vec::new());
+        if self.is_down || !self.may_read[user] {
+            return refuse(if self.is_down {
+                StatusCode::SERVICE_UNAVAILABLE
+            } else {
+                StatusCode::UNAUTHORIZED
+            });
+        }
+        let (owner, version) = (if self.is_personal { user } else { 0 }, self.version);
+        let tag = if self.has_hashes {
+            format!("\"{owner:016x}{version:016x}\"")
+        } else {
+            format!("\"{version}\"")
+        };
+        let mut response = headers(&[("etag", &tag), ("cache-control", self.cache_control)]);
+        let has_key = !self.needs_key || request.get(KEY).is_some_and(|key| key == "right");
+        if has_key {
+            self.offered.insert((user, owner, version));
+        }
+        if !self.ignores_conditions && request.get(header::IF_NONE_MATCH).is_some_and(|known| *known == tag) {
+            return (StatusCode::NOT_MODIFIED, response, Vec::new());
+        }
+        if !has_key {
+            return refuse(StatusCode::FORBIDDEN);
+        }
+        let asked = request.get(header::RANGE).filter(|_| !self.ignores_ranges);
+        let (status, range) = match asked.map(|asked| range::wanted(asked.to_str().unwrap(), LENGTH)) {
+            // S3 marks this range only with a header of its own, which a gateway has dropped here.
+            Some(Wanted::Part(range)) if request.contains_key("x-amz-te") => {
+                (StatusCode::OK, range.start..range.end + 1)
+            }
+            Some(Wanted::Part(range)) => {
+                response.extend(headers(&[(
+                    "content-range",
+                    &format!("bytes {}-{}/{LENGTH}", range.start, range.end - 1),
+                )]));
+                (StatusCode::PARTIAL_CONTENT, range)
+            }
+            _ => (StatusCode::OK, 0..LENGTH),
+        };
+        response.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
+        (status, response, range.map(|position| (owner, version, position)).collect())
+    }
+}
+
+/// The shell, without concurrency and peers.
+#[derive(Default)]
+struct Node {
+    records: Vec<Arc<Record>>,
+    objects: HashMap<Name, BTreeMap<u64, Byte>>,
+    confirmed: HashMap<naming::Digest, Name>,
+}
+
+impl Node {
+    fn get(
+        &mut self,
+        origin: &mut Origin,
+        user: usize,
+        request: &Request,
+    ) -> (Outcome, StatusCode, Vec<Byte>) {
+        if let Some((reason, _)) = bypass(request) {
+            let (status, _, body) = origin.respond(user, &request.headers);
+            return (Outcome::Bypass(reason), status, body);
+        }
+        if let Some(cached) = self.lookup(request)
+            && let Plan::Revalidate(mut probe) = plan(request, &cached)
+        {
+            let selection = &cached.selection;
+            loop {
+                let response = origin.respond(user, &probe.request(request, &selection.record).1);
+                let verdict = judge(request, selection, probe, response.0, &response.1);
+                self.observe(request, &verdict, &response);
+                match verdict {
+                    Verdict::Retry(next) => probe = next,
+                    Verdict::Confirmed { .. } => {
+                        self.confirmed.insert(request.fingerprint(), selection.record.object.name.clone());
+                        let outcome = if cached.coverage == Coverage::Complete {
+                            Outcome::Revalidated
+                        } else {
+                            Outcome::Partial
+                        };
+                        return (outcome, selection.status(), self.read(origin, user, request, selection));
+                    }
+                    Verdict::Unavailable if may_serve_stale(request, &cached) => {
+                        let body = self.read(origin, user, request, selection);
+                        return (Outcome::Stale(Reason::OriginError), selection.status(), body);
+                    }
+                    Verdict::Forward | Verdict::Unavailable => return self.admit(request, response),
+                    Verdict::Refetch => break,
+                }
+            }
+        }
+        let response = origin.respond(user, &request.headers);
+        self.observe(request, &Verdict::Forward, &response);
+        self.admit(request, response)
+    }
+
+    fn variant(&self, request: &Request) -> Option<usize> {
+        self.records.iter().rposition(|record| record.is_variant_for(request))
+    }
+
+    fn lookup(&mut self, request: &Request) -> Option<Cached> {
+        let selection = select(request, &self.records[self.variant(request)?])?;
+        let name = &selection.record.object.name;
+        let bytes = self.objects.entry(name.clone()).or_default();
+        let coverage = match bytes.range(selection.range.clone()).count() as u64 {
+            0 => Coverage::Nothing,
+            count if count == selection.range.end - selection.range.start => Coverage::Complete,
+            _ if bytes.contains_key(&selection.range.start) => Coverage::Start,
+            _ => Coverage::Later,
+        };
+        let is_confirmed = self.confirmed.get(&request.fingerprint()) == Some(name);
+        let confirmation =
+            is_confirmed.then_some(Confirmation { age: Duration::from_secs(1), lifetime: Duration::ZERO });
+        Some(Cached { selection, coverage, confirmation })
+    }
+
+    fn observe(&mut self, request: &Request, verdict: &Verdict, (status, response, _): &Response) {
+        let Some(index) = self.variant(request).filter(|_| !matches!(verdict, Verdict::Retry(_))) else {
+            return;
+        };
+        if revokes(&self.records[index], verdict, *status, response) {
+            self.confirmed.remove(&request.fingerprint());
+        }
+        if let Some(is_public) = is_public(request, &self.records[index], verdict, *status, response) {
+            Arc::make_mut(&mut self.records[index]).is_public = is_public;
+        }
+    }
+
+    fn admit(
+        &mut self,
+        request: &Request,
+        (status, response, body): Response,
+    ) -> (Outcome, StatusCode, Vec<Byte>) {
+        let known = self.variant(request).map(|index| &self.records[index]);
+        let Selection { record, range, .. } = match admit(request, known, status, &response) {
+            Ok(Admission::Bytes(selection)) => selection,
+            Ok(other) => panic!("{other:?}"),
+            Err(reason) => return (Outcome::Bypass(reason), status, body),
+        };
+        // Bytes that are there already stay, as in the store.
+        let bytes = self.objects.entry(record.object.name.clone()).or_default();
+        let body = range.zip(body).map(|(position, byte)| *bytes.entry(position).or_insert(byte)).collect();
+        self.confirmed.insert(request.fingerprint(), record.object.name.clone());
+        self.records.retain(|older| !record.replaces(older, request));
+        // Each record passes through its stored format.
+        self.records.push(Arc::new(Record::decode(&record.encode()).unwrap()));
+        (Outcome::Miss(Reason::NotCached), status, body)
+    }
+
+    fn read(
+        &mut self,
+        origin: &mut Origin,
+        user: usize,
+        request: &Request,
+        selection: &Selection,
+    ) -> Vec<Byte> {
+        let bytes = self.objects.get_mut(&selection.record.object.name).unwrap();
+        let mut fetch = |position: u64| {
+            let mut headers = request.headers.clone();
+            if !request.fixes_range() {
+                headers.insert(header::RANGE, format!("bytes={position}-{position}").parse().unwrap());
+            }
+            let (status, response, body) = origin.respond(user, &headers);
+            let part = Part::of(status, &response).unwrap();
+            assert_eq!(part.body, selection.record.body);
+            body[(position - part.range.start) as usize]
+        };
+        selection
+            .range
+            .clone()
+            .map(|position| *bytes.entry(position).or_insert_with(|| fetch(position)))
+            .collect()
+    }
+}
+
+/// Returns a user's request, and the bytes that it wants.
+fn random_request(
+    random: &mut Random,
+    user: usize,
+    origin: &Origin,
+    grace: Duration,
+) -> (Request, Range<u64>) {
+    let start = random.below(LENGTH as usize) as u64;
+    let range = if random.one_in(3) {
+        0..LENGTH
+    } else {
+        start..start + 1 + random.below((LENGTH - start) as usize) as u64
+    };
+    let logins = [
+        format!("Bearer {user}"),
+        format!("AWS4-HMAC-SHA256 Credential={user}/eu, SignedHeaders=range, Signature={start}"),
+    ];
+    let asked = format!("bytes={}-{}", range.start, range.end - 1);
+    let fields = [
+        (user > 0).then(|| {
+            (random.choose(&["authorization", "authorization", "cookie"]), random.pick(&logins).as_str())
+        }),
+        (range != (0..LENGTH)).then_some(("range", asked.as_str())),
+        random.one_in(10).then_some(("x-amz-te", "append-md5")),
+        (origin.needs_key && !random.one_in(3)).then(|| (KEY, random.choose(&["right", "wrong"]))),
+    ];
+    let mut request = request("", "/file", &fields.into_iter().flatten().collect::<Vec<_>>());
+    Arc::make_mut(&mut request.rules).grace = grace;
+    (request, range)
+}
+
+fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
+    let random = &mut Random::new(seed);
+    let (mut origin, mut node) = (Origin::new(random), Node::default());
+    let grace = Duration::from_secs(random.choose(&[0, 60]));
+    let mut was_refused = false;
+    for step in 0..100 {
+        match random.below(24) {
+            0 => origin.version += 1,
+            1 => origin.may_read[random.below(USERS)] ^= true,
+            2 | 3 => origin.is_down ^= true,
+            4 => node
+                .objects
+                .values_mut()
+                .for_each(|bytes| _ = bytes.remove(&(random.below(LENGTH as usize) as u64))),
+            5 => _ = node.records.pop(),
+            _ => {}
+        }
+        let user = random.below(USERS);
+        let (request, range) = random_request(random, user, &origin, grace);
+        let (outcome, status, body) = node.get(&mut origin, user, &request);
+        *outcomes.entry(outcome.name()).or_default() += 1;
+        let place = || {
+            format!(
+                "seed {seed}, step {step}, user {user}: {outcome:?} for {:?} at {origin:?}",
+                request.headers
+            )
+        };
+        if let Outcome::Stale(_) = outcome {
+            let (owner, version, _) = body[0];
+            assert_eq!(
+                body,
+                range.map(|position| (owner, version, position)).collect::<Vec<_>>(),
+                "{}",
+                place()
+            );
+            // A response that is marked as public, and that an anonymous client got, is for everybody.
+            let is_public = origin.cache_control == "public" && origin.offered.contains(&(0, owner, version));
+            let is_own = origin.offered.contains(&(user, owner, version)) && (user == 0 || !grace.is_zero());
+            assert!(origin.is_down && (is_public || is_own), "{}", place());
+            assert!(user > 0 || !was_refused, "{}", place());
+            continue;
+        }
+        let place = place();
+        let (direct_status, _, direct) = origin.respond(user, &request.headers);
+        // The cache may serve a range that the origin would have ignored.
+        let direct = if status == direct_status {
+            &direct[..]
+        } else {
+            direct.get(range.start as usize..range.end as usize).expect(&place)
+        };
+        assert_eq!(body, direct, "{place}");
+        if user == 0 && !origin.is_down && !origin.is_personal && bypass(&request).is_none() {
+            was_refused = !status.is_success();
+        }
+    }
+}
+
+#[test]
+fn nobody_gets_bytes_that_the_origin_would_not_have_given() {
+    let mut outcomes = BTreeMap::new();
+    (0..1000).for_each(|seed| run(seed, &mut outcomes));
+    for outcome in ["revalidated", "partial", "stale", "miss", "bypass"] {
+        assert!(outcomes.get(outcome).is_some_and(|count| *count > 1000), "{outcomes:?}");
+    }
+}

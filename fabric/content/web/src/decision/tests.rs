@@ -1,0 +1,258 @@
+//! Tables of requests, records and responses.
+
+use super::*;
+use crate::fields::tests::headers;
+use crate::record::tests::{LENGTH, TAG, record};
+use crate::request::tests::request;
+
+type Fields<'a> = &'a [(&'a str, &'a str)];
+
+const ALICE: (&str, &str) = ("authorization", "Bearer alice");
+const RANGE: (&str, &str) = ("range", "bytes=5-9");
+const SIGNED: (&str, &str) =
+    ("authorization", "AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders=host;range, Signature=1");
+const ONE_BYTE: [(&str, &str); 3] = [TAG, ("content-length", "1"), ("content-range", "bytes 0-0/3000000")];
+const PUBLIC: (&str, &str) = ("cache-control", "public");
+const MANIFEST: &str = "/v2/app/manifests/1";
+
+fn status(code: u16) -> StatusCode {
+    StatusCode::from_u16(code).unwrap()
+}
+
+/// Returns what the cache has for a request after the same request got a response with `stored`.
+fn cached(request: &Request, stored: Fields, coverage: Coverage) -> Cached {
+    let selection = select(request, &Arc::new(record(request, stored))).unwrap();
+    Cached { selection, coverage, confirmation: None }
+}
+
+#[test]
+fn conditions_and_ranges_select_the_bytes() {
+    let record = Arc::new(record(&request("", "/a", &[]), &[]));
+    let cases: &[(Fields, Option<Range<u64>>)] = &[
+        (&[], Some(0..3_000_000)),
+        (&[RANGE], Some(5..10)),
+        (&[RANGE, ("x-ms-range", "bytes=1-1")], Some(1..2)),
+        (&[RANGE, ("if-range", "\"a\"")], Some(5..10)),
+        (&[RANGE, ("if-match", "a")], Some(5..10)),
+        (&[RANGE, ("if-match", "\"b\", \"a\"")], Some(5..10)),
+        (&[RANGE, ("if-match", "\"b\"")], None),
+        (&[RANGE, ("if-range", "\"b\"")], None),
+        (&[("range", "bytes=0-1,5-6")], None),
+        (&[("range", "bytes=3000000-")], None),
+    ];
+    for (fields, expected) in cases {
+        assert_eq!(
+            select(&request("", "/a", fields), &record).map(|selection| selection.range),
+            *expected,
+            "{fields:?}"
+        );
+    }
+}
+
+#[test]
+fn the_plan_depends_on_the_cached_bytes_and_the_service() {
+    use {Coverage::*, Plan::*, Probe::*};
+    let (kms, checksums) = (("x-amz-server-side-encryption", "aws:kms"), ("x-amz-checksum-mode", "ENABLED"));
+    let cases: &[(&str, Fields, Fields, Coverage, Plan)] = &[
+        ("/a", &[], &[], Complete, Revalidate(Conditional)),
+        ("/a", &[], &[], Nothing, Miss),
+        ("/a", &[RANGE], &[], Later, Revalidate(Conditional)),
+        ("/a", &[RANGE, SIGNED], &[], Start, Revalidate(Conditional)),
+        ("/a", &[RANGE, SIGNED], &[], Later, Miss),
+        ("/a", &[], &[kms], Complete, Revalidate(OneByte)),
+        ("/a", &[checksums], &[], Complete, Revalidate(Conditional)),
+        (MANIFEST, &[], &[], Complete, Revalidate(Head)),
+    ];
+    for (path, client, stored, coverage, expected) in cases {
+        let request = request("registry", path, client);
+        assert_eq!(
+            plan(&request, &cached(&request, stored, *coverage)),
+            *expected,
+            "{path} {client:?} {coverage:?}"
+        );
+    }
+    let without_checksums = cached(&request("", "/a", &[]), &[], Complete);
+    assert_eq!(plan(&request("", "/a", &[checksums]), &without_checksums), Revalidate(Original));
+}
+
+#[test]
+fn max_age_counts_only_if_it_is_turned_on_and_the_request_is_anonymous() {
+    let (reload, immutable) = (("cache-control", "max-age=0"), ("cache-control", "max-age=60, immutable"));
+    let cases: &[(bool, Fields, Fields, u64, bool)] = &[
+        (true, &[], &[("cache-control", "max-age=60")], 59, true),
+        (true, &[], &[("cache-control", "max-age=60")], 60, false),
+        (false, &[], &[("cache-control", "max-age=60")], 1, false),
+        (true, &[ALICE], &[("cache-control", "public, max-age=60")], 1, false),
+        (true, &[], &[("cache-control", "max-age=60, s-maxage=1")], 2, false),
+        (true, &[], &[("cache-control", "max-age=60"), ("age", "50")], 10, false),
+        (true, &[], &[("cache-control", "max-age=60, no-cache")], 1, false),
+        (true, &[], &[], 0, false),
+        (true, &[reload], &[("cache-control", "max-age=60")], 1, false),
+        (true, &[reload], &[immutable], 1, true),
+        (true, &[("cache-control", "no-cache")], &[immutable], 1, false),
+    ];
+    for (is_on, client, stored, age, is_hit) in cases {
+        let mut request = request("", "/a", client);
+        Arc::make_mut(&mut request.rules).honor_max_age = *is_on;
+        let confirmation =
+            Some(Confirmation { age: Duration::from_secs(*age), lifetime: lifetime(&headers(stored)) });
+        let cached = Cached { confirmation, ..cached(&request, stored, Coverage::Complete) };
+        assert_eq!(plan(&request, &cached) == Plan::Hit, *is_hit, "{client:?} {stored:?} {age}");
+    }
+}
+
+#[test]
+fn only_the_same_version_for_the_same_audience_is_confirmed() {
+    use {Probe::*, Verdict::*};
+    let (confirmed, own) = (None, ("if-none-match", "\"b\""));
+    let stored = [PUBLIC, ("last-modified", "Tue, 14 Nov 2023 22:13:20 GMT")];
+    let cases: &[(Fields, Probe, u16, Fields, Option<Verdict>)] = &[
+        (&[], Conditional, 304, &[], confirmed.clone()),
+        (&[], Conditional, 304, &[("etag", "W/\"a\"")], confirmed.clone()),
+        (&[], Conditional, 206, &ONE_BYTE, confirmed.clone()),
+        (&[], Conditional, 200, &[LENGTH, TAG], confirmed.clone()),
+        (&[], Head, 200, &[LENGTH, TAG], confirmed.clone()),
+        (&[own], Conditional, 206, &ONE_BYTE, confirmed),
+        (&[own], Conditional, 304, &[], Some(Forward)),
+        (&[], Conditional, 304, &[("etag", "\"b\"")], Some(Refetch)),
+        (&[], OneByte, 304, &[], Some(Refetch)),
+        (&[ALICE], Conditional, 304, &[("cache-control", "private")], Some(Refetch)),
+        (&[], Conditional, 304, &[("last-modified", "Wed, 15 Nov 2023 22:13:20 GMT")], Some(Retry(OneByte))),
+        (&[], Conditional, 200, &[LENGTH], Some(Refetch)),
+        (&[], Conditional, 200, &[("content-length", "11"), TAG], Some(Refetch)),
+        (&[], Conditional, 416, &[], Some(Refetch)),
+        (&[RANGE, SIGNED], Conditional, 416, &[], Some(Forward)),
+        (&[], Conditional, 302, &[LENGTH, TAG], Some(Forward)),
+        (&[], Conditional, 401, &[LENGTH, TAG], Some(Forward)),
+        (&[], Head, 401, &[], Some(Refetch)),
+        (&[], Conditional, 403, &[], Some(Retry(Original))),
+        (&[], Original, 403, &[], Some(Forward)),
+        (&[], Original, 500, &[], Some(Unavailable)),
+        (&[], Head, 429, &[], Some(Unavailable)),
+    ];
+    for (client, probe, code, response, expected) in cases {
+        let request = request("", "/a", client);
+        let selection = cached(&request, &stored, Coverage::Complete).selection;
+        let verdict = judge(&request, &selection, *probe, status(*code), &headers(response));
+        let verdict = Some(verdict).filter(|verdict| !matches!(verdict, Confirmed { .. }));
+        assert_eq!(verdict, *expected, "{client:?} {probe:?} {code} {response:?}");
+    }
+}
+
+#[test]
+fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
+    let anonymous = request("", "/a", &[]);
+    let cases: &[(&str, Fields, Fields, Coverage, bool)] = &[
+        ("", &[], &[], Coverage::Complete, true),
+        ("", &[], &[], Coverage::Start, false),
+        ("", &[], &[("cache-control", "no-cache")], Coverage::Complete, false),
+        ("", &[], &[("cache-control", "max-age=1, must-revalidate")], Coverage::Complete, false),
+        ("", &[("if-unmodified-since", "1")], &[], Coverage::Complete, false),
+        ("", &[ALICE], &[], Coverage::Complete, false),
+        ("", &[ALICE], &[PUBLIC], Coverage::Complete, true),
+        ("registry", &[ALICE], &[], Coverage::Complete, true),
+    ];
+    for (kind, client, stored, coverage, expected) in cases {
+        let served = may_serve_stale(&request(kind, "/a", client), &cached(&anonymous, stored, *coverage));
+        assert_eq!(served, *expected, "{kind} {client:?} {stored:?} {coverage:?}");
+    }
+    for (grace, age, expected) in
+        [(0, Some(0), false), (60, Some(59), true), (60, Some(60), false), (60, None, false)]
+    {
+        let mut alice = request("registry", "/a", &[ALICE]);
+        Arc::make_mut(&mut alice.rules).grace = Duration::from_secs(grace);
+        let confirmation =
+            age.map(|age| Confirmation { age: Duration::from_secs(age), lifetime: Duration::ZERO });
+        let cached = Cached { confirmation, ..cached(&alice, &[PUBLIC], Coverage::Complete) };
+        assert_eq!(may_serve_stale(&alice, &cached), expected, "{grace} {age:?}");
+    }
+}
+
+#[test]
+fn a_response_is_cached_only_as_what_it_is() {
+    use Reason::*;
+    let part = [TAG, ("content-length", "5"), ("content-range", "bytes 5-9/20")];
+    let weak = [("etag", "W/\"a\"")];
+    type Admitted = Result<&'static str, Reason>;
+    let cases: &[(&str, Fields, u16, Fields, Admitted)] = &[
+        ("", &[], 200, &[LENGTH, TAG], Ok("bytes")),
+        ("", &[RANGE], 200, &[LENGTH, TAG], Ok("bytes")),
+        ("", &[RANGE], 206, &part, Ok("bytes")),
+        ("", &[], 206, &part, Err(Inconsistent)),
+        ("", &[("range", "bytes=6-10")], 206, &part, Err(Inconsistent)),
+        ("", &[RANGE], 200, &part[..2], Err(Inconsistent)),
+        ("", &[], 200, &[LENGTH, TAG, ("cache-control", "private")], Err(Private)),
+        ("", &[], 200, &weak, Err(NoLength)),
+        ("", &[], 404, &[], Err(Status)),
+        ("", &[], 304, &[], Err(NotModified)),
+        ("packages", &[], 200, &weak, Ok("index")),
+        ("packages", &[], 200, &[], Ok("index")),
+        ("packages", &[ALICE], 200, &weak, Ok("index")),
+        ("packages", &[ALICE], 200, &[], Err(NoLength)),
+        ("packages", &[RANGE], 200, &weak, Err(NoLength)),
+        ("packages", &[], 200, &[("cache-control", "no-store")], Err(NoStore)),
+        ("packages", &[], 404, &[], Ok("headers")),
+        ("packages", &[ALICE], 404, &[], Err(Status)),
+        ("packages", &[], 307, &[("location", "/web/b")], Ok("headers")),
+        ("packages", &[], 307, &[("location", "/web/b?sig=1")], Err(Status)),
+        ("packages", &[], 307, &[("location", "http://store/b")], Err(Status)),
+        ("packages", &[], 503, &[], Err(OriginError)),
+    ];
+    for (kind, client, code, response, expected) in cases {
+        let admitted =
+            admit(&request(kind, "/a", client), None, status(*code), &headers(response)).map(|admission| {
+                match admission {
+                    Admission::Bytes(_) => "bytes",
+                    Admission::Index(_) => "index",
+                    Admission::Headers(_) => "headers",
+                }
+            });
+        assert_eq!(admitted, *expected, "{kind} {client:?} {code} {response:?}");
+    }
+}
+
+#[test]
+fn a_refusal_closes_a_public_body_but_a_demand_for_a_token_does_not() {
+    let challenge = ("www-authenticate", "Bearer realm=\"/token\"");
+    let cases: &[(&str, Fields, u16, Fields, Option<bool>)] = &[
+        ("", &[], 401, &[challenge], Some(false)),
+        ("", &[], 302, &[], Some(false)),
+        ("", &[], 200, &[LENGTH], Some(false)),
+        ("", &[], 200, &[LENGTH, TAG], Some(true)),
+        ("", &[], 429, &[], None),
+        ("", &[ALICE], 401, &[], None),
+        ("", &[ALICE], 200, &[LENGTH, TAG], None),
+        ("registry", &[], 401, &[challenge], None),
+        ("registry", &[ALICE], 401, &[challenge], Some(false)),
+    ];
+    let record = record(&request("", "/a", &[]), &[]);
+    for (kind, client, code, response, expected) in cases {
+        let found = is_public(
+            &request(kind, "/a", client),
+            &record,
+            &Verdict::Forward,
+            status(*code),
+            &headers(response),
+        );
+        assert_eq!(found, *expected, "{kind} {client:?} {code} {response:?}");
+    }
+}
+
+#[test]
+fn a_node_with_the_old_rules_is_trusted_only_where_they_were_safe() {
+    let cases: &[(Fields, Fields, bool)] = &[
+        (&[], &[], true),
+        (&[ALICE], &[PUBLIC], true),
+        (&[ALICE], &[], false),
+        (&[], &[("cache-control", "private")], false),
+        (&[], &[("x-amz-transfer-encoding", "append-md5")], false),
+    ];
+    for (client, more, expected) in cases {
+        let response = headers(&[&[LENGTH, TAG], *more].concat());
+        assert_eq!(
+            trusts_format_0(&request("", "/a", client), StatusCode::OK, &response),
+            *expected,
+            "{client:?} {more:?}"
+        );
+    }
+}

@@ -1,0 +1,139 @@
+//! A client's request, as the decisions see it.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Method};
+use naming::{Digest, Name, NameError};
+
+use crate::{Rules, Sha256, fields, name, vendor};
+
+/// A request without its body.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The method.
+    pub method: Method,
+    /// The path below the origin. Empty, or begins with a slash.
+    pub path: String,
+    /// The query, without the question mark.
+    pub query: Option<String>,
+    /// The headers, without those of the connection.
+    pub headers: HeaderMap,
+    /// The node as the client calls it: `http://HOST`.
+    pub node: String,
+    /// The path in front of the origin's paths at that node, such as `/NAME`.
+    pub front: String,
+    /// The cache key: the [name](name::of_url) below which the records and bodies of this URL are stored.
+    pub key: Name,
+    /// The settings of the origin. A node that does not have the origin uses the defaults.
+    pub rules: Arc<Rules>,
+}
+
+impl Request {
+    /// Returns the query, which may be empty.
+    pub fn query(&self) -> &str {
+        self.query.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the request has nothing that may be a credential.
+    pub fn is_anonymous(&self) -> bool {
+        self.credentials().next().is_none() && !name::is_signed(self.query())
+    }
+
+    /// Returns the headers that may be credentials: all that are not known to be harmless.
+    pub fn credentials(&self) -> impl Iterator<Item = (&http::HeaderName, &http::HeaderValue)> {
+        self.headers.iter().filter(|(name, _)| {
+            !(fields::is_harmless(name)
+                || vendor::is_harmless(name)
+                || self.rules.harmless_headers.contains(name))
+        })
+    }
+
+    /// Returns a digest of the URL and the exact credentials, signatures included.
+    pub fn fingerprint(&self) -> Digest {
+        let mut lines: Vec<_> =
+            self.credentials().map(|(name, value)| [name.as_ref(), value.as_bytes()].join(&b':')).collect();
+        lines.sort();
+        lines.extend([self.key.as_bytes().to_vec(), self.query().into()]);
+        Digest::of(&lines.join(&b'\n'))
+    }
+
+    /// Whether the request can only be repeated with the same range.
+    pub fn fixes_range(&self) -> bool {
+        fields::fixes_range(&self.headers, self.query())
+    }
+
+    /// Returns the digest that the path has.
+    pub fn digest(&self) -> Option<Sha256> {
+        self.rules.digest_in_path(&self.path)
+    }
+
+    /// Whether the response is a page whose links are rewritten.
+    pub fn is_page(&self) -> bool {
+        self.rules.rewrites(self.rules.linked(&self.path).map_or(&self.path, |(_, path)| path))
+    }
+
+    /// Whether the response is cached even without a length or a strong validator.
+    pub fn is_index(&self) -> bool {
+        self.is_page() || self.rules.is_index(&self.path)
+    }
+
+    /// Returns the repository, if the request is for a manifest of a registry.
+    pub fn manifest_of(&self) -> Option<&str> {
+        self.rules.manifest_of(&self.path)
+    }
+
+    /// Returns the cache key of the same manifest by its digest, if the request names it by a tag.
+    pub fn key_by_digest(&self, digest: Sha256) -> Option<Name> {
+        let path = format!("{}/manifests/sha256:{digest}", self.manifest_of()?);
+        let key: Result<Name, NameError> = name::with_path(&self.key, &path);
+        key.ok().filter(|key| *key != self.key)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::fields::tests::headers;
+
+    /// Returns a `GET` of `target` with the rules of a kind, or with none if `kind` is empty.
+    pub(crate) fn request(kind: &str, target: &str, fields: &[(&str, &str)]) -> Request {
+        let rules = crate::rules::KINDS.iter().find(|(name, _)| *name == kind).map(|(_, rules)| rules());
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        Request {
+            method: Method::GET,
+            path: path.to_owned(),
+            query: Some(query.to_owned()),
+            headers: headers(fields),
+            node: "http://node".to_owned(),
+            front: "/web".to_owned(),
+            key: name::of_url(&Digest::of(b"origin"), None, path, query).unwrap(),
+            rules: Arc::new(rules.unwrap_or_default()),
+        }
+    }
+
+    #[test]
+    fn unknown_headers_and_signatures_may_be_credentials() {
+        for (target, name, expected) in [
+            ("/a", "user-agent", true),
+            ("/a", "x-hf-download-counter", true),
+            ("/a", "x-ms-client-request-id", true),
+            ("/a", "private-token", false),
+            ("/a", "cookie", false),
+            ("/a", "x-amz-security-token", false),
+            ("/a?sig=1", "accept", false),
+        ] {
+            assert_eq!(request("", target, &[(name, "1")]).is_anonymous(), expected, "{target} {name}");
+        }
+    }
+
+    #[test]
+    fn a_tag_has_a_second_key_by_digest() {
+        let digest = Sha256([7; 32]);
+        let by_digest = request("registry", &format!("/v2/a/manifests/sha256:{digest}"), &[]);
+        assert_eq!(
+            request("registry", "/v2/a/manifests/1", &[]).key_by_digest(digest),
+            Some(by_digest.key.clone())
+        );
+        assert_eq!(by_digest.key_by_digest(digest), None);
+    }
+}
