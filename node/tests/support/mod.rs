@@ -136,7 +136,9 @@ impl Node {
     /// The sum of a metric's samples.
     pub fn metric(&self, name: &str) -> f64 {
         let (_, text) = self.http("/metrics");
-        let samples = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        let samples = text
+            .lines()
+            .filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])));
         samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
     }
 

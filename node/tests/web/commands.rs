@@ -53,6 +53,56 @@ fn get_brings_a_file_of_a_folder_to_a_named_node_and_forget_removes_it() {
 }
 
 #[test]
+fn forget_removes_a_folder_of_an_http_origin_and_nothing_beside_it() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let cached =
+        || ["web/a/1", "web/a/b/2?version=1", "web/ab"].map(|path| has_copy(&nodes, 0, path, b"file"));
+    cached();
+    for folder in ["web/a/", "web/a"] {
+        assert_eq!(cached(), [true; 3]);
+        nodes.shell.run(&nodes.command(0, &format!("forget {folder}")));
+        assert_eq!(cached(), [false, false, true]);
+    }
+}
+
+#[test]
+fn the_header_the_log_and_the_metrics_tell_the_same_outcome() {
+    let origin = Origin::start(|request| match request.target.as_str() {
+        "/no-store" => request.file("1", b"file").with("cache-control", "no-store"),
+        _ => request.file("1", b"file").with("cache-status", "cdn; hit"),
+    });
+    let nodes = Nodes::start_each([&format!("log_requests = true\n{}", origin.section("web", "")), ""]);
+    let cases: [(&str, Headers, &str, &str, &str); 4] = [
+        ("a", &[], "fwd=miss; stored; detail=not-cached", "miss", "not-cached"),
+        ("a", &[], "fwd=stale; detail=revalidated", "revalidated", ""),
+        ("a", &[("x-amz-te", "1")], "fwd=bypass; detail=vendor-header/x-amz-te", "bypass", "vendor-header"),
+        ("no-store", &[], "fwd=bypass; detail=no-store", "bypass", "no-store"),
+    ];
+    for (path, headers, status, outcome, reason) in cases {
+        let reply = get(&nodes.url(0, &format!("web/{path}")), headers);
+        let members: Vec<_> = reply.headers.get_all("cache-status").iter().collect();
+        assert_eq!(
+            (members.len(), *members.last().unwrap()),
+            (1 + usize::from(path == "a"), &format!("smartswitch; {status}").parse().unwrap())
+        );
+        let labels = format!("origin=\"web\",outcome=\"{outcome}\",reason=\"{reason}\"");
+        assert_eq!(nodes[0].metric(&format!("smartswitch_content_requests_total{{{labels}}}")), 1.0);
+        let is_logged =
+            |line: &str| line.contains(&format!("outcome=\"{outcome}\"")) && line.contains(reason);
+        wait("the line", || nodes.log(0).lines().any(is_logged).then_some(()));
+    }
+    assert_eq!(
+        nodes[0].metric("smartswitch_content_served_bytes_total{origin=\"web\",from=\"origin\"}"),
+        12.0
+    );
+    assert_eq!(
+        nodes[0].metric("smartswitch_content_request_seconds_count{origin=\"web\",outcome=\"bypass\"}"),
+        2.0
+    );
+}
+
+#[test]
 fn a_reload_adds_changes_and_removes_an_origin() {
     // Both servers give their file the same tag and length.
     let (files, release) = ([1, 2].map(|seed| random(seed, 2 * MIB)), Flag::new());

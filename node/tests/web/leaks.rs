@@ -3,9 +3,7 @@
 use crate::client::get;
 use crate::nodes::Nodes;
 use crate::origin::{Origin, Reply};
-use crate::{MIB, random};
-
-const MD5: &str = "0f343b0931126a20f133d67c2b018a3b";
+use crate::{MD5, MIB, random};
 
 /// The origin checks conditions before the key, as MinIO does.
 #[test]
@@ -50,4 +48,21 @@ fn a_framed_range_is_not_taken_for_the_object() {
             get(&url, &[]).assert(200, file);
         }
     }
+}
+
+#[test]
+fn each_user_has_a_cached_body_unless_the_operator_shares_it() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let shared = origin
+        .section("shared", "shared = true\nharmless_headers = ['x-amz-ours']")
+        .replace("/'", "/shared/'");
+    let nodes = Nodes::start_each([&(origin.section("web", "") + &shared), ""]);
+    let sources = |origin: &str, name| {
+        let url = nodes.url(0, &format!("{origin}/a"));
+        ["alice", "bob", "alice", "bob"].map(|user| get(&url, &[(name, user)]).header("x-cache").to_owned())
+    };
+    assert_eq!(sources("web", "cookie"), ["origin", "origin", "memory", "memory"]);
+    assert_eq!(sources("shared", "cookie"), ["origin", "memory", "memory", "memory"]);
+    assert_eq!(sources("web", "x-amz-ours"), [""; 4]);
+    assert_eq!(sources("shared", "x-amz-ours"), ["memory"; 4]);
 }

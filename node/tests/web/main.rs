@@ -19,12 +19,17 @@ mod s3;
 mod commands;
 mod digests;
 mod leaks;
+mod outages;
 mod permissions;
+mod ranges;
 mod relay;
+mod services;
 mod tls;
 mod transfers;
 
 const MIB: usize = 1 << 20;
+/// An `ETag` that can be a hash of the content, as those of S3 are. Users share such a body.
+const MD5: &str = "0f343b0931126a20f133d67c2b018a3b";
 
 /// Returns a body that does not compress. Each seed gives another body.
 fn random(seed: u64, length: usize) -> &'static [u8] {

@@ -172,7 +172,7 @@ impl Request {
     /// Answers as a web server does: with an `ETag`, conditions and ranges.
     pub(crate) fn file(&self, tag: &str, body: &[u8]) -> Reply {
         let tag = format!("\"{tag}\"");
-        let differs = |name| !["", &tag].contains(&self.header(name));
+        let differs = |name| !["", &tag, tag.trim_matches('"')].contains(&self.header(name));
         let reply = if differs("if-match") {
             Reply::new(412, "")
         } else if self.header("if-none-match") == tag {

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
 
-use crate::client::{Shell, get};
+use crate::client::{Shell, begin, get};
 use crate::nodes::{LISTEN, listener};
 use crate::origin::{Origin, Reply};
 use crate::support::Node;
@@ -81,4 +81,22 @@ fn a_trusted_origin_is_read_over_http_2_or_1_and_an_untrusted_one_is_not() {
         assert_eq!(read(&format!("signed-{name}")).header("x-host"), "bucket.example");
     }
     assert_eq!(read("unknown").status, 502);
+}
+
+#[test]
+fn downloads_beyond_the_limit_of_streams_hold_up_no_request() {
+    let (shell, address) = (Shell::new(), free_address().unwrap());
+    certify(&shell, "trusted");
+    shell.write("large", random(1, MIB));
+    let http = format!(
+        "server {{ listen {address} ssl http2; ssl_certificate ../trusted.crt; ssl_certificate_key ../trusted.key;
+         http2_max_concurrent_streams 20; root {:?}; limit_rate 4k; }}",
+        shell.home
+    );
+    let _nginx = Nginx::start(&shell.home, free_address().unwrap().into(), &http, "").unwrap();
+    let node = start(&shell, &format!("[[origin]]\nname = 'web'\nurl = 'https://{address}/'\n"));
+    let open =
+        |number| begin("GET", &format!("{}/web/large?{number}", listener(&node, "files")), &[], b"").unwrap();
+    let downloads: Vec<_> = (0..24).map(open).collect();
+    assert!(downloads.iter().all(|download| download.status() == 200));
 }

@@ -1,0 +1,182 @@
+//! Public content stays readable while its origin is down, hangs, or limits its rate.
+
+use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
+
+use crate::client::{Headers, get, send, sha256};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply, Request};
+use crate::support::wait;
+use crate::{MIB, random};
+
+const MANIFEST: &[u8] = br#"{"schemaVersion":2}"#;
+const KIND: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// Starts an origin that answers with the returned status instead, once that is not 0.
+fn failing(answer: impl Fn(&Request) -> Reply + Send + Sync + 'static) -> (Origin, &'static AtomicU16) {
+    let failure: &AtomicU16 = Box::leak(Box::default());
+    let origin = Origin::start(move |request| match failure.load(SeqCst) {
+        0 => answer(request),
+        status => Reply::new(status, "failure"),
+    });
+    (origin, failure)
+}
+
+/// Starts a registry that demands a token. Anybody gets one for the repository `public`.
+fn registry(layer: &'static [u8]) -> (Origin, &'static AtomicU16) {
+    let digest = sha256(MANIFEST);
+    failing(move |request| match request.header("authorization") {
+        _ if request.target.starts_with("/token") => Reply::new(200, r#"{"token":"anybody"}"#),
+        token
+            if token != "Bearer alice"
+                && !(token == "Bearer anybody" && request.target.contains("/public/")) =>
+        {
+            let realm =
+                format!("Bearer realm=\"http://{}/token\",service=\"images\"", request.header("host"));
+            Reply::new(401, "").with("www-authenticate", realm)
+        }
+        _ if request.target.contains("/blobs/") => request.range(layer),
+        _ => request
+            .file("1", MANIFEST)
+            .with("content-type", KIND)
+            .with("docker-content-digest", format!("sha256:{digest}")),
+    })
+}
+
+#[test]
+fn a_public_image_outlasts_its_registry_and_a_private_one_does_not() {
+    let layer = random(1, 2 * MIB);
+    let (origin, failure) = registry(layer);
+    let mut nodes = Nodes::start(&origin.section("web", "kind = 'registry'"));
+    let [tag, manifest, blob] = [
+        "manifests/1".to_owned(),
+        format!("manifests/sha256:{}", sha256(MANIFEST)),
+        format!("blobs/sha256:{}", sha256(layer)),
+    ];
+    let read = |nodes: &Nodes, method, path: String, token: &str| {
+        let headers = [("accept", KIND), ("authorization", token)];
+        send(
+            method,
+            &nodes.url(0, &format!("web/v2/{path}")),
+            &headers[..1 + usize::from(!token.is_empty())],
+            b"",
+        )
+    };
+    for (repository, token) in [("public", "Bearer anybody"), ("private", "Bearer alice")].repeat(3) {
+        assert_eq!(read(&nodes, "GET", format!("{repository}/{tag}"), "").status, 401);
+        read(&nodes, "GET", format!("{repository}/{tag}"), token).assert(200, MANIFEST);
+        read(&nodes, "GET", format!("{repository}/{blob}"), token).assert(200, layer);
+    }
+    let is_counted = |request: &Request| {
+        request.method == "GET"
+            && request.target.contains("/manifests/")
+            && !request.header("authorization").is_empty()
+    };
+    assert_eq!(origin.requests().into_iter().filter(is_counted).count(), 2);
+
+    let assert_outage = |nodes: &Nodes, status| {
+        get(&nodes.url(0, "web/v2/"), &[]).assert(200, b"{}");
+        assert_eq!(get(&nodes.url(0, "web/token?service=images"), &[]).status, 200);
+        for token in ["", "Bearer another"] {
+            assert!(manifest.ends_with(
+                read(nodes, "HEAD", format!("public/{tag}"), token).header("docker-content-digest")
+            ));
+            for (path, body) in [(&tag, MANIFEST), (&manifest, MANIFEST), (&blob, layer)] {
+                read(nodes, "GET", format!("public/{path}"), token).assert(200, body);
+                assert_eq!(read(nodes, "GET", format!("private/{path}"), token).status, status);
+            }
+        }
+    };
+    failure.store(429, SeqCst);
+    assert_outage(&nodes, 429);
+    origin.leave();
+    nodes.restart(0);
+    assert_outage(&nodes, 502);
+}
+
+#[test]
+fn indexes_redirects_and_missing_files_outlast_their_origin() {
+    let (origin, failure) = failing(|request| match request.target.as_str() {
+        "/simple/a/" => Reply::new(200, format!("http://{}/a.whl", request.header("host"))),
+        "/long" => Reply::new(200, random(1, 2 * MIB + 1)),
+        "/moved" => Reply::new(307, "").with("location", "/long"),
+        _ => Reply::new(404, "no such package"),
+    });
+    let mut nodes = Nodes::start_each([&origin.section("web", "kind = 'packages'"), ""]);
+    let assert_all = |nodes: &Nodes| {
+        for node in 0..2 {
+            let url = |path: &str| nodes.url(node, &format!("web/{path}"));
+            get(&url("simple/a/"), &[]).assert(200, url("a.whl").as_bytes());
+            get(&url("long"), &[]).assert(200, random(1, 2 * MIB + 1));
+            assert_eq!(send("HEAD", &url("moved"), &[], b"").header("location"), "/web/long");
+            assert_eq!(get(&url("simple/b/"), &[]).status, 404);
+        }
+    };
+    assert_all(&nodes);
+    failure.store(503, SeqCst);
+    assert_all(&nodes);
+    let url = nodes.url(0, "web/long");
+    assert_eq!(
+        get(&url, &[]).header("cache-status"),
+        "smartswitch; fwd=stale; detail=stale-if-error/origin-error"
+    );
+    let host = url.split('/').nth(2).unwrap();
+    nodes.restart(0);
+    get(&nodes.url(0, "web/long"), &[("host", host)]).assert(200, random(1, 2 * MIB + 1));
+}
+
+#[test]
+fn a_hanging_origin_gets_few_requests_and_is_used_again_once_it_answers() {
+    let (hangs, release) = (Flag::new(), Flag::new());
+    let origin = Origin::start(move |request| {
+        while hangs.is_set() && !release.is_set() {
+            std::thread::park_timeout(std::time::Duration::from_millis(10));
+        }
+        if hangs.is_set() { request.file("2", b"new") } else { request.file("1", b"old") }
+    });
+    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let url = nodes.url(0, "web/a");
+    get(&url, &[]).assert(200, b"old");
+    hangs.set();
+    for _ in 0..20 {
+        assert_eq!(send("HEAD", &url, &[], b"").header("etag"), "\"1\"");
+        get(&url, &[]).assert(200, b"old");
+    }
+    assert!(origin.requests().len() < 20, "{} requests", origin.requests().len());
+    release.set();
+    wait("the new version", || (get(&url, &[]).body == b"new").then_some(()));
+}
+
+#[test]
+fn a_grace_period_serves_only_credentials_that_were_not_refused() {
+    let (origin, failure) = failing(|request| request.file("1", b"file").with("cache-control", "public"));
+    let nodes = Nodes::start(
+        &(origin.section("web", "grace_s = 600") + &origin.section("strict", "").replace("/'", "/strict/'")),
+    );
+    let status =
+        |origin: &str, user| get(&nodes.url(0, &format!("{origin}/a")), &[("authorization", user)]).status;
+    assert_eq!([status("web", "alice"), status("web", "bob"), status("strict", "alice")], [200; 3]);
+    failure.store(401, SeqCst);
+    assert_eq!(status("web", "bob"), 401);
+    failure.store(503, SeqCst);
+    assert_eq!(["alice", "bob", "carol"].map(|user| status("web", user)), [200, 503, 503]);
+    assert_eq!(status("strict", "alice"), 503);
+}
+
+#[test]
+fn max_age_spares_the_origin_anonymous_requests_until_a_write() {
+    let origin =
+        Origin::start(|request| request.file("1", b"file").with("cache-control", "public, max-age=600"));
+    let nodes = Nodes::start_each([&origin.section("web", "honor_max_age = true"), ""]);
+    let url = nodes.url(0, "web/a");
+    let reaches_origin = |headers: Headers| {
+        let before = origin.requests().len();
+        get(&url, headers).assert(200, b"file");
+        origin.requests().len() > before
+    };
+    let clients: [Headers; 4] =
+        [&[], &[("user-agent", "other")], &[("cookie", "a")], &[("cache-control", "no-cache")]];
+    assert_eq!(clients.map(reaches_origin), [true, false, true, true]);
+    assert_eq!(get(&url, &[("if-none-match", "\"1\"")]).status, 304);
+    send("PUT", &url, &[], b"new");
+    assert!(reaches_origin(&[]));
+}

@@ -1,0 +1,116 @@
+//! An object is a set of byte ranges: any range inside the cached ones is a hit, and only gaps are fetched.
+
+use std::io::Read as _;
+use std::ops::Range;
+
+use test_kit::random::Random;
+
+use crate::client::{Received, begin, get};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply};
+use crate::support::wait;
+use crate::{MD5, MIB, random};
+
+const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=key/eu, SignedHeaders=host;range, Signature=";
+/// The bytes that the headers of a revalidation may cost.
+const HEADERS: usize = 200;
+
+/// Two nodes in front of a store that refuses a signed request with another range.
+struct Store {
+    nodes: Nodes,
+    origin: Origin,
+    file: &'static [u8],
+}
+
+impl Store {
+    fn start(length: usize) -> Self {
+        let file = random(1, length);
+        let origin =
+            Origin::start(move |request| match request.header("authorization").strip_prefix(SIGNED) {
+                Some(signed) if signed != request.header("range") => Reply::new(403, "wrong signature"),
+                _ => request.file(MD5, file),
+            });
+        Self { nodes: Nodes::start(&origin.section("web", "")), origin, file }
+    }
+
+    /// Reads a range, and returns the response and its cost at the origin.
+    #[track_caller]
+    fn read(&self, node: usize, range: Range<usize>, is_signed: bool) -> (Received, usize) {
+        let (before, asked) = (self.origin.sent(), format!("bytes={}-{}", range.start, range.end - 1));
+        let login = if is_signed { format!("{SIGNED}{asked}") } else { "Bearer a".to_owned() };
+        let reply = get(
+            &self.nodes.url(node, "web/a"),
+            &[("range", &asked), ("authorization", &login), ("if-match", MD5)],
+        );
+        reply.assert(206, &self.file[range]);
+        (reply, self.origin.sent() - before)
+    }
+}
+
+#[test]
+fn any_range_inside_earlier_ones_is_a_hit_on_both_nodes_and_after_a_restart() {
+    let mut store = Store::start(6 * MIB);
+    for range in [4..10, 10..300_000, 250_000..2 * MIB + 5, 2 * MIB + 5..2 * MIB + 6] {
+        store.read(0, range, true);
+    }
+    let assert_hits = |store: &Store, node| {
+        for range in [4..5, 8..12, 299_999..300_001, MIB - 1..MIB + 1, 4..2 * MIB + 6] {
+            let (_, cost) = store.read(node, range.clone(), true);
+            assert!(cost < HEADERS, "{range:?} at node {node} cost {cost}");
+        }
+    };
+    (0..2).for_each(|node| assert_hits(&store, node));
+    store.nodes.kill(1);
+    store.nodes.restart(0);
+    assert_hits(&store, 0);
+}
+
+#[test]
+fn only_the_gaps_of_a_range_are_fetched() {
+    let store = Store::start(8 * MIB);
+    let cached = [100..200_000, 3 * MIB - 7..5 * MIB + 9];
+    cached.iter().for_each(|range| _ = store.read(0, range.clone(), false));
+    let (reply, cost) = store.read(0, 0..6 * MIB, false);
+    let missing = 6 * MIB - cached.iter().map(Range::len).sum::<usize>();
+    assert!((missing..missing + 5 * HEADERS).contains(&cost), "{cost} for {missing}");
+    assert_eq!(reply.header("cache-status"), "smartswitch; fwd=partial; stored");
+    let before = store.origin.sent();
+    get(&store.nodes.url(0, "web/a"), &[]).assert(200, store.file);
+    assert!(store.origin.sent() - before < 2 * MIB + 3 * HEADERS);
+}
+
+#[test]
+fn random_ranges_are_right_and_never_cost_more_than_directly() {
+    let store = Store::start(5 * MIB + 3);
+    std::thread::scope(|scope| {
+        let read = |seed| {
+            let (mut random, mut direct) = (Random::new(seed), 0);
+            for _ in 0..60 {
+                let (start, longest) =
+                    (random.below(store.file.len()), random.choose(&[10, 50_000, 2 * MIB]));
+                let range = start..store.file.len().min(start + 1 + random.below(longest));
+                direct += range.len();
+                store.read(random.below(2), range, random.one_in(2));
+            }
+            direct
+        };
+        let readers = [1, 2, 3].map(|seed| scope.spawn(move || read(seed)));
+        let direct: usize = readers.into_iter().map(|reader| reader.join().unwrap()).sum();
+        assert!(store.origin.sent() < direct / 2, "{} of {direct}", store.origin.sent());
+    });
+}
+
+#[test]
+fn the_transfer_of_a_range_stops_when_its_reader_leaves_and_keeps_its_bytes() {
+    let (file, never) = (random(1, 8 * MIB), Flag::new());
+    let origin = Origin::start(move |request| request.file(MD5, file).hold(200_000, never));
+    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let url = nodes.url(0, "web/a");
+    let reply = begin("GET", &url, &[("range", "bytes=5-")], b"").unwrap();
+    reply.into_body().into_reader().read_exact(&mut vec![0; 200_000]).unwrap();
+    let fetched = || nodes[0].metric("smartswitch_content_bytes_total{from=\"origin\"}");
+    wait("the end of the transfer", || (fetched() >= 200_000.0).then_some(()));
+    let reply = get(&url, &[("range", "bytes=5-200004")]);
+    reply.assert(206, &file[5..200_005]);
+    assert_eq!(reply.header("x-cache"), "memory");
+}

@@ -1,0 +1,170 @@
+//! The habits of real services and their clients: redirects, checksums, compressed indexes, proxies and `Expect`.
+
+use std::process::Stdio;
+
+use cluster_tests::loopback::free_address;
+use cluster_tests::nginx::Nginx;
+
+use crate::client::{Shell, get, sha256};
+use crate::nodes::{LISTEN, Nodes, listener};
+use crate::origin::{Origin, Reply};
+use crate::support::Node;
+use crate::{MD5, MIB, assert_comes_once, random};
+
+#[test]
+fn a_registry_needs_no_list_of_its_stores() {
+    let layer = random(1, 2 * MIB);
+    let store = Origin::start(move |request| match request.target.as_str() {
+        "/login" => Reply::new(200, "who are you?").with("content-type", "text/html"),
+        _ => request.file("of-the-store", layer),
+    });
+    let (address, closed) = (store.address, free_address().unwrap());
+    let origin = Origin::start(move |request| match request.target.split('/').nth(2).unwrap() {
+        "data" => request.file("own", layer),
+        "relative" => Reply::new(307, "").with("location", "/downloads/data"),
+        "closed" => Reply::new(307, "").with("location", format!("http://{closed}/data")),
+        other => Reply::new(307, "").with("location", format!("http://{address}/{other}")),
+    });
+    let nodes = Nodes::start(&origin.section("web", "kind = 'registry'"));
+    let path = |repository| format!("web/v2/{repository}/blobs/sha256:{}", sha256(layer));
+    let read = |node| {
+        let path = path(["relative", "absolute"][node]);
+        let reply = get(&nodes.url(node, &path), &[]);
+        reply.assert(200, layer);
+        // ollama reads the blob from there.
+        assert_eq!(reply.header("location"), format!("/{path}"));
+    };
+    assert_comes_once(layer.len(), || origin.sent() + store.sent(), read);
+    for (repository, target) in
+        [("login", format!("http://{address}/login")), ("closed", format!("http://{closed}/data"))]
+    {
+        let reply = get(&nodes.url(0, &path(repository)), &[]);
+        assert_eq!((reply.status, reply.header("location")), (307, &*target));
+    }
+}
+
+#[test]
+fn all_sdks_share_an_object_and_get_its_checksum() {
+    let file = random(1, 20_000);
+    let origin = Origin::start(move |request| {
+        let is_whole = ["range", "if-none-match"].iter().all(|name| request.header(name).is_empty());
+        let reply = request.file(MD5, file);
+        if is_whole && request.header("x-amz-checksum-mode") == "ENABLED" {
+            reply.with("x-amz-checksum-crc32", "sum")
+        } else {
+            reply
+        }
+    });
+    let nodes = Nodes::start_each([&origin.section("web", "kind = 's3'"), ""]);
+    get(&nodes.url(0, "web/bucket/a"), &[]).assert(200, file);
+    let (url, mode) = (nodes.url(0, "web/bucket/a?x-id=GetObject"), ("x-amz-checksum-mode", "ENABLED"));
+    for reply in [(); 3].map(|()| get(&url, &[mode])) {
+        assert_eq!([reply.header("x-amz-checksum-crc32"), reply.header("x-cache")], ["sum", "memory"]);
+    }
+    assert!(origin.sent() < 3 * file.len());
+    assert_eq!(get(&url, &[mode, ("range", "bytes=1-2")]).header("x-amz-checksum-crc32"), "");
+}
+
+#[test]
+fn an_index_stays_compressed_and_is_only_revalidated() {
+    let (shell, address) = (Shell::new(), free_address().unwrap());
+    let server = format!("root {:?}; gzip on; gzip_proxied any; gzip_types *;", shell.home);
+    let _nginx = Nginx::start(&shell.home, address.into(), "", &server).unwrap();
+    let origin = Origin::before(address);
+    let page =
+        |root: &str| (0..20_000).map(|version| format!("- {root}/app-{version}.tgz\n")).collect::<String>();
+    shell.write("index.yaml", page(&format!("http://{}", origin.address)));
+    let nodes = Nodes::start_each([&origin.section("web", "kind = 'packages'"), ""]);
+    for node in 0..2 {
+        shell.write("expected", page(&nodes.url(node, "web")));
+        let curl = format!("curl -fsS --noproxy '*' {}", nodes.url(node, "web/index.yaml"));
+        let costs = [(); 3].map(|()| {
+            let before = origin.sent();
+            shell.run(&format!(
+                "{curl} -H 'Accept-Encoding: br, gzip' --etag-save tag | gunzip | cmp - expected"
+            ));
+            origin.sent() - before
+        });
+        assert!(costs[0] < 100_000 && costs[1] < 500 && costs[2] < 500, "{costs:?}");
+        assert_eq!(shell.run(&format!("{curl} --compressed --etag-compare tag -w '%{{http_code}}'")), "304");
+        shell.run(&format!("{curl} | cmp - expected"));
+    }
+}
+
+#[test]
+fn origins_are_reached_through_the_proxy_of_the_environment_or_of_their_own() {
+    let (shell, closed) = (Shell::new(), free_address().unwrap());
+    let [common, own, direct] = ["common", "own", "direct"].map(|name| {
+        Origin::start(move |request| match request.method.as_str() {
+            "CONNECT" => Reply::new(407, ""),
+            _ => Reply::new(
+                200,
+                format!("{name} {} {}", request.target, request.header("proxy-authorization")),
+            ),
+        })
+    });
+    let section =
+        |name, url, more: &str| format!("[[origin]]\nname = '{name}'\nurl = '{url}://{closed}/'\n{more}\n");
+    let sections = [
+        section("common", "http", ""),
+        section("own", "http", &format!("proxy = 'http://a:b@{}'", own.address)),
+        section("tunnel", "https", ""),
+        direct.section("direct", "proxy = 'none'"),
+    ];
+    shell.write("node.toml", format!("[admin]\n{LISTEN}\n[content]\n{LISTEN}\n{}", sections.concat()));
+    let start = |exempt| {
+        let proxy =
+            format!("http_proxy=http://{0} https_proxy=http://c:d@{0} no_proxy={exempt}", common.address);
+        let first = format!("cd {:?} && unset HTTP_PROXY HTTPS_PROXY NO_PROXY && export {proxy}", shell.home);
+        Node::start_after(&first, &["--config", "node.toml"], Stdio::inherit())
+    };
+    let read = |node: &Node, name| {
+        String::from_utf8(get(&format!("{}/{name}/a", listener(node, "files")), &[]).body).unwrap()
+    };
+    let node = start("");
+    assert_eq!(read(&node, "common"), format!("common http://{closed}/a "));
+    assert_eq!(read(&node, "own"), format!("own http://{closed}/a Basic YTpi"));
+    assert_eq!(read(&node, "direct"), "direct /a ");
+    let refusal = read(&node, "tunnel");
+    assert!(refusal.contains(&format!("proxy http://{}/", common.address)), "{refusal}");
+    let tunnel = common.requests().pop().unwrap();
+    assert_eq!([&tunnel.target, tunnel.header("proxy-authorization")], [&closed.to_string(), "Basic Yzpk"]);
+    assert!(read(&start("127.0.0.1"), "common").contains("Connection refused"));
+}
+
+#[test]
+fn an_upload_begins_only_when_the_origin_wants_it() {
+    let (shell, address) = (Shell::new(), free_address().unwrap());
+    shell.write("large", random(1, 3 * MIB));
+    shell.write("users", "alice:{PLAIN}secret\n");
+    let sink = Origin::start(|request| Reply::new(201, request.body.clone()));
+    let server = format!(
+        "client_max_body_size 0; auth_basic a; auth_basic_user_file ../users; location / {{ proxy_pass http://{}; }}",
+        sink.address
+    );
+    let _nginx = Nginx::start(&shell.home, address.into(), "", &server).unwrap();
+    let nodes = Nodes::start_each([&Origin::before(address).section("web", ""), ""]);
+    for node in 0..2 {
+        let curl = format!(
+            "curl -sS --noproxy '*' --expect100-timeout 60 -T large -o echo -w '%{{http_code}} %{{size_upload}}' {}",
+            nodes.url(node, "web/a")
+        );
+        assert_eq!(shell.run(&curl), "401 0");
+        assert_eq!(shell.run(&format!("{curl} -u alice:secret; cmp echo large")), format!("201 {}", 3 * MIB));
+    }
+}
+
+#[test]
+fn a_new_token_in_the_url_keeps_the_cache_and_another_origin_has_its_own() {
+    let origin = Origin::start(|request| {
+        request.file("1", if request.target.contains("bob") { b"his " } else { b"hers" })
+    });
+    let section = |name, token| origin.section(name, "").replace("/'", &format!("/?sig={token}'"));
+    let nodes = Nodes::start_each([&(section("alice", "old") + &section("bob", "bob")), ""]);
+    get(&nodes.url(0, "alice/a"), &[]).assert(200, b"hers");
+    get(&nodes.url(0, "bob/a"), &[]).assert(200, b"his ");
+    nodes.configure(0, &section("alice", "new"));
+    nodes.shell.run(&nodes.command(0, "reload"));
+    assert_eq!(get(&nodes.url(0, "alice/a"), &[]).header("x-cache"), "memory");
+    assert_eq!(origin.requests().pop().unwrap().target, "/a?sig=new");
+}
