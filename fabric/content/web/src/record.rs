@@ -140,6 +140,7 @@ impl Record {
         let is_acceptable = |kind: &HeaderValue| {
             request.manifest_of().is_none()
                 || request.digest().is_some()
+                || !kind.as_bytes().starts_with(b"application/vnd.")
                 || words(&request.headers, header::ACCEPT).all(|word| word == "*/*")
                 || accepts(&request.headers, header::ACCEPT, kind)
         };
@@ -363,9 +364,10 @@ pub(crate) mod tests {
         let fits = |offer| packed.is_variant_for(&request("", "/a", &[("accept-encoding", offer)]));
         assert_eq!(["br, gzip;q=0.5", "gzip;q=0", "identity"].map(fits), [true, false, false]);
         let pull = |kinds| request("registry", "/v2/a/manifests/1", &[("accept", kinds)]);
-        let list = record(&pull("a/list"), &[("content-type", "a/list")]);
+        let list = record(&pull("application/vnd.list"), &[("content-type", "application/vnd.list")]);
         assert_eq!(
-            ["a/one, a/list", "*/*", "a/one"].map(|kinds| list.is_variant_for(&pull(kinds))),
+            ["application/vnd.one, application/vnd.list", "*/*", "application/vnd.one"]
+                .map(|kinds| list.is_variant_for(&pull(kinds))),
             [true, true, false]
         );
     }

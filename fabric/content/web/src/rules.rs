@@ -86,7 +86,7 @@ pub const KINDS: [(&str, Kind); 6] = [
     }),
     ("registry", || Rules {
         digest_paths: texts(&["*/blobs/sha256:{sha256}", "*/manifests/sha256:{sha256}"]),
-        indexes: texts(&["*/tags/list"]),
+        indexes: texts(&["*/tags/list", "*/manifests/*"]),
         is_registry: true,
         ..Rules::default()
     }),

@@ -137,7 +137,12 @@ impl Get<'_> {
                 return self.serve_confirmed(found, headers, renews, response).await.map(Some);
             }
             Ok((Verdict::Forward, response)) => {
-                return Box::pin(self.admit(response, FetchedFrom::Origin, Reason::Changed)).await.map(Some);
+                let miss = if cached.selection.record.has_validator() {
+                    Reason::Changed
+                } else {
+                    Reason::NoValidator
+                };
+                return Box::pin(self.admit(response, FetchedFrom::Origin, miss)).await.map(Some);
             }
             Ok((Verdict::Refetch | Verdict::Retry(_), response)) => {
                 discard(response).await;
