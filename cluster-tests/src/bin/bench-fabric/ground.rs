@@ -17,6 +17,8 @@ use crate::reader;
 pub(crate) const FIRST: u64 = 1;
 /// The least memory that a node accepts.
 pub(crate) const LEAST_MEMORY_BYTES: u64 = 64 << 20;
+/// The origin logs the bytes of its replies from this folder. It has the name that registries use.
+pub(crate) const LOGGED: &str = "v2";
 const ORIGIN_PORT: u16 = 8000;
 const NGINX_PORT: u16 = 8001;
 const NODE_PORT: u16 = 8002;
@@ -60,7 +62,7 @@ impl Ground {
         // Only nginx reads `X-Accel-Expires`. With a time in the past it keeps a file, and revalidates it for each request.
         let serve = format!(
             "root {files:?}; access_log off; keepalive_requests 1000000; add_header X-Accel-Expires @1;
-             location /v2/ {{ default_type application/octet-stream; access_log {:?} bytes; }}",
+             location /{LOGGED}/ {{ default_type application/octet-stream; access_log {:?} bytes; }}",
             fleet.path("sent"),
         );
         let origin = Nginx::start(&fleet.path("origin"), upstream, "log_format bytes $bytes_sent;", &serve)?;
@@ -93,6 +95,15 @@ impl Ground {
 
     /// Starts nginx as a caching proxy. Its slices are as long as a node's chunks.
     pub(crate) fn nginx(&mut self, revalidation: Revalidation) -> Result<Cache, Box<dyn Error>> {
+        self.nginx_with(revalidation, "tcp_nopush on;")
+    }
+
+    /// The same, with other `tcp` directives.
+    pub(crate) fn nginx_with(
+        &mut self,
+        revalidation: Revalidation,
+        tcp: &str,
+    ) -> Result<Cache, Box<dyn Error>> {
         let rack = self.proxies.len() as u64 + 1;
         let (address, folder) =
             ((address(rack), NGINX_PORT).into(), self.fleet.path(&format!("proxy-{rack}")));
@@ -108,7 +119,7 @@ impl Ground {
         };
         // More buffers make nginx slower: it holds those of all slices until the reply ends.
         let server = format!(
-            "access_log off; keepalive_requests 1000000; tcp_nopush on; open_file_cache max=4096;
+            "access_log off; keepalive_requests 1000000; {tcp} open_file_cache max=4096;
              location / {{
                proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';
                proxy_buffers 4 32k;
@@ -140,10 +151,15 @@ impl Ground {
         self.fleet.wait("copies in the directory", |_| (self.published(node) >= chunks).then_some(()));
     }
 
-    /// Returns the bytes that the origin sent for paths below `/v2/`. Ends the caches first: a reply is logged when it ends.
+    /// Returns the bytes that the origin sent from [`LOGGED`]. Ends the caches first: a reply is logged when it ends.
     pub(crate) fn registry_bytes(mut self) -> Result<u64, Box<dyn Error>> {
         self.proxies.clear();
         self.fleet.running().into_iter().for_each(|node| self.fleet.kill(node));
+        self.logged_bytes()
+    }
+
+    /// Returns the bytes of the origin's finished replies from [`LOGGED`], with their headers.
+    pub(crate) fn logged_bytes(&self) -> Result<u64, Box<dyn Error>> {
         Ok(fs::read_to_string(self.fleet.path("sent"))?
             .lines()
             .map(str::parse::<u64>)

@@ -1,6 +1,6 @@
-//! `bench-fabric`: large files, small files and an image through nodes, beside nginx as a caching proxy in front of the same server;
-//! files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; and the bytes
-//! between racks for several ways to choose and to keep copies.
+//! `bench-fabric`: large files, ranges, small files and an image through nodes, beside nginx as a caching proxy in front of the same
+//! server; files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; and the
+//! bytes between racks for several ways to choose and to keep copies.
 //!
 //! All of it runs on this machine.
 
@@ -9,6 +9,7 @@ mod image;
 mod interests;
 mod large;
 mod line;
+mod ranges;
 mod reader;
 mod report;
 mod small;
@@ -55,6 +56,8 @@ enum Case {
     Interests,
     /// A large file: first, hot, from the neighbour and from disk.
     Large,
+    /// Unaligned ranges of a large file, then other ranges inside them.
+    Ranges,
     /// Hot files of 4 KB.
     Small,
     /// Files of 4 KB with 20 ms to the origin.
@@ -93,6 +96,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
+            Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,
             Case::Small => small::hot(files.path(), rounds, &mut report)?,
             Case::Far => small::far(files.path(), rounds, &mut report)?,
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,

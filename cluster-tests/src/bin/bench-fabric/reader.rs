@@ -1,7 +1,10 @@
 //! HTTP clients that only receive.
 
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,6 +12,8 @@ use crate::ground::Cache;
 
 /// A reader gives up after so long without a byte.
 const STALL: Duration = Duration::from_secs(60);
+/// A reader of ranges checks so many bytes at both ends of each piece that it receives.
+const SAMPLE_BYTES: usize = 64;
 
 /// The sums of all readers of a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -42,24 +47,68 @@ pub(crate) fn measure<'a>(
 
 /// Reads files one after the other over one connection. Returns the bytes of their bodies.
 pub(crate) fn read<'a>(server: SocketAddr, paths: impl IntoIterator<Item = &'a String>) -> io::Result<u64> {
-    let stream = TcpStream::connect(server)?;
-    stream.set_read_timeout(Some(STALL))?;
-    let mut stream = BufReader::with_capacity(128 << 10, stream);
+    let mut stream = connect(server)?;
     let get = |path| {
         stream.get_mut().write_all(format!("GET {path} HTTP/1.1\r\nHost: {server}\r\n\r\n").as_bytes())?;
-        reply(&mut stream).map_err(|error| io::Error::other(format!("{server}{path}: {error}")))
+        reply(&mut stream, "http/1.1 200", |_, _| Ok(()))
+            .map_err(|error| io::Error::other(format!("{server}{path}: {error}")))
     };
     paths.into_iter().map(get).sum()
 }
 
-/// Receives a reply with status 200. Returns the length of its body.
-fn reply(stream: &mut BufReader<TcpStream>) -> io::Result<u64> {
+/// Reads ranges of one path over one connection, and compares samples with `file`. Returns the bytes of the bodies.
+pub(crate) fn read_ranges<'a>(
+    server: SocketAddr,
+    path: &str,
+    ranges: impl Iterator<Item = &'a Range<u64>>,
+    file: &File,
+) -> io::Result<u64> {
+    let mut stream = connect(server)?;
+    let get = |range: &Range<u64>| {
+        let header = format!("Range: bytes={}-{}", range.start, range.end - 1);
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {server}\r\n{header}\r\n\r\n");
+        stream.get_mut().write_all(request.as_bytes())?;
+        let failed = |error| io::Error::other(format!("{server}{path}, {header}: {error}"));
+        match reply(&mut stream, "http/1.1 206", |offset, piece| check(file, range.start + offset, piece)) {
+            Ok(length) if length == range.end - range.start => Ok(length),
+            Ok(length) => Err(failed(format!("the reply has {length} bytes"))),
+            Err(error) => Err(failed(error.to_string())),
+        }
+    };
+    ranges.map(get).sum()
+}
+
+/// Compares both ends of `piece` with the bytes of `file` at `offset`.
+fn check(file: &File, offset: u64, piece: &[u8]) -> io::Result<()> {
+    let length = piece.len().min(SAMPLE_BYTES);
+    let expected = &mut [0; SAMPLE_BYTES][..length];
+    for start in [0, piece.len() - length] {
+        file.read_exact_at(expected, offset + start as u64)?;
+        if piece[start..start + length] != *expected {
+            return Err(io::Error::other(format!("wrong bytes at offset {}", offset + start as u64)));
+        }
+    }
+    Ok(())
+}
+
+fn connect(server: SocketAddr) -> io::Result<BufReader<TcpStream>> {
+    let stream = TcpStream::connect(server)?;
+    stream.set_read_timeout(Some(STALL))?;
+    Ok(BufReader::with_capacity(128 << 10, stream))
+}
+
+/// Receives a reply that begins with `status`. `inspect` gets each piece of the body with its offset. Returns the body's length.
+fn reply(
+    stream: &mut BufReader<TcpStream>,
+    status: &str,
+    inspect: impl Fn(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<u64> {
     let mut head = String::new();
     while stream.read_line(&mut head)? > "\r\n".len() {}
     head.make_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.trim().parse().ok());
     let length: u64 = match length {
-        Some(length) if head.starts_with("http/1.1 200") => length,
+        Some(length) if head.starts_with(status) => length,
         _ => return Err(io::Error::other(format!("the reply is `{}`", head.trim()))),
     };
     let mut read = 0;
@@ -68,6 +117,7 @@ fn reply(stream: &mut BufReader<TcpStream>) -> io::Result<u64> {
         if came == 0 {
             return Err(io::Error::other(format!("the reply ended after {read} of {length} bytes")));
         }
+        inspect(read, stream.buffer())?;
         stream.consume(came);
         read += came as u64;
     }

@@ -39,6 +39,8 @@ pub(crate) struct Report {
     pub(crate) capacity: Option<Capacity>,
     /// The large file.
     rows: Vec<Row>,
+    /// Ranges of the large file, by pass and program.
+    ranges: BTreeMap<&'static str, BTreeMap<&'static str, Passes>>,
     /// Files of 4 KB, by case and program.
     small_files: BTreeMap<String, BTreeMap<&'static str, Requests>>,
     /// Pulls of the image, by the origin's place and by program.
@@ -51,10 +53,21 @@ struct Ratios {
     hot: Option<Spread>,
     hot_one_reader: Option<Spread>,
     cold: Option<Spread>,
+    /// By pass.
+    ranges: BTreeMap<&'static str, Spread>,
     /// By case.
     small_files: BTreeMap<String, Spread>,
     /// By the origin's place.
     image: BTreeMap<&'static str, Spread>,
+}
+
+/// All rounds of one program in one pass over ranges.
+#[derive(Debug, Default, Serialize)]
+struct Passes {
+    gb_per_s: Vec<f64>,
+    cpu_s_per_gb: Vec<f64>,
+    read_bytes: Vec<u64>,
+    origin_bytes: Vec<u64>,
 }
 
 /// All rounds of one program with small files.
@@ -99,8 +112,8 @@ struct Row {
 impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
-        let (ratio_to_nginx, ablation, capacity, rows, small_files, image) = Default::default();
-        Self { run: Run::begin(rounds), ratio_to_nginx, ablation, capacity, rows, small_files, image }
+        let (ratio_to_nginx, ablation, capacity, rows, ranges, small_files, image) = Default::default();
+        Self { run: Run::begin(rounds), ratio_to_nginx, ablation, capacity, rows, ranges, small_files, image }
     }
 
     /// Adds a round with the large file.
@@ -112,6 +125,22 @@ impl Report {
         });
         self.rows[at].gb_per_s.push(sample.gb_per_s);
         self.rows[at].cpu_s_per_gb.extend(sample.cpu_s_per_gb);
+    }
+
+    /// Adds a pass over ranges.
+    pub(crate) fn add_ranges(
+        &mut self,
+        pass: &'static str,
+        program: &'static str,
+        measured: Measured,
+        origin_bytes: u64,
+    ) {
+        let rounds = self.ranges.entry(pass).or_default().entry(program).or_default();
+        let gigabytes = measured.bytes as f64 / 1e9;
+        rounds.gb_per_s.push(gigabytes / measured.seconds);
+        rounds.cpu_s_per_gb.push(measured.cpu_s / gigabytes);
+        rounds.read_bytes.push(measured.bytes);
+        rounds.origin_bytes.push(origin_bytes);
     }
 
     /// Adds a round with small files.
@@ -140,14 +169,23 @@ impl Report {
     pub(crate) fn compare(&mut self) {
         let ratio = |case| Spread::of_ratios(self.speeds(case, NODE), self.speeds(case, NGINX));
         let (hot, hot_one_reader, cold) = (ratio("hot"), ratio("hot, one reader"), ratio("cold"));
+        let ranges = self.ranges.iter().filter_map(|(pass, by)| {
+            Some((*pass, Spread::of_ratios(&by[NODE].gb_per_s, &by[NGINX].gb_per_s)?))
+        });
         let small_files = self.small_files.iter().filter_map(|(case, by)| {
             Some((case.clone(), Spread::of_ratios(&by[NODE].requests_per_s, &by[NGINX].requests_per_s)?))
         });
         let image = self.image.iter().filter_map(|(origin, by)| {
             Some((*origin, Spread::of_ratios(&by[NGINX].seconds, &by[NODE].seconds)?))
         });
-        self.ratio_to_nginx =
-            Ratios { hot, hot_one_reader, cold, small_files: small_files.collect(), image: image.collect() };
+        self.ratio_to_nginx = Ratios {
+            hot,
+            hot_one_reader,
+            cold,
+            ranges: ranges.collect(),
+            small_files: small_files.collect(),
+            image: image.collect(),
+        };
     }
 
     fn speeds(&self, case: &str, program: &str) -> &[f64] {
@@ -168,6 +206,34 @@ impl Report {
             ("one keeps, nearest copy", lcd_nearest),
         ];
         ways.map(|(way, bytes)| (way, 100.0 * bytes as f64 / READ_BYTES as f64)).into()
+    }
+
+    fn ranges_table(&self) -> Table {
+        let heads = [
+            "pass",
+            "program",
+            "GB/s",
+            "CPU seconds per GB",
+            "MiB read",
+            "MiB from the origin",
+            "relative to nginx",
+        ];
+        let mut table =
+            Table::new("Unaligned ranges of 4 KiB to 4 MiB; both programs revalidate each request", &heads);
+        for (&pass, programs) in &self.ranges {
+            for (&program, Passes { gb_per_s, cpu_s_per_gb, read_bytes, origin_bytes }) in programs {
+                table.row([
+                    pass.to_owned(),
+                    program.to_owned(),
+                    show(gb_per_s, 2),
+                    show(cpu_s_per_gb, 2),
+                    show_mib(read_bytes, 0),
+                    show_mib(origin_bytes, 1),
+                    show_ratio(self.ratio_to_nginx.ranges.get(pass).filter(|_| program == NODE)),
+                ]);
+            }
+        }
+        table
     }
 
     fn small_table(&self) -> Table {
@@ -194,15 +260,13 @@ impl Report {
         let mut table = Table::new("50 clients in three racks pull an image", &heads);
         for (&origin, programs) in &self.image {
             for (&program, Pulls { seconds, cpu_s, origin_bytes }) in programs {
-                let mib: Vec<f64> =
-                    origin_bytes.iter().map(|bytes| *bytes as f64 / f64::from(1 << 20)).collect();
                 let ratio = show_ratio(self.ratio_to_nginx.image.get(origin).filter(|_| program == NODE));
                 table.row([
                     origin.to_owned(),
                     program.to_owned(),
                     show(seconds, 1),
                     show(cpu_s, 1),
-                    show(&mib, 0),
+                    show_mib(origin_bytes, 0),
                     ratio,
                 ]);
             }
@@ -213,6 +277,10 @@ impl Report {
 
 fn show(rounds: &[f64], digits: usize) -> String {
     Spread::of(rounds.iter().copied()).map_or_else(String::new, |spread| spread.show(digits))
+}
+
+fn show_mib(rounds: &[u64], digits: usize) -> String {
+    show(&rounds.iter().map(|bytes| *bytes as f64 / f64::from(1 << 20)).collect::<Vec<_>>(), digits)
 }
 
 fn show_ratio(ratio: Option<&Spread>) -> String {
@@ -252,7 +320,7 @@ impl report::Report for Report {
             capacity.row(["testpmd macswap".to_owned(), format!("{macswap_mpps:.2}"), "1.00".to_owned()]);
             capacity.row(["SmartSwitch, answered".to_owned(), format!("{hit_mpps:.2}"), ratio]);
         }
-        let tables = [speeds, self.small_table(), self.image_table(), capacity, spine];
+        let tables = [speeds, self.ranges_table(), self.small_table(), self.image_table(), capacity, spine];
         tables.into_iter().filter(|table| !table.is_empty()).collect()
     }
 
