@@ -1,5 +1,5 @@
 """A token server for a registry: tokens.py PORT CERTIFICATE. It writes the certificate that the registry trusts. The user alice with the
-password secret may do everything, others nothing."""
+password secret may do everything. Others may only pull from the repositories in public/."""
 
 import base64
 import datetime
@@ -40,9 +40,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         access = []
         for scope in asked.get("scope", []):
             kind, name, actions = scope.split(":")
-            access.append({"type": kind, "name": name, "actions": actions.split(",") if is_known else []})
+            granted = [action for action in actions.split(",") if is_known or (action == "pull" and name.startswith("public/"))]
+            access.append({"type": kind, "name": name, "actions": granted})
         now = int(time.time())
-        claims = {"iss": "tokens", "sub": "alice", "aud": asked["service"][0], "access": access}
+        claims = {"iss": "tokens", "sub": "alice" if is_known else "", "aud": asked["service"][0], "access": access}
         claims |= {"iat": now, "nbf": now - 10, "exp": now + 300, "jti": str(time.time_ns())}
         token = jwt.encode(claims, KEY, "RS256", headers={"x5c": CHAIN})
         body = json.dumps({"token": token, "expires_in": 300}).encode()

@@ -8,22 +8,30 @@ use crate::assert_comes_once;
 use crate::client::{Shell, get};
 use crate::nodes::{LISTEN, Nodes, listener};
 use crate::origin::{Origin, start_server};
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, assert_has, wait};
 
 /// The random bytes in the layer that `image.py` makes.
 const LAYER_BYTES: usize = 8_000_000;
 const COPY: &str = "skopeo --insecure-policy copy --src-tls-verify=false --dest-tls-verify=false";
+const ALICE: Option<&str> = Some("alice:secret");
+/// The repository that only alice may pull from.
+const PRIVATE: &str = "team/app";
+/// The repository for which `tokens.py` gives anonymous pull tokens.
+const PUBLIC: &str = "public/app";
+/// The line of the manual's `hosts.toml`. Without `capabilities`, containerd would also push to the mirror.
+const CAPABILITIES: &str = "capabilities = ['pull', 'resolve']";
 
-/// Two nodes in front of a private registry.
+/// Two nodes in front of a registry.
 struct Registry {
     nodes: Nodes,
     origin: Origin,
-    _servers: [Process; 2],
+    tokens: Process,
+    server: Process,
     shell: Shell,
 }
 
 impl Registry {
-    /// Starts everything, and pushes the image `team/app:1` through a node.
+    /// Starts everything, and pushes the private image through a node.
     fn start() -> Self {
         let shell = Shell::new();
         let [tokens, address] = [free_address().unwrap(), free_address().unwrap()];
@@ -32,48 +40,52 @@ impl Registry {
              auth: {{token: {{realm: 'http://{tokens}/token', service: registry, issuer: tokens, rootcertbundle: tokens.crt}}}}\n"
         );
         shell.write("registry.yml", config);
-        let _servers = [
-            start_server(
-                &shell,
-                tokens,
-                &format!("python3 \"$PROGRAMS/tokens.py\" {} tokens.crt", tokens.port()),
-            ),
-            start_server(&shell, address, "docker-registry serve registry.yml"),
-        ];
+        let tokens = start_server(
+            &shell,
+            tokens,
+            &format!("python3 \"$PROGRAMS/tokens.py\" {} tokens.crt", tokens.port()),
+        );
+        let server = start_server(&shell, address, "docker-registry serve registry.yml");
         let origin = Origin::before(address);
         let nodes = Nodes::start(&origin.section("images", &format!("kind = 'registry'\n{LISTEN}")));
-        shell.run("python3 \"$PROGRAMS/image.py\" image");
-        shell.run(&format!("{COPY} --dest-creds=alice:secret oci:image:1 {}", image(&nodes, 0)));
-        Self { nodes, origin, _servers, shell }
+        let registry = Self { nodes, origin, tokens, server, shell };
+        registry.push(PRIVATE);
+        registry
     }
-}
 
-fn image(nodes: &Nodes, node: usize) -> String {
-    listener(&nodes[node], "images").replace("http:", "docker:") + "/team/app:1"
-}
+    /// Makes an image with a new layer, and pushes it through a node with the tag 1.
+    fn push(&self, repository: &str) {
+        self.shell.run(&format!("python3 \"$PROGRAMS/image.py\" {repository}"));
+        self.shell.run(&format!(
+            "{COPY} --dest-creds=alice:secret oci:{repository}:1 {}",
+            self.image(0, repository)
+        ));
+    }
 
-#[test]
-fn skopeo_pulls_a_private_image_once() {
-    let Registry { nodes, origin, shell, .. } = &Registry::start();
-    let pull = |node, user| format!("{COPY} --src-creds={user} {} dir:pulled-{node}", image(nodes, node));
-    assert_comes_once(LAYER_BYTES, || origin.sent(), |node| _ = shell.run(&pull(node, "alice:secret")));
-    let digest = shell.run("ls -S pulled-0 | head -1");
-    let layers =
-        [0, 1].map(|node| format!("{}/v2/team/app/blobs/sha256:{digest}", listener(&nodes[node], "images")));
-    (0..2).for_each(|node| shell.assert_fails(&pull(node, "alice:wrong"), "denied"));
-    layers.iter().for_each(|layer| assert_eq!(get(layer, &[]).status, 401));
-    origin.leave();
-    layers.iter().for_each(|layer| assert_eq!(get(layer, &[]).status, 502));
-}
+    fn image(&self, node: usize, repository: &str) -> String {
+        format!("{}/{repository}:1", listener(&self.nodes[node], "images").replace("http:", "docker:"))
+    }
 
-/// containerd names the registry with `?ns=`, so the shared address is its mirror.
-#[test]
-fn root_containerd_pulls_a_private_image_once() {
-    let Registry { nodes, origin, shell, .. } = &Registry::start();
-    let pull = |node| {
+    /// Returns the digest of the layer that was pushed to a repository.
+    fn layer(&self, repository: &str) -> String {
+        format!("sha256:{}", self.shell.run(&format!("ls -S {repository}/blobs/sha256 | head -1")))
+    }
+
+    fn blob_url(&self, node: usize, repository: &str, digest: &str) -> String {
+        format!("{}/v2/{repository}/blobs/{digest}", listener(&self.nodes[node], "images"))
+    }
+
+    /// Pulls with a skopeo that has no state. Returns its errors if it fails.
+    fn skopeo(&self, node: usize, repository: &str, login: Option<&str>) -> Result<(), String> {
+        let login = login.map_or("--src-no-creds".to_owned(), |login| format!("--src-creds={login}"));
+        attempt(&Shell::new(), &format!("{COPY} {login} {} dir:pulled", self.image(node, repository)))
+    }
+
+    /// Pulls with a new containerd. Returns its errors if it fails.
+    fn containerd(&self, node: usize, repository: &str, login: Option<&str>) -> Result<(), String> {
         // The path of a Unix socket must be short.
-        let scratch = Scratch::new("containerd").unwrap();
-        let (place, registry) = (scratch.path().display(), origin.address);
+        let (scratch, shell) = (Scratch::new("containerd").unwrap(), &self.shell);
+        let (place, registry) = (scratch.path().display(), self.origin.address);
         let unused = "['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt', 'io.containerd.snapshotter.v1.aufs']";
         shell.write("containerd.toml", format!("version = 2\ndisabled_plugins = {unused}"));
         let start = format!(
@@ -81,12 +93,87 @@ fn root_containerd_pulls_a_private_image_once() {
         );
         let mut daemon = Process::start("containerd", scratch.path(), &mut shell.command(&start)).unwrap();
         daemon.wait_ready("its socket", DEADLINE, |_| scratch.path().join("socket").exists()).unwrap();
-        shell.write("hosts/_default/hosts.toml", format!("[host.'{}']", listener(&nodes[node], "files")));
-        let fetch = |user| {
-            format!("ctr -a {place}/socket content fetch --hosts-dir hosts -u {user} {registry}/team/app:1")
-        };
-        shell.assert_fails(&fetch("alice:wrong"), "authorization failed");
-        shell.run(&fetch("alice:secret"));
+        // containerd names the registry with `?ns=`, so the shared address is its mirror.
+        let mirror = listener(&self.nodes[node], "files");
+        shell.write("hosts/_default/hosts.toml", format!("[host.'{mirror}']\n{CAPABILITIES}"));
+        let login = login.map_or(String::new(), |login| format!("-u {login}"));
+        attempt(
+            shell,
+            &format!(
+                "ctr -a {place}/socket content fetch --hosts-dir hosts {login} {registry}/{repository}:1"
+            ),
+        )
+    }
+}
+
+type Client = fn(&Registry, usize, &str, Option<&str>) -> Result<(), String>;
+
+fn attempt(shell: &Shell, script: &str) -> Result<(), String> {
+    let output = shell.command(script).output().unwrap();
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+}
+
+#[test]
+fn skopeo_pulls_a_private_image_once() {
+    let registry = Registry::start();
+    let pull = |node| registry.skopeo(node, PRIVATE, ALICE).unwrap();
+    assert_comes_once(LAYER_BYTES, || registry.origin.sent(), pull);
+    for node in 0..2 {
+        assert_has(&registry.skopeo(node, PRIVATE, Some("alice:wrong")).unwrap_err(), &["denied"]);
+    }
+    let layers = [0, 1].map(|node| registry.blob_url(node, PRIVATE, &registry.layer(PRIVATE)));
+    layers.iter().for_each(|layer| assert_eq!(get(layer, &[]).status, 401));
+    registry.origin.leave();
+    layers.iter().for_each(|layer| assert_eq!(get(layer, &[]).status, 502));
+}
+
+#[test]
+fn root_containerd_pulls_a_private_image_once() {
+    let registry = Registry::start();
+    let pull = |node| {
+        let errors = registry.containerd(node, PRIVATE, Some("alice:wrong")).unwrap_err();
+        assert_has(&errors, &["authorization failed"]);
+        registry.containerd(node, PRIVATE, ALICE).unwrap();
     };
-    assert_comes_once(LAYER_BYTES, || origin.sent(), pull);
+    assert_comes_once(LAYER_BYTES, || registry.origin.sent(), pull);
+}
+
+/// Pulls both images once. Then the registry and its token server stop, and only the public image can be pulled.
+fn pull_during_an_outage(pull: Client) {
+    let mut registry = Registry::start();
+    registry.push(PUBLIC);
+    pull(&registry, 0, PRIVATE, ALICE).unwrap();
+    let pushed = registry.server.output().len();
+    pull(&registry, 0, PUBLIC, None).unwrap();
+    // The node learns that a blob is public from its own anonymous HEAD. The image has two blobs: configuration and layer.
+    wait("the node's HEAD of both blobs", || {
+        let log = registry.server.output();
+        let is_head =
+            |line: &&str| line.contains(&format!("\"HEAD /v2/{PUBLIC}/blobs/")) && line.contains("\" 200 ");
+        (log[pushed..].lines().filter(is_head).count() >= 2).then_some(())
+    });
+    // The registry logs a response before it sends it. A further round trip lets the last one reach the node.
+    assert_eq!(get(&registry.blob_url(0, PRIVATE, &registry.layer(PRIVATE)), &[]).status, 401);
+
+    registry.origin.leave();
+    registry.server.kill();
+    registry.tokens.kill();
+    pull(&registry, 0, PUBLIC, None).unwrap();
+    for login in [None, ALICE] {
+        pull(&registry, 0, PRIVATE, login).unwrap_err();
+    }
+    // The digest of the private layer opens it in neither repository.
+    for repository in [PRIVATE, PUBLIC] {
+        assert_eq!(get(&registry.blob_url(0, repository, &registry.layer(PRIVATE)), &[]).status, 502);
+    }
+}
+
+#[test]
+fn skopeo_pulls_only_a_public_image_during_an_outage() {
+    pull_during_an_outage(Registry::skopeo);
+}
+
+#[test]
+fn root_containerd_pulls_only_a_public_image_during_an_outage() {
+    pull_during_an_outage(Registry::containerd);
 }
