@@ -13,46 +13,60 @@ use crate::{MIB, assert_comes_once, random};
 /// Clients move an object of this size in three parts.
 const OBJECT_BYTES: usize = 20 * MIB + 5;
 
-/// Two nodes in front of a server with the users alice and bob. Alice's object `weights` is also a file of the shell.
-struct Store {
+/// Two nodes in front of a server with the users alice and bob.
+pub(crate) struct Store {
     nodes: Nodes,
-    origin: Origin,
-    weights: &'static [u8],
+    pub(crate) origin: Origin,
     _server: Process,
-    shell: Shell,
+    pub(crate) shell: Shell,
 }
 
 impl Store {
+    /// Starts a store with alice's object `weights`, which is also a file of the shell.
     fn start() -> Self {
-        let (shell, address, weights) = (Shell::new(), free_address().unwrap(), random(1, OBJECT_BYTES));
+        let store = Self::empty();
+        store.shell.write("weights", random(1, OBJECT_BYTES));
+        store.run(0, "boto3 put weights");
+        store
+    }
+
+    /// Starts a store without buckets.
+    pub(crate) fn empty() -> Self {
+        Self::start_with("", |origin| origin.section("objects", &format!("kind = 's3'\n{LISTEN}")))
+    }
+
+    /// Starts S3Proxy with `more` properties, and nodes with the `[[origin]]` that `section` returns.
+    fn start_with(more: &str, section: impl Fn(&Origin) -> String) -> Self {
+        let (shell, address) = (Shell::new(), free_address().unwrap());
         for user in ["alice", "bob"] {
             let properties = format!(
                 "s3proxy.endpoint=http://{address}\ns3proxy.authorization=aws-v2-or-v4\n\
                  s3proxy.identity={user}\ns3proxy.credential=secret-of-{user}\ns3proxy.bucket-locator.1={user}\n\
-                 jclouds.provider=transient\njclouds.identity={user}\njclouds.credential=none\n"
+                 jclouds.provider=transient\njclouds.identity={user}\njclouds.credential=none\n{more}\n"
             );
             shell.write(user, properties);
         }
         let java = format!("java -XX:TieredStopAtLevel=1 -jar {:?}/s3proxy-*.jar", cache().join("web/jars"));
         let _server = start_server(&shell, address, &format!("{java} --properties alice --properties bob"));
         let origin = Origin::before(address);
-        let nodes = Nodes::start(&origin.section("objects", &format!("kind = 's3'\n{LISTEN}")));
-        shell.write("weights", weights);
-        let store = Self { nodes, origin, weights, _server, shell };
-        store.run(0, "boto3 put weights");
-        store
+        Self { nodes: Nodes::start(&section(&origin)), origin, _server, shell }
     }
 
     /// Runs a script as alice, with the commands `aws` and `boto3` pointed at a node.
     #[track_caller]
-    fn run(&self, node: usize, script: &str) -> String {
+    pub(crate) fn run(&self, node: usize, script: &str) -> String {
+        self.run_at(&listener(&self.nodes[node], "objects"), script)
+    }
+
+    /// Runs a script as alice, with the URL `endpoint` as the store.
+    #[track_caller]
+    pub(crate) fn run_at(&self, endpoint: &str, script: &str) -> String {
         self.shell.run(&format!(
-            "export AWS_ENDPOINT_URL={} AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
+            "export AWS_ENDPOINT_URL={endpoint} AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
              export AWS_ACCESS_KEY_ID=alice AWS_SECRET_ACCESS_KEY=secret-of-alice AWS_MAX_ATTEMPTS=1
              aws() {{ python3 -m awscli \"$@\"; }}
              boto3() {{ python3 \"$PROGRAMS/s3.py\" \"$@\"; }}
-             {script}",
-            listener(&self.nodes[node], "objects")
+             {script}"
         ))
     }
 }
@@ -66,6 +80,30 @@ fn boto3_downloads_a_private_object_once() {
     store.shell.write("weights", random(2, OBJECT_BYTES));
     store.run(1, "boto3 put weights");
     assert_comes_once(OBJECT_BYTES, || store.origin.sent(), read);
+}
+
+/// Amazon takes an unknown `Host` for a bucket, and so does S3Proxy with a virtual host. So the client keeps the store's endpoint.
+#[test]
+fn both_addressing_styles_share_an_object_through_the_node_as_http_proxy() {
+    let endpoint = |origin: &Origin| format!("http://localhost:{}", origin.address.port());
+    let section =
+        |origin: &_| format!("[[origin]]\nname = 'objects'\nurl = '{}/'\nkind = 's3'", endpoint(origin));
+    let store = Store::start_with("s3proxy.virtual-host=localhost", section);
+    let run = |node, style, script| {
+        store.shell.write(".aws/config", format!("[default]\ns3 =\n  addressing_style = {style}\n"));
+        let proxy = listener(&store.nodes[node], "files");
+        let script =
+            format!("unset no_proxy NO_PROXY; export http_proxy={proxy} HTTP_PROXY={proxy}; {script}");
+        store.run_at(&endpoint(&store.origin), &script)
+    };
+    assert!(run(0, "virtual", "boto3 presign 600").starts_with("http://alice.localhost:"));
+    // The second round reads a new version, and swaps the styles.
+    for (seed, styles) in [(1, ["path", "virtual"]), (2, ["virtual", "path"])] {
+        store.shell.write("weights", random(seed, OBJECT_BYTES));
+        run(0, styles[0], "boto3 put weights");
+        let read = |node| _ = run(node, styles[node], "boto3 get copy; cmp copy weights; rm copy");
+        assert_comes_once(OBJECT_BYTES, || store.origin.sent(), read);
+    }
 }
 
 #[test]
@@ -86,12 +124,12 @@ fn aws_copies_and_syncs_a_private_bucket_once() {
 
 #[test]
 fn only_a_valid_signature_opens_an_object() {
-    let store = Store::start();
-    let read = |node| get(&store.run(node, "boto3 presign 600"), &[]).assert(200, store.weights);
+    let (store, weights) = (Store::start(), random(1, OBJECT_BYTES));
+    let read = |node| get(&store.run(node, "boto3 presign 600"), &[]).assert(200, weights);
     assert_comes_once(OBJECT_BYTES, || store.origin.sent(), read);
     // The aws command presigns with version 2 of the signature.
     let before = store.origin.sent();
-    get(&store.run(1, "aws s3 presign s3://alice/weights"), &[]).assert(200, store.weights);
+    get(&store.run(1, "aws s3 presign s3://alice/weights"), &[]).assert(200, weights);
     assert!(store.origin.sent() - before < OBJECT_BYTES / 100);
 
     let script = "boto3 presign 1
