@@ -9,6 +9,7 @@ mod origin;
 mod support;
 
 // Real clients.
+mod analytics;
 mod hub;
 mod images;
 mod lfs;
