@@ -88,7 +88,7 @@ fn modules_of_the_http_cache_form_no_cycle() {
         (path.file_stem().unwrap().to_str().unwrap().to_owned(), used.map(str::to_owned).collect::<Vec<_>>())
     };
     let mut left: Vec<_> = std::fs::read_dir(folder).unwrap().map(read).collect();
-    assert!(left.iter().any(|(module, used)| module == "get" && used.iter().any(|used| used == "reader")));
+    assert!(left.iter().any(|(module, used)| module == "get" && used.iter().any(|used| used == "serve")));
     while let Some(leaf) =
         left.iter().position(|(_, used)| left.iter().all(|(module, _)| !used.contains(module)))
     {

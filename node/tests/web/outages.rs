@@ -180,3 +180,29 @@ fn max_age_spares_the_origin_anonymous_requests_until_a_write() {
     send("PUT", &url, &[], b"new");
     assert!(reaches_origin(&[]));
 }
+
+#[test]
+fn an_outage_serves_nothing_that_may_be_incomplete() {
+    let file = random(1, 66 * MIB);
+    let (origin, failure) = failing(move |request| match request.target.as_str() {
+        "/large" => request.file("1", file),
+        _ => Reply::new(200, "a page that breaks off").without("content-length").with("etag", "\"1\"").cut(6),
+    });
+    let nodes = Nodes::start_each([&origin.section("web", "kind = 'packages'"), ""]);
+    let start = format!("bytes=0-{}", 65 * MIB - 1);
+    get(&nodes.url(0, "web/large"), &[("range", &start)]).assert(206, &file[..65 * MIB]);
+    get(&nodes.url(0, "web/cut"), &[]).assert(200, b"a page");
+    failure.store(503, SeqCst);
+    assert_eq!(["web/large", "web/cut"].map(|path| get(&nodes.url(0, path), &[]).status), [503; 2]);
+}
+
+#[test]
+fn a_peer_answers_a_head_during_an_outage() {
+    let (origin, failure) = failing(|request| request.file("1", b"file"));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    get(&nodes.url(0, "web/a"), &[]).assert(200, b"file");
+    failure.store(503, SeqCst);
+    wait("the record of the peer", || {
+        (send("HEAD", &nodes.url(1, "web/a"), &[], b"").status == 200).then_some(())
+    });
+}

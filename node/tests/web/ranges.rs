@@ -114,3 +114,23 @@ fn the_transfer_of_a_range_stops_when_its_reader_leaves_and_keeps_its_bytes() {
     reply.assert(206, &file[5..200_005]);
     assert_eq!(reply.header("x-cache"), "memory");
 }
+
+/// The origin has only `Last-Modified`, and refuses any range but the one that the client has named in a header of its own.
+#[test]
+fn gaps_are_filled_if_the_origin_refuses_another_range_or_has_no_etag() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| {
+        if ![request.header("range"), ""].contains(&request.header("x-signed")) {
+            return Reply::new(403, "");
+        }
+        let reply = request.range(file).with("last-modified", "Tue, 14 Nov 2023 22:13:20 GMT");
+        reply.with("date", "Wed, 15 Nov 2023 22:13:20 GMT")
+    });
+    let nodes = Nodes::start(&origin.section("web", "shared = true"));
+    for (node, end) in [(0, 100_000), (0, 200_000), (1, MIB), (0, 3 * MIB), (1, 3 * MIB)] {
+        let range = format!("bytes=0-{}", end - 1);
+        let reply = get(&nodes.url(node, "web/a"), &[("range", &range), ("x-signed", &range)]);
+        reply.assert(206, &file[..end]);
+        assert_ne!(reply.header("x-cache"), "", "{range} at node {node}");
+    }
+}

@@ -7,6 +7,8 @@
 //! | `peers` | answers the requests and claims of other nodes |
 //! | `commands` | `where` and `forget` |
 //! | `get` | `GET` and `HEAD`: lookup, revalidation, miss |
+//! | `admit` | caches a new response while it passes |
+//! | `serve` | serves a response from the cache |
 //! | `public` | asks a registry whether an image is public |
 //! | `earlier` | objects that version 0.1.0 has stored |
 //! | `index` | caches a body without a strong validator |
@@ -21,6 +23,7 @@
 //! | `client`, `connector` | connections to origins, also through a proxy |
 //! | `response`, `error` | builds responses, and names failures |
 
+mod admit;
 mod cache;
 mod client;
 mod commands;
@@ -43,6 +46,7 @@ mod reader;
 mod records;
 mod request;
 mod response;
+mod serve;
 pub(crate) mod sites;
 mod transfer;
 pub(crate) mod tunnel;
@@ -101,7 +105,7 @@ impl Web {
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
         let (answered, culprit) = match bypass {
             Some((reason, culprit)) => {
-                (Box::pin(get::bypass(&self.cache, &request, reason, body)).await, culprit)
+                (Box::pin(serve::bypass(&self.cache, &request, reason, body)).await, culprit)
             }
             None => (get::answer(&self.cache, &request).await, None),
         };

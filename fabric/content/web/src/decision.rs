@@ -15,9 +15,10 @@ mod tests;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use fabric_content::chunk::CHUNK_LEN;
+use headers::{Date, HeaderMapExt as _};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
@@ -25,7 +26,7 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::range::{self, Wanted};
 use crate::sharing::{self, Audience};
-use crate::{Reason, Record, Request, name, registry, vendor};
+use crate::{Reason, Record, Request, name, record, registry, vendor};
 
 /// The bytes of a record that a request wants.
 #[derive(Clone, Debug)]
@@ -56,7 +57,7 @@ pub enum Coverage {
 pub struct Confirmation {
     /// The time since its request was sent.
     pub age: Duration,
-    /// The [freshness lifetime](lifetime) of its response.
+    /// The [freshness lifetime](fields::lifetime) of its response.
     pub lifetime: Duration,
 }
 
@@ -159,6 +160,8 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
         Coverage::Complete => true,
         Coverage::Nothing => false,
         _ if record.body.validator == Validator::Weak => false,
+        // A vendor header that only the operator has allowed may get a gap in frames.
+        _ if vendor::unknown(&request.headers, request.query(), &[]).is_some() => false,
         Coverage::Start => true,
         // A signed range cannot skip cached bytes that follow a gap.
         Coverage::Later => !request.fixes_range(),
@@ -170,17 +173,16 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
         return Plan::Hit;
     }
     let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
-    Plan::Revalidate(
-        if request.method == Method::HEAD || record.status != StatusCode::OK || lacks_checksums {
-            Probe::Original
-        } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak {
-            Probe::Head
-        } else if vendor::needs_kms(&record.headers) {
-            Probe::OneByte
-        } else {
-            Probe::Conditional
-        },
-    )
+    let has_no_body = request.method == Method::HEAD || record.status != StatusCode::OK;
+    Plan::Revalidate(if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
+        Probe::Original
+    } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak {
+        Probe::Head
+    } else if vendor::needs_kms(&record.headers) {
+        Probe::OneByte
+    } else {
+        Probe::Conditional
+    })
 }
 
 impl Probe {
@@ -223,12 +225,12 @@ impl Probe {
 /// Returns what the response to a probe means.
 pub fn judge(
     request: &Request,
-    selection: &Selection,
+    cached: &Cached,
     probe: Probe,
     status: StatusCode,
     response: &HeaderMap,
 ) -> Verdict {
-    let record = &*selection.record;
+    let record = &*cached.selection.record;
     let (has_condition, has_range) =
         (probe.condition(request, record).is_some(), probe.changes_range(request, record));
     let is_changed = has_condition || has_range || probe == Probe::Head;
@@ -249,12 +251,21 @@ pub fn judge(
         false => record.has_body_of(status, response),
     };
     if is_same {
-        let is_touched = record.is_touched(response) && record.body.validator != Validator::Weak;
+        let has_wanted_bytes = !is_not_modified && !has_range && probe != Probe::Head;
+        if has_wanted_bytes && cached.coverage != Coverage::Complete {
+            return Verdict::Forward;
+        }
+        let (is_touched, is_weak) = (record.is_touched(response), record.body.validator == Validator::Weak);
+        if is_touched && is_weak && !record.headers.contains_key(header::ETAG) {
+            // `If-Modified-Since` also matches an older file that has replaced this one.
+            return Verdict::Refetch;
+        }
+        let is_touched = is_touched && !is_weak;
         if is_not_modified && is_touched {
             // A 304 does not have the new metadata.
             return Verdict::Retry(Probe::OneByte);
         }
-        let headers = selection.headers(response);
+        let headers = cached.selection.headers(response);
         let renews = is_touched || probe == Probe::Original;
         // The headers for this client may be stricter than those that the first client got.
         return if record.has_audience(request, &headers) {
@@ -280,10 +291,18 @@ pub fn is_unavailable(status: StatusCode) -> bool {
 }
 
 /// Whether a request gets the cached response while the origin is unavailable.
-pub fn may_serve_stale(request: &Request, cached: &Cached) -> bool {
+pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> bool {
     let record = &cached.selection.record;
-    let says = |directives| has_directive(&record.headers, directives);
-    if !is_self_contained(request, cached) || says(&["must-revalidate", "no-cache", "proxy-revalidate"]) {
+    let says = |directives: &[&str]| has_directive(&record.headers, directives);
+    // `must-revalidate` applies only to an expired response. npm sends it with a lifetime of a year.
+    let is_expired = || {
+        let date = record.headers.typed_get::<Date>();
+        date.is_none_or(|date| now >= SystemTime::from(date) + record.lifetime())
+    };
+    if !is_self_contained(request, cached)
+        || says(&["no-cache"])
+        || says(&["must-revalidate", "proxy-revalidate"]) && is_expired()
+    {
         return false;
     }
     let is_anonymous = request.is_anonymous();
@@ -316,18 +335,6 @@ fn is_fresh(request: &Request, cached: &Cached) -> bool {
 /// Whether the cache can answer a request without the origin's bytes, and without its verdict on a condition.
 fn is_self_contained(request: &Request, cached: &Cached) -> bool {
     cached.coverage == Coverage::Complete && !request.headers.contains_key(header::IF_UNMODIFIED_SINCE)
-}
-
-/// Returns how long a response stays fresh by its `Cache-Control` and `Age`. There is no heuristic lifetime.
-pub fn lifetime(response: &HeaderMap) -> Duration {
-    if has_directive(response, &["no-cache", "no-store", "private"])
-        || response.contains_key(header::SET_COOKIE)
-    {
-        return Duration::ZERO;
-    }
-    let age = response.get(header::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
-    let stated = directive(response, "s-maxage").or_else(|| directive(response, "max-age"));
-    stated.unwrap_or_default().saturating_sub(Duration::from_secs(age))
 }
 
 /// Returns how the response to a client's own request is cached. `known` is the client's variant so far.
@@ -437,8 +444,12 @@ pub fn is_public(
         {
             None
         }
-        _ if request.method == Method::HEAD => {
-            Part::of(status, response).ok().map(|part| part.body == record.body)
+        // The response to a `HEAD` need not have a length.
+        _ if request.method == Method::HEAD
+            && (matches!(status.as_u16(), 405 | 501)
+                || Part::of(status, response) == Err(Reason::NoLength)) =>
+        {
+            None
         }
         _ => Some(record.has_body_of(status, response) && record.has_audience(request, response)),
     }
@@ -458,6 +469,7 @@ pub fn trusts_format_0(request: &Request, status: StatusCode, response: &HeaderM
     Part::of(status, response).is_ok_and(|part| {
         let audience = sharing::audience(request, &part.body.validator, response);
         audience.is_ok_and(|audience| audience == Audience::Everyone || request.is_anonymous())
+            && !record::may_have_frames(&part.body, response)
     })
 }
 

@@ -10,6 +10,8 @@ use prost::Message;
 const MAX_PROXIES: usize = 8;
 /// Fields that the node adds to a request: those of a proxy, a condition, a range, and `Host`.
 pub(crate) const ADDED: usize = 7;
+/// The longest freshness lifetime (RFC 9111, section 1.2.2).
+const MAX_LIFETIME: Duration = Duration::from_secs(1 << 31);
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 
 /// Azure's field for a range. It overrides `Range`.
@@ -106,6 +108,18 @@ pub fn directive(headers: &HeaderMap, name: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds.trim_matches('"').parse().unwrap_or(0)))
 }
 
+/// Returns how long a response stays fresh by its `Cache-Control` and `Age`. There is no heuristic lifetime.
+pub fn lifetime(response: &HeaderMap) -> Duration {
+    if has_directive(response, &["no-cache", "no-store", "private"])
+        || response.contains_key(header::SET_COOKIE)
+    {
+        return Duration::ZERO;
+    }
+    let age = response.get(header::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
+    let stated = directive(response, "s-maxage").or_else(|| directive(response, "max-age"));
+    stated.unwrap_or_default().min(MAX_LIFETIME).saturating_sub(Duration::from_secs(age))
+}
+
 /// Whether a list such as `Accept-Encoding` names `value`, and not with the weight 0.
 pub fn accepts(request: &HeaderMap, list: HeaderName, value: &HeaderValue) -> bool {
     let wanted = value.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
@@ -188,6 +202,7 @@ pub fn fixes_range(headers: &HeaderMap, query: &str) -> bool {
     let lists = words(headers, header::AUTHORIZATION).chain(query.split('&'));
     let mut lists = lists.filter_map(|word| Some(word.split_once("SignedHeaders=")?.1.to_ascii_lowercase()));
     headers.contains_key(AZURE_RANGE)
+        || crate::vendor::has_shared_key(headers)
         || lists.any(|list| list.replace("%3b", ";").split(';').any(|name| name == "range"))
 }
 
@@ -227,6 +242,7 @@ pub(crate) mod tests {
     fn signed_ranges_are_found() {
         let aws = "AWS4-HMAC-SHA256 Credential=a/20261223/eu/s3/aws4_request, SignedHeaders=host;range;x-amz-date, Signature=ab";
         assert!(fixes_range(&headers(&[("authorization", aws)]), ""));
+        assert!(fixes_range(&headers(&[("authorization", "SharedKey a:b")]), ""));
         assert!(fixes_range(&headers(&[]), "a=1&X-Amz-SignedHeaders=host%3Brange"));
         assert!(!fixes_range(
             &headers(&[("authorization", "Bearer range")]),

@@ -7,6 +7,7 @@ mod stored;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fabric_content::Object;
 use headers::{ContentRange, HeaderMapExt as _};
@@ -19,15 +20,17 @@ use crate::body::{Body, Part, Validator, settled_time};
 use crate::fields::{self, accepts, bare_tag, only, words};
 use crate::sharing::{self, Audience};
 use crate::{Reason, Request, Sha256, vendor};
+pub(crate) use stored::may_have_frames;
 pub use stored::{DecodeError, FORMAT};
 
 /// Headers that belong to one response or one client.
-const OF_CLIENT: [&str; 7] =
-    ["age", "cache-status", "link", "location", "set-cookie", "www-authenticate", "x-cache"];
+const OF_CLIENT: [&str; 6] =
+    ["cache-status", "link", "location", "set-cookie", "www-authenticate", "x-cache"];
 /// Prefixes of the headers with a checksum of the bytes that follow. They are wrong for another range.
 const CHECKSUMS: [&str; 3] = ["content-digest", "content-md5", "x-amz-checksum-"];
 /// Prefixes of the headers that describe a body. Any other header in the response to a login may be a secret of that client.
-const OF_BODY: [&str; 15] = [
+const OF_BODY: [&str; 16] = [
+    "age",
     "cache-control",
     "content-",
     "date",
@@ -87,7 +90,7 @@ impl Record {
             "link" | "location" if body.validator == Validator::Weak => {
                 is_public || audience == Audience::SameUser
             }
-            "content-range" => false,
+            "content-range" | "x-ms-client-request-id" => false,
             _ if begins_with(name, &CHECKSUMS) => is_whole,
             name if is_public => !OF_CLIENT.contains(&name),
             _ => begins_with(name, &OF_BODY),
@@ -154,6 +157,11 @@ impl Record {
     pub(crate) fn has_audience(&self, request: &Request, response: &HeaderMap) -> bool {
         sharing::audience(request, &self.body.validator, response)
             .is_ok_and(|allowed| allowed == Audience::Everyone || self.audience == Audience::SameUser)
+    }
+
+    /// Returns the freshness lifetime that was left when the response was cached.
+    pub fn lifetime(&self) -> Duration {
+        fields::lifetime(&self.headers)
     }
 
     /// Whether the origin can confirm this version without sending it again.
@@ -241,13 +249,16 @@ impl Record {
             ) && !begins_with(name, &CHECKSUMS)
         };
         let stays = |name: &HeaderName| {
-            !(fresh.contains_key(name) && is_renewed(name)
+            !(name == header::AGE
+                || fresh.contains_key(name) && is_renewed(name)
                 || range.is_some() && begins_with(name, &CHECKSUMS))
         };
         let stored = self.headers.iter().filter(|(name, _)| stays(name));
         let all = stored.chain(fresh.iter().filter(|(name, _)| is_renewed(name)));
         let mut headers = HeaderMap::with_capacity(self.headers.len() + fresh.len() + fields::ADDED);
-        for (name, value) in all.filter(|(name, _)| *name != header::DATE) {
+        // The server adds the present date. A peer needs the origin's, to see that `Last-Modified` is settled.
+        let has_date = matches!(self.body.validator, Validator::Modified(_));
+        for (name, value) in all.filter(|(name, _)| has_date || *name != header::DATE) {
             headers.append(name, value.clone());
         }
         if self.body.validator != Validator::Weak {

@@ -8,7 +8,7 @@ use http::uri::Uri;
 use http::{StatusCode, uri};
 use percent_encoding::percent_decode_str;
 
-use crate::fields::{is_harmless, only, words};
+use crate::fields::{has_directive, is_harmless, only, words};
 use crate::{Place, Sha256};
 
 /// Ends a pattern of paths that end with the digest of their body.
@@ -196,8 +196,8 @@ pub fn redirect(status: StatusCode, headers: &HeaderMap) -> Option<&str> {
 
 /// Whether the node may request a URL that `origin` has named, although no setting lists its host.
 ///
-/// An origin with TLS can only name servers with a valid certificate. No origin can name a link-local address, where clouds serve
-/// the credentials of a machine.
+/// An origin with TLS can only name servers with a valid certificate. A link-local IP address is refused, because clouds
+/// serve the credentials of a machine there.
 pub fn may_visit(origin: &Place, target: &Uri) -> bool {
     let is_link_local = match target
         .host()
@@ -247,6 +247,10 @@ pub fn follow_redirect(redirect: &HeaderMap, request: &HeaderMap) -> HeaderMap {
 
 /// Gives the reply of a store the origin's own fields from the redirect to it, such as the commit and the `ETag` of a hub.
 pub fn add_redirect(redirect: &HeaderMap, reply: &mut HeaderMap) {
+    // The `private` of a store is about its signed URL. The origin decides who may read a body that a digest names.
+    if Sha256::of(reply).is_some() && !has_directive(reply, &["no-store"]) {
+        reply.remove(header::CACHE_CONTROL);
+    }
     reply.remove(header::SET_COOKIE);
     reply.extend(only(redirect, |name, _| {
         name.as_str().starts_with("x-") || name.as_str().starts_with("docker-")
@@ -360,6 +364,16 @@ mod tests {
         let linked = ("x-linked-etag", "\"b\"");
         add_redirect(&headers(&[linked, ("content-length", "0"), ("cache-control", "no-store")]), &mut reply);
         assert_eq!(reply, headers(&[("etag", "\"b\""), ("content-length", "9"), linked]));
+    }
+
+    #[test]
+    fn a_store_does_not_make_a_blob_private() {
+        let mut reply = headers(&[("cache-control", "private, max-age=0")]);
+        add_redirect(&HeaderMap::new(), &mut reply);
+        assert!(reply.contains_key("cache-control"));
+        Sha256([1; 32]).set(&mut reply);
+        add_redirect(&HeaderMap::new(), &mut reply);
+        assert!(!reply.contains_key("cache-control"));
     }
 
     #[test]

@@ -41,8 +41,7 @@ pub fn audience(request: &Request, validator: &Validator, response: &HeaderMap) 
 /// Whether the response itself shows that all clients with this validator get the same bytes.
 pub(crate) fn is_for_everyone(validator: &Validator, response: &HeaderMap) -> bool {
     // Some web frameworks hash time and length. So against `private`, only the hash of an object store counts.
-    let is_trusted =
-        || !is_personal(response) || response.keys().any(|name| vendor::is_vendor(name.as_str()));
+    let is_trusted = || !is_personal(response) || vendor::is_object_store(response);
     match validator {
         Validator::Digest(_) => true,
         Validator::Tag(tag) if is_hash(tag) && is_trusted() => true,
@@ -138,6 +137,7 @@ mod tests {
             (ALICE, tag(NGINX), &[("cache-control", "public, private=\"a\"")], Ok(SameUser)),
             (ALICE, tag("\"1700000000.1234567-2097152-1234567890\""), &[], Ok(SameUser)),
             (ALICE, tag(MD5), &[PRIVATE], Ok(SameUser)),
+            (ALICE, tag(MD5), &[PRIVATE, ("x-amz-cf-id", "1")], Ok(SameUser)),
             (ALICE, tag(MD5), &[COOKIE], Ok(SameUser)),
             (ALICE, Validator::Weak, &[], Ok(SameUser)),
             (ALICE, tag(NGINX), &[("cache-control", "Public")], Ok(Everyone)),

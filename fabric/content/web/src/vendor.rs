@@ -51,7 +51,7 @@ const FRAMING: [&str; 3] = ["x-amz-content-range", "x-amz-transfer-encoding", "x
 const LENGTHS: [&str; 3] = ["x-goog-stored-content-length", "x-linked-size", "x-ms-blob-content-length"];
 
 /// Whether a header or a parameter in lower case belongs to a vendor.
-pub fn is_vendor(name: &str) -> bool {
+fn is_vendor(name: &str) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
@@ -94,6 +94,21 @@ pub fn contradicts(response: &HeaderMap, length: u64) -> bool {
         LENGTHS.iter().filter_map(|name| response.get(*name)?.to_str().ok()?.parse::<u64>().ok());
     // These headers do not count an encoding that a CDN has added.
     !response.contains_key(header::CONTENT_ENCODING) && lengths.any(|stated| stated != length)
+}
+
+/// Whether a response comes from S3 or Google Cloud Storage. CDNs and gateways of the same vendors add other headers.
+pub fn is_object_store(response: &HeaderMap) -> bool {
+    ["x-amz-request-id", "x-goog-generation", "x-goog-hash"].iter().any(|name| response.contains_key(*name))
+}
+
+/// Whether a response comes from Azure.
+pub fn is_azure(response: &HeaderMap) -> bool {
+    response.keys().any(|name| name.as_str().starts_with("x-ms-"))
+}
+
+/// Whether a request has Azure's `SharedKey` signature. That covers the range and the conditions, even those that are absent.
+pub fn has_shared_key(request: &HeaderMap) -> bool {
+    request.get(header::AUTHORIZATION).is_some_and(|login| login.as_bytes().starts_with(b"SharedKey "))
 }
 
 /// Whether an object is encrypted with a key of AWS KMS. A client that may not use the key may still get a 304.

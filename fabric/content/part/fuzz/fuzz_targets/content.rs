@@ -52,7 +52,7 @@ fuzz_target!(|input: &[u8]| {
             assert!(range.start < range.end && range.end <= body.length);
         }
     }
-    _ = (fabric_web::decision::lifetime(&headers), fabric_web::vendor::unknown(&headers, &text, &[]));
+    _ = (fabric_web::fields::lifetime(&headers), fabric_web::vendor::unknown(&headers, &text, &[]));
     let Some((length, text)) = input.split_first_chunk() else { return };
     let length = u64::from_le_bytes(*length);
     if let Wanted::Part(range) = wanted(&String::from_utf8_lossy(text), length) {

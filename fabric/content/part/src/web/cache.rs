@@ -20,7 +20,7 @@ use super::upstream::Upstream;
 use crate::neighbours::Neighbours;
 
 /// Bytes at the start of a response that are looked up before it begins. Later gaps are fetched on the way.
-const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+pub(super) const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
 
 pub(super) struct Cache {
     pub(super) content: Content,
@@ -29,7 +29,7 @@ pub(super) struct Cache {
     pub(super) records: Arc<Records>,
     pub(super) objects: Objects,
     pub(super) downloads: Arc<Downloads>,
-    pub(super) gates: Gates,
+    pub(super) gates: Arc<Gates>,
     pub(super) upstream: Upstream,
     /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
     pub(super) max_unattended: u64,
@@ -50,7 +50,7 @@ impl Cache {
             objects: Objects::new(store.clone(), content.clone()),
             upstream: Upstream::new(neighbours, Arc::clone(&sites), Arc::clone(&records)),
             downloads: Arc::default(),
-            gates: Gates::default(),
+            gates: Arc::default(),
             max_unattended: config.capacity() / 4,
             memory: Arc::new(Semaphore::new((config.memory as usize).min(Semaphore::MAX_PERMITS))),
             content,
@@ -70,30 +70,38 @@ impl Cache {
         self.records.all(&request.site.digest_name(digest)?).await.next()
     }
 
-    /// Returns how many of the selected bytes are cached, and the verified object if that is to be read first.
+    /// Returns how many of the selected bytes are cached, and the verified object if that is to be read first. Looks at
+    /// the first `lookahead` bytes.
     pub(super) async fn locate(
         &self,
         request: &Request,
         selection: &Selection,
+        lookahead: u64,
     ) -> (Coverage, Option<Object>) {
         let record = &selection.record;
         if let Some(verified) =
             self.verified(request, record.body.digest()).await.filter(|verified| verified.body == record.body)
             && let coverage @ (Coverage::Start | Coverage::Complete) =
-                self.coverage(request, &verified.object, selection).await
+                self.coverage(request, &verified.object, selection, lookahead).await
         {
             return (coverage, Some(verified.object.clone()));
         }
-        (self.coverage(request, &record.object, selection).await, None)
+        (self.coverage(request, &record.object, selection, lookahead).await, None)
     }
 
-    async fn coverage(&self, request: &Request, object: &Object, selection: &Selection) -> Coverage {
+    async fn coverage(
+        &self,
+        request: &Request,
+        object: &Object,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> Coverage {
         let Selection { record, range, .. } = selection;
         // The gaps of a body without a strong validator cannot be filled.
         let end = if record.body.validator == Validator::Weak {
             range.end
         } else {
-            range.end.min(range.start + LOOKAHEAD)
+            range.end.min(range.start.saturating_add(lookahead))
         };
         let mut position = range.start;
         loop {

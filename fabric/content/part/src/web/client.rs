@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::uri::{Authority, Scheme};
-use axum::http::{HeaderMap, Method, Request, StatusCode, Uri, header};
+use axum::http::{HeaderMap, Method, Request, StatusCode, Uri, Version, header};
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
-use http_body_util::BodyExt as _;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::client::proxy::matcher::Matcher;
@@ -20,7 +19,7 @@ use tokio::time::timeout;
 
 use super::connector::{Connector, KEEP_ALIVE, Route};
 use super::error::UpstreamError;
-use super::response::respond;
+use super::response::{holding, respond};
 use crate::config::Proxy;
 
 /// How long an origin may take to answer a request without a body. A client that leaves earlier ends the request.
@@ -40,6 +39,10 @@ const WINDOW: u32 = 8 << 20;
 const MAX_HEADERS: usize = 256;
 
 type Pool = legacy::Client<HttpsConnector<Route>, Body>;
+
+/// Marks a response whose body ends with its connection. Nobody can tell whether such a body is whole.
+#[derive(Clone, Copy)]
+pub(super) struct EndsWithConnection;
 
 /// The connections of one origin.
 pub(super) struct Client {
@@ -119,12 +122,18 @@ impl Client {
             pool.request(request).await
         };
         let (head, body) = response?.into_parts();
+        let is_framed = head.version >= Version::HTTP_2
+            || body.size_hint().exact().is_some()
+            || head.headers.contains_key(header::TRANSFER_ENCODING);
         let body = match stream {
-            // The body holds the permit until it is dropped.
-            Some(stream) => Body::new(body.inspect_frame(move |_| _ = stream.num_permits())),
+            Some(stream) => holding(Body::new(body), stream),
             None => Body::new(body),
         };
-        Ok(respond(head.status, head.headers, body))
+        let mut response = respond(head.status, head.headers, body);
+        if !is_framed {
+            response.extensions_mut().insert(EndsWithConnection);
+        }
+        Ok(response)
     }
 
     /// Prepares a request without TLS for its proxy, if it has one.

@@ -189,8 +189,8 @@ impl Server {
         if digest.is_none() && outgoing.method == Method::GET {
             digest = self.digest_at_head(outgoing, response.headers()).await;
         }
-        redirect.inspect(|redirect| add_redirect(redirect, response.headers_mut()));
         digest.inspect(|digest| digest.set(response.headers_mut()));
+        redirect.inspect(|redirect| add_redirect(redirect, response.headers_mut()));
         Ok(response)
     }
 

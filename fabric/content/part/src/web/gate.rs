@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::http::HeaderValue;
@@ -20,20 +20,20 @@ type Key = (Name, Option<HeaderValue>);
 pub(super) struct Gates(Mutex<HashMap<Key, watch::Sender<()>>>);
 
 /// Held by the reader that asks. The others go on when it is dropped.
-pub(super) struct Gate<'a> {
-    gates: &'a Gates,
+pub(super) struct Gate {
+    gates: Arc<Gates>,
     key: Key,
 }
 
 impl Gates {
     /// Returns the gate to the first reader. Others wait until that reader has a reply, and get `None`.
-    pub(super) async fn enter(&self, url: &Name, range: Option<&HeaderValue>) -> Option<Gate<'_>> {
+    pub(super) async fn enter(self: &Arc<Self>, url: &Name, range: Option<&HeaderValue>) -> Option<Gate> {
         let key = (url.clone(), range.cloned());
         let mut first = match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()) {
             Entry::Occupied(first) => first.get().subscribe(),
             Entry::Vacant(free) => {
                 free.insert(watch::Sender::default());
-                return Some(Gate { gates: self, key });
+                return Some(Gate { gates: Arc::clone(self), key });
             }
         };
         _ = timeout(PATIENCE, first.changed()).await;
@@ -41,7 +41,7 @@ impl Gates {
     }
 }
 
-impl Drop for Gate<'_> {
+impl Drop for Gate {
     fn drop(&mut self) {
         self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
     }
@@ -55,7 +55,7 @@ mod tests {
 
     #[tokio::test]
     async fn readers_of_the_same_range_wait_for_the_first() {
-        let (gates, url) = (Gates::default(), "/web/host/a".parse::<Name>().unwrap());
+        let (gates, url) = (Arc::<Gates>::default(), "/web/host/a".parse::<Name>().unwrap());
         let first = gates.enter(&url, None).await.expect("nobody else is there");
         assert!(gates.enter(&url, Some(&HeaderValue::from_static("bytes=1-"))).await.is_some());
         let mut second = Box::pin(gates.enter(&url, None));

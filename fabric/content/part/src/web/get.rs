@@ -1,45 +1,21 @@
 //! `GET` and `HEAD`: carries out the [decisions](fabric_web::decision) for one request.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
-use fabric_content::{FetchedFrom, Object};
-use fabric_web::body::Validator;
-use fabric_web::decision::{self, Admission, Cached, Coverage, Plan, Probe, Selection, Verdict};
-use fabric_web::{Outcome, Reason, Record, Sha256, fields, registry};
+use axum::response::Response;
+use fabric_content::FetchedFrom;
+use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Verdict};
+use fabric_web::{Outcome, Reason, Record, fields, registry};
 
-use super::cache::Cache;
-use super::download::TRANSFER_BYTES;
+use super::cache::{Cache, LOOKAHEAD};
+use super::earlier;
 use super::error::UpstreamError;
-use super::index::{INDEX_BYTES, Index};
-use super::permits::Stamp;
-use super::reader::Reader;
 use super::request::{Request, Role};
-use super::response::{discard, respond};
-use super::transfer::ReadError;
-use super::{earlier, public};
-use crate::http::reader::from_copy;
-
-type Answer = Result<(Outcome, Response), UpstreamError>;
-
-/// The result of a lookup.
-struct Found {
-    cached: Cached,
-    /// The object with the verified bytes of the same digest.
-    verified: Option<Object>,
-    /// Whether the record comes from another URL with the same digest, and is not stored for this one.
-    is_borrowed: bool,
-}
-
-/// One request on its way through the cache.
-#[derive(Clone, Copy)]
-struct Get<'a> {
-    cache: &'a Arc<Cache>,
-    request: &'a Arc<Request>,
-    stamp: Stamp,
-}
+use super::response::{discard, holding, respond};
+use super::serve::{Answer, Found, Get, not_cached};
 
 /// Answers a request that may use the cache.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
@@ -56,16 +32,6 @@ pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer
         // This future is large. Without the box, each request would allocate and copy it.
         None => Box::pin(get.run()).await,
     }
-}
-
-/// Relays a request that must not use the cache.
-pub(super) async fn bypass(cache: &Cache, request: &Arc<Request>, reason: Reason, body: Body) -> Answer {
-    if reason == Reason::VendorHeader {
-        // Loading the records removes a decrypted object that an earlier release has cached.
-        _ = cache.records.all(request.former_key.as_ref().unwrap_or(&request.http.key)).await;
-    }
-    let (response, from) = cache.upstream.relay(request, body).await?;
-    Ok((Outcome::Bypass(reason), request.pass(response, from)))
 }
 
 /// Gives the response with a blob of a registry its own URL as `Location`. ollama reads a blob only from there.
@@ -111,7 +77,7 @@ impl Get<'_> {
             }
         };
         let selection = decision::select(&request.http, &record)?;
-        let (coverage, verified) = cache.locate(request, &selection).await;
+        let (coverage, verified) = cache.locate(request, &selection, LOOKAHEAD).await;
         let confirmation = request.site.permits.confirmation(&request.http, &record, stamp);
         Some(Found { cached: Cached { selection, coverage, confirmation }, verified, is_borrowed })
     }
@@ -124,9 +90,8 @@ impl Get<'_> {
             Plan::Revalidate(probe) => probe,
             Plan::Miss => return Ok(None),
         };
-        let may_serve_stale = decision::may_serve_stale(&request.http, cached);
-        let revalidation =
-            revalidate(Arc::clone(self.cache), Arc::clone(request), cached.selection.clone(), probe);
+        let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
+        let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
         let result = if may_serve_stale {
             request.site.state.health.guard(revalidation).await
         } else {
@@ -137,10 +102,10 @@ impl Get<'_> {
                 return self.serve_confirmed(found, headers, renews, response).await.map(Some);
             }
             Ok((Verdict::Forward, response)) => {
-                let miss = if cached.selection.record.has_validator() {
-                    Reason::Changed
-                } else {
-                    Reason::NoValidator
+                let miss = match &cached.selection.record {
+                    record if record.has_body_of(response.status(), response.headers()) => Reason::NotCached,
+                    record if record.has_validator() => Reason::Changed,
+                    _ => Reason::NoValidator,
                 };
                 return Box::pin(self.admit(response, FetchedFrom::Origin, miss)).await.map(Some);
             }
@@ -151,7 +116,10 @@ impl Get<'_> {
             Ok((Verdict::Unavailable, response)) => (Reason::OriginError, Ok(response)),
             Err(error) => (error.reason(), Err(error)),
         };
-        if may_serve_stale {
+        // Without the origin, a gap far into the body would cut the response.
+        if may_serve_stale
+            && self.cache.locate(request, &cached.selection, u64::MAX).await.0 == Coverage::Complete
+        {
             return self.serve_alone(found, Outcome::Stale(reason)).await.map(Some);
         }
         // The node with the origin knows its rules, and may serve the request after all.
@@ -164,8 +132,7 @@ impl Get<'_> {
             }
             (response, FetchedFrom::Origin)
         });
-        let (outcome, response) = Box::pin(self.handle_response(failure, reason)).await?;
-        Ok(Some((outcome, response)))
+        Box::pin(self.handle_response(failure, reason)).await.map(Some)
     }
 
     /// Answers a request whose bytes this node does not have, or has only in the outdated version `first`.
@@ -191,22 +158,46 @@ impl Get<'_> {
                 }
             }
         }
-        let fetch = {
-            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
-            async move { cache.upstream.fetch(&request, &request.http.headers).await }
-        };
-        let fetched = if is_login { request.site.state.health.guard(fetch).await } else { fetch.await };
+        let fetched = self.fetch(is_login).await;
         if let Ok((status, headers)) =
             fetched.as_ref().map(|(response, _)| (response.status(), response.headers()))
             && let Some(record) = cache.records.lookup(http).await
         {
             observe(cache, request, &record, &Verdict::Forward, status, headers).await;
         }
-        let answer = self
-            .handle_response(fetched, if first.is_some() { Reason::Changed } else { Reason::NotCached })
-            .await;
-        drop(gate);
-        answer
+        let miss = if first.is_some() { Reason::Changed } else { Reason::NotCached };
+        let (outcome, response) = self.handle_response(fetched, miss).await?;
+        // An index gets its record only at its end, so the other readers wait for its body.
+        let is_index =
+            matches!(outcome, Outcome::Miss(_)) && !response.headers().contains_key(header::CONTENT_LENGTH);
+        Ok(match gate.filter(|_| is_index) {
+            Some(gate) => (outcome, response.map(|body| holding(body, gate))),
+            None => (outcome, response),
+        })
+    }
+
+    /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer for a `HEAD`.
+    async fn fetch(self, is_login: bool) -> Result<(Response, FetchedFrom), UpstreamError> {
+        let Self { cache, request, .. } = self;
+        let fetch = || {
+            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+            async move { cache.upstream.fetch(&request, &request.http.headers).await }
+        };
+        let is_known_to_peers = request.http.method == Method::HEAD && cache.upstream.has_holders(request);
+        if !is_login && !is_known_to_peers {
+            return fetch().await;
+        }
+        let fetched = request.site.state.health.guard(fetch()).await;
+        if is_login
+            || fetched.as_ref().is_ok_and(|(response, _)| !decision::is_unavailable(response.status()))
+        {
+            return fetched;
+        }
+        match cache.upstream.ask_holders(request).await {
+            Some(stale) => Ok(stale),
+            None if matches!(fetched, Err(UpstreamError::Timeout(_))) => fetch().await,
+            None => fetched,
+        }
     }
 
     /// Answers with the result of the client's own request. During an outage, the node stands in for the login of a registry.
@@ -233,192 +224,26 @@ impl Get<'_> {
         let (status, headers, body) = registry::login_during_outage(&self.request.http, basic)?;
         Some(respond(status, headers, body.into()))
     }
-
-    /// Passes a response on, and caches it if it may be cached.
-    async fn admit(self, response: Response, from: FetchedFrom, miss: Reason) -> Answer {
-        let Self { cache, request, stamp } = self;
-        let (http, is_head) = (&request.http, request.http.method == Method::HEAD);
-        let known = cache.records.lookup(http).await;
-        let admission = decision::admit(http, known.as_ref(), response.status(), response.headers());
-        if is_head {
-            cache.records.expect(&http.key, Sha256::of(response.headers()));
-        } else if response.status().is_success() {
-            cache.records.set_shareable(http, matches!(admission, Ok(Admission::Bytes(_))));
-        }
-        let reason = match admission {
-            Ok(Admission::Bytes(selection)) => {
-                return self.admit_bytes(selection, response, from, miss).await;
-            }
-            Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
-                Some(memory) => {
-                    let response = Index::new(cache, request, *record, from, stamp, memory).follow(response);
-                    return Ok((Outcome::Miss(miss), from_copy(request.pass(response, from), from)));
-                }
-                None => Reason::NoMemory,
-            },
-            Ok(Admission::Headers(record)) => {
-                cache.records.insert(http, &record).await;
-                self.confirm(&record, response.headers(), from).await;
-                if is_head { Reason::Method } else { Reason::Status }
-            }
-            Err(reason) => reason,
-        };
-        Ok((Outcome::Bypass(reason), request.pass(response, from)))
-    }
-
-    /// Lets a response fill its range of an object, while the client reads it.
-    async fn admit_bytes(
-        self,
-        selection: Selection,
-        response: Response,
-        from: FetchedFrom,
-        miss: Reason,
-    ) -> Answer {
-        let Self { cache, request, .. } = self;
-        let record = Arc::clone(&selection.record);
-        cache.sites.note(&request.site);
-        if let (Coverage::Complete, verified) = cache.locate(request, &selection).await {
-            // Another reader or another URL has brought these bytes.
-            let headers = discard(response).await;
-            cache.records.insert(&request.http, &record).await;
-            self.confirm(&record, &headers, from).await;
-            return self.serve(&selection, &verified, headers, Outcome::Revalidated).await;
-        }
-        let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
-        else {
-            return Ok((Outcome::Bypass(Reason::NoMemory), request.pass(response, from)));
-        };
-        if let Some(digest) = record.body.digest().filter(|_| from == FetchedFrom::Origin) {
-            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
-            tokio::spawn(async move { cache.upstream.claim_both(&request, digest).await });
-        }
-        let (status, headers) = (response.status(), response.headers().clone());
-        self.remember(&selection, &None, &headers);
-        let body = Reader::new(cache, request, selection, None).follow(response, from, memory);
-        // The record comes second, so that a reader who finds it also finds the transfer.
-        cache.records.insert(&request.http, &record).await;
-        self.confirm(&record, &headers, from).await;
-        Ok((Outcome::Miss(miss), from_copy(request.respond(status, headers, body), from)))
-    }
-
-    /// Serves a record that the origin has just confirmed with `response`.
-    async fn serve_confirmed(
-        self,
-        found: &Found,
-        mut headers: HeaderMap,
-        renews: bool,
-        response: Response,
-    ) -> Answer {
-        let Self { cache, request, .. } = self;
-        let (mut selection, status) = (found.cached.selection.clone(), response.status());
-        let fresh = discard(response).await;
-        if (renews || found.is_borrowed)
-            && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, &fresh)
-        {
-            let object = selection.record.object.clone();
-            let mut record = record.succeeding(Some(&selection.record).filter(|_| !found.is_borrowed));
-            if record.object != object {
-                Arc::make_mut(&mut record).object = object;
-            }
-            cache.records.insert(&request.http, &record).await;
-            selection.record = record;
-            headers = selection.headers(&fresh);
-        }
-        self.confirm(&selection.record, &headers, FetchedFrom::Origin).await;
-        self.remember(&selection, &found.verified, &fresh);
-        let outcome =
-            if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
-        self.serve(&selection, &found.verified, headers, outcome).await
-    }
-
-    /// Notes the origin's permission for later requests and for an outage.
-    async fn confirm(self, record: &Arc<Record>, headers: &HeaderMap, from: FetchedFrom) {
-        let Self { cache, request, stamp } = self;
-        // A peer may have answered without the origin.
-        if from == FetchedFrom::Origin {
-            request.site.permits.confirm(&request.http, record, headers, stamp);
-        }
-        if request.http.rules.is_registry {
-            Box::pin(public::check(cache, request, record)).await;
-        }
-    }
-
-    fn remember(self, selection: &Selection, verified: &Option<Object>, fresh: &HeaderMap) {
-        let request = self.request;
-        if request.role == Role::Client {
-            request.site.permits.remember(
-                &request.http,
-                request.client,
-                (selection, verified),
-                fresh,
-                self.stamp,
-            );
-        }
-    }
-
-    /// Serves a record without a response of the origin.
-    async fn serve_alone(self, found: &Found, outcome: Outcome) -> Answer {
-        let Cached { selection, confirmation, .. } = &found.cached;
-        let mut headers = selection.headers(&HeaderMap::new());
-        headers.extend(confirmation.map(|last| (header::AGE, last.age.as_secs().into())));
-        if selection.record.is_known_to(&self.request.http.headers) {
-            let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
-            return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
-        }
-        self.serve(selection, &found.verified, headers, outcome).await
-    }
-
-    /// Serves cached bytes. If they cannot be read, the client gets the origin's response.
-    async fn serve(
-        self,
-        selection: &Selection,
-        verified: &Option<Object>,
-        mut headers: HeaderMap,
-        outcome: Outcome,
-    ) -> Answer {
-        let Self { cache, request, .. } = self;
-        if selection.range.is_empty() {
-            return Ok((outcome, request.respond(selection.status(), headers, Body::empty())));
-        }
-        if request.is_from_peer && selection.record.body.validator == Validator::Weak {
-            // With a length, the peer might take an index for an object whose ranges can be fetched.
-            headers.remove(header::CONTENT_LENGTH);
-        }
-        match Reader::read(cache, request, selection, verified).await {
-            Ok((from, body)) => {
-                Ok((outcome, from_copy(request.respond(selection.status(), headers, body), from)))
-            }
-            Err(_) if request.role == Role::Holder => Ok(not_cached()),
-            Err(error @ ReadError::WrongDigest) => Ok((
-                Outcome::Bypass(Reason::Inconsistent),
-                (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
-            )),
-            Err(error) => {
-                tracing::debug!(path = request.http.path, %error, "cached bytes cannot be read; the request is relayed");
-                Box::pin(bypass(cache, request, Reason::Unreadable, Body::empty())).await
-            }
-        }
-    }
 }
 
 /// Sends probes to the origin until one settles what the client gets.
 async fn revalidate(
     cache: Arc<Cache>,
     request: Arc<Request>,
-    selection: Selection,
+    cached: Cached,
     mut probe: Probe,
 ) -> Result<(Verdict, Response), UpstreamError> {
+    let record = &cached.selection.record;
     loop {
-        let (method, headers) = probe.request(&request.http, &selection.record);
+        let (method, headers) = probe.request(&request.http, record);
         let response = cache.upstream.send(&request, method, headers, Body::empty()).await?;
-        match decision::judge(&request.http, &selection, probe, response.status(), response.headers()) {
+        match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
             Verdict::Retry(next) => {
                 discard(response).await;
                 probe = next;
             }
             verdict => {
-                observe(&cache, &request, &selection.record, &verdict, response.status(), response.headers())
-                    .await;
+                observe(&cache, &request, record, &verdict, response.status(), response.headers()).await;
                 return Ok((verdict, response));
             }
         }
@@ -442,9 +267,4 @@ async fn observe(
     {
         Box::pin(cache.records.set_public(&request.http, record, is_public)).await;
     }
-}
-
-/// Tells a peer to ask elsewhere, with the status that `only-if-cached` has for it (RFC 9111, section 5.2.1.7).
-fn not_cached() -> (Outcome, Response) {
-    (Outcome::Bypass(Reason::NotCached), StatusCode::GATEWAY_TIMEOUT.into_response())
 }

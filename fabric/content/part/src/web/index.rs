@@ -77,16 +77,13 @@ impl Index {
         }
         self.id.get_or_insert_with(|| Digest::of(&self.buffer).as_bytes().to_vec());
         let record = self.store_chunk().await?;
-        let Self { cache, request, stamp, .. } = self;
+        let Self { cache, request, from, stamp, .. } = self;
         let known = cache.records.lookup(&request.http).await;
         let record = record.succeeding(known.as_ref());
         cache.records.insert(&request.http, &record).await;
-        request.site.permits.confirm(
-            &request.http,
-            &record,
-            &record.response(None, &Default::default()),
-            stamp,
-        );
+        if from == FetchedFrom::Origin {
+            request.site.permits.confirm(&request.http, &record, self.record.lifetime(), stamp);
+        }
         // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
         if let Some(old) = known.filter(|known| {
             known.object != record.object && known.object.chunks() > 1 && !known.has_validator()

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, Method, header};
 use fabric_content::Object;
-use fabric_web::decision::{self, Confirmation, Selection};
+use fabric_web::decision::{Confirmation, Selection};
 use fabric_web::fields::{self, directive, has_directive};
 use fabric_web::{Record, Request, Rules};
 use naming::{Digest, Name};
@@ -89,14 +89,10 @@ impl Permits {
             .then_some(Confirmation { age: now.since(last.stamp)?, lifetime: last.lifetime })
     }
 
-    /// Notes that the origin has confirmed a record for a request, with the headers that the client gets.
-    pub(super) fn confirm(&self, request: &Request, record: &Record, headers: &HeaderMap, stamp: Stamp) {
+    /// Notes that the origin has confirmed a record for a request, in a response with this freshness `lifetime`.
+    pub(super) fn confirm(&self, request: &Request, record: &Record, lifetime: Duration, stamp: Stamp) {
         if let Some(confirmations) = &self.confirmations {
-            let confirmed = Confirmed {
-                object: record.object.name.clone(),
-                lifetime: decision::lifetime(headers),
-                stamp,
-            };
+            let confirmed = Confirmed { object: record.object.name.clone(), lifetime, stamp };
             confirmations.insert(request.fingerprint(), confirmed);
         }
     }

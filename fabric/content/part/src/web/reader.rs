@@ -32,6 +32,8 @@ pub(super) struct Reader {
     position: Position,
     /// The bytes that are not sent yet.
     rest: Range<u64>,
+    /// Whether the reader may wait for transfers and begin them. For a holder that is so only if it has a response of its own.
+    may_wait: bool,
     /// The next chunks, which the disk reads already, with their indices.
     ahead: VecDeque<(u64, Ahead)>,
 }
@@ -47,7 +49,13 @@ impl Reader {
         let (position, rest) = (download.add_reader(&selection.range), selection.range.clone());
         let source =
             Source { cache: Arc::clone(cache), request: Arc::clone(request), selection, verified, download };
-        Self { source: Arc::new(source), position, rest, ahead: VecDeque::new() }
+        Self {
+            source: Arc::new(source),
+            position,
+            rest,
+            may_wait: request.role != Role::Holder,
+            ahead: VecDeque::new(),
+        }
     }
 
     /// Returns the body with the selected bytes, and the source of the first ones. These are read now, so that a failure can still
@@ -69,7 +77,7 @@ impl Reader {
     /// Lets a response with just the selected bytes fill the object, and returns the body that follows it.
     pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: OwnedSemaphorePermit) -> Body {
         self.source.begin(response, from, memory);
-        self.body(None)
+        Self { may_wait: true, ..self }.body(None)
     }
 
     /// An error cuts the connection, so that nobody takes a part for the whole.
@@ -80,7 +88,7 @@ impl Reader {
             }
             let (_, bytes) = reader.next().await.inspect_err(|error| {
                 let request = &reader.source.request;
-                if request.role != Role::Holder {
+                if reader.may_wait {
                     tracing::warn!(origin = request.site.name, path = request.http.path, %error, "a reader gets only a part of a file");
                 }
             })?;
@@ -104,7 +112,7 @@ impl Reader {
     /// Returns a segment that has the byte at `position`.
     async fn segment(&mut self, position: u64) -> Result<Segment, ReadError> {
         let source = Arc::clone(&self.source);
-        if source.request.role == Role::Holder {
+        if !self.may_wait {
             return self.stored(position).await.ok_or(ReadError::NotCached);
         }
         for attempt in 0..=ATTEMPTS {

@@ -167,7 +167,7 @@ impl Records {
 
     /// Whether the readers of a URL may gain by waiting for each other, or by asking a peer to fetch it.
     pub(super) fn is_shareable(&self, request: &Request) -> bool {
-        !request.is_page() && self.unshared.get(&request.key) != Some(request.is_anonymous())
+        self.unshared.get(&request.key) != Some(request.is_anonymous())
     }
 
     /// Notes the digest in the response to a `HEAD`. The `GET` after it then looks for a body that another URL has brought.

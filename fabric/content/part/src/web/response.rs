@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use http_body_util::BodyExt as _;
 use tokio::time::timeout;
 
 /// The longest unwanted body that is read to keep its connection, and how long that may take.
@@ -24,4 +25,11 @@ pub(super) async fn discard(response: Response) -> HeaderMap {
         _ = timeout(DISCARD, to_bytes(body, MAX_DISCARDED)).await;
     }
     head.headers
+}
+
+/// Returns a body that holds `guard` until it is dropped.
+pub(super) fn holding(body: Body, guard: impl Send + 'static) -> Body {
+    Body::new(body.inspect_frame(move |_| {
+        let _held = &guard;
+    }))
 }

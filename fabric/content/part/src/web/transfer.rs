@@ -1,5 +1,6 @@
 //! One response of an origin or a peer, which fills a range of an object while its readers read.
 
+use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,30 +121,42 @@ impl Source {
         });
     }
 
-    /// Requests a range with the client's own request. A signed range stays as it is.
+    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
     async fn request_range(&self, range: Range<u64>) -> Result<Incoming, ReadError> {
-        let (upstream, request) = (&self.cache.upstream, &*self.request);
-        let mut headers = request.http.headers.clone();
-        if !request.http.fixes_range()
-            && let Ok(range) = headers::Range::bytes(range.clone())
-        {
-            headers.typed_insert(range);
-        }
-        let (mut response, mut from) = upstream.fetch(request, &headers).await?;
-        let pause =
-            response.headers().get(header::RETRY_AFTER).and_then(|pause| pause.to_str().ok()?.parse().ok());
-        if let (Some(pause @ ..=MAX_RETRY_S), 429 | 503) = (pause, response.status().as_u16()) {
-            sleep(Duration::from_secs(pause)).await;
-            (response, from) = upstream.fetch(request, &headers).await?;
-        }
-        match Part::of(response.status(), response.headers()) {
-            Ok(part) if part.body == self.selection.record.body && part.range.contains(&range.start) => {
-                let is_range = response.status() == StatusCode::PARTIAL_CONTENT;
-                let incoming = self.incoming(response, from, range.start - part.range.start);
-                Ok(Incoming { can_seek: incoming.can_seek && is_range, ..incoming })
+        let request = &*self.request;
+        let (mut narrows, mut may_pause, mut status) = (!request.http.fixes_range(), true, StatusCode::OK);
+        for _ in 0..=ATTEMPTS {
+            let mut headers = request.http.headers.clone();
+            if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
+                headers.typed_insert(range);
             }
-            _ => Err(ReadError::Other(response.status())),
+            let (response, from) = self.cache.upstream.fetch(request, &headers).await?;
+            status = response.status();
+            if let Ok(part) = Part::of(status, response.headers())
+                && part.body == self.selection.record.body
+                && part.range.contains(&range.start)
+            {
+                let incoming = self.incoming(response, from, range.start - part.range.start);
+                return Ok(Incoming {
+                    can_seek: narrows && status == StatusCode::PARTIAL_CONTENT,
+                    ..incoming
+                });
+            }
+            let pause = response
+                .headers()
+                .get(header::RETRY_AFTER)
+                .and_then(|pause| pause.to_str().ok()?.parse().ok());
+            match (status.as_u16(), pause) {
+                (429 | 503, Some(pause @ ..=MAX_RETRY_S)) if take(&mut may_pause) => {
+                    sleep(Duration::from_secs(pause)).await
+                }
+                (400 | 403 | 416 | 501, _) if take(&mut narrows) => {}
+                // A peer may have another version than the origin.
+                (200..300, _) if request.blame(from) => {}
+                _ => break,
+            }
         }
+        Err(ReadError::Other(status))
     }
 
     fn incoming(&self, response: Response, from: FetchedFrom, skip: u64) -> Incoming {

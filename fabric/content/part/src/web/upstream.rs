@@ -70,9 +70,7 @@ impl Upstream {
     ) -> Result<Fetched, UpstreamError> {
         let (method, expected) = (&request.http.method, self.records.expected(&request.http));
         let with = |role| Tunneled { request, role, method, headers, expected };
-        // The links in a page lead to the node that has rewritten them.
-        let may_use_peers = request.role <= Role::Fetcher && !request.http.is_page();
-        if may_use_peers && method == Method::GET {
+        if may_use_peers(request) && method == Method::GET {
             if let Some(fetched) = self.try_holders(&with(Role::Holder)).await {
                 return Ok(fetched);
             }
@@ -83,17 +81,18 @@ impl Upstream {
                 return Ok(fetched);
             }
         }
-        let fetched = self.toward_origin(with(Role::Client), Body::empty()).await;
-        let is_unavailable =
-            !fetched.as_ref().is_ok_and(|(response, _)| !decision::is_unavailable(response.status()));
-        if may_use_peers
-            && method == Method::HEAD
-            && is_unavailable
-            && let Some(stale) = self.try_holders(&with(Role::Holder)).await
-        {
-            return Ok(stale);
-        }
-        fetched
+        self.toward_origin(with(Role::Client), Body::empty()).await
+    }
+
+    /// Whether a peer has a record of the URL.
+    pub(super) fn has_holders(&self, request: &Request) -> bool {
+        may_use_peers(request) && !self.holders(request).is_empty()
+    }
+
+    /// Sends the client's request to the peers that have a record of its URL.
+    pub(super) async fn ask_holders(&self, request: &Request) -> Option<Fetched> {
+        let fabric_web::Request { method, headers, .. } = &request.http;
+        self.try_holders(&Tunneled { request, role: Role::Holder, method, headers, expected: None }).await
     }
 
     /// Sends the client's request to the origin as it came. No cache answers it.
@@ -243,6 +242,11 @@ impl Upstream {
         // The other node may have gone.
         _ = call.reply(Bytes::copy_from_slice(&fetcher.get().to_be_bytes()));
     }
+}
+
+fn may_use_peers(request: &Request) -> bool {
+    // The links in a page lead to the node that has rewritten them.
+    request.role <= Role::Fetcher && !request.http.is_page()
 }
 
 /// Whether a peer's response may reach the client. A peer with records of format 0 may have served it another user's body.

@@ -132,7 +132,7 @@ impl Node {
             let selection = &cached.selection;
             loop {
                 let response = origin.respond(user, &probe.request(request, &selection.record).1);
-                let verdict = judge(request, selection, probe, response.0, &response.1);
+                let verdict = judge(request, &cached, probe, response.0, &response.1);
                 self.observe(request, &verdict, &response);
                 match verdict {
                     Verdict::Retry(next) => probe = next,
@@ -145,7 +145,7 @@ impl Node {
                         };
                         return (outcome, selection.status(), self.read(origin, user, request, selection));
                     }
-                    Verdict::Unavailable if may_serve_stale(request, &cached) => {
+                    Verdict::Unavailable if may_serve_stale(request, &cached, SystemTime::UNIX_EPOCH) => {
                         let body = self.read(origin, user, request, selection);
                         return (Outcome::Stale(Reason::OriginError), selection.status(), body);
                     }

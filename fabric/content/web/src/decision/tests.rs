@@ -59,6 +59,8 @@ fn the_plan_depends_on_the_cached_bytes_and_the_service() {
         ("/a", &[RANGE], &[], Later, Revalidate(Conditional)),
         ("/a", &[RANGE, SIGNED], &[], Start, Revalidate(Conditional)),
         ("/a", &[RANGE, SIGNED], &[], Later, Miss),
+        ("/a", &[RANGE, ("x-amz-te", "append-md5")], &[], Start, Miss),
+        ("/a", &[("authorization", "SharedKey a:b")], &[], Complete, Revalidate(Original)),
         ("/a", &[], &[kms], Complete, Revalidate(OneByte)),
         ("/a", &[checksums], &[], Complete, Revalidate(Conditional)),
         (MANIFEST, &[], &[], Complete, Revalidate(Head)),
@@ -94,8 +96,10 @@ fn max_age_counts_only_if_it_is_turned_on_and_the_request_is_anonymous() {
     for (is_on, client, stored, age, is_hit) in cases {
         let mut request = request("", "/a", client);
         Arc::make_mut(&mut request.rules).honor_max_age = *is_on;
-        let confirmation =
-            Some(Confirmation { age: Duration::from_secs(*age), lifetime: lifetime(&headers(stored)) });
+        let confirmation = Some(Confirmation {
+            age: Duration::from_secs(*age),
+            lifetime: fields::lifetime(&headers(stored)),
+        });
         let cached = Cached { confirmation, ..cached(&request, stored, Coverage::Complete) };
         assert_eq!(plan(&request, &cached) == Plan::Hit, *is_hit, "{client:?} {stored:?} {age}");
     }
@@ -132,28 +136,61 @@ fn only_the_same_version_for_the_same_audience_is_confirmed() {
     ];
     for (client, probe, code, response, expected) in cases {
         let request = request("", "/a", client);
-        let selection = cached(&request, &stored, Coverage::Complete).selection;
-        let verdict = judge(&request, &selection, *probe, status(*code), &headers(response));
+        let cached = cached(&request, &stored, Coverage::Complete);
+        let verdict = judge(&request, &cached, *probe, status(*code), &headers(response));
         let verdict = Some(verdict).filter(|verdict| !matches!(verdict, Confirmed { .. }));
         assert_eq!(verdict, *expected, "{client:?} {probe:?} {code} {response:?}");
     }
 }
 
 #[test]
+fn a_response_with_the_wanted_bytes_fills_their_gaps() {
+    let request = request("", "/a", &[RANGE, SIGNED]);
+    let response = headers(&[TAG, ("content-length", "5"), ("content-range", "bytes 5-9/3000000")]);
+    let verdict =
+        |coverage| judge(&request, &cached(&request, &[], coverage), Probe::OneByte, status(206), &response);
+    assert_eq!(verdict(Coverage::Start), Verdict::Forward);
+    assert!(matches!(verdict(Coverage::Complete), Verdict::Confirmed { .. }));
+}
+
+#[test]
+fn an_index_that_was_rolled_back_is_fetched_again() {
+    let (request, time) =
+        (request("packages", "/a/", &[]), ("last-modified", "Tue, 14 Nov 2023 22:13:20 GMT"));
+    let record =
+        index(&request, StatusCode::OK, &headers(&[time, ("date", "Wed, 15 Nov 2023 22:13:20 GMT")]))
+            .unwrap();
+    let cached = Cached {
+        selection: select(&request, &Arc::new(record)).unwrap(),
+        coverage: Coverage::Complete,
+        confirmation: None,
+    };
+    let verdict = |time| judge(&request, &cached, Probe::Conditional, status(304), &headers(&[time]));
+    assert!(matches!(verdict(time), Verdict::Confirmed { .. }));
+    assert_eq!(verdict((time.0, "Mon, 13 Nov 2023 22:13:20 GMT")), Verdict::Refetch);
+}
+
+#[test]
 fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
     let anonymous = request("", "/a", &[]);
+    let (date, strict) =
+        (("date", "Tue, 14 Nov 2023 22:13:20 GMT"), ("cache-control", "max-age=60, must-revalidate"));
+    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_030);
     let cases: &[(&str, Fields, Fields, Coverage, bool)] = &[
         ("", &[], &[], Coverage::Complete, true),
         ("", &[], &[], Coverage::Start, false),
         ("", &[], &[("cache-control", "no-cache")], Coverage::Complete, false),
-        ("", &[], &[("cache-control", "max-age=1, must-revalidate")], Coverage::Complete, false),
+        ("", &[], &[strict], Coverage::Complete, false),
+        ("", &[], &[strict, date], Coverage::Complete, true),
+        ("", &[], &[strict, date, ("age", "30")], Coverage::Complete, false),
         ("", &[("if-unmodified-since", "1")], &[], Coverage::Complete, false),
         ("", &[ALICE], &[], Coverage::Complete, false),
         ("", &[ALICE], &[PUBLIC], Coverage::Complete, true),
         ("registry", &[ALICE], &[], Coverage::Complete, true),
     ];
     for (kind, client, stored, coverage, expected) in cases {
-        let served = may_serve_stale(&request(kind, "/a", client), &cached(&anonymous, stored, *coverage));
+        let served =
+            may_serve_stale(&request(kind, "/a", client), &cached(&anonymous, stored, *coverage), now);
         assert_eq!(served, *expected, "{kind} {client:?} {stored:?} {coverage:?}");
     }
     for (grace, age, expected) in
@@ -164,7 +201,7 @@ fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
         let confirmation =
             age.map(|age| Confirmation { age: Duration::from_secs(age), lifetime: Duration::ZERO });
         let cached = Cached { confirmation, ..cached(&alice, &[PUBLIC], Coverage::Complete) };
-        assert_eq!(may_serve_stale(&alice, &cached), expected, "{grace} {age:?}");
+        assert_eq!(may_serve_stale(&alice, &cached, now), expected, "{grace} {age:?}");
     }
 }
 
@@ -243,6 +280,7 @@ fn a_node_with_the_old_rules_is_trusted_only_where_they_were_safe() {
     let cases: &[(Fields, Fields, bool)] = &[
         (&[], &[], true),
         (&[ALICE], &[PUBLIC], true),
+        (&[], &[("x-ms-blob-type", "BlockBlob")], false),
         (&[ALICE], &[], false),
         (&[], &[("cache-control", "private")], false),
         (&[], &[("x-amz-transfer-encoding", "append-md5")], false),

@@ -56,7 +56,7 @@ pub enum DecodeError {
     #[error("the record has format {0}, and this release reads formats up to {FORMAT}")]
     Newer(u32),
     /// The record is of a response that must not be cached. Its object is to be removed.
-    #[error("the object {0} is framed, or was encrypted with a client's key")]
+    #[error("the object {0} may be framed, or was encrypted with a client's key")]
     Unsafe(Name),
 }
 
@@ -96,8 +96,11 @@ impl Record {
             Some(status) => index(status, &headers).ok_or(Damaged)?,
             None => (StatusCode::OK, Part::of(StatusCode::OK, &headers).map_err(|_| Damaged)?.body),
         };
+        if stored.format == 0 && may_have_frames(&body, &headers) {
+            return Err(DecodeError::Unsafe(name));
+        }
         let is_for_everyone = match stored.format {
-            0 => was_for_everyone(&body, &headers, stored.is_public),
+            0 => was_for_everyone(&body, &headers, stored.is_public && was_anonymous(&headers)),
             _ => stored.is_for_everyone,
         };
         Ok(Self {
@@ -121,17 +124,27 @@ fn index(status: u32, headers: &HeaderMap) -> Option<(StatusCode, Body)> {
     Some((StatusCode::from_u16(status.try_into().ok()?).ok()?, body))
 }
 
+/// Whether an object of format 0 may have frames of Azure's structured bodies. They filled ranges without changing the record.
+pub(crate) fn may_have_frames(body: &Body, headers: &HeaderMap) -> bool {
+    body.digest().is_none() && crate::vendor::is_azure(headers)
+}
+
+/// Whether an anonymous request made a record of format 0. Only those kept headers such as `Server`, which describe no body.
+fn was_anonymous(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| !super::begins_with(name, &super::OF_BODY))
+}
+
 /// Whether a record of format 0 counts as one for everyone.
 ///
 /// That format noted the user only for small bodies with a short `ETag`, and for those without one. Any other body stays with
-/// anonymous clients if they got it before. Otherwise its owner is unknown, so it serves only while today's rules allow everyone.
-fn was_for_everyone(body: &Body, headers: &HeaderMap, is_public: bool) -> bool {
+/// anonymous clients if one of them fetched it. Otherwise its owner is unknown, so it serves only while today's rules allow everyone.
+fn was_for_everyone(body: &Body, headers: &HeaderMap, is_anonymous: bool) -> bool {
     let has_user = match &body.validator {
         Validator::Digest(_) => false,
         Validator::Tag(tag) => tag.len() < MIN_HASH_TAG && body.length < CHUNK_LEN,
         Validator::Modified(_) | Validator::Weak => true,
     };
-    !has_user && (!is_public || sharing::is_for_everyone(&body.validator, headers))
+    !has_user && (!is_anonymous || sharing::is_for_everyone(&body.validator, headers))
 }
 
 #[cfg(test)]
@@ -167,8 +180,12 @@ mod tests {
         let (md5, alice) =
             (("etag", "\"900150983cd24fb0d6963f7d28e17f72\""), Digest::of(b"authorization:alice"));
         assert_eq!(readers(format_0(&[LENGTH, TAG], false, b"")), [false; 3]);
-        assert_eq!(readers(format_0(&[LENGTH, TAG], true, b"")), [true, false, false]);
-        assert_eq!(readers(format_0(&[LENGTH, TAG, ("cache-control", "private")], true, b"")), [false; 3]);
+        assert_eq!(readers(format_0(&[LENGTH, TAG], true, b"")), [false; 3]);
+        assert_eq!(readers(format_0(&[LENGTH, TAG, ("server", "nginx")], true, b"")), [true, false, false]);
+        assert_eq!(
+            readers(format_0(&[LENGTH, TAG, ("server", "nginx"), ("cache-control", "private")], true, b"")),
+            [false; 3]
+        );
         assert_eq!(readers(format_0(&[LENGTH, md5], false, b"")), [true; 3]);
         assert_eq!(
             readers(format_0(&[("content-length", "5"), TAG], false, alice.as_bytes())),
@@ -186,6 +203,7 @@ mod tests {
             "x-amz-server-side-encryption-customer-algorithm",
             "x-amz-transfer-encoding",
             "x-ms-structured-body",
+            "x-ms-blob-type",
         ] {
             assert_eq!(
                 format_0(&[LENGTH, TAG, (name, "1")], false, b""),

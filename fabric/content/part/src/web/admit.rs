@@ -1,0 +1,101 @@
+//! Caches a new response while it passes to its client.
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use axum::response::Response;
+use fabric_content::FetchedFrom;
+use fabric_web::decision::{self, Admission, Coverage, Selection};
+use fabric_web::{Outcome, Reason, Sha256};
+
+use super::cache::LOOKAHEAD;
+use super::client::EndsWithConnection;
+use super::download::TRANSFER_BYTES;
+use super::index::{INDEX_BYTES, Index};
+use super::reader::Reader;
+use super::response::discard;
+use super::serve::{Answer, Get};
+use crate::http::CACHE;
+use crate::http::reader::from_copy;
+
+impl Get<'_> {
+    /// Passes a response on, and caches it if it may be cached.
+    pub(super) async fn admit(self, response: Response, from: FetchedFrom, miss: Reason) -> Answer {
+        let Self { cache, request, stamp } = self;
+        let (http, is_head) = (&request.http, request.http.method == Method::HEAD);
+        let known = cache.records.lookup(http).await;
+        let admission = decision::admit(http, known.as_ref(), response.status(), response.headers());
+        if is_head {
+            cache.records.expect(&http.key, Sha256::of(response.headers()));
+        } else if response.status().is_success() {
+            let is_shareable = match &admission {
+                Ok(Admission::Index(record)) => http.is_page() && record.has_validator(),
+                admission => admission.is_ok(),
+            };
+            cache.records.set_shareable(http, is_shareable);
+        }
+        let reason = match admission {
+            Ok(Admission::Bytes(selection)) => {
+                return self.admit_bytes(selection, response, from, miss).await;
+            }
+            Ok(Admission::Index(_)) if may_end_early(&response, from) => Reason::NoLength,
+            Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
+                Some(memory) => {
+                    let response = Index::new(cache, request, *record, from, stamp, memory).follow(response);
+                    return Ok((Outcome::Miss(miss), from_copy(request.pass(response, from), from)));
+                }
+                None => Reason::NoMemory,
+            },
+            Ok(Admission::Headers(record)) => {
+                cache.records.insert(http, &record).await;
+                self.confirm(&record, response.headers(), from).await;
+                if is_head { Reason::Method } else { Reason::Status }
+            }
+            Err(reason) => reason,
+        };
+        Ok((Outcome::Bypass(reason), request.pass(response, from)))
+    }
+
+    /// Lets a response fill its range of an object, while the client reads it.
+    async fn admit_bytes(
+        self,
+        selection: Selection,
+        response: Response,
+        from: FetchedFrom,
+        miss: Reason,
+    ) -> Answer {
+        let Self { cache, request, .. } = self;
+        let record = Arc::clone(&selection.record);
+        cache.sites.note(&request.site);
+        if let (Coverage::Complete, verified) = cache.locate(request, &selection, LOOKAHEAD).await {
+            // Another reader or another URL has brought these bytes.
+            let headers = discard(response).await;
+            cache.records.insert(&request.http, &record).await;
+            self.confirm(&record, &headers, from).await;
+            return self.serve(&selection, &verified, headers, Outcome::Revalidated).await;
+        }
+        let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
+        else {
+            return Ok((Outcome::Bypass(Reason::NoMemory), request.pass(response, from)));
+        };
+        if let Some(digest) = record.body.digest().filter(|_| from == FetchedFrom::Origin) {
+            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+            tokio::spawn(async move { cache.upstream.claim_both(&request, digest).await });
+        }
+        let (status, headers) = (response.status(), response.headers().clone());
+        self.remember(&selection, &None, &headers);
+        let body = Reader::new(cache, request, selection, None).follow(response, from, memory);
+        // The record comes second, so that a reader who finds it also finds the transfer.
+        cache.records.insert(&request.http, &record).await;
+        self.confirm(&record, &headers, from).await;
+        Ok((Outcome::Miss(miss), from_copy(request.respond(status, headers, body), from)))
+    }
+}
+
+/// Whether a body may break off without an error. A peer knows that of its origin, and sends `X-Cache` only if it caches the body.
+fn may_end_early(response: &Response, from: FetchedFrom) -> bool {
+    match from {
+        FetchedFrom::Node(_) => !response.headers().contains_key(CACHE),
+        _ => response.extensions().get::<EndsWithConnection>().is_some(),
+    }
+}

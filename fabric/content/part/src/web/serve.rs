@@ -1,0 +1,156 @@
+//! Serves a response from the cache, and notes the permission for it.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use fabric_content::{FetchedFrom, Object};
+use fabric_web::body::Validator;
+use fabric_web::decision::{Cached, Coverage, Selection};
+use fabric_web::{Outcome, Reason, Record, fields};
+
+use super::cache::Cache;
+use super::error::UpstreamError;
+use super::permits::Stamp;
+use super::public;
+use super::reader::Reader;
+use super::request::{Request, Role};
+use super::response::{discard, respond};
+use super::transfer::ReadError;
+use crate::http::reader::from_copy;
+
+pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
+
+/// The result of a lookup.
+pub(super) struct Found {
+    pub(super) cached: Cached,
+    /// The object with the verified bytes of the same digest.
+    pub(super) verified: Option<Object>,
+    /// Whether the record comes from another URL with the same digest, and is not stored for this one.
+    pub(super) is_borrowed: bool,
+}
+
+/// One request on its way through the cache.
+#[derive(Clone, Copy)]
+pub(super) struct Get<'a> {
+    pub(super) cache: &'a Arc<Cache>,
+    pub(super) request: &'a Arc<Request>,
+    pub(super) stamp: Stamp,
+}
+
+impl Get<'_> {
+    /// Serves a record that the origin has just confirmed with `response`.
+    pub(super) async fn serve_confirmed(
+        self,
+        found: &Found,
+        mut headers: HeaderMap,
+        renews: bool,
+        response: Response,
+    ) -> Answer {
+        let Self { cache, request, .. } = self;
+        let (mut selection, status) = (found.cached.selection.clone(), response.status());
+        let fresh = discard(response).await;
+        if (renews || found.is_borrowed)
+            && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, &fresh)
+        {
+            let object = selection.record.object.clone();
+            let mut record = record.succeeding(Some(&selection.record).filter(|_| !found.is_borrowed));
+            if record.object != object {
+                Arc::make_mut(&mut record).object = object;
+            }
+            cache.records.insert(&request.http, &record).await;
+            selection.record = record;
+            headers = selection.headers(&fresh);
+        }
+        self.confirm(&selection.record, &headers, FetchedFrom::Origin).await;
+        self.remember(&selection, &found.verified, &fresh);
+        let outcome =
+            if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
+        self.serve(&selection, &found.verified, headers, outcome).await
+    }
+
+    /// Notes the origin's permission for later requests and for an outage.
+    pub(super) async fn confirm(self, record: &Arc<Record>, headers: &HeaderMap, from: FetchedFrom) {
+        let Self { cache, request, stamp } = self;
+        // A peer may have answered without the origin.
+        if from == FetchedFrom::Origin {
+            request.site.permits.confirm(&request.http, record, fields::lifetime(headers), stamp);
+        }
+        if request.http.rules.is_registry {
+            Box::pin(public::check(cache, request, record)).await;
+        }
+    }
+
+    pub(super) fn remember(self, selection: &Selection, verified: &Option<Object>, fresh: &HeaderMap) {
+        let request = self.request;
+        if request.role == Role::Client {
+            request.site.permits.remember(
+                &request.http,
+                request.client,
+                (selection, verified),
+                fresh,
+                self.stamp,
+            );
+        }
+    }
+
+    /// Serves a record without a response of the origin.
+    pub(super) async fn serve_alone(self, found: &Found, outcome: Outcome) -> Answer {
+        let Cached { selection, confirmation, .. } = &found.cached;
+        let mut headers = selection.headers(&HeaderMap::new());
+        headers.extend(confirmation.map(|last| (header::AGE, last.age.as_secs().into())));
+        if selection.record.is_known_to(&self.request.http.headers) {
+            let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
+            return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
+        }
+        self.serve(selection, &found.verified, headers, outcome).await
+    }
+
+    /// Serves cached bytes. If they cannot be read, the client gets the origin's response.
+    pub(super) async fn serve(
+        self,
+        selection: &Selection,
+        verified: &Option<Object>,
+        mut headers: HeaderMap,
+        outcome: Outcome,
+    ) -> Answer {
+        let Self { cache, request, .. } = self;
+        if selection.range.is_empty() {
+            return Ok((outcome, request.respond(selection.status(), headers, Body::empty())));
+        }
+        if request.is_from_peer && selection.record.body.validator == Validator::Weak {
+            // With a length, the peer might take an index for an object whose ranges can be fetched.
+            headers.remove(header::CONTENT_LENGTH);
+        }
+        match Reader::read(cache, request, selection, verified).await {
+            Ok((from, body)) => {
+                Ok((outcome, from_copy(request.respond(selection.status(), headers, body), from)))
+            }
+            Err(_) if request.role == Role::Holder => Ok(not_cached()),
+            Err(error @ ReadError::WrongDigest) => Ok((
+                Outcome::Bypass(Reason::Inconsistent),
+                (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
+            )),
+            Err(error) => {
+                tracing::debug!(path = request.http.path, %error, "cached bytes cannot be read; the request is relayed");
+                Box::pin(bypass(cache, request, Reason::Unreadable, Body::empty())).await
+            }
+        }
+    }
+}
+
+/// Relays a request that must not use the cache.
+pub(super) async fn bypass(cache: &Cache, request: &Arc<Request>, reason: Reason, body: Body) -> Answer {
+    if reason == Reason::VendorHeader {
+        // Loading the records removes a decrypted object that an earlier release has cached.
+        _ = cache.records.all(request.former_key.as_ref().unwrap_or(&request.http.key)).await;
+    }
+    let (response, from) = cache.upstream.relay(request, body).await?;
+    Ok((Outcome::Bypass(reason), request.pass(response, from)))
+}
+
+/// Tells a peer to ask elsewhere, with the status that `only-if-cached` has for it (RFC 9111, section 5.2.1.7).
+pub(super) fn not_cached() -> (Outcome, Response) {
+    (Outcome::Bypass(Reason::NotCached), StatusCode::GATEWAY_TIMEOUT.into_response())
+}
