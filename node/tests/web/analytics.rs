@@ -94,6 +94,12 @@ fn read_splits(stream_type: &str) {
     assert_cached(&[(1, 0), (2, 0), (3, 1)].map(measure));
 }
 
+/// The classic stream requests all bytes from its offset on, and closes the connection after its split. It signs `Range`.
+#[test]
+fn long_s3a_reads_splits_once_with_the_classic_stream() {
+    read_splits("classic");
+}
+
 /// The analytics stream is the default of Hadoop 3.5. It prefetches ranges of up to 8 MiB in parallel.
 #[test]
 fn long_s3a_reads_splits_once_with_the_analytics_stream() {

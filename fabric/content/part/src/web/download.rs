@@ -84,6 +84,8 @@ struct State {
 /// The bytes that a transfer still brings.
 struct Coming {
     range: Range<u64>,
+    /// The end of the last bytes that it has brought. Cached bytes may lie between there and `range`.
+    brought: u64,
     /// How far beyond the start of `range` a reader may wait.
     reach: u64,
     /// The first of these bytes, before they are stored.
@@ -104,8 +106,8 @@ impl State {
 
     /// Returns the position of the fastest reader that is near a transfer and wants its bytes.
     fn fastest(&self, transfer: u64) -> Option<u64> {
-        let Coming { range, reach, .. } = self.transfers.get(&transfer)?;
-        let near = (range.start.saturating_sub(REACH), 0)..(range.end.min(range.start + reach + 1), 0);
+        let Coming { range, brought, reach, .. } = self.transfers.get(&transfer)?;
+        let near = (brought.saturating_sub(REACH), 0)..(range.end.min(range.start + reach + 1), 0);
         self.readers.range(near).rfind(|(_, end)| **end > range.start).map(|((position, _), _)| *position)
     }
 
@@ -156,7 +158,7 @@ impl Download {
     pub(super) fn add_transfer(self: &Arc<Self>, range: Range<u64>, is_whole: bool) -> Progress {
         let mut state = lock(&self.state);
         let (number, reach) = (state.number(), if is_whole { REACH } else { CHUNK_LEN });
-        state.transfers.insert(number, Coming { range, reach, partial: None });
+        state.transfers.insert(number, Coming { brought: range.start, range, reach, partial: None });
         Progress { download: Arc::clone(self), number }
     }
 
@@ -200,11 +202,31 @@ impl Progress {
         state
             .transfers
             .entry(self.number)
-            .and_modify(|coming| (coming.range.start, coming.partial) = (next, None));
+            .and_modify(|coming| (coming.range.start, coming.brought, coming.partial) = (next, next, None));
         state.recent.push(segment);
         state.drop_passed();
         drop(state);
         self.download.arrived.notify_waiters();
+    }
+
+    /// Sends readers to the store for the bytes up to `next`.
+    pub(super) fn skip_to(&self, next: u64) {
+        lock(&self.download.state)
+            .transfers
+            .entry(self.number)
+            .and_modify(|coming| coming.range.start = next);
+        self.download.arrived.notify_waiters();
+    }
+
+    /// Waits until the transfer has a reader.
+    pub(super) async fn reader_arrives(&self) {
+        loop {
+            let moved = self.download.moved.notified();
+            if lock(&self.download.state).fastest(self.number).is_some() {
+                return;
+            }
+            moved.await;
+        }
     }
 
     /// Waits until a reader is at `position` or beyond it. Returns `false` if the transfer has no readers.

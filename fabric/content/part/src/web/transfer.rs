@@ -19,7 +19,7 @@ use fabric_web::sparse::chunk_around;
 use futures_util::StreamExt as _;
 use headers::HeaderMapExt as _;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::cache::Cache;
 use super::client::STALL;
@@ -34,9 +34,12 @@ const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
 /// The transfer of a range reads ahead by this fraction of what it has brought.
 const AHEAD_DIVISOR: u64 = 16;
-/// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a gap follows them.
+/// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a further request can skip them.
 const MIN_CACHED_REST: u64 = 64 << 10;
 const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
+/// How long the paused transfer of a signed range keeps its connection for the next reader. Hadoop's S3A requests all the rest of a
+/// file and leaves after its split. The next split begins there, and its own request would fetch the buffered bytes again.
+const LINGER: Duration = Duration::from_secs(2);
 /// Requests in a row that may bring no new byte.
 const ATTEMPTS: usize = 3;
 /// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
@@ -71,7 +74,7 @@ pub(super) struct Source {
 struct Incoming {
     body: BodyDataStream,
     from: FetchedFrom,
-    /// Bytes at its start that are not wanted. An origin without ranges begins anew, and so does a signed range.
+    /// Bytes that come next and are not wanted, because they are cached. Also, an origin without ranges begins anew, and so does a signed range.
     skip: u64,
     /// Bytes that have come, and are in no segment yet.
     rest: Bytes,
@@ -216,23 +219,13 @@ impl Transfer {
         let (cache, object, is_range) = (&source.cache, source.object(), source.selection.is_range);
         let outlives_readers = !is_range && object.length <= cache.max_unattended;
         source.withdraw_digest().await;
-        let (mut position, mut cached_until) = (range.start, range.start + 1);
+        let mut position = range.start;
         while position < range.end {
-            if position >= cached_until {
-                let enough =
-                    if incoming.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
-                cached_until = cache.objects.cached_until(object, position..enough).await;
-                if cached_until == enough && enough - position >= MIN_CACHED_REST {
+            if position > range.start {
+                let Some(gap) = self.next_gap(position, &mut incoming, outlives_readers).await else {
                     return Ok(());
-                }
-            }
-            let ahead =
-                if is_range { MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR) } else { MAX_AHEAD };
-            if !progress.reader_reaches(position.saturating_sub(ahead)).await {
-                if !outlives_readers {
-                    return Ok(());
-                }
-                cache.store.caught_up().await;
+                };
+                position = gap;
             }
             let next = position..chunk_around(object, position).end.min(range.end);
             let mut buffer = chunk::empty((next.end - next.start) as usize);
@@ -245,29 +238,50 @@ impl Transfer {
                     return self.store_start(position, chunk::room(&mut buffer), from).await;
                 }
             }
-            let is_cached = position > range.start && next.end <= cached_until;
-            let segment = self.store(position, buffer.freeze(), incoming.from, is_cached).await?;
+            let segment = self.store(position, buffer.freeze(), incoming.from).await?;
             position = next.end;
             progress.advance(segment, position);
         }
         Ok(())
     }
 
-    /// Stores and checks a segment, and returns it for the readers.
-    async fn store(
+    /// Waits until a reader needs the next bytes that are not cached, and returns their position. `None`: the transfer is to end.
+    ///
+    /// Cached bytes on the way are read from the response only then. So a reader that leaves inside them has cost nothing.
+    async fn next_gap(
         &self,
-        start: u64,
-        bytes: Bytes,
-        from: FetchedFrom,
-        is_cached: bool,
-    ) -> Result<Segment, ReadError> {
+        mut position: u64,
+        incoming: &mut Incoming,
+        outlives_readers: bool,
+    ) -> Option<u64> {
+        let Self { source, progress, range } = self;
+        let (cache, is_range) = (&source.cache, source.selection.is_range);
+        let mut ahead =
+            if is_range { MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR) } else { MAX_AHEAD };
+        loop {
+            while !progress.reader_reaches(position.saturating_sub(ahead)).await {
+                if outlives_readers {
+                    cache.store.caught_up().await;
+                    break;
+                }
+                (is_range && !incoming.can_seek).then_some(())?;
+                timeout(LINGER, progress.reader_arrives()).await.ok()?;
+            }
+            let enough = if incoming.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
+            let gap = cache.objects.cached_until(source.object(), position..enough).await;
+            if gap == position || gap == enough {
+                return (gap == position || gap - position < MIN_CACHED_REST).then_some(position);
+            }
+            incoming.skip += gap - position;
+            (position, ahead) = (gap, 0);
+            progress.skip_to(position);
+        }
+    }
+
+    /// Stores and checks a segment, and returns it for the readers.
+    async fn store(&self, start: u64, bytes: Bytes, from: FetchedFrom) -> Result<Segment, ReadError> {
         let source = &self.source;
         let received = Segment { from, start, data: chunk::data(&bytes).ok_or(ReadError::Broken)? };
-        // The check of a digest must see the very bytes that are stored.
-        if is_cached && source.selection.record.body.digest().is_none() {
-            source.cache.content.count_fetched(from, bytes.len());
-            return Ok(received);
-        }
         source.ensure_digest().await?;
         let stored = source.cache.objects.write(source.object(), start, bytes, from).await;
         if stored.is_none() && source.request.blame(from) {
@@ -283,7 +297,7 @@ impl Transfer {
         if !data.is_empty() {
             let mut bytes = chunk::empty(data.len());
             bytes.extend_from_slice(data);
-            self.store(start, bytes.freeze(), from, false).await?;
+            self.store(start, bytes.freeze(), from).await?;
         }
         Ok(())
     }
@@ -304,6 +318,12 @@ impl Transfer {
         let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
         let mut show_at = Instant::now() + pause;
         loop {
+            let skipped = incoming.skip.min(incoming.rest.len() as u64) as usize;
+            if skipped > 0 {
+                self.source.cache.content.count_fetched(incoming.from, skipped);
+                incoming.rest.advance(skipped);
+                incoming.skip -= skipped as u64;
+            }
             let taken = incoming.rest.split_to(incoming.rest.len().min(length - filled));
             buffer.extend_from_slice(&taken);
             filled += taken.len();
@@ -313,11 +333,7 @@ impl Transfer {
             failures = if taken.is_empty() { failures } else { 0 };
             let until = if shown < filled { show_at } else { Instant::now() + STALL };
             match timeout_at(until, incoming.body.next()).await {
-                Ok(Some(Ok(mut data))) => {
-                    let skipped = incoming.skip.min(data.len() as u64);
-                    data.advance(skipped as usize);
-                    (incoming.skip, incoming.rest) = (incoming.skip - skipped, data);
-                }
+                Ok(Some(Ok(data))) => incoming.rest = data,
                 Err(_) if shown < filled => {
                     let data = Bytes::copy_from_slice(chunk::room(buffer));
                     self.progress.show(Segment { from: incoming.from, start: range.start, data });
