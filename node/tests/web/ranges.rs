@@ -134,3 +134,21 @@ fn gaps_are_filled_if_the_origin_refuses_another_range_or_has_no_etag() {
         assert_ne!(reply.header("x-cache"), "", "{range} at node {node}");
     }
 }
+
+/// Hadoop's S3A signs a range to the end of the file, and leaves after its split.
+#[test]
+fn a_signed_range_is_not_fetched_beyond_the_start_of_cached_bytes() {
+    let store = Store::start(64 * MIB);
+    store.read(0, MIB..60 * MIB, true);
+    let fetched = || store.nodes[0].metric("smartswitch_content_bytes_total{from=\"origin\"}") as usize;
+    let before = fetched();
+    let login = format!("{SIGNED}bytes=0-");
+    let reply =
+        begin("GET", &store.nodes.url(0, "web/a"), &[("range", "bytes=0-"), ("authorization", &login)], b"")
+            .unwrap();
+    let (mut body, mut read) = (reply.into_body().into_reader(), vec![0; 10 * MIB]);
+    body.read_exact(&mut read).unwrap();
+    assert!(fetched() - before < 2 * MIB, "{} bytes", fetched() - before);
+    body.read_to_end(&mut read).unwrap();
+    assert!(read == store.file);
+}

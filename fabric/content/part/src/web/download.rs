@@ -218,6 +218,26 @@ impl Progress {
         self.download.arrived.notify_waiters();
     }
 
+    /// Waits while a transfer that has no bytes to skip is about to bring the byte at `position`.
+    pub(super) async fn give_way(&self, position: u64) {
+        let is_nearer = |coming: &Coming| {
+            coming.brought == coming.range.start
+                && coming.range.contains(&position)
+                && position <= coming.brought + coming.reach
+        };
+        loop {
+            let arrived = self.download.arrived.notified();
+            if !lock(&self.download.state)
+                .transfers
+                .iter()
+                .any(|(number, other)| *number != self.number && is_nearer(other))
+            {
+                return;
+            }
+            arrived.await;
+        }
+    }
+
     /// Waits until the transfer has a reader.
     pub(super) async fn reader_arrives(&self) {
         loop {
@@ -341,6 +361,16 @@ mod tests {
         let _readers =
             [0..END, start - 1..start, start + REACH..END].map(|range| download.add_reader(&range));
         assert_eq!(transfer.abandoned().now_or_never(), Some(()));
+    }
+
+    #[test]
+    fn a_transfer_that_must_skip_gives_way_to_one_that_need_not() {
+        let download = download();
+        let [first, second] = [0, 2].map(|start| download.add_transfer(start..END, false));
+        first.skip_to(2);
+        assert_eq!([&first, &second].map(|transfer| transfer.give_way(2).now_or_never()), [None, Some(())]);
+        second.advance(ABC, 5);
+        assert_eq!(first.give_way(2).now_or_never(), Some(()));
     }
 
     #[test]

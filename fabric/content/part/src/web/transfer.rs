@@ -40,6 +40,8 @@ const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
 /// How long the paused transfer of a signed range keeps its connection for the next reader. Hadoop's S3A requests all the rest of a
 /// file and leaves after its split. The next split begins there, and its own request would fetch the buffered bytes again.
 const LINGER: Duration = Duration::from_secs(2);
+/// A reader that leaves before so many bytes has only probed the file. Socket buffers take about half of them unread.
+const MIN_SPLIT: u64 = 8 * CHUNK_LEN;
 /// Requests in a row that may bring no new byte.
 const ATTEMPTS: usize = 3;
 /// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
@@ -264,8 +266,11 @@ impl Transfer {
                     cache.store.caught_up().await;
                     break;
                 }
-                (is_range && !incoming.can_seek).then_some(())?;
+                (is_range && !incoming.can_seek && position - range.start >= MIN_SPLIT).then_some(())?;
                 timeout(LINGER, progress.reader_arrives()).await.ok()?;
+            }
+            if incoming.skip > 0 {
+                progress.give_way(position).await;
             }
             let enough = if incoming.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
             let gap = cache.objects.cached_until(source.object(), position..enough).await;
