@@ -154,15 +154,23 @@ pub fn with_room(headers: &HeaderMap) -> HeaderMap {
 ///
 /// Host and scheme of the node are left out: origins would build links and check signatures with them.
 pub fn add_proxy(headers: &mut HeaderMap, client: IpAddr) {
-    let forwarded = if client.is_ipv6() { format!("for=\"[{client}]\"") } else { format!("for={client}") };
+    let address = client.to_string();
+    let forwarded =
+        if client.is_ipv6() { ["for=\"[", &address, "]\""].concat() } else { ["for=", &address].concat() };
     for (name, word) in [
-        (header::VIA, "1.1 smartswitch"),
-        (header::FORWARDED, &forwarded),
-        (HeaderName::from_static("x-forwarded-for"), &client.to_string()),
+        (header::VIA, Ok(HeaderValue::from_static("1.1 smartswitch"))),
+        (header::FORWARDED, HeaderValue::from_str(&forwarded)),
+        (HeaderName::from_static("x-forwarded-for"), HeaderValue::from_str(&address)),
     ] {
-        let all: Vec<&str> = words(headers, name.clone()).chain([word]).collect();
-        if let Ok(all) = HeaderValue::try_from(all.join(", ")) {
-            headers.insert(name, all);
+        let Ok(word) = word else { continue };
+        match headers.entry(name) {
+            header::Entry::Vacant(first) => _ = first.insert(word),
+            header::Entry::Occupied(mut earlier) => {
+                let all: Vec<&[u8]> = earlier.iter().chain([&word]).map(HeaderValue::as_bytes).collect();
+                if let Ok(all) = HeaderValue::try_from(all.join(&b", "[..])) {
+                    earlier.insert(all);
+                }
+            }
         }
     }
     headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
@@ -199,6 +207,9 @@ pub fn range(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 /// Whether the node cannot ask for another range: the client has signed the field `Range`, as `aws s3 cp` does, or overrides it.
 pub fn fixes_range(headers: &HeaderMap, query: &str) -> bool {
+    if query.is_empty() && !headers.contains_key(header::AUTHORIZATION) {
+        return headers.contains_key(AZURE_RANGE);
+    }
     let lists = words(headers, header::AUTHORIZATION).chain(query.split('&'));
     let mut lists = lists.filter_map(|word| Some(word.split_once("SignedHeaders=")?.1.to_ascii_lowercase()));
     headers.contains_key(AZURE_RANGE)

@@ -62,6 +62,12 @@ pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> R
 
 /// Returns a path as it stands in a name.
 pub fn plain(path: &str) -> String {
+    if path.starts_with('/')
+        && path.len() <= MAX_PLAIN
+        && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'%')
+    {
+        return path.to_owned();
+    }
     let mut plain = String::with_capacity(path.len());
     for part in path.split('/').skip(1) {
         plain.push('/');
@@ -105,7 +111,7 @@ pub fn of_origin(origin: &str) -> Result<Name, NameError> {
 
 /// Whether a query has a signature, as that of a presigned URL has.
 pub fn is_signed(query: &str) -> bool {
-    query.split('&').any(|part| is_among(part, &SIGNATURES))
+    !query.is_empty() && query.split('&').any(|part| is_among(part, &SIGNATURES))
 }
 
 /// Returns the name in a `Host`, which may choose a bucket. An IP address only says which node was asked.

@@ -155,8 +155,8 @@ impl Record {
 
     /// Whether `response` and the origin's present rules still allow this record's audience.
     pub(crate) fn has_audience(&self, request: &Request, response: &HeaderMap) -> bool {
-        sharing::audience(request, &self.body.validator, response)
-            .is_ok_and(|allowed| allowed == Audience::Everyone || self.audience == Audience::SameUser)
+        self.audience == Audience::SameUser && !(sharing::is_personal(response) && request.is_anonymous())
+            || sharing::audience(request, &self.body.validator, response) == Ok(Audience::Everyone)
     }
 
     /// Returns the freshness lifetime that was left when the response was cached.

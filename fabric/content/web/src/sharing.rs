@@ -49,7 +49,7 @@ pub(crate) fn is_for_everyone(validator: &Validator, response: &HeaderMap) -> bo
     }
 }
 
-fn is_personal(response: &HeaderMap) -> bool {
+pub(crate) fn is_personal(response: &HeaderMap) -> bool {
     has_directive(response, &["private"]) || response.contains_key(header::SET_COOKIE)
 }
 

@@ -7,6 +7,8 @@ use http::{HeaderMap, HeaderName, header};
 
 use crate::Reason;
 
+const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
+const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
 const PREFIXES: [&str; 3] = ["x-amz-", "x-goog-", "x-ms-"];
 /// Request headers that give no rights, and leave the bytes and the meaning of the status as they are.
 const HARMLESS: [&str; 16] = [
@@ -71,7 +73,7 @@ pub fn unknown(headers: &HeaderMap, query: &str, allowed: &[HeaderName]) -> Opti
     let is_signing =
         |name: &HeaderName| name.as_str().splitn(3, '-').nth(2).is_some_and(|rest| SIGNING.contains(&rest));
     let mut parameters =
-        query.split('&').filter_map(|part| part.split('=').next()?.parse::<HeaderName>().ok());
+        query.split_terminator('&').filter_map(|part| part.split('=').next()?.parse::<HeaderName>().ok());
     let header = headers.keys().find(|name| is_unknown(name)).cloned();
     header.or_else(|| parameters.find(|name| is_unknown(name) && !is_signing(name)))
 }
@@ -113,12 +115,12 @@ pub fn has_shared_key(request: &HeaderMap) -> bool {
 
 /// Whether an object is encrypted with a key of AWS KMS. A client that may not use the key may still get a 304.
 pub fn needs_kms(response: &HeaderMap) -> bool {
-    response.get("x-amz-server-side-encryption").is_some_and(|kind| kind.as_bytes().starts_with(b"aws:kms"))
+    response.get(ENCRYPTION).is_some_and(|kind| kind.as_bytes().starts_with(b"aws:kms"))
 }
 
 /// Whether a request asks S3 for the checksums of the object.
 pub fn wants_checksums(request: &HeaderMap) -> bool {
-    request.contains_key("x-amz-checksum-mode")
+    request.contains_key(CHECKSUM_MODE)
 }
 
 /// Returns the account of a request that is signed for S3 or Azure. The rest of such an `Authorization` changes with each request.
