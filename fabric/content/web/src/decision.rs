@@ -485,7 +485,7 @@ impl Selection {
     }
 }
 
-/// Returns the part of a body with `length` bytes that a request asks for. `None` if it has no range.
+/// Resolves the request's `Range` against a body of `length` bytes. `None` if the request has no `Range`.
 fn wanted(request: &Request, length: u64) -> Option<Wanted> {
     fields::range(&request.headers).map(|range| range::wanted(range.to_str().unwrap_or_default(), length))
 }

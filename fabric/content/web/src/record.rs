@@ -112,7 +112,7 @@ impl Record {
             variant,
             body,
         };
-        // A decoded record has its own memory. The headers of a response would keep the connection's whole buffer alive.
+        // Decoding copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
         Self::decode(&record.encode()).map_err(|_| Reason::Inconsistent)
     }
 

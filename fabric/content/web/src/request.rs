@@ -16,7 +16,7 @@ pub struct Request {
     pub path: String,
     /// The query, without the question mark.
     pub query: Option<String>,
-    /// The headers, without those of the connection.
+    /// The headers, without hop-by-hop headers.
     pub headers: HeaderMap,
     /// The node as the client calls it: `http://HOST`.
     pub node: String,

@@ -92,7 +92,7 @@ impl Get<'_> {
     }
 }
 
-/// Whether a body may break off without an error. A peer knows that of its origin, and sends `X-Cache` only if it caches the body.
+/// Whether a body could be truncated without an error. A peer sends `X-Cache` only for a body that it has found safe to cache.
 fn may_end_early(response: &Response, from: FetchedFrom) -> bool {
     match from {
         FetchedFrom::Node(_) => !response.headers().contains_key(CACHE),

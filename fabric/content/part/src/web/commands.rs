@@ -10,7 +10,7 @@ use naming::{Name, NameRef};
 
 use super::{Request, Web};
 
-/// Components of a cache key, and of its prefixes for the origin and for the path.
+/// The number of components in a cache key, and in its prefixes for the origin and for the path.
 const KEY: usize = 4;
 const ORIGIN: usize = 2;
 const PATH: usize = 3;
@@ -55,7 +55,7 @@ impl Web {
         removed
     }
 
-    /// Returns the cache keys of a path. If it ends with a slash or has none, returns those of the paths below it too.
+    /// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
     async fn keys_below(&self, request: &Request) -> Option<BTreeSet<Name>> {
         let (store, path) = (&self.cache.store, &request.http.path);
         let own = || [&request.http.key].into_iter().chain(&request.former_key).map(Name::as_name);

@@ -97,7 +97,7 @@ impl Permits {
         }
     }
 
-    /// Notes that the origin has not confirmed the cached record for a request.
+    /// Ends the grace period and the freshness lifetime of this URL for the request's credentials.
     pub(super) fn revoke(&self, request: &Request) {
         self.confirmations.iter().for_each(|confirmations| _ = confirmations.remove(&request.fingerprint()));
     }
@@ -112,7 +112,7 @@ impl Permits {
         stamp: Stamp,
     ) -> Option<()> {
         let (permits, key) = (self.permits.as_ref()?, key(request)?);
-        // The headers of a response would keep the connection's whole buffer alive.
+        // Copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
         let mut headers = fields::decode(fields::encode(&selection.headers(fresh)))?;
         headers.remove(fabric_web::outcome::CACHE_STATUS);
         let is_reusable =

@@ -297,7 +297,7 @@ impl Transfer {
         Ok(segment)
     }
 
-    /// Stores the start of a segment whose rest nobody wants.
+    /// Stores the bytes that had arrived when the last reader left.
     async fn store_start(&self, start: u64, data: &[u8], from: FetchedFrom) -> Result<(), ReadError> {
         if !data.is_empty() {
             let mut bytes = chunk::empty(data.len());

@@ -18,7 +18,7 @@ const LENGTH: u64 = 24;
 const USERS: usize = 3;
 const KEY: &str = "x-amz-server-side-encryption-customer-key";
 
-/// One byte of a body. It tells whose file, which version and which position it is of.
+/// Stands for one byte of a body: the file's owner, its version, and the byte's position.
 type Byte = (usize, u32, u64);
 type Response = (StatusCode, HeaderMap, Vec<Byte>);
 
