@@ -15,28 +15,45 @@ use cluster_tests::scratch::Scratch;
 
 /// The time for one run of a suite. Over the faulty link, that of pylibmc takes over five minutes.
 const DEADLINE: Duration = Duration::from_secs(900);
+/// The number of further runs that a failed test with a TTL of one second gets.
+const RETRIES: usize = 4;
 
 /// The tests of a library in Python.
 struct Suite {
     name: &'static str,
     /// Where its tests are, below the folder of all suites.
     folder: &'static str,
-    /// What pytest is told besides the server's address.
-    arguments: &'static [&'static str],
+    /// The file or folder with its tests, below `folder`.
+    tests: &'static str,
     /// Whether pytest, too, is told the address. If not, the suite reads it from the environment.
     takes_address: bool,
     /// Tests that pass at memcached, at least. Fewer mean that the suite itself is broken.
     least: usize,
+    /// Tests that store an item for one second, and expect to read it. memcached's clock counts whole seconds, so the item expires
+    /// at the next tick: a read 20 ms later misses it once in 50 times, also at a plain memcached.
+    one_second_ttl: &'static [&'static str],
 }
 
-const PYLIBMC: Suite =
-    Suite { name: "pylibmc", folder: "pylibmc", arguments: &["tests"], takes_address: false, least: 700 };
+const PYLIBMC: Suite = Suite {
+    name: "pylibmc",
+    folder: "pylibmc",
+    tests: "tests",
+    takes_address: false,
+    least: 700,
+    one_second_ttl: &[
+        "test_expired",
+        "test_expire_applies_to_a_created_key_only",
+        "test_time_is_still_honored",
+        "test_touch",
+    ],
+};
 const PYMEMCACHE: Suite = Suite {
     name: "pymemcache",
     folder: "python/pymemcache/test",
-    arguments: &["test_integration.py"],
+    tests: "test_integration.py",
     takes_address: true,
     least: 50,
+    one_second_ttl: &[],
 };
 
 #[test]
@@ -68,12 +85,37 @@ fn has_the_same_outcomes(suite: &Suite) {
 impl Suite {
     /// The outcome of each test at this server, such as `PASSED`, and the end of the log.
     fn run(&self, server: SocketAddrV4, directory: &Path) -> (BTreeMap<String, String>, String) {
+        let (mut outcomes, log) = self.pytest(self.tests, server, directory);
+        for (test, outcome) in outcomes.iter_mut().filter(|(test, _)| self.has_one_second_ttl(test)) {
+            for _ in 0..RETRIES {
+                if outcome != "FAILED" {
+                    break;
+                }
+                println!("{test} failed at {server}, and runs again: its item may have expired at once");
+                *outcome = self.pytest(test, server, directory).0.remove(test).unwrap();
+            }
+        }
+        (outcomes, log)
+    }
+
+    /// Whether a test, such as `tests/test_a.py::Class::test_b[binary]`, is in [`one_second_ttl`](Self::one_second_ttl).
+    fn has_one_second_ttl(&self, test: &str) -> bool {
+        test.split([':', '[']).any(|part| self.one_second_ttl.contains(&part))
+    }
+
+    /// Runs pytest once, for these tests.
+    fn pytest(
+        &self,
+        tests: &str,
+        server: SocketAddrV4,
+        directory: &Path,
+    ) -> (BTreeMap<String, String>, String) {
         let suites = cluster_tests::cache().join("client-suites");
         let folder = suites.join(self.folder);
         assert!(folder.is_dir(), "there is no {}; run: ops/setup test-all", folder.display());
         let (host, port) = (server.ip().to_string(), server.port().to_string());
         let mut command = Command::new(find_program("python3").unwrap());
-        command.args(["-B", "-m", "pytest", "-rA", "-p", "no:cacheprovider"]).args(self.arguments);
+        command.args(["-B", "-m", "pytest", "-rA", "-p", "no:cacheprovider", tests]);
         if self.takes_address {
             command.args(["--server", &host, "--port", &port]);
         }
