@@ -9,6 +9,7 @@ export PATH := $(CACHE)/tools/bin:$(PATH)
 PREFIX ?= /usr/local
 JSON ?=
 NAMES ?=
+ONLY ?=
 
 # `make run` serves over kernel sockets, which needs no DPDK.
 RUN := cargo run --profile fast -p smartswitch --no-default-features --
@@ -98,9 +99,9 @@ bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then 
 	SEEDS=10000 $(RELEASE)/simulate-directory
 	$(RELEASE)/bench-directory $(if $(JSON),--json $(JSON)) $(if $(NAMES),--names $(NAMES))
 
-bench-fabric: setup-bench ## Files from a node beside nginx, iperf3 and fio, and the bytes between racks. JSON=FILE for scripts.
+bench-fabric: setup-bench ## Files from a node beside nginx, and a crowd of racks beside libtorrent. JSON=FILE for scripts; ONLY=crowd for one case.
 	$(PROGRAMS)
-	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON))
+	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %)
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. JSON=FILE for scripts.
 	$(PROGRAMS)

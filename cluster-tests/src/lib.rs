@@ -12,6 +12,7 @@
 //! | [`rack`] | the rack: hosts, servers, the switch under test, faults |
 //! | `bench` | what benchmarks have in common (feature `bench`) |
 //! | [`config`] | the configuration file of the `smartswitch` program |
+//! | [`crowd`] | many racks with slow uplinks that read the same file at once |
 //! | [`admin`] | what the node's admin server says: health, status, metrics |
 //! | `fleet` | nodes with a directory in processes of their own, and faults between them (feature `directory`) |
 //! | [`hadoop`] | Hadoop's servers, clients and jobs |
@@ -33,6 +34,7 @@ pub mod admin;
 #[cfg(feature = "bench")]
 pub mod bench;
 pub mod config;
+pub mod crowd;
 pub mod error;
 #[cfg(feature = "directory")]
 pub mod fleet;

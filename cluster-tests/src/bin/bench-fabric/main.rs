@@ -1,9 +1,10 @@
 //! `bench-fabric`: large files, ranges, small files and an image through nodes, beside nginx as a caching proxy in front of the same
-//! server; files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; and the
-//! bytes between racks for several ways to choose and to keep copies.
+//! server; files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; a crowd
+//! of racks, beside libtorrent; and the bytes between racks for several ways to choose and to keep copies.
 //!
 //! All of it runs on this machine.
 
+mod crowd;
 mod ground;
 mod image;
 mod interests;
@@ -31,7 +32,7 @@ use spine::Keeping;
 const OPEN_FILES: u64 = 16_384;
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures how a node serves files, beside nginx, iperf3 and fio")]
+#[command(about = "Measures how a node serves files, beside nginx, libtorrent, iperf3 and fio")]
 struct Arguments {
     #[command(flatten)]
     output: Output,
@@ -44,6 +45,9 @@ struct Arguments {
     /// Only this case; may be repeated.
     #[arg(long, value_enum, value_name = "CASE")]
     only: Vec<Case>,
+    /// Number of racks in a crowd; may be repeated.
+    #[arg(long, default_values_t = crowd::SIZES)]
+    racks: Vec<usize>,
     #[command(subcommand)]
     hidden: Option<Hidden>,
 }
@@ -54,6 +58,8 @@ enum Case {
     Spine,
     /// Interests on one core.
     Interests,
+    /// Many racks read the same new file at once.
+    Crowd,
     /// A large file: first, hot, from the neighbour and from disk.
     Large,
     /// Unaligned ranges of a large file, then other ranges inside them.
@@ -75,7 +81,7 @@ enum Hidden {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let Arguments { output, mib, rounds, only, hidden } = Arguments::parse();
+    let Arguments { output, mib, rounds, only, racks, hidden } = Arguments::parse();
     if let Some(Hidden::Interests { file }) = hidden {
         return interests::work(&file);
     }
@@ -95,6 +101,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 });
             }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
+            Case::Crowd => report.crowd = Some(crowd::measure(&racks)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
             Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,
             Case::Small => small::hot(files.path(), rounds, &mut report)?,

@@ -9,6 +9,7 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
+use crate::crowd::Crowds;
 use crate::interests::Capacity;
 use crate::reader::Measured;
 use crate::small::FILE_BYTES;
@@ -37,6 +38,8 @@ pub(crate) struct Report {
     pub(crate) ablation: Ablation,
     /// Interests on the packet path.
     pub(crate) capacity: Option<Capacity>,
+    /// Many racks that read the same new file.
+    pub(crate) crowd: Option<Crowds>,
     /// The large file.
     rows: Vec<Row>,
     /// Ranges of the large file, by pass and program.
@@ -112,8 +115,10 @@ struct Row {
 impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
-        let (ratio_to_nginx, ablation, capacity, rows, ranges, small_files, image) = Default::default();
-        Self { run: Run::begin(rounds), ratio_to_nginx, ablation, capacity, rows, ranges, small_files, image }
+        let (ratio_to_nginx, ablation, capacity, crowd, rows, ranges, small_files, image) =
+            Default::default();
+        let run = Run::begin(rounds);
+        Self { run, ratio_to_nginx, ablation, capacity, crowd, rows, ranges, small_files, image }
     }
 
     /// Adds a round with the large file.
@@ -321,7 +326,12 @@ impl report::Report for Report {
             capacity.row(["SmartSwitch, answered".to_owned(), format!("{hit_mpps:.2}"), ratio]);
         }
         let tables = [speeds, self.ranges_table(), self.small_table(), self.image_table(), capacity, spine];
-        tables.into_iter().filter(|table| !table.is_empty()).collect()
+        let crowd = self.crowd.as_ref().map(Crowds::table);
+        tables.into_iter().chain(crowd).filter(|table| !table.is_empty()).collect()
+    }
+
+    fn failures(&self) -> Vec<&str> {
+        self.crowd.iter().flat_map(|crowds| &crowds.failures).map(String::as_str).collect()
     }
 
     fn charts(&self) -> Vec<(&'static str, BarChart)> {
