@@ -235,8 +235,17 @@ impl Disk {
         self.index.mark_published(names)
     }
 
-    pub(crate) fn list(&self, prefix: NameRef<'_>, limit: usize) -> io::Result<Vec<Stored>> {
-        self.index.list(prefix, limit)
+    pub(crate) fn is_published(&self, name: NameRef<'_>) -> io::Result<bool> {
+        self.index.is_published(name)
+    }
+
+    pub(crate) fn list(
+        &self,
+        prefix: NameRef<'_>,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> io::Result<Vec<Stored>> {
+        self.index.list(prefix, after, limit)
     }
 
     /// Bypasses the disk after an error.

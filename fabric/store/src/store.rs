@@ -22,6 +22,8 @@ use crate::{
 const RETRY: Duration = Duration::from_millis(200);
 /// The pause before a disk that is writing is looked at again.
 const POLL: Duration = Duration::from_millis(10);
+/// Rows of the index that one job reads. A job that takes too long makes the store bypass its disk.
+const PAGE: usize = 4096;
 
 /// A node's chunks of immutable content. Clones are the same store.
 #[derive(Clone)]
@@ -321,8 +323,32 @@ impl Store {
     /// The same as [`list`](Self::list), but `None` if the disk is bypassed or does not answer.
     pub async fn try_list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
         let Some(running) = &self.0.disk else { return Some(Vec::new()) };
-        let prefix = prefix.to_name();
-        running.call(move |disk| disk.list(prefix.as_name(), limit)).await
+        let mut all: Vec<Stored> = Vec::new();
+        loop {
+            let (prefix, after) = (prefix.to_name(), all.last().map(|stored| stored.name.clone()));
+            let wanted = (limit - all.len()).min(PAGE);
+            let page = running.call(move |disk| disk.list(prefix.as_name(), after.as_ref(), wanted)).await?;
+            let is_last = page.len() < PAGE;
+            all.extend(page);
+            if is_last {
+                return Some(all);
+            }
+        }
+    }
+
+    /// Returns the names on disk that begin with `prefix` and are [marked](Self::mark_published) as published, or `None` if the disk does
+    /// not answer.
+    pub async fn published_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
+        let mut published = BTreeSet::new();
+        for page in self.try_list(prefix, usize::MAX).await?.chunks(PAGE) {
+            let page = page.to_vec();
+            let filter = move |disk: &Disk| {
+                let name = |Stored { name, .. }| Ok(disk.is_published(name.as_name())?.then_some(name));
+                page.into_iter().map(name).collect::<io::Result<Vec<_>>>()
+            };
+            published.extend(self.0.disk.as_ref()?.call(filter).await?.into_iter().flatten());
+        }
+        Some(published)
     }
 
     /// Whether there was nothing on disk when the store was opened: earlier copies are gone.

@@ -45,6 +45,8 @@ fn a_second_node_serves_the_files_of_the_first() {
     assert_eq!((&listed[0]["name"], &listed[0]["size"]), (&"numbers.txt".into(), &content.len().into()));
     let found = json("where --json", "shared/a b/numbers.txt");
     assert_eq!((&found["chunks"], &found["origins"][0]), (&2.into(), &"0000000000000001".into()));
+    let second = "0000000000000002";
+    assert_eq!((&found["copies"][second], &found["in_memory"][1]), (&2.into(), &second.into()));
 }
 
 #[test]

@@ -53,6 +53,21 @@ fn get_brings_a_file_of_a_folder_to_a_named_node_and_forget_removes_it() {
 }
 
 #[test]
+fn where_counts_the_chunks_of_each_node() {
+    let file = random(1, 4 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    get(&nodes.url(0, "web/a"), &[("range", "bytes=0-1048999")]).assert(206, &file[..1_049_000]);
+    let wait_for = |lines: &str| {
+        let is_told = |node| nodes.shell.run(&nodes.command(node, "where web/a")).ends_with(lines);
+        wait(lines, || (0..2).all(is_told).then_some(()));
+    };
+    wait_for("on disk  node 0000000000000001: 25 %");
+    get(&nodes.url(1, "web/a"), &[]).assert(200, file);
+    wait_for("on disk  node 0000000000000002: 100 %");
+}
+
+#[test]
 fn forget_removes_a_folder_of_an_http_origin_and_nothing_beside_it() {
     let origin = Origin::start(|request| request.file("1", b"file"));
     let nodes = Nodes::start(&origin.section("web", ""));

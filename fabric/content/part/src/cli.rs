@@ -242,7 +242,8 @@ pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     say(format_args!("{}  {} in {} chunks", found.name, HumanBytes(found.length), found.chunks));
     found.origins.iter().for_each(|node| say(format_args!("  origin   {node}")));
     for (node, chunks) in &found.copies {
-        say(format_args!("  on disk  node {node}: {} %", chunks * 100 / found.chunks.max(1)));
+        let tier = if found.in_memory.contains(node) { "memory " } else { "on disk" };
+        say(format_args!("  {tier}  node {node}: {} %", chunks * 100 / found.chunks.max(1)));
     }
     Ok(())
 }

@@ -18,12 +18,14 @@
 //! | `neighbours` | other nodes and the directory |
 //! | `serve` | answers to other nodes |
 //! | `orders` | fetches or forgets a file on many nodes |
+//! | `census` | asks all nodes how much of an object they have |
 //! | `wire` | messages between nodes |
 //! | [`interests`] | Interests of NDN clients on the packet path |
 //! | `trace` | one trace for each read, over all nodes |
 //! | `status` | status, metrics and routes of the admin server |
 //! | [`cli`] | `smartswitch get`, `ls`, `where` and `forget` |
 
+mod census;
 pub mod cli;
 pub mod config;
 mod files;

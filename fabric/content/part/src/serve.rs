@@ -16,7 +16,7 @@ use crate::interests::Station;
 use crate::trace;
 use crate::web::{peers, tunnel, upstream};
 use crate::wire::{CHUNKS, Failure, MAX_QUESTIONS, ORIGINS, Question, STATIONS, Serves, Wanted, answer};
-use crate::{ContentPart, orders};
+use crate::{ContentPart, census, orders};
 
 /// Calls of other nodes. They come once the node's endpoint listens.
 pub(crate) struct Calls {
@@ -28,6 +28,7 @@ enum Served {
     Origins(mpsc::Receiver<IncomingCall>),
     Stations(mpsc::Receiver<IncomingCall>),
     Claims(mpsc::Receiver<IncomingCall>),
+    Census(mpsc::Receiver<IncomingCall>),
     Orders(mpsc::Receiver<IncomingStream>),
     Web(mpsc::Receiver<IncomingStream>),
 }
@@ -42,6 +43,7 @@ impl Calls {
             _ = sender.send(Served::Origins(builder.calls(&ORIGINS)));
             _ = sender.send(Served::Stations(builder.calls(&STATIONS)));
             _ = sender.send(Served::Claims(builder.calls(&upstream::CLAIMS)));
+            _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
             _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
             _ = sender.send(Served::Web(builder.streams(&tunnel::WEB)));
         };
@@ -59,6 +61,7 @@ impl Calls {
                 Served::Stations(calls) => tokio::spawn(stations(calls, station)),
                 Served::Web(streams) => tokio::spawn(peers::serve_requests(streams, Arc::clone(web))),
                 Served::Claims(calls) => tokio::spawn(peers::serve_claims(calls, Arc::clone(web))),
+                Served::Census(calls) => tokio::spawn(census::serve(calls, Arc::clone(&part))),
                 Served::Orders(streams) => tokio::spawn(orders::serve(streams, Arc::clone(&part))),
             };
         }

@@ -1,6 +1,6 @@
 //! Status, metrics, and the routes of the admin server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Router;
@@ -42,8 +42,11 @@ pub(crate) struct Whereabouts {
     pub(crate) length: u64,
     /// Chunks of the file.
     pub(crate) chunks: u64,
-    /// Chunks by the node that has them on its disk.
+    /// Chunks by the node that has them.
     pub(crate) copies: BTreeMap<String, u64>,
+    /// The nodes among these that have no disk.
+    #[serde(default)]
+    pub(crate) in_memory: BTreeSet<String>,
     /// Nodes with the origin.
     pub(crate) origins: Vec<String>,
 }
@@ -141,19 +144,16 @@ impl ContentPart {
                 object(name, file).map_err(|error| error.to_string())?
             }
         };
-        let mut copies = BTreeMap::new();
-        for (chunk, node) in self.neighbours.copies_below(object.name.as_name()) {
-            // Deeper names belong to single ranges of the file.
-            if chunk.as_name().parent() == Some(object.name.as_name()) {
-                *copies.entry(node.to_string()).or_default() += 1;
-            }
-        }
+        let holdings = self.census(&object.name).await;
+        let copies = holdings.iter().map(|(node, holding)| (node.to_string(), holding.chunks)).collect();
+        let in_memory = holdings.iter().filter(|(_, holding)| holding.is_in_memory);
+        let in_memory = in_memory.map(|(node, _)| node.to_string()).collect();
         let origins = self.files.nodes_with_origin(name).unwrap_or_default();
         let mut origins: Vec<String> = origins.iter().map(|holder| holder.node.to_string()).collect();
         if self.files.is_own(name) {
             origins.insert(0, "this node".to_owned());
         }
         let (length, chunks) = (object.length, object.chunks());
-        Ok(Whereabouts { name: object.name.to_string(), length, chunks, copies, origins })
+        Ok(Whereabouts { name: object.name.to_string(), length, chunks, copies, in_memory, origins })
     }
 }

@@ -228,11 +228,17 @@ impl Index {
         db.write(batch).map_err(io::Error::other)
     }
 
-    /// Returns the first chunks whose names begin with `prefix`.
-    pub(super) fn list(&self, prefix: NameRef<'_>, limit: usize) -> io::Result<Vec<Stored>> {
+    /// Returns the first chunks whose names begin with `prefix`, and come `after` a name.
+    pub(super) fn list(
+        &self,
+        prefix: NameRef<'_>,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> io::Result<Vec<Stored>> {
         let db = self.db()?;
+        let from = after.map_or_else(|| named(prefix), |after| [named(after.as_name()), vec![0]].concat());
         let mut stored = Vec::new();
-        for item in range(&db, named(prefix), vec![NAME + 1]) {
+        for item in range(&db, from, vec![NAME + 1]) {
             let (key, value) = item?;
             let name = NameRef::from_bytes(&key[1..]).map_err(io::Error::other)?;
             if stored.len() == limit || !name.starts_with(prefix) {
@@ -243,6 +249,13 @@ impl Index {
             }
         }
         Ok(stored)
+    }
+
+    /// Whether a chunk is on disk, and marked as published.
+    pub(super) fn is_published(&self, name: NameRef<'_>) -> io::Result<bool> {
+        let db = self.db()?;
+        let Some(row) = row_of(&db, name)? else { return Ok(false) };
+        Ok(db.get_pinned(row.key(UNPUBLISHED)).map_err(io::Error::other)?.is_none())
     }
 
     /// Calls `each` with the content of all regions from a place on, in order, until it returns `false`.

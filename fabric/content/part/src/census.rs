@@ -1,0 +1,94 @@
+//! Asks all nodes how much of an object they have, for `smartswitch where`.
+//!
+//! The directory has one name for an object, and lists at most 64 holders. So only the nodes know. Asking all of them is fine for an
+//! operator's command, and for nothing that a reader causes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fabric_quic::{Calls, IncomingCall};
+use futures_util::{StreamExt as _, stream};
+use naming::{Name, NameRef, NodeId};
+use prost::Message;
+use tokio::sync::mpsc;
+
+use crate::ContentPart;
+
+/// A [`Query`], answered by a [`Holding`]. The number is part of the protocol between nodes.
+pub(crate) const CENSUS: Calls = Calls::new(24, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);
+/// Nodes that are asked at a time.
+const CONCURRENCY: usize = 128;
+/// How long a node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, PartialEq, Message)]
+struct Query {
+    /// The components of the object's name, as NDN encodes them.
+    #[prost(bytes = "bytes", tag = "1")]
+    object: Bytes,
+}
+
+/// The part of an object that one node offers to its peers.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Holding {
+    /// Whole chunks.
+    #[prost(uint64, tag = "1")]
+    pub(crate) chunks: u64,
+    /// Whether the node has no disk, so that the chunks are in its memory.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_in_memory: bool,
+}
+
+/// Answers the queries of other nodes.
+pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, part: Arc<ContentPart>) {
+    while let Some(call) = calls.recv().await {
+        let part = Arc::clone(&part);
+        tokio::spawn(async move {
+            let query = Query::decode(call.request().clone()).ok()?;
+            let holding = part.holding(NameRef::from_bytes(&query.object).ok()?).await;
+            call.reply(holding.encode_to_vec().into()).ok()
+        });
+    }
+}
+
+impl ContentPart {
+    /// Returns the nodes that have chunks of an object.
+    pub(crate) async fn census(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
+        // Nodes of earlier releases do not know the query, but publish a name for each chunk.
+        let mut holdings = BTreeMap::<NodeId, Holding>::new();
+        for (name, node) in self.neighbours.copies_below(object.as_name()) {
+            holdings.entry(node).or_default().chunks += u64::from(is_chunk(&name, object.as_name()));
+        }
+        let living = self.neighbours.living(self.neighbours.others());
+        let queries: Vec<_> = living.iter().map(|peer| self.query(peer.node, object)).collect();
+        let answers: Vec<_> = stream::iter(queries).buffer_unordered(CONCURRENCY).collect().await;
+        holdings.extend(answers.into_iter().flatten());
+        holdings.insert(self.node, self.holding(object.as_name()).await);
+        holdings.retain(|_, holding| holding.chunks > 0);
+        holdings
+    }
+
+    async fn query(&self, node: NodeId, object: &Name) -> Option<(NodeId, Holding)> {
+        let query = |_| Query { object: Bytes::copy_from_slice(object.as_bytes()) };
+        let answer = self.neighbours.call(node, &CENSUS, query, TIMEOUT).await.ok()?;
+        Some((node, Holding::decode(answer).ok()?))
+    }
+
+    /// Counts the chunks of an object at this node. Those on disk count once they are published, because peers find them only then.
+    async fn holding(&self, object: NameRef<'_>) -> Holding {
+        let is_in_memory = self.config.disk.is_none();
+        let names = match is_in_memory {
+            true => self.store.names_below(object).await,
+            false => self.store.published_below(object).await,
+        };
+        let chunks = names.iter().flatten().filter(|name| is_chunk(name, object)).count() as u64;
+        Holding { chunks, is_in_memory }
+    }
+}
+
+/// Whether a name is that of a whole chunk. Deeper names belong to single ranges of the object.
+fn is_chunk(name: &Name, object: NameRef<'_>) -> bool {
+    name.as_name().parent() == Some(object)
+}
