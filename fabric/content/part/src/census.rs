@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::ContentPart;
 
 /// A [`Query`], answered by a [`Holding`]. The number is part of the protocol between nodes.
-pub(crate) const CENSUS: Calls = Calls::new(24, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);
+pub(crate) const CENSUS: Calls = Calls::new(26, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);
 /// Nodes that are asked at a time.
 const CONCURRENCY: usize = 128;
 /// How long a node may take to answer.
