@@ -11,6 +11,7 @@ use fabric_content::outside::{DirectoryError, Distance, Holder};
 use fabric_content::{Content, Directory as _, Fetched, Object, OriginError, OriginObject};
 use fabric_store::Store;
 use naming::{Component, Name, NameError, NameRef, NodeId};
+use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -38,6 +39,8 @@ const REFUSE_RESUME: Duration = Duration::from_secs(60);
 const MAX_SEEN: usize = 100_000;
 /// Pause between two attempts to tell the directory about this node's origins.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The longest time between two checks that the directory lists this node's origins.
+const CHECK_ORIGINS: Duration = Duration::from_secs(10);
 
 /// All files that this node can give.
 pub(crate) struct Files {
@@ -283,32 +286,49 @@ impl Files {
         nodes.max_by_key(|nodes| !nodes.is_empty())
     }
 
-    /// Keeps the directory's list of this node's origins up to date.
+    /// Keeps the directory's list of this node's origins up to date. Entries may be refused or removed, so it compares them with
+    /// its local copy of the list from time to time.
     pub(crate) async fn announce(&self, node: NodeId) {
         let mut own = self.own.subscribe();
         self.content.may_publish().await;
+        let (mut pause, mut is_announced) = (PAUSE, false);
         loop {
+            let listed = self.neighbours.origins(self.origins.as_name()).unwrap_or_default();
             let origins = own.borrow_and_update().clone();
-            let entries = origins.iter().flat_map(|(name, own)| self.entries(name, &own.place, node));
-            match self.try_announce(&entries.collect::<Vec<_>>()).await {
-                Ok(()) => _ = own.changed().await,
-                Err(error) => {
-                    tracing::debug!(%error, "the directory does not know this node's origins yet");
-                    tokio::time::sleep(PAUSE).await;
-                }
+            let entries =
+                origins.iter().flat_map(|(name, own)| self.entries(name, &own.place, node, &listed));
+            let entries: Vec<Copy> = entries.collect();
+            let own_names = listed.iter().filter(|(_, holder)| *holder == node).map(|(name, _)| name);
+            let is_listed =
+                own_names.collect::<BTreeSet<_>>() == entries.iter().map(|entry| &entry.name).collect();
+            if !(is_announced && is_listed) {
+                let announced = self.try_announce(&entries).await;
+                is_announced = announced
+                    .inspect_err(|error| tracing::debug!(%error, "the directory does not know this node's origins yet"))
+                    .is_ok();
+            }
+            match timeout(pause, own.changed()).await {
+                Ok(_) => (pause, is_announced) = (PAUSE, false),
+                Err(_) if is_announced => pause = CHECK_ORIGINS.min(2 * pause),
+                Err(_) => {}
             }
         }
     }
 
     /// Returns the entries of an origin in the directory. Its name is `/origin/NAME/IDENTITY`, so that it can move to another node
     /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end.
-    fn entries(&self, name: &str, place: &Place, node: NodeId) -> Vec<Copy> {
-        let digest = origin::identity(name, place, node);
-        let parts = [name.as_bytes(), digest.as_bytes(), MARK].map(Component::generic);
+    fn entries(&self, name: &str, place: &Place, node: NodeId, listed: &[(Name, NodeId)]) -> Vec<Copy> {
+        let (digest, id) = (origin::identity(name, place, node), node.to_string());
+        let parts = [name.as_bytes(), digest.as_bytes(), MARK, id.as_bytes()].map(Component::generic);
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();
-        let longest = if matches!(place, Place::Web(_)) { 3 } else { 2 };
-        (2..=longest).rev().filter_map(name).map(|name| Copy { name, digest, length: 0 }).collect()
+        let names = match (place, [2, 3, 4].map(name)) {
+            (Place::Web(_), [Some(plain), Some(marked), Some(own)]) => {
+                web_entries([marked, plain], own, node, listed)
+            }
+            (_, [plain, ..]) => plain.into_iter().collect(),
+        };
+        names.into_iter().map(|name| Copy { name, digest, length: 0 }).collect()
     }
 
     /// Publishes the origins of this node, and withdraws those that it no longer has.
@@ -322,7 +342,13 @@ impl Files {
             others.into_iter().partition(|(_, node)| self.neighbours.is_this(*node));
         for (name, node) in others {
             let origin = name.as_name().parent();
-            if own.iter().any(|own| own.name.as_name().parent() == origin)
+            // `/origin/NAME/IDENTITY`. Longer names add nothing to it.
+            let is_other = |own: &Copy| {
+                own.name.as_name().prefix(2) == name.as_name().prefix(2)
+                    && own.name.as_name().prefix(3) != name.as_name()
+            };
+            if name.as_name().components().count() == 3
+                && own.iter().any(is_other)
                 && !self.neighbours.living([node]).is_empty()
             {
                 let origin = origin.unwrap_or_default();
@@ -339,8 +365,41 @@ impl Files {
     }
 }
 
+/// Selects the names under which a node publishes an HTTP origin. The `shared` names hold only 64 nodes. Each further node has its
+/// `own` name below the first of them, and keeps it when a place becomes free.
+fn web_entries(shared: [Name; 2], own: Name, node: NodeId, listed: &[(Name, NodeId)]) -> Vec<Name> {
+    let has = |name: &Name| listed.iter().any(|(other, holder)| other == name && *holder == node);
+    let has_room = |name: &Name| {
+        has(name) || listed.iter().filter(|(other, _)| other == name).count() < COPIES_OF_A_NAME
+    };
+    if has(&own) || !has_room(&shared[0]) {
+        return vec![own];
+    }
+    shared.into_iter().filter(has_room).collect()
+}
+
 /// A folder of origins, as a listing.
 pub(crate) fn folder_of(names: BTreeSet<Vec<u8>>) -> Thing {
     let entry = |name: Vec<u8>| Entry { name: name.into(), is_folder: true, length: 0, modified: 0 };
     Thing { file: None, entries: names.into_iter().map(entry).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_65th_node_of_an_origin_publishes_a_name_of_its_own() {
+        let [marked, plain, own] = ["/o/web", "/o", "/o/web/65"].map(|text| text.parse::<Name>().unwrap());
+        let (shared, id) = ([marked, plain], |number| NodeId::new(number).unwrap());
+        let listed = |nodes: u64| -> Vec<_> {
+            shared.iter().flat_map(|name| (1..=nodes).map(move |node| (name.clone(), id(node)))).collect()
+        };
+        let entries = |node, listed: &[_]| web_entries(shared.clone(), own.clone(), id(node), listed);
+        assert_eq!(entries(64, &listed(63)), shared);
+        assert_eq!(entries(64, &listed(64)), shared);
+        assert_eq!(entries(65, &listed(64)), std::slice::from_ref(&own));
+        let with_room = [listed(10), vec![(own.clone(), id(65))]].concat();
+        assert_eq!(entries(65, &with_room), std::slice::from_ref(&own));
+    }
 }
