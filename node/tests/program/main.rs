@@ -17,6 +17,7 @@ mod files;
 mod layers;
 mod limits;
 mod logins;
+mod membership;
 mod monitoring;
 mod pki;
 mod proxy;

@@ -10,8 +10,9 @@ use naming_directory::proto::command::Action;
 use naming_directory::proto::refused::Reason;
 use naming_directory::proto::reply::Outcome;
 use naming_directory::{Bytes, proto};
-use naming_directory_transport::wire::{Malformed, request, response};
+use naming_directory_transport::wire::{Malformed, Response, Unwatch, request, response};
 use naming_directory_transport::{Channel, Receive, Transport};
+use prost::Message;
 use tokio::time::Instant;
 
 use crate::{Error, ShardId};
@@ -19,9 +20,11 @@ use crate::{Error, ShardId};
 mod ask;
 mod backup;
 mod calls;
+mod discover;
 mod leases;
 mod publish;
 mod resolve;
+mod retry;
 mod session;
 mod snapshot;
 
@@ -35,6 +38,7 @@ use ask::Answer;
 pub(crate) use ask::{Role, Target};
 use calls::Calls;
 pub(crate) use resolve::ListedShard;
+use retry::Pacing;
 use session::Sessions;
 
 use crate::shards::ShardMap;
@@ -46,8 +50,10 @@ pub struct Settings {
     pub servers: Vec<NodeId>,
     /// The time limit of a request, with all its tries.
     pub timeout: Duration,
-    /// The time limit of one try. Then the client asks another server.
+    /// The shortest time after which the client asks another server, too. It grows with a server's latency.
     pub try_timeout: Duration,
+    /// The seed of the jitter of retries.
+    pub seed: u64,
 }
 
 impl Settings {
@@ -55,7 +61,8 @@ impl Settings {
     /// successor.
     pub fn new(servers: impl IntoIterator<Item = NodeId>) -> Self {
         let servers = servers.into_iter().collect();
-        Self { servers, timeout: Duration::from_secs(10), try_timeout: Duration::from_millis(200) }
+        let (timeout, try_timeout) = (Duration::from_secs(10), Duration::from_millis(200));
+        Self { servers, timeout, try_timeout, seed: fastrand::u64(..) }
     }
 }
 
@@ -69,6 +76,7 @@ pub(crate) struct Inner {
     pub(crate) settings: Settings,
     pub(crate) calls: Calls,
     shards: Mutex<ShardMap>,
+    pacing: Mutex<Pacing>,
     /// Whether a background task looks for members.
     refreshing: AtomicBool,
     sessions: Sessions,
@@ -80,8 +88,8 @@ impl Client {
     pub fn new(id: NodeId, transport: Arc<dyn Transport>, settings: Settings) -> Self {
         let shards = Mutex::new(ShardMap::new(settings.servers.iter().copied()));
         let (calls, sessions) = (Calls::new(), Sessions::default());
-        let refreshing = AtomicBool::new(false);
-        Self(Arc::new(Inner { id, transport, settings, calls, shards, refreshing, sessions }))
+        let (pacing, refreshing) = (Mutex::new(Pacing::new(&settings)), AtomicBool::new(false));
+        Self(Arc::new(Inner { id, transport, settings, calls, shards, pacing, refreshing, sessions }))
     }
 
     /// Splits a shard: the names from `at` on become a new shard with the same members.
@@ -188,6 +196,16 @@ impl Client {
         }
     }
 
+    /// The pause before the next attempt at something that has failed since `since`. It grows exponentially
+    /// up to two seconds, and has jitter.
+    pub fn backoff(&self, since: Instant) -> Duration {
+        self.pacing().backoff(since.elapsed())
+    }
+
+    fn pacing(&self) -> MutexGuard<'_, Pacing> {
+        self.0.pacing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn shards(&self) -> MutexGuard<'_, ShardMap> {
         self.0.shards.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -195,8 +213,14 @@ impl Client {
 
 impl Receive for Client {
     fn receive(&self, from: NodeId, channel: Channel, message: Bytes) {
-        if channel == Channel::Response {
-            self.0.calls.answer(from, message);
+        if channel != Channel::Response {
+            return;
+        }
+        let Ok(Response { id, body: Some(body) }) = Response::decode(message) else { return };
+        let is_watch = id != 0 && matches!(body, response::Body::Changed(_));
+        if !self.0.calls.answer(from, id, body) && is_watch {
+            // The watch belongs to an earlier run of this node, or the request to end it was lost.
+            self.tell(from, ShardId(0), request::Body::Unwatch(Unwatch { watch: id }));
         }
     }
 }

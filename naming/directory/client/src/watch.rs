@@ -11,15 +11,17 @@ use naming::{Name, NodeId};
 use naming_directory::Position;
 use naming_directory::catalog::{Change, Event};
 use naming_directory_transport::wire::{
-    self, FailureKind, Freshness, PROGRESS, Request, event_of, position_of, position_to, request, response,
+    self, FailureKind, Freshness, PROGRESS, event_of, position_of, position_to, request, response,
 };
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::{ListedShard, Target, bytes_of};
 use crate::{Client, Error, ShardId};
 
 /// The shortest time between two starts of a watch.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The time without a message after which a watch continues at another server.
+const SILENCE: Duration = PROGRESS.saturating_mul(3);
 
 /// A message to the reader of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub struct Watch {
     at: Option<(ShardId, Position)>,
     /// A counter that selects the next server.
     turn: usize,
+    /// The time of the last listing or message with changes.
+    heard: Instant,
 }
 
 /// The reason why a server's stream of changes ended.
@@ -88,7 +92,7 @@ impl Client {
 impl Watch {
     fn new(client: Client, prefix: Name, from: Name, until: Option<Name>) -> Self {
         let turn = client.0.id.get() as usize;
-        Self { client, prefix, from, until, at: None, turn }
+        Self { client, prefix, from, until, at: None, turn, heard: Instant::now() }
     }
 
     fn spawn(self, seen: impl FnMut(Seen) -> bool + Send + Clone + 'static) {
@@ -104,12 +108,12 @@ impl Watch {
                     Err(error) => {
                         tracing::warn!(%error, prefix = %self.prefix, "a watch of the directory is interrupted; trying again");
                         // An invalid answer may arrive at once. Do not repeat the request at once.
-                        sleep(PROGRESS).await;
+                        sleep(PROGRESS + self.client.backoff(self.heard)).await;
                         continue;
                     }
                 }
             };
-            let earliest = Instant::now() + PAUSE;
+            let earliest = Instant::now() + PAUSE.max(self.client.backoff(self.heard));
             match self.follow(shard, after, &mut seen).await {
                 Some(Ended::Lost) => {
                     self.turn = self.turn.wrapping_add(1);
@@ -131,7 +135,7 @@ impl Watch {
         let (prefix, from) = (self.prefix.as_name(), self.from.as_name());
         let ListedShard { shard, position, until, mut events } =
             self.client.list_shard(prefix, from, Freshness::Linearizable).await?;
-        self.at = Some((shard, position));
+        (self.at, self.heard) = (Some((shard, position)), Instant::now());
         let until = until.filter(|until| until.as_name().starts_with(prefix));
         let ends = until.filter(|until| self.until.as_ref().is_none_or(|known| until < known));
         let (rest, until) = (ends.clone(), ends.or_else(|| self.until.clone()));
@@ -158,15 +162,12 @@ impl Watch {
             return Some(Ended::Gap);
         };
         let node = self.pick(&known.members);
-        let calls = std::sync::Arc::clone(&self.client.0);
-        let mut answers = calls.calls.many([node]);
-        let request = |body| Request { id: answers.id, shard: shard.0, body: Some(body) };
-        let prefix = bytes_of(self.prefix.as_name());
-        let watch = wire::Watch { prefix, after: position_to(after) };
-        self.client.send(node, request(request::Body::Watch(watch)));
-        let unwatch = request(request::Body::Unwatch(wire::Unwatch { watch: answers.id }));
+        let client = self.client.clone();
+        let mut call = client.0.calls.open();
+        let watch = wire::Watch { prefix: bytes_of(self.prefix.as_name()), after: position_to(after) };
+        client.send(&call, node, shard, request::Body::Watch(watch), Instant::now() + SILENCE);
         let ended = loop {
-            let Ok(Some(body)) = timeout(3 * PROGRESS, answers.next()).await else {
+            let Some((_, body)) = call.next(Instant::now() + SILENCE).await else {
                 break Some(Ended::Lost);
             };
             match body {
@@ -178,15 +179,11 @@ impl Watch {
                 response::Body::Failure(failure) if failure.kind() == FailureKind::Gap => {
                     break Some(Ended::Gap);
                 }
-                _ => {
-                    // The server has no replica, or too many watches.
-                    sleep(PAUSE).await;
-                    self.client.refresh(Target::Shard(ShardId(0)), Instant::now() + PROGRESS).await;
-                    break Some(Ended::Lost);
-                }
+                // The server has no replica or too many watches, or it has ended the watch.
+                _ => break Some(Ended::Lost),
             }
         };
-        self.client.send(node, unwatch);
+        client.tell(node, shard, request::Body::Unwatch(wire::Unwatch { watch: call.id }));
         ended
     }
 
@@ -197,6 +194,7 @@ impl Watch {
         changed: wire::Changed,
         seen: &mut impl FnMut(Seen) -> bool,
     ) -> Result<bool, Ended> {
+        self.heard = Instant::now();
         if position_of(changed.after).index > after.index {
             // The message before this one was lost.
             return Err(Ended::Lost);

@@ -2,6 +2,7 @@
 //!
 //! Why it must ask, and what the answers mean, is in [`naming_directory_server::beginning`].
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::{Directory, peers};
 const PAUSE: Duration = Duration::from_millis(500);
 /// The same for a node that waits to be added, perhaps for days.
 const JOINING: Duration = Duration::from_secs(2);
+/// How many nodes that have answered before such a node asks again in a round. A large directory has hundreds of members.
+const ASKED_AGAIN: usize = 4;
 
 /// What a node does that has a new store. With nobody to ask it founds: `smartswitch check` warns if others may know it all the
 /// same.
@@ -29,7 +32,7 @@ pub(super) fn begin(node: NodeId, config: &Config) -> Begin {
 
 /// Asks until the node takes part. If it must not, its server ends.
 pub(super) async fn keep(directory: Arc<Directory>) {
-    let mut said = None;
+    let (mut said, mut answered) = (None, VecDeque::new());
     loop {
         let Some(waiting) = directory.waiting.borrow().clone() else { break };
         // A single founder would take its peers for silent, and found a second directory.
@@ -41,7 +44,10 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             tracing::warn!("the node has no part in the directory yet: {}", waiting.text);
             said = Some(waiting.text);
         }
-        let answers = directory.client.describe_all(waiting.ask).await;
+        let ask = if waiting.joins { in_turn(waiting.ask, &mut answered) } else { waiting.ask };
+        let answers = directory.client.describe_all(ask).await;
+        answered.retain(|node| answers.iter().all(|(other, _)| other != node));
+        answered.extend(answers.iter().map(|(node, _)| *node));
         let server = Arc::clone(&directory.server);
         let Ok(waiting) = tokio::task::spawn_blocking(move || server.take_answers(answers)).await else {
             return;
@@ -57,9 +63,29 @@ pub(super) async fn keep(directory: Arc<Directory>) {
     }
 }
 
+/// Selects the nodes of `ask` that have not `answered`, and the few whose answers are oldest.
+fn in_turn(mut ask: BTreeSet<NodeId>, answered: &mut VecDeque<NodeId>) -> BTreeSet<NodeId> {
+    answered.drain(..ASKED_AGAIN.min(answered.len()));
+    answered.iter().for_each(|node| _ = ask.remove(node));
+    ask
+}
+
 /// Waits until the node takes part, or may be added: before that, others are not to take it for one that lives.
 pub(super) async fn known(directory: &Directory) {
     let known = |waiting: &Option<Waiting>| waiting.as_ref().is_none_or(|waiting| waiting.joins);
     // The sender lives as long as the directory.
     _ = directory.waiting.subscribe().wait_for(known).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_node_asks_few_of_many_members_again() {
+        let nodes = |numbers: std::ops::Range<u64>| numbers.filter_map(NodeId::new);
+        let mut answered = nodes(1..100).collect();
+        let asked = in_turn(nodes(1..101).collect(), &mut answered);
+        assert_eq!(asked, nodes(1..5).chain(nodes(100..101)).collect());
+    }
 }

@@ -95,8 +95,8 @@ pub enum DirectoryCommand {
         #[arg(long, value_name = "ID")]
         replace: Option<NodeId>,
     },
-    /// Remove a member from all shards. One that is gone for good is forgotten; stop it before, or let it have
-    /// `accept_shards = false`, since it gets shards again otherwise.
+    /// Remove a member from all shards. A node that is stopped also leaves the node list, with its copies and origins. Stop it
+    /// before, or let it have `accept_shards = false`, since it gets shards again otherwise.
     RemoveNode {
         /// The node, in hexadecimal digits. It may be dead.
         #[arg(value_name = "ID")]

@@ -158,8 +158,11 @@ impl Directory {
         let (server, waiting) = start(thread.runtime().clone(), settings, link.transport()).await?;
         let (server, waiting) = (Arc::new(server), watch::Sender::new(waiting));
         let client = Client::new(node, link.transport(), client_settings(node, fabric.as_ref()));
-        let knows = client.clone();
-        server.set_hints(Box::new(move |asked| knows.hints(asked)));
+        let (knows, (nodes, known)) = (client.clone(), watch::channel(Nodes::new()));
+        server.set_hints(Box::new(move |asked| {
+            let hints = knows.hints(asked).into_iter();
+            hints.map(|hint| nodes::with_registrations(hint, &known.borrow())).collect()
+        }));
         let both = Arc::new(Both { server: Arc::clone(&server), client: Arc::new(client.clone()) });
         link.deliver_to(&both);
 
@@ -175,7 +178,7 @@ impl Directory {
             server,
             client,
             replicas: watch::Sender::default(),
-            nodes: watch::Sender::default(),
+            nodes,
             epoch: watch::Sender::default(),
             waiting,
             shards,
@@ -233,6 +236,7 @@ impl Directory {
         tasks.spawn(liveness::keep(Arc::clone(&self)));
         tasks.spawn(nodes::watch(Arc::clone(&self)));
         tasks.spawn(nodes::keep_addresses(Arc::clone(&self)));
+        tasks.spawn(nodes::report_to_server(Arc::clone(&self)));
         tasks.spawn(status::publish(Arc::clone(&self)));
         tasks.spawn(upgrade::keep(Arc::clone(&self)));
         if self.shards.rebalance {

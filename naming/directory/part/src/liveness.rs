@@ -9,9 +9,7 @@ use naming::Location;
 use crate::{Directory, beginning};
 
 /// Long enough for an election and a restart of this node in between.
-const LEASE: Duration = Duration::from_secs(10);
-/// Between two tries.
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const LEASE: Duration = Duration::from_secs(10);
 
 /// Registers, renews, and registers again if that was lost or the node has another address, for as long as it runs.
 pub(super) async fn keep(directory: Arc<Directory>) {
@@ -22,17 +20,13 @@ pub(super) async fn keep(directory: Arc<Directory>) {
     loop {
         let addresses = fabric.borrow_and_update().iter().map(|fabric| fabric.address).collect();
         let location = Location { node: directory.node, rack: directory.rack.clone(), addresses };
-        match client.register(&location, incarnation, LEASE).await {
-            Ok(liveness) => {
-                tracing::info!(node = %location.node, epoch = liveness.epoch(), "registered in the directory");
-                directory.epoch.send_replace(Some(liveness.epoch()));
-                tokio::select! {
-                    () = liveness.keep(client.clone()) => {}
-                    Ok(()) = fabric.changed() => continue,
-                }
-            }
-            Err(error) => tracing::warn!(%error, "the node is not registered in the directory yet"),
+        let registered = |epoch| {
+            tracing::info!(node = %location.node, epoch, "registered in the directory");
+            directory.epoch.send_replace(Some(epoch));
+        };
+        tokio::select! {
+            () = client.stay_registered(&location, incarnation, LEASE, registered) => {}
+            Ok(()) = fabric.changed() => {}
         }
-        tokio::time::sleep(PAUSE).await;
     }
 }

@@ -2,12 +2,19 @@
 
 use std::time::Duration;
 
-use naming::{Name, NameRef, NodeId};
+use naming::{Name, NameRef, NodeId, space};
 use naming_directory::catalog::{Change, Event};
+use naming_directory::proto::refused::Reason;
 use naming_directory_client::{Client, Error, ShardId};
+use naming_directory_transport::wire::Freshness;
+use tokio::time::{Instant, sleep};
+
+use crate::liveness::LEASE;
 
 /// How long a shard may take to change its members: a new one gets a snapshot of all the shard knows.
 const PATIENCE: Duration = Duration::from_secs(600);
+/// The pause between two checks whether a node is down.
+const LOOK: Duration = Duration::from_millis(500);
 
 /// Why the members stay as they are, or changed in some of the shards only.
 #[derive(Debug, thiserror::Error)]
@@ -55,12 +62,13 @@ pub async fn add(
         client.members(*shard).replace(replaced, node, PATIENCE).await?;
     }
     if let Some(replaced) = replaced {
-        forget(client, &nodes, replaced).await?;
+        forget(client, replaced).await?;
     }
     Ok(shards)
 }
 
-/// Removes a node from all shards; which shards there are. A node that is gone is forgotten, too.
+/// Removes a node from all shards; which shards there are. If the node does not run, its registration, copies and origins are
+/// removed, too.
 ///
 /// # Errors
 /// If it is the last member, or the directory does not answer.
@@ -72,7 +80,7 @@ pub async fn remove(client: &Client, node: NodeId) -> Result<Vec<ShardId>, Membe
         }
         client.members(*shard).remove(node, PATIENCE).await?;
     }
-    forget(client, &client.nodes().await?, node).await?;
+    forget(client, node).await?;
     Ok(shards)
 }
 
@@ -99,14 +107,44 @@ fn registered(nodes: &[Event], node: NodeId) -> Option<usize> {
     })
 }
 
-/// A node that lives would register again at once.
-async fn forget(client: &Client, nodes: &[Event], node: NodeId) -> Result<(), Error> {
-    if registered(nodes, node).is_some() {
-        return Ok(());
-    }
+/// Removes the registration of a node, and its copies and origins. A node that runs keeps them: it would register again at once.
+async fn forget(client: &Client, node: NodeId) -> Result<(), Error> {
+    let Some(index) = wait_until_down(client, node).await? else { return Ok(()) };
     match client.remove_node(node).await {
         // It never registered, or was forgotten before.
-        Err(Error::Refused(naming_directory::proto::refused::Reason::NotFound(_))) => Ok(()),
-        outcome => outcome,
+        Ok(()) | Err(Error::Refused(Reason::NotFound(_))) => {}
+        Err(error) => return Err(error),
+    }
+    // An epoch is the log index of a registration. So this retires all past epochs, and no future one.
+    let (mut epoch, deadline) = (index, Instant::now() + LEASE);
+    loop {
+        match client.retire_holder(node, epoch).await {
+            // A leader may not know yet that the node is down. An earlier round may have retired the epoch in some shards.
+            Err(Error::Rejected(_) | Error::Refused(Reason::StaleEpoch(_))) if Instant::now() < deadline => {}
+            Err(error @ Error::Rejected(_)) => {
+                tracing::warn!(%error, %node, "a removed node's copies are still listed: upgrade all members, and remove it again");
+                return Ok(());
+            }
+            outcome => return outcome,
+        }
+        sleep(LOOK).await;
+        let Some(index) = wait_until_down(client, node).await? else { return Ok(()) };
+        epoch = index;
+    }
+}
+
+/// Waits for the lease of a node that has just stopped to expire. Returns a log index at which the node had no lease, or `None` if
+/// the node runs.
+async fn wait_until_down(client: &Client, node: NodeId) -> Result<Option<u64>, Error> {
+    let (name, deadline) = (space::node(node), Instant::now() + LEASE + LEASE / 2);
+    loop {
+        let (events, positions) = client.list(name.as_name(), Freshness::Linearizable).await?;
+        if registered(&events, node).is_none() {
+            return Ok(positions.values().map(|position| position.index).max());
+        }
+        if Instant::now() >= deadline || !client.describe_all([node].into()).await.is_empty() {
+            return Ok(None);
+        }
+        sleep(LOOK).await;
     }
 }

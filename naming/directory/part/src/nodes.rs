@@ -5,17 +5,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use naming::{Location, Name, NodeId, Rack, space};
+use naming::{Location, NodeId, Rack, space};
 use naming_directory::catalog::{Change, Event};
 use naming_directory_client::watch::Seen;
-use naming_directory_transport::wire::Freshness;
+use naming_directory_transport::wire::{self, Freshness, event_of, event_to};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Directory;
 
-/// Pause between two attempts to begin a watch.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The shortest and the longest time between two lists of live nodes for the server.
+const MIN_REPORT: Duration = Duration::from_millis(200);
+const MAX_REPORT: Duration = Duration::from_secs(5);
 
-/// The registered nodes by their id.
+/// The registered nodes by their id: those that live, and those that went down since the last listing and were not removed.
 pub type Nodes = BTreeMap<NodeId, Neighbour>;
 
 /// A registered node.
@@ -33,52 +35,87 @@ pub struct Neighbour {
 
 /// Watches the registrations of nodes.
 pub(super) async fn watch(directory: Arc<Directory>) {
-    let prefix = space::nodes();
-    // What this node's own replica knows, before there is a leader: members need the addresses to elect one.
-    if let Ok((events, _)) = directory.client.list(prefix.as_name(), Freshness::Local).await {
-        directory.nodes.send_modify(|nodes| events.iter().for_each(|event| note(nodes, event)));
-    }
+    let (client, prefix, began) = (&directory.client, space::nodes(), Instant::now());
     loop {
+        // What this node's own replica knows, before there is a leader: members need the addresses to elect one.
+        if let Ok((events, _)) = client.list(prefix.as_name(), Freshness::Local).await {
+            directory.nodes.send_modify(|nodes| events.iter().for_each(|event| _ = note(nodes, event)));
+        }
         let nodes = directory.nodes.clone();
         let seen = move |seen: Seen| {
-            let listed = |node| matches!(&seen, Seen::Listing { from, until, .. } if is_within(node, from, until.as_ref()));
-            let (Seen::Listing { events, .. } | Seen::Changes { events, .. }) = &seen;
-            nodes.send_if_modified(|nodes| {
-                let before = nodes.clone();
-                // A listing has all nodes of its range that live.
-                nodes.iter_mut().filter(|(node, _)| listed(**node)).for_each(|(_, gone)| gone.lives = false);
-                events.iter().for_each(|event| note(nodes, event));
-                *nodes != before
-            });
+            nodes.send_if_modified(|nodes| apply(nodes, &seen));
             true
         };
-        match directory.client.watch(prefix.clone(), seen).await {
+        match client.watch(prefix.clone(), seen).await {
             Ok(()) => return,
             Err(error) => tracing::warn!(%error, "the directory does not tell yet where nodes are"),
         }
-        tokio::time::sleep(PAUSE).await;
+        locate_members(&directory).await;
+        sleep(client.backoff(began)).await;
     }
 }
 
-/// Whether the registration of `node` is among the names from `from` to `until`.
-fn is_within(node: NodeId, from: &Name, until: Option<&Name>) -> bool {
-    let name = space::node(node);
-    *from <= name && until.is_none_or(|until| name < *until)
+/// Asks the configured peers for the addresses of the members. Replicas move, so none of the peers may be a member.
+async fn locate_members(directory: &Directory) {
+    let answers = directory.client.describe_all(directory.peers().into_iter().collect()).await;
+    let hints = answers.into_iter().flat_map(|(_, answer)| answer.elsewhere);
+    let events = hints.flat_map(|shard| shard.registrations).filter_map(|event| event_of(event).ok());
+    directory.nodes.send_modify(|nodes| events.for_each(|event| _ = note(nodes, &event)));
 }
 
-fn note(nodes: &mut Nodes, event: &Event) {
+/// Adds the registrations of a shard's members to a hint for another node.
+pub(super) fn with_registrations(hint: wire::Shard, nodes: &Nodes) -> wire::Shard {
+    let registration = |node| {
+        let Neighbour { rack, addresses, epoch, .. } = nodes.get(&node).filter(|known| known.lives)?.clone();
+        let change = Change::NodeUp { location: Location { node, rack, addresses }, epoch };
+        Some(event_to(&Event { name: space::node(node), change }))
+    };
+    wire::Shard { registrations: hint.members().filter_map(registration).collect(), ..hint }
+}
+
+/// Applies a message of the watch. Returns whether the list may have changed.
+fn apply(nodes: &mut Nodes, seen: &Seen) -> bool {
+    let (Seen::Listing { events, .. } | Seen::Changes { events, .. }) = seen;
+    let mut changed = false;
+    if let Seen::Listing { from, until, .. } = seen {
+        // A listing has the live nodes of its range. Any other one may have been removed meanwhile.
+        let range = |name| *from <= name && until.as_ref().is_none_or(|until| name < *until);
+        nodes.retain(|node, _| !range(space::node(*node)));
+        changed = true;
+    }
+    events.iter().fold(changed, |changed, event| note(nodes, event) | changed)
+}
+
+/// Returns whether the event is about a node.
+fn note(nodes: &mut Nodes, event: &Event) -> bool {
     match &event.change {
         Change::NodeUp { location: Location { node, rack, addresses }, epoch } => {
             let neighbour =
                 Neighbour { rack: rack.clone(), addresses: addresses.clone(), lives: true, epoch: *epoch };
             nodes.insert(*node, neighbour);
         }
-        Change::NodeDown { node, .. } => {
-            if let Some(neighbour) = nodes.get_mut(node) {
-                neighbour.lives = false;
-            }
+        // A lease expires once, and only a node that is down is removed. So the second event is the removal.
+        Change::NodeDown { node, .. } => match nodes.get_mut(node) {
+            Some(neighbour) if neighbour.lives => neighbour.lives = false,
+            _ => drop(nodes.remove(node)),
+        },
+        _ => return false,
+    }
+    true
+}
+
+/// Tells this node's server which nodes live, if it has replicas.
+pub(super) async fn report_to_server(directory: Arc<Directory>) {
+    let mut nodes = directory.nodes.subscribe();
+    loop {
+        _ = timeout(MAX_REPORT, nodes.changed()).await;
+        sleep(MIN_REPORT).await;
+        let nodes = nodes.borrow_and_update();
+        // The list is complete only once it has this node.
+        if nodes.contains_key(&directory.node) && !directory.replicas.borrow().is_empty() {
+            let live = nodes.iter().filter(|(_, neighbour)| neighbour.lives);
+            directory.server.set_live_nodes(live.map(|(node, neighbour)| (*node, neighbour.epoch)).collect());
         }
-        _ => {}
     }
 }
 
@@ -114,5 +151,32 @@ pub(super) async fn keep_addresses(directory: Arc<Directory>) {
         if changed.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use naming::Name;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_down_stays_until_it_is_removed() {
+        let node = NodeId::new(3).unwrap();
+        let event = |change| vec![Event { name: space::node(node), change }];
+        let location = Location { node, rack: Rack::default(), addresses: Vec::new() };
+        let changes = |events| Seen::Changes { from: Name::root(), events };
+        let up = changes(event(Change::NodeUp { location, epoch: 1 }));
+        let down = changes(event(Change::NodeDown { node, epoch: 1 }));
+        let listing = Seen::Listing { from: space::nodes(), until: None, events: Vec::new() };
+        let mut nodes = Nodes::new();
+        let mut lives = |seen| apply(&mut nodes, seen).then(|| nodes.get(&node).map(|known| known.lives));
+        let (lived, went_down, gone) = (Some(Some(true)), Some(Some(false)), Some(None));
+        assert_eq!(
+            [&up, &down, &up, &down, &down].map(&mut lives),
+            [lived, went_down, lived, went_down, gone]
+        );
+        assert_eq!([&up, &down, &listing].map(&mut lives), [lived, went_down, gone]);
+        assert!(!apply(&mut nodes, &changes(Vec::new())), "a progress message wakes nobody");
     }
 }

@@ -7,6 +7,8 @@ naming_directory_transport::atomic_counters! {
     requests,
     /// Requests refused because there were too many open ones.
     requests_refused,
+    /// Requests dropped because they had waited too long in the queue.
+    requests_expired,
     /// Messages dropped because the server was overloaded.
     messages_dropped,
     /// Malformed messages.
@@ -51,6 +53,8 @@ naming_directory_transport::atomic_counters! {
     snapshot_bytes_sent,
     /// Watches refused because there were too many.
     watches_refused,
+    /// Watches ended because their node was down or had restarted.
+    watches_ended,
 }
 
 /// Adds one to a counter.

@@ -123,6 +123,8 @@ pub(crate) struct Driver {
     outbox: Outbox,
     requests: Requests,
     watches: Watches,
+    /// The nodes with a valid lease, with their epochs. `None` until the server is told.
+    live_nodes: Option<BTreeMap<NodeId, u64>>,
     writer: Writer,
     snapshots: Snapshots,
     /// Snapshots that clients are fetching.
@@ -174,6 +176,7 @@ impl Driver {
             outbox: Outbox::default(),
             requests: Requests::default(),
             watches: Watches::new(),
+            live_nodes: None,
             writer,
             snapshots,
             fetches: BTreeSet::new(),

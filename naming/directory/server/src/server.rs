@@ -1,5 +1,6 @@
 //! The server of a node: start, stop, drain, status.
 
+use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -87,6 +88,13 @@ impl Server {
         let _ = self.shared.hints.set(hints);
     }
 
+    /// Tells the server which nodes have a valid lease, and their epochs. It may have no replica of their shard.
+    /// It ends the watches of other nodes and epochs, and lets any client retire the copies of other nodes.
+    /// Should be called after each change, and every few seconds.
+    pub fn set_live_nodes(&self, epochs: BTreeMap<NodeId, u64>) {
+        self.shared.queue.push(Event::LiveNodes(epochs), 0);
+    }
+
     /// The status of this node's replicas. Empty while the store cannot be opened.
     pub fn status(&self) -> Vec<wire::Shard> {
         let (reply, answer) = channel();
@@ -148,7 +156,7 @@ impl Server {
         let (counters, bytes) = (&self.shared.counters, message.len());
         let Ok(request) = Request::decode(message) else { return count(&counters.messages_malformed) };
         let id = request.id;
-        if self.shared.queue.push(Event::Request { from, request }, bytes) {
+        if self.shared.queue.push(Event::Request { from, request, received: Instant::now() }, bytes) {
             return;
         }
         count(&counters.requests_refused);

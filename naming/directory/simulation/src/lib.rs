@@ -15,6 +15,7 @@
 //! | `clients` | clients that retry |
 //! | `invariants` | checks at every step |
 //! | [`broken`] | rules that can be broken on purpose |
+//! | [`overload`] | a run of its own: a fleet of real clients overloads a member |
 
 mod balancer;
 pub mod broken;
@@ -25,6 +26,7 @@ mod host;
 mod invariants;
 mod many;
 mod network;
+pub mod overload;
 pub mod world;
 
 pub use broken::Broken;

@@ -18,6 +18,23 @@ use naming_directory::{Position, proto as log};
 /// server.
 pub const PROGRESS: Duration = Duration::from_secs(1);
 
+/// The timeout of a request that names none. No client of an earlier release waits longer for one try.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Request {
+    /// Whether a server drops the request after it has waited in a queue for this long. The request expires after half of its
+    /// timeout: otherwise an overloaded server would answer each request just when its client gives up.
+    pub fn has_expired(&self, queued: Duration) -> bool {
+        let timeout = match (&self.body, self.timeout_ms) {
+            // These free resources of the server, and are not repeated.
+            (Some(request::Body::Unwatch(_) | request::Body::Release(_)), _) => return false,
+            (_, 0) => DEFAULT_TIMEOUT,
+            (_, ms) => Duration::from_millis(ms.into()),
+        };
+        queued > timeout / 2
+    }
+}
+
 impl Failure {
     /// A failure of this kind with an explanation.
     pub fn new(kind: FailureKind, text: impl ToString) -> Self {

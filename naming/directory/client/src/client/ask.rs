@@ -1,23 +1,18 @@
-//! Finds a server that can answer a request, and retries until a server answers or the time is up.
+//! Sends a request to the members of a shard until one answers or the time is up. `retry` has the timing.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
 use naming_directory_transport::Channel;
-use naming_directory_transport::wire::{self, Describe, FailureKind, Request, request, response};
+use naming_directory_transport::wire::{FailureKind, Request, request, response};
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
-use super::{Client, bytes_of};
+use super::Client;
+use super::calls::Call;
+use super::retry::Tries;
 use crate::shards::Shard;
 use crate::{Error, ShardId};
-
-/// The shortest pause between two tries. It doubles with each try up to [`MAX_PAUSE`].
-const PAUSE: Duration = Duration::from_millis(10);
-const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 /// The shard that a request is for.
 #[derive(Clone, Copy, Debug)]
@@ -37,8 +32,8 @@ pub(crate) enum Role {
 /// The result of one try.
 enum Attempt {
     Answered(response::Body),
-    /// The server redirected the request and did nothing. Try the next server at once.
-    Elsewhere,
+    /// The server did nothing, and redirected the request to this one.
+    Elsewhere(NodeId),
     /// Try again after a pause. `taken`: the server may have executed the request.
     Later {
         text: String,
@@ -52,8 +47,22 @@ pub(crate) struct Answer {
     /// The node that answered.
     pub(crate) node: NodeId,
     pub(crate) body: response::Body,
-    /// Whether an earlier try may have been executed, too.
+    /// Whether another try may have been executed, too.
     pub(crate) repeated: bool,
+}
+
+/// A request in progress.
+struct Exchange<'a> {
+    client: &'a Client,
+    shard: ShardId,
+    call: Call<'a>,
+    tries: Tries,
+    began: Instant,
+    deadline: Instant,
+    /// The number of tries that were not refused. Each of them may be executed.
+    unrefused: usize,
+    /// The last failure.
+    last: String,
 }
 
 impl Client {
@@ -65,54 +74,52 @@ impl Client {
         whom: Role,
         body: impl Fn() -> request::Body,
     ) -> Result<Answer, Error> {
-        let deadline = Instant::now() + self.0.settings.timeout;
-        let (mut last, mut repeated, mut pause) = (String::from("no answer"), false, PAUSE);
+        let (began, waited) = (Instant::now(), self.0.settings.timeout);
+        let deadline = began + waited;
+        let mut shard = self.shard(target, deadline).await?;
+        let (call, tries, last) = (self.0.calls.open(), Tries::default(), "no answer".to_owned());
+        let mut exchange =
+            Exchange { client: self, shard: shard.id, call, tries, began, deadline, unrefused: 0, last };
         for attempt in 0.. {
-            let shard = self.shard(target, deadline).await?;
-            let node = self.choose(&shard, whom, attempt);
-            match self.try_once(&shard, node, body(), deadline).await {
-                Attempt::Answered(body) => return Ok(Answer { shard: shard.id, node, body, repeated }),
-                Attempt::Elsewhere if attempt % 4 < 3 => {}
-                Attempt::Elsewhere => sleep(pause).await,
-                Attempt::Later { text, taken } => {
-                    (last, repeated) = (format!("node {node}: {text}"), repeated || taken);
-                    sleep(pause).await;
-                    pause = MAX_PAUSE.min(2 * pause);
+            let node = exchange.choose(&shard, whom, attempt);
+            let sent = node.and_then(|node| Some((node, exchange.send(node, body())?)));
+            // Servers may redirect in a circle, so each fourth redirect is followed after a pause.
+            if let Some(answer) = exchange.wait(sent, attempt % 4 < 3).await {
+                if whom == Role::Leader && (attempt > 0 || shard.leader.is_none()) {
+                    self.shards().set_leader(answer.shard, Some(answer.node));
                 }
+                return Ok(answer);
             }
             if Instant::now() >= deadline {
-                let (members, waited) = (shard.members.clone(), self.0.settings.timeout);
-                return Err(Error::NoQuorum { shard: shard.id, members, waited, last });
+                break;
+            }
+            shard = self.shard(target, deadline).await?;
+            if shard.id != exchange.shard {
+                // The name is in another shard now. Late answers of the old one do not count.
+                (exchange.shard, exchange.call, exchange.tries) =
+                    (shard.id, self.0.calls.open(), Tries::default());
             }
         }
-        unreachable!("the loop has no end")
+        Err(Error::NoQuorum { shard: shard.id, members: shard.members.clone(), waited, last: exchange.last })
     }
 
-    async fn try_once(&self, shard: &Shard, node: NodeId, body: request::Body, deadline: Instant) -> Attempt {
-        let id = shard.id;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let patience = left.min(self.0.settings.try_timeout);
-        let Some(body) = self.call_within(patience, node, id, body).await else {
-            // The node may be down. Another node knows the new leader.
-            self.shards().set_leader(id, None);
-            self.refresh_in_background();
-            return Attempt::Later { text: "no answer".to_owned(), taken: true };
-        };
+    /// Classifies a response, and notes what it says about the shard.
+    fn classify(&self, shard: ShardId, node: NodeId, body: response::Body) -> Attempt {
         let response::Body::Failure(failure) = &body else { return Attempt::Answered(body) };
         let later = |taken| Attempt::Later { text: failure.text.clone(), taken };
         match failure.kind() {
             FailureKind::NotLeader => {
                 let leader = NodeId::new(failure.leader).filter(|leader| *leader != node);
-                self.shards().set_leader(id, leader);
-                if leader.is_some() { Attempt::Elsewhere } else { later(false) }
+                self.shards().set_leader(shard, leader);
+                leader.map_or_else(|| later(false), Attempt::Elsewhere)
             }
             FailureKind::NoReplica => {
-                self.shards().reject(id);
+                self.shards().reject(shard);
                 later(false)
             }
             // The shard was split. The caller must divide the request.
             FailureKind::WrongShard => {
-                self.shards().forget(id);
+                self.shards().forget(shard);
                 Attempt::Answered(body)
             }
             FailureKind::Busy => later(false),
@@ -121,14 +128,21 @@ impl Client {
         }
     }
 
-    /// Asks a node once, with the time limit of one try.
+    /// Asks a node once, and waits as long as it usually takes. A later answer is not returned, but the next
+    /// call waits longer. So dead nodes cost little time, and distant ones are heard.
     pub(crate) async fn call(
         &self,
         node: NodeId,
         shard: ShardId,
         body: request::Body,
     ) -> Option<response::Body> {
-        self.call_within(self.0.settings.try_timeout, node, shard, body).await
+        let (client, sent, expected) = (self.clone(), Instant::now(), self.pacing().expected(node));
+        let answer = tokio::spawn(async move {
+            let body = client.call_within(client.0.settings.timeout, node, shard, body).await?;
+            client.pacing().record(node, sent.elapsed());
+            Some(body)
+        });
+        timeout(expected, answer).await.ok()?.ok()?
     }
 
     /// Asks a node once. Returns `None` if it does not answer within `patience`.
@@ -139,126 +153,99 @@ impl Client {
         shard: ShardId,
         body: request::Body,
     ) -> Option<response::Body> {
-        let call = self.0.calls.one(node);
-        self.send(node, Request { id: call.id, shard: shard.0, body: Some(body) }).then_some(())?;
-        timeout(patience, call.answer()).await.ok()?
+        let (mut call, deadline) = (self.0.calls.open(), Instant::now() + patience);
+        self.send(&call, node, shard, body, deadline).then_some(())?;
+        Some(call.next(deadline).await?.1)
     }
 
-    pub(crate) fn send(&self, node: NodeId, request: Request) -> bool {
-        self.0.transport.send(node, Channel::Request, request.encode_to_vec().into())
-    }
-
-    /// Selects the node to ask: the leader if it is needed and known, this node if any replica will do, then
-    /// the members in turn.
-    fn choose(&self, shard: &Shard, whom: Role, attempt: usize) -> NodeId {
-        let members = &shard.members;
-        let first = match whom {
-            Role::Leader => shard.leader,
-            Role::Any => Some(self.0.id).filter(|_| attempt == 0),
-        };
-        // Clients on different nodes start with different members.
-        let place = (self.0.id.get() as usize).wrapping_add(attempt) % members.len().max(1);
-        let member = |node: &NodeId| members.contains(node) || whom == Role::Leader;
-        first.filter(member).or(members.get(place).copied()).unwrap_or(self.0.id)
-    }
-
-    /// The shard of a target. Asks the servers if the shard is not known.
-    pub(crate) async fn shard(&self, target: Target<'_>, deadline: Instant) -> Result<Arc<Shard>, Error> {
-        let mut pause = PAUSE;
-        loop {
-            if let Some(shard) = self.known(target) {
-                return Ok(shard);
-            }
-            let asked = self.refresh(target, deadline).await;
-            if let Some(shard) = self.known(target) {
-                return Ok(shard);
-            }
-            if Instant::now() + pause >= deadline {
-                let (asked, waited) = (asked.into_iter().collect(), self.0.settings.timeout);
-                let name = match target {
-                    Target::Name(name) => name.to_name(),
-                    Target::Shard(_) => naming::Name::root(),
-                };
-                return Err(Error::NoServer { name, asked, waited });
-            }
-            sleep(pause).await;
-            pause = MAX_PAUSE.min(2 * pause);
-        }
-    }
-
-    fn known(&self, target: Target<'_>) -> Option<Arc<Shard>> {
-        let shards = self.shards();
-        match target {
-            Target::Name(name) => shards.find(name),
-            Target::Shard(id) => shards.shard(id),
-        }
-        .cloned()
-    }
-
-    /// Asks all known nodes for their shards until the target is known. Returns the nodes.
-    pub(crate) async fn refresh(&self, target: Target<'_>, deadline: Instant) -> BTreeSet<NodeId> {
-        let until = deadline.min(Instant::now() + self.0.settings.try_timeout);
-        self.ask_all(until, &describe(Some(target)), || self.known(target).is_some()).await
-    }
-
-    /// Asks all known nodes for their shards, in the background. Helps when the known members are outdated.
-    pub(crate) fn refresh_in_background(&self) {
-        if self.0.refreshing.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let client = self.clone();
-        tokio::spawn(async move {
-            let until = Instant::now() + client.0.settings.try_timeout;
-            client.ask_all(until, &describe(None), || false).await;
-            client.0.refreshing.store(false, Ordering::Relaxed);
-        });
-    }
-
-    /// Hints for other clients: the requested shard, and the first shard, whose leader knows all others.
-    pub fn hints(&self, asked: &Describe) -> Vec<wire::Shard> {
-        let shards = self.shards();
-        let name = asked.name.as_ref().and_then(|name| NameRef::from_bytes(name).ok());
-        let found = name.and_then(|name| shards.find(name)).map(|shard| shard.id);
-        let ids: BTreeSet<ShardId> =
-            [ShardId::FIRST, ShardId(asked.shard)].into_iter().chain(found).collect();
-        ids.into_iter().filter_map(|id| shards.hints(id)).collect()
-    }
-
-    /// Asks all known nodes for their shards until `enough` returns `true` or the time is up. Returns the
-    /// nodes.
-    async fn ask_all(
+    /// Sends a try of a request whose answer is useful until `deadline`. Returns `false` if it was dropped.
+    pub(crate) fn send(
         &self,
-        until: Instant,
-        describe: &Describe,
-        enough: impl Fn() -> bool,
-    ) -> BTreeSet<NodeId> {
-        let contacts = self.shards().contacts();
-        let mut answers = self.0.calls.many(contacts.iter().copied());
-        for contact in &contacts {
-            self.send(
-                *contact,
-                Request { id: answers.id, shard: 0, body: Some(request::Body::Describe(describe.clone())) },
-            );
-        }
-        for _ in &contacts {
-            let Ok(Some(body)) = timeout_at(until, answers.next()).await else { break };
-            if let response::Body::Description(description) = body {
-                let mut shards = self.shards();
-                description.shards.iter().for_each(|shard| shards.learn(shard));
-                description.elsewhere.iter().for_each(|shard| shards.learn_hint(shard));
-            }
-            if enough() {
-                break;
-            }
-        }
-        contacts
+        call: &Call<'_>,
+        node: NodeId,
+        shard: ShardId,
+        body: request::Body,
+        deadline: Instant,
+    ) -> bool {
+        let left = deadline.saturating_duration_since(Instant::now()).as_millis();
+        let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
+        call.expect(node);
+        self.transmit(node, &Request { id: call.id, shard: shard.0, timeout_ms, body: Some(body) })
+    }
+
+    /// Sends a request that has no answer.
+    pub(crate) fn tell(&self, node: NodeId, shard: ShardId, body: request::Body) {
+        self.transmit(node, &Request { id: 0, shard: shard.0, timeout_ms: 0, body: Some(body) });
+    }
+
+    fn transmit(&self, node: NodeId, request: &Request) -> bool {
+        self.0.transport.send(node, Channel::Request, request.encode_to_vec().into())
     }
 }
 
-fn describe(target: Option<Target<'_>>) -> Describe {
-    match target {
-        None => Describe::default(),
-        Some(Target::Name(name)) => Describe { name: Some(bytes_of(name)), shard: 0 },
-        Some(Target::Shard(shard)) => Describe { name: None, shard: shard.0 },
+impl Exchange<'_> {
+    /// Selects the node to ask: the leader if it is needed and known, this node if any replica will do, then
+    /// the members in turn. Skips nodes whose answer to an earlier try may still come.
+    fn choose(&self, shard: &Shard, whom: Role, attempt: usize) -> Option<NodeId> {
+        let (own, members, now) = (self.client.0.id, &shard.members, Instant::now());
+        let first = match whom {
+            Role::Leader => shard.leader,
+            Role::Any => Some(own).filter(|_| attempt == 0 && members.contains(&own)),
+        };
+        // Clients on different nodes start with different members.
+        let offset = (own.get() as usize).wrapping_add(attempt) % members.len().max(1);
+        let in_turn = members.iter().cycle().skip(offset).take(members.len()).copied();
+        first.into_iter().chain(in_turn).find(|node| self.tries.is_due(*node, now))
+    }
+
+    /// Sends a try. Returns the time at which to ask another node, or `None` if this one is unreachable.
+    fn send(&mut self, node: NodeId, body: request::Body) -> Option<Instant> {
+        if !self.client.send(&self.call, node, self.shard, body, self.deadline) {
+            self.suspect(node);
+            return None;
+        }
+        self.unrefused += 1;
+        Some(self.tries.sent(node, Instant::now(), &mut self.client.pacing()))
+    }
+
+    /// Waits for an answer to any try, until the next try is due. `sent` is the latest try with its timeout.
+    async fn wait(&mut self, mut sent: Option<(NodeId, Instant)>, follows_at_once: bool) -> Option<Answer> {
+        let mut until = sent.map_or_else(|| self.after_pause(), |(_, until)| until);
+        while let Some((node, body)) = self.call.next(until.min(self.deadline)).await {
+            let latency = self.tries.answered(node, Instant::now());
+            let (text, taken, next) = match self.client.classify(self.shard, node, body) {
+                Attempt::Answered(body) => {
+                    latency.into_iter().for_each(|latency| self.client.pacing().record(node, latency));
+                    return Some(Answer { shard: self.shard, node, body, repeated: self.unrefused > 1 });
+                }
+                Attempt::Elsewhere(leader) => (None, false, Some(leader)),
+                Attempt::Later { text, taken } => (Some(text), taken, None),
+            };
+            self.unrefused = self.unrefused.saturating_sub(usize::from(!taken));
+            if let Some(text) = text {
+                self.last = format!("node {node}: {text}");
+            }
+            if follows_at_once && next.is_some_and(|next| self.tries.is_due(next, Instant::now())) {
+                return None;
+            }
+            if sent.take_if(|(latest, _)| *latest == node).is_some() {
+                until = self.after_pause();
+            }
+        }
+        if let Some((node, _)) = sent {
+            self.suspect(node);
+        }
+        None
+    }
+
+    fn after_pause(&self) -> Instant {
+        Instant::now() + self.client.backoff(self.began)
+    }
+
+    /// Notes that a node may be down. Another node knows the new leader.
+    fn suspect(&mut self, node: NodeId) {
+        self.last = format!("node {node}: no answer");
+        self.client.shards().set_leader(self.shard, None);
+        self.client.refresh_in_background();
     }
 }

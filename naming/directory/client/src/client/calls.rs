@@ -6,17 +6,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use naming::NodeId;
-use naming_directory_transport::wire::{Response, response::Body};
-use prost::Message;
-use prost::bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use naming_directory_transport::wire::response::Body;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 /// The number of unread responses in a stream. Further responses are dropped, and the reader notices the gap.
 const STREAM_LEN: usize = 256;
 
-enum Sink {
-    One(NodeId, oneshot::Sender<Body>),
-    Many(BTreeSet<NodeId>, mpsc::Sender<Body>),
+struct Sink {
+    asked: BTreeSet<NodeId>,
+    answers: mpsc::Sender<(NodeId, Body)>,
 }
 
 pub(crate) struct Calls {
@@ -25,9 +24,9 @@ pub(crate) struct Calls {
 }
 
 /// An open request, and the channel of its responses. Dropping the call ends the request.
-pub(crate) struct Call<'a, R> {
+pub(crate) struct Call<'a> {
     pub(crate) id: u64,
-    answers: R,
+    answers: mpsc::Receiver<(NodeId, Body)>,
     calls: &'a Calls,
 }
 
@@ -38,35 +37,18 @@ impl Calls {
         Self { next: AtomicU64::new(now.as_micros() as u64), sinks: Mutex::default() }
     }
 
-    /// Expects one response from this server.
-    pub(crate) fn one(&self, asked: NodeId) -> Call<'_, oneshot::Receiver<Body>> {
-        let (sink, answers) = oneshot::channel();
-        self.enter(Sink::One(asked, sink), answers)
+    /// Opens a request. All its tries have the same id, so a late answer to an earlier try counts.
+    pub(crate) fn open(&self) -> Call<'_> {
+        let (id, (sink, answers)) = (self.number(), mpsc::channel(STREAM_LEN));
+        self.sinks().insert(id, Sink { asked: BTreeSet::new(), answers: sink });
+        Call { id, answers, calls: self }
     }
 
-    /// Expects any number of responses from these servers.
-    pub(crate) fn many(&self, asked: impl IntoIterator<Item = NodeId>) -> Call<'_, mpsc::Receiver<Body>> {
-        let (sink, answers) = mpsc::channel(STREAM_LEN);
-        self.enter(Sink::Many(asked.into_iter().collect(), sink), answers)
-    }
-
-    /// Takes a response. Returns whether a call was waiting for it.
-    pub(crate) fn answer(&self, from: NodeId, message: Bytes) -> bool {
-        let Ok(Response { id, body: Some(body) }) = Response::decode(message) else { return false };
-        let one = {
-            let mut sinks = self.sinks();
-            match sinks.get(&id) {
-                Some(Sink::Many(asked, sink)) => {
-                    return asked.contains(&from) && sink.try_send(body).is_ok();
-                }
-                Some(Sink::One(asked, _)) if *asked == from => sinks.remove(&id),
-                Some(Sink::One(..)) | None => None,
-            }
-        };
-        match one {
-            Some(Sink::One(_, sink)) => sink.send(body).is_ok(),
-            _ => false,
-        }
+    /// Takes a response. Returns whether an open request has asked this server.
+    pub(crate) fn answer(&self, from: NodeId, id: u64, body: Body) -> bool {
+        let sinks = self.sinks();
+        let sink = sinks.get(&id).filter(|sink| sink.asked.contains(&from));
+        sink.map(|sink| drop(sink.answers.try_send((from, body)))).is_some()
     }
 
     /// A number that is unique on this node.
@@ -74,30 +56,26 @@ impl Calls {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn enter<R>(&self, sink: Sink, answers: R) -> Call<'_, R> {
-        let id = self.number();
-        self.sinks().insert(id, sink);
-        Call { id, answers, calls: self }
-    }
-
     fn sinks(&self) -> MutexGuard<'_, HashMap<u64, Sink>> {
         self.sinks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Call<'_, oneshot::Receiver<Body>> {
-    pub(crate) async fn answer(mut self) -> Option<Body> {
-        (&mut self.answers).await.ok()
+impl Call<'_> {
+    /// Accepts responses from this server from now on.
+    pub(crate) fn expect(&self, server: NodeId) {
+        if let Some(sink) = self.calls.sinks().get_mut(&self.id) {
+            sink.asked.insert(server);
+        }
+    }
+
+    /// The next response with its server. `None` if there is none by `until`.
+    pub(crate) async fn next(&mut self, until: Instant) -> Option<(NodeId, Body)> {
+        timeout_at(until, self.answers.recv()).await.ok()?
     }
 }
 
-impl Call<'_, mpsc::Receiver<Body>> {
-    pub(crate) async fn next(&mut self) -> Option<Body> {
-        self.answers.recv().await
-    }
-}
-
-impl<R> Drop for Call<'_, R> {
+impl Drop for Call<'_> {
     fn drop(&mut self) {
         self.calls.sinks().remove(&self.id);
     }
@@ -112,24 +90,18 @@ mod tests {
         NodeId::new(number).unwrap()
     }
 
-    fn response(id: u64) -> Bytes {
-        Response { id, body: Some(Body::Done(Done {})) }.encode_to_vec().into()
-    }
-
     #[tokio::test]
     async fn an_answer_counts_from_whom_was_asked() {
-        let calls = Calls::new();
-        let call = calls.one(node(1));
-        assert!(!calls.answer(node(2), response(call.id)), "somebody else's");
-        assert!(calls.answer(node(1), response(call.id)), "whatever others said before");
-        assert!(!calls.answer(node(1), response(call.id)), "once");
-        assert_eq!(call.answer().await, Some(Body::Done(Done {})));
-        let mut stream = calls.many([node(1), node(3)]);
-        assert!(!calls.answer(node(2), response(stream.id)));
-        assert!(calls.answer(node(3), response(stream.id)) && calls.answer(node(1), response(stream.id)));
-        assert!(stream.next().await.is_some() && stream.next().await.is_some());
-        let id = stream.id;
-        drop(stream);
-        assert!(!calls.answer(node(1), response(id)), "nobody waits any more");
+        let (calls, done) = (Calls::new(), || Body::Done(Done {}));
+        let mut call = calls.open();
+        let id = call.id;
+        [1, 3].into_iter().for_each(|number| call.expect(node(number)));
+        assert!(!calls.answer(node(2), id, done()), "somebody else's");
+        for number in [3, 1] {
+            assert!(calls.answer(node(number), id, done()));
+            assert_eq!(call.next(Instant::now()).await, Some((node(number), done())));
+        }
+        drop(call);
+        assert!(!calls.answer(node(1), id, done()), "nobody waits any more");
     }
 }

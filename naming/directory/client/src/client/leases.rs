@@ -3,7 +3,7 @@
 //! The owner counts a lease from before its request, and the directory from when it granted the lease. So the
 //! owner gives up first, as long as the clocks run at similar rates.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use naming::{Location, NodeId, space};
 use naming_directory::catalog::Event;
@@ -11,6 +11,7 @@ use naming_directory::proto;
 use naming_directory::proto::command::Action;
 use naming_directory::proto::reply::Outcome;
 use naming_directory_transport::wire::Freshness;
+use tokio::time::{Instant, sleep};
 
 use super::{Client, Target, unexpected};
 use crate::Error;
@@ -50,6 +51,29 @@ impl Client {
                 Ok(Liveness { node, epoch: registered.epoch, until: asked + lease, lease })
             }
             _ => Err(unexpected()),
+        }
+    }
+
+    /// Registers a node and renews its lease, and registers it again whenever the lease is lost. Calls
+    /// `registered` with the epoch after each registration. Never returns.
+    pub async fn stay_registered(
+        &self,
+        location: &Location,
+        incarnation: u64,
+        lease: Duration,
+        mut registered: impl FnMut(u64),
+    ) {
+        let mut failing = Instant::now();
+        loop {
+            match self.register(location, incarnation, lease).await {
+                Ok(liveness) => {
+                    registered(liveness.epoch);
+                    liveness.keep(self.clone()).await;
+                    failing = Instant::now();
+                }
+                Err(error) => tracing::warn!(%error, "the node is not registered in the directory yet"),
+            }
+            sleep(self.backoff(failing)).await;
         }
     }
 
@@ -101,13 +125,15 @@ impl Liveness {
 
     /// Renews the lease three times per period. Returns when the lease is lost.
     pub async fn keep(mut self, client: Client) {
+        let mut pause = self.lease / 3;
         loop {
-            tokio::time::sleep(self.lease / 3).await;
+            sleep(pause).await;
             match self.renew(&client).await {
-                Ok(true) => {}
+                Ok(true) => pause = self.lease / 3,
                 Ok(false) => return,
                 Err(error) if Instant::now() < self.until => {
                     tracing::warn!(%error, node = %self.node, "cannot renew the node's lease in the directory; trying again");
+                    pause = client.backoff(self.until - self.lease).min(self.lease / 10);
                 }
                 Err(error) => {
                     tracing::warn!(%error, node = %self.node, "the node's lease in the directory has expired");

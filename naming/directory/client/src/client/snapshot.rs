@@ -10,13 +10,13 @@ use naming::{NameRef, NodeId};
 use naming_directory::Bytes;
 use naming_directory::catalog::NameRange;
 use naming_directory::catalog::snapshot::Sequence;
-use naming_directory_transport::wire::{self, FailureKind, Request, request, response};
+use naming_directory_transport::wire::{self, FailureKind, request, response};
 use tokio::time::{Instant, sleep};
 
 use super::{Client, Role, Target, bytes_of, unexpected};
 use crate::{Error, ShardId};
 
-/// The time limit of a request for a chunk. Members limit the rate of snapshots.
+/// The time after which a request for a chunk is repeated. Members limit the rate of snapshots.
 const TRY: Duration = Duration::from_secs(1);
 /// The time limit for a chunk with all its retries.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -113,9 +113,11 @@ impl Transfer {
         let deadline = Instant::now() + PATIENCE;
         let number = u32::try_from(self.sequence.chunks()).map_err(|_| self.broken_off("too many chunks"))?;
         let fetch = wire::Fetch { snapshot: self.id, number };
+        let client = self.client.clone();
+        let mut call = client.0.calls.open();
         loop {
-            let body = request::Body::Fetch(fetch);
-            match self.client.call_within(TRY, self.node, self.shard, body).await {
+            self.client.send(&call, self.node, self.shard, request::Body::Fetch(fetch), deadline);
+            match call.next(Instant::now() + TRY).await.map(|(_, body)| body) {
                 Some(response::Body::Chunk(chunk)) => {
                     let checked = self.sequence.push(&chunk.data);
                     return checked.map(|()| chunk.data).map_err(|error| self.broken_off(error));
@@ -140,8 +142,8 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        let body = Some(request::Body::Release(wire::Release { snapshot: self.id }));
+        let body = request::Body::Release(wire::Release { snapshot: self.id });
         // There is no answer. A member drops a forgotten snapshot after a while.
-        self.client.send(self.node, Request { id: 0, shard: self.shard.0, body });
+        self.client.tell(self.node, self.shard, body);
     }
 }

@@ -27,6 +27,8 @@ struct Same {
     tells: wire::Changed,
     requests: Mutex<Vec<request::Body>>,
     client: OnceLock<Client>,
+    /// The ids of the watches that have ended.
+    unwatched: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Same {
@@ -63,13 +65,18 @@ impl Transport for Same {
             }
             request::Body::List(_) => Body::Listing(wire::Listing::default()),
             request::Body::Watch(_) => Body::Changed(self.tells.clone()),
+            request::Body::Unwatch(unwatch) => {
+                self.unwatched.lock().unwrap().push(unwatch.watch);
+                return true;
+            }
             _ => return true,
         };
         let again = matches!(body, Body::Changed(_));
         let (client, message) = (self.client.get().unwrap().clone(), Response { id, body: Some(body) });
+        let unwatched = Arc::clone(&self.unwatched);
         tokio::spawn(async move {
             sleep(LATENCY).await;
-            loop {
+            while !unwatched.lock().unwrap().contains(&id) {
                 client.receive(to, Channel::Response, message.encode_to_vec().into());
                 if !again {
                     return;
@@ -127,4 +134,12 @@ async fn a_watch_asks_no_more_than_ten_times_a_second_whatever_it_is_told() {
         sleep(10 * PROGRESS).await;
         assert!((50..=101).contains(&server.begun()), "{} times: {:?}", server.begun(), server.tells);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_of_an_earlier_run_is_ended_at_its_next_message() {
+    let (server, client) = Same::watched(wire::Changed::default());
+    let message = Response { id: 17, body: Some(Body::Changed(wire::Changed::default())) };
+    client.receive(NodeId::new(1).unwrap(), Channel::Response, message.encode_to_vec().into());
+    assert_eq!(*server.unwatched.lock().unwrap(), [17]);
 }

@@ -57,5 +57,6 @@ fn describe(shard: ShardId, replica: &Replica) -> wire::Shard {
         failure: String::new(),
         names: state.names() as u64,
         version: state.version(),
+        registrations: Vec::new(),
     }
 }

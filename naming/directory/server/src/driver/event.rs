@@ -1,6 +1,8 @@
 //! Events for the driver.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
+use std::time::Instant;
 
 use naming::NodeId;
 use naming_directory::catalog::Catalog;
@@ -21,7 +23,9 @@ pub(crate) enum Event {
     /// A stream with a snapshot from a peer.
     Snapshot { from: NodeId, opening: Bytes, stream: Stream },
     /// A request from a client.
-    Request { from: NodeId, request: wire::Request },
+    Request { from: NodeId, request: wire::Request, received: Instant },
+    /// The nodes with a valid lease, with their epochs.
+    LiveNodes(BTreeMap<NodeId, u64>),
     /// Asks for the status of all shards.
     Status(Sender<Vec<wire::Shard>>),
     /// Answers of other nodes about the beginning of this one. The reply says what the node still waits for.

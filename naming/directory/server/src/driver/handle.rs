@@ -23,7 +23,14 @@ impl Driver {
             Event::Snapshot { from, opening, stream } => {
                 self.snapshots.submit(Job::Receive { from, opening, stream });
             }
-            Event::Request { from, request } => self.request(from, request),
+            Event::Request { request, received, .. } if request.has_expired(received.elapsed()) => {
+                count(&self.shared.counters.requests_expired)
+            }
+            Event::Request { from, request, .. } => self.request(from, request),
+            Event::LiveNodes(nodes) => {
+                self.live_nodes = Some(nodes);
+                self.end_stale_watches();
+            }
             // The caller may be gone.
             Event::Status(reply) => drop(reply.send(self.describe())),
             Event::Drain => self.drain(),

@@ -1,6 +1,6 @@
 //! Requests of clients.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Instant;
 
 use naming::NodeId;
@@ -32,14 +32,21 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Requests {
     all: HashMap<u64, Pending>,
+    /// The same requests by their client and its id.
+    open: HashSet<(NodeId, u64)>,
     next: u64,
 }
 
 impl Requests {
     fn insert(&mut self, pending: Pending) -> u64 {
         self.next += 1;
+        self.open.insert((pending.from, pending.id));
         self.all.insert(self.next, pending);
         self.next
+    }
+
+    fn remove(&mut self, request: u64) -> Option<Pending> {
+        self.all.remove(&request).inspect(|pending| _ = self.open.remove(&(pending.from, pending.id)))
     }
 }
 
@@ -66,6 +73,8 @@ impl Driver {
             Some(request::Body::Release(release)) => {
                 self.snapshots.submit(Job::Release(FetchId { to: from, shard, snapshot: release.snapshot }));
             }
+            // A retry gets the answer to the earlier try, and adds nothing to the log.
+            Some(_) if self.requests.open.contains(&(from, id)) => {}
             Some(body) => self.request_of_shard(from, id, shard, body),
             None => {
                 let text = "unknown request: upgrade this node";
@@ -89,7 +98,7 @@ impl Driver {
         let done = match body {
             request::Body::Command(command)
                 if !self.shared.settings.trusts_clients
-                    && subject(&command).is_some_and(|node| node != from.get()) =>
+                    && !may_send(from, &command, self.live_nodes.as_ref()) =>
             {
                 let text = format!("node {from} may register, publish and withdraw for itself only");
                 Err(Failure::new(FailureKind::Refused, text))
@@ -135,7 +144,7 @@ impl Driver {
 
     fn entered(&mut self, request: u64, entered: Result<(), Failure>) {
         if let Err(failure) = entered
-            && let Some(pending) = self.requests.all.remove(&request)
+            && let Some(pending) = self.requests.remove(request)
         {
             self.refuse(pending.from, pending.id, failure);
         }
@@ -170,13 +179,13 @@ impl Driver {
     }
 
     pub(super) fn reply(&mut self, request: u64, reply: proto::Reply) {
-        if let Some(pending) = self.requests.all.remove(&request) {
+        if let Some(pending) = self.requests.remove(request) {
             self.shared.respond(pending.from, pending.id, response::Body::Reply(reply));
         }
     }
 
     pub(super) fn serve_read(&mut self, shard: ShardId, request: u64) {
-        let Some(pending) = self.requests.all.remove(&request) else { return };
+        let Some(pending) = self.requests.remove(request) else { return };
         let (Some(replica), Some(query)) = (self.replicas.get(&shard), &pending.query) else { return };
         let answer = match query {
             request::Body::Snapshot(begin) => match self.begin_fetch(pending.from, shard, begin) {
@@ -189,7 +198,7 @@ impl Driver {
     }
 
     pub(super) fn fail_request(&mut self, request: u64, kind: FailureKind, text: &str) {
-        if let Some(pending) = self.requests.all.remove(&request) {
+        if let Some(pending) = self.requests.remove(request) {
             self.refuse(pending.from, pending.id, Failure::new(kind, text));
         }
     }
@@ -198,6 +207,7 @@ impl Driver {
         let stopped = |kind| Failure::new(kind, "the replica of the shard has stopped");
         let open: Vec<_> = self.requests.all.extract_if(|_, pending| pending.shard == shard).collect();
         for (_, pending) in open {
+            self.requests.open.remove(&(pending.from, pending.id));
             self.refuse(pending.from, pending.id, stopped(FailureKind::Unknown));
         }
         for (from, id) in self.watches.end_all_of(shard) {
@@ -241,14 +251,16 @@ fn not_leader(leader: Option<NodeId>, error: impl ToString) -> Failure {
     Failure { leader: leader.map_or(0, NodeId::get), ..Failure::new(FailureKind::NotLeader, error) }
 }
 
-/// Returns the node whose registration or copies a command changes. `None` if it changes something else.
-fn subject(command: &Command) -> Option<u64> {
-    match command.action.as_ref()? {
-        Action::RegisterNode(register) => Some(register.node),
-        Action::Publish(publish) => Some(publish.node),
-        Action::Withdraw(withdraw) => Some(withdraw.node),
-        Action::RetireHolder(retire) => Some(retire.node),
-        _ => None,
+/// Whether a node may send a command. It changes only its own registration and copies, but it may retire the
+/// copies of a node that is known to be down.
+fn may_send(from: NodeId, command: &Command, live: Option<&BTreeMap<NodeId, u64>>) -> bool {
+    let is_down = |node| live.zip(NodeId::new(node)).is_some_and(|(live, node)| !live.contains_key(&node));
+    match &command.action {
+        Some(Action::RegisterNode(register)) => register.node == from.get(),
+        Some(Action::Publish(publish)) => publish.node == from.get(),
+        Some(Action::Withdraw(withdraw)) => withdraw.node == from.get(),
+        Some(Action::RetireHolder(retire)) => retire.node == from.get() || is_down(retire.node),
+        _ => true,
     }
 }
 

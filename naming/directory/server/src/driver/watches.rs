@@ -22,8 +22,8 @@ use crate::counters::count;
 
 /// The approximate limit for the length of a message.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// The limit for watches. Further ones are refused.
-const MAX_WATCHES: usize = 1 << 12;
+/// The limit for watches. Further ones are refused. A node has two, and all nodes may use the same member.
+const MAX_WATCHES: usize = 1 << 16;
 
 /// A node and the id of its request.
 type Watcher = (NodeId, u64);
@@ -33,6 +33,8 @@ struct Watch {
     prefix: Name,
     /// The log position up to which changes were sent.
     sent: Position,
+    /// The epoch of the watcher's node when the watch began. `None`: the node was not known to live.
+    epoch: Option<u64>,
 }
 
 pub(super) struct Watches {
@@ -67,9 +69,26 @@ impl Driver {
             count(&self.shared.counters.watches_refused);
             return self.refuse(from, id, Failure::new(FailureKind::Busy, "too many watches"));
         }
-        let sent = position_of(watch.after);
-        self.watches.all.insert((from, id), Watch { shard, prefix: prefix.to_name(), sent });
+        let (sent, epoch) =
+            (position_of(watch.after), self.live_nodes.as_ref().and_then(|live| live.get(&from)));
+        self.watches
+            .all
+            .insert((from, id), Watch { shard, prefix: prefix.to_name(), sent, epoch: epoch.copied() });
         self.notify((from, id)..=(from, id), |_| true, true);
+    }
+
+    /// Ends the watches of nodes that are down or have a new epoch. A node may begin a watch before it registers,
+    /// so each watcher is told. One that still runs continues from its last change, and loses nothing.
+    pub(super) fn end_stale_watches(&mut self) {
+        let (Some(live), own) = (&self.live_nodes, self.shared.settings.node) else { return };
+        let is_stale = |(node, _): &Watcher, watch: &mut Watch| {
+            *node != own && live.get(node).is_none_or(|epoch| watch.epoch != Some(*epoch))
+        };
+        let stale: Vec<_> = self.watches.all.extract_if(.., is_stale).collect();
+        for ((node, id), _) in stale {
+            count(&self.shared.counters.watches_ended);
+            self.refuse(node, id, Failure::new(FailureKind::Busy, "the watcher's registration has changed"));
+        }
     }
 
     pub(super) fn notify_watchers(&mut self, shard: ShardId) {
@@ -99,7 +118,7 @@ impl Driver {
         let mut encoded: HashMap<(ShardId, Position, &Name), Result<Next, Failure>> = HashMap::new();
         let mut failed = Vec::new();
         for (watcher, watch) in watches.all.range_mut(whom).filter(|(_, watch)| of(watch.shard)) {
-            let Watch { shard, prefix, sent } = watch;
+            let Watch { shard, prefix, sent, .. } = watch;
             let Some(replica) = replicas.get(shard) else { continue };
             let mut anyway = anyway;
             loop {

@@ -8,6 +8,7 @@ mod balance;
 mod beginning;
 mod cache;
 mod failures;
+mod fleet;
 mod format;
 mod panics;
 mod releases;

@@ -10,8 +10,9 @@ use naming::{NameRef, NodeId};
 use naming_directory::Bytes;
 use naming_directory_client::client;
 use naming_directory_server::{Begin, Server, Settings};
-use naming_directory_transport::wire::Freshness;
+use naming_directory_transport::wire::{Freshness, Request, request};
 use naming_directory_transport::{Channel, Network, Receive, Stream};
+use prost::Message;
 use tempfile::TempDir;
 
 /// A server that remembers what came to it.
@@ -101,7 +102,12 @@ async fn messages_with_any_bytes_changed_are_survived() {
         assert!(!of_kind.is_empty(), "{kind:?}");
         for _ in 0..3000 {
             let (from, channel, message) = of_kind[random.usize(..of_kind.len())];
-            lone.receive(*from, *channel, changes(&mut random, message));
+            let message = changes(&mut random, message);
+            // A change may make a valid request to delete the replica.
+            let body = Request::decode(message.clone()).ok().and_then(|request| request.body);
+            if kind == Channel::Raft || !matches!(body, Some(request::Body::Retire(_))) {
+                lone.receive(*from, *channel, message);
+            }
         }
     }
     let openings = std::mem::take(&mut *servers[2].openings.lock().unwrap());
