@@ -32,6 +32,7 @@ mod file;
 mod health;
 mod index;
 mod leaving;
+mod pins;
 mod queue;
 mod read;
 mod regions;
@@ -40,6 +41,7 @@ mod write;
 
 pub(crate) use file::Device;
 pub use leaving::Leaving;
+pub use pins::{Pin, PinError};
 pub(crate) use queue::{Change, Why};
 
 /// The folder of the index in the folder of the store.
@@ -95,6 +97,7 @@ pub(crate) struct Disk {
     /// The same file, to unlock it.
     file: File,
     regions: regions::Regions,
+    pins: pins::Pins,
     pub(crate) queue: queue::Queue,
     pub(crate) health: health::Health,
     pub(crate) leaving: leaving::Departures,
@@ -143,6 +146,7 @@ impl Disk {
             index: index::Index::new(path.join(INDEX)),
             index_is_damaged: AtomicBool::new(false),
             regions: regions::Regions::new(count),
+            pins: pins::Pins::default(),
             queue: queue::Queue::default(),
             health: health::Health::default(),
             leaving: leaving::Departures::default(),
@@ -189,13 +193,17 @@ impl Disk {
             self.leaving.tell(self.index.leave(&[region])?);
             self.index.forget(&[region])?;
         }
-        Ok(())
+        let (kept, ended): (Vec<_>, Vec<_>) =
+            self.index.pins()?.into_iter().partition(|(_, _, until)| *until > pins::now());
+        kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(prefix, bytes, until));
+        self.index.remove_pins(ended.iter().map(|(prefix, ..)| prefix))
     }
 
     /// Throws away the index, and with it all content.
     fn begin_again(&self) -> io::Result<()> {
         let (regions, id) = (self.regions.full(), fastrand::u64(1..));
         self.regions.close(&regions);
+        self.pins.clear();
         let cleared =
             self.index.clear(id).and_then(|()| file::write_id(&*self.device, self.tuning.region, id));
         match cleared {
@@ -218,6 +226,8 @@ impl Disk {
             capacity: totals.regions * self.tuning.region,
             bytes: totals.bytes,
             chunks: totals.chunks,
+            pinned_bytes: self.pins.bytes(),
+            max_pinned_bytes: self.pin_limit(),
             regions: totals.regions,
             free_regions: totals.free,
             is_short_of_space: self.is_short_of_space,

@@ -22,6 +22,7 @@
 //! | `disk::queue`, `disk::write` | from [`Store::put`] to the disk |
 //! | `disk::read`, `disk::buffer` | from the disk to [`Store::get`] |
 //! | `disk::eviction`, `disk::leaving` | makes space, and tells which names go |
+//! | `disk::pins` | chunks that eviction must keep until a time |
 //! | `disk::health`, `disk::care` | bypasses a disk that fails, probes it, and looks for damage |
 
 mod chunk;
@@ -38,7 +39,7 @@ mod store;
 mod tests;
 
 pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
-pub use disk::Leaving;
+pub use disk::{Leaving, Pin, PinError};
 pub use fresh::buffer;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};

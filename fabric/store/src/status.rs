@@ -38,6 +38,10 @@ pub struct DiskStatus {
     pub bytes: u64,
     /// The number of chunks.
     pub chunks: u64,
+    /// The space that pinned chunks take.
+    pub pinned_bytes: u64,
+    /// The space that they may take.
+    pub max_pinned_bytes: u64,
     /// The number of regions.
     pub regions: u64,
     /// The number of regions that are free.
@@ -82,7 +86,7 @@ counters! {
     written,
     /// Chunks that were not written, because the disk has them.
     equal,
-    /// Chunks that were written again, because they were hot when their region was emptied.
+    /// Chunks that were written again, because they were hot or pinned when their region was emptied.
     rescued,
     /// Chunks that the disk could not take at once: it was behind, bypassed or failed. They are written later if they are still in memory.
     not_kept,

@@ -15,7 +15,8 @@ use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
 use crate::status::Counting;
 use crate::{
-    Chunk, DiskStatus, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Settings, Status, Stored, Tier,
+    Chunk, DiskStatus, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings, Status,
+    Stored, Tier,
 };
 
 /// The pause before a question to a disk that is bypassed or busy is asked again.
@@ -210,6 +211,43 @@ impl Store {
         Prefetching { _count: Arc::clone(&self.0.prefetches) }
     }
 
+    /// Keeps the chunks below `prefix` from being evicted from the disk, also those that are put later. They have `length` bytes.
+    ///
+    /// # Errors
+    /// Without a disk, or if pins would take more than [their share](DiskStatus::max_pinned_bytes).
+    pub async fn pin(&self, prefix: Name, length: u64) -> Result<Pin, PinError> {
+        let running = self.0.disk.as_ref().ok_or(PinError::NoDisk)?;
+        running.call(move |disk| disk.pin(prefix, length)).await.ok_or(PinError::Unavailable)?
+    }
+
+    /// Lets a pin hold for at least `time` from now, also after a restart. Removing its chunks [by prefix](Self::remove_below) ends it.
+    ///
+    /// # Errors
+    /// If the disk does not answer, or the pin has ended in that way.
+    pub async fn keep_pin(&self, pin: Pin, time: Duration) -> Result<(), PinError> {
+        let running = self.0.disk.as_ref().ok_or(PinError::NoDisk)?;
+        // The clock of pins has whole seconds.
+        let keep = move |disk: &Disk| disk.keep_pin(&pin.prefix, time.as_secs().saturating_add(1));
+        (running.call(keep).await == Some(true)).then_some(()).ok_or(PinError::Unavailable)
+    }
+
+    /// Returns the time until which a chunk is pinned, in seconds since 1970.
+    pub fn pinned_until(&self, name: NameRef<'_>) -> Option<u64> {
+        self.0.disk.as_ref()?.disk.pinned_until(name)
+    }
+
+    /// Whether a chunk is on disk, and is not being evicted. If it is not, it is written if the store still has it: ask again later.
+    pub async fn persist(&self, name: &Name) -> bool {
+        let (Some(running), wanted) = (&self.0.disk, name.clone()) else { return false };
+        if running.call(move |disk| disk.keeps(wanted.as_name())).await == Some(true) {
+            return true;
+        }
+        if let Some((chunk, _)) = self.get(name.as_name()).await {
+            self.0.write(name, chunk);
+        }
+        false
+    }
+
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted. Readers fetch no further ahead.
     pub fn room_ahead(&self) -> u64 {
         let disk = self.0.disk.as_ref().map_or(0, |running| running.disk.status().capacity);
@@ -231,7 +269,7 @@ impl Store {
         self.0.memory.remove(key);
     }
 
-    /// Removes all chunks whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
+    /// Removes all chunks and pins whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
     /// the disk does not answer.
     pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
         self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await
@@ -239,14 +277,21 @@ impl Store {
 
     /// The same as [`remove_below`](Self::remove_below), for many prefixes at once.
     pub async fn remove_all_below(&self, prefixes: &BTreeSet<Name>) -> Option<u64> {
-        let is_below = |name: &Name| {
-            (0..=name.as_name().len()).any(|len| prefixes.contains(name.as_name().prefix(len).as_bytes()))
+        let all = Arc::new(prefixes.clone());
+        let is_below = move |name: &Name| {
+            (0..=name.as_name().len()).any(|len| all.contains(name.as_name().prefix(len).as_bytes()))
         };
-        let mut names: BTreeSet<Name> = self.names_in_memory().filter(is_below).collect();
+        let is_outermost =
+            |prefix: &&Name| prefix.as_name().parent().is_none_or(|parent| !is_below(&parent.to_name()));
+        let prefixes: Vec<&Name> = prefixes.iter().filter(is_outermost).collect();
+        let mut names: BTreeSet<Name> = self.names_in_memory().filter(&is_below).collect();
         names.iter().for_each(|name| self.remove(name.as_name()));
+        if let Some(running) = &self.0.disk {
+            running.call(move |disk| disk.unpin(is_below)).await?;
+        }
         while let Some(running) = &self.0.disk {
             let mut stored = Vec::new();
-            for prefix in prefixes {
+            for prefix in &prefixes {
                 stored.extend(self.try_list(prefix.as_name(), usize::MAX).await?);
             }
             if stored.is_empty() {

@@ -15,7 +15,7 @@ use naming::Name;
 use tempfile::TempDir;
 
 use crate::disk::{Device, Tuning};
-use crate::{Chunk, DiskSettings, Keep, OpenError, Settings, Status, Store, Tier};
+use crate::{Chunk, DiskSettings, Keep, OpenError, PinError, Settings, Status, Store, Tier};
 
 /// The smallest capacity with the regions of [`tuning`].
 const CAPACITY: u64 = (65 << 20) + 8 * REGION + 8 * REGION / 64;
@@ -184,6 +184,85 @@ async fn names_are_told_before_chunks_go_and_the_capacity_holds() {
     assert_eq!(status.disk.unwrap().chunks, 100 - gone.get() as u64);
     assert_eq!(get(&store, gone.get() - 1).await, None);
     assert_eq!(get(&store, gone.get()).await, Some(chunk(gone.get())));
+}
+
+#[tokio::test]
+async fn pinned_chunks_outlast_scans_and_a_restart_until_they_are_removed() {
+    // They fill a region, or lie between other chunks. The scan waits for the writer, or floods it.
+    for (step, floods) in [(1, false), (3, false), (1, true), (3, true)] {
+        let folder = TempDir::new().unwrap();
+        let (store, _) = open(folder.path(), tuning()).await;
+        let pinned: Vec<usize> = (0..8).map(|index| index * step).collect();
+        for number in &pinned {
+            let pin = store.pin(name(*number), CHUNK as u64).await.unwrap();
+            store.keep_pin(pin, 100 * DEADLINE).await.unwrap();
+        }
+        fill(&store, 0..30).await;
+        store.close().await;
+        let (store, _) = open(folder.path(), tuning()).await;
+        for first in [100, 200, 300] {
+            if floods {
+                (first..first + 60).for_each(|number| store.put(name(number), chunk(number), Keep::Disk));
+                until(&store, |_| !store.is_in_memory(name(first + 59).as_name())).await;
+            } else {
+                fill(&store, first..first + 60).await;
+            }
+        }
+        until(&store, |status| status.disk.as_ref().unwrap().free_regions == 2).await;
+        for number in &pinned {
+            let found = store.get(name(*number).as_name()).await.map(|(chunk, _)| chunk);
+            assert!(found == Some(chunk(*number)), "chunk {number} of each {step}, floods: {floods}");
+        }
+        assert_eq!(get(&store, 29).await, None);
+        store.remove_below(name(0).as_name().prefix(1)).await.unwrap();
+        store.close().await;
+        let (store, _) = open(folder.path(), tuning()).await;
+        assert_eq!((store.status().disk.unwrap().pinned_bytes, get(&store, 0).await), (0, None));
+    }
+}
+
+#[tokio::test]
+async fn pins_have_a_share_of_the_disk_and_end() {
+    let folder = TempDir::new().unwrap();
+    let (store, _) = open(folder.path(), tuning()).await;
+    let (file, limit) = (name(0).as_name().parent().unwrap().to_name(), 5 * REGION / 2);
+    let pin = store.pin(file.clone(), 8 * CHUNK as u64).await.unwrap();
+    assert!(store.pin(file, 8 * CHUNK as u64).await.is_ok(), "a second pin of a file takes no space");
+    let other = async || store.pin("/other".parse().unwrap(), 3 * CHUNK as u64).await.err();
+    assert_eq!(other().await, Some(PinError::TooLarge { limit }));
+    fill(&store, 0..8).await;
+    assert!(store.persist(&name(7)).await && !store.persist(&name(8)).await);
+    store.keep_pin(pin, Duration::ZERO).await.unwrap();
+    until(&store, |status| status.disk.as_ref().unwrap().pinned_bytes == 0).await;
+    assert_eq!(other().await, None);
+    fill(&store, 100..160).await;
+    assert_eq!(get(&store, 0).await, None);
+}
+
+#[tokio::test]
+async fn pins_that_understate_their_length_do_not_stop_the_writer() {
+    let folder = TempDir::new().unwrap();
+    let (store, _) = open(folder.path(), tuning()).await;
+    let _pin = store.pin(name(0).as_name().prefix(1).to_name(), 0).await.unwrap();
+    fill(&store, 0..60).await;
+    assert_eq!(get(&store, 59).await, Some(chunk(59)));
+}
+
+#[tokio::test]
+async fn a_list_of_several_pages_has_each_name_once() {
+    let folder = TempDir::new().unwrap();
+    let disk = Some(DiskSettings { path: folder.path().to_owned(), capacity: 1 << 30 });
+    let store = Store::open(Settings { memory: 0, disk }).await.unwrap();
+    (0..5000).for_each(|number| store.put(name(number), Chunk::of(&b"a"[..]), Keep::Disk));
+    until(&store, |status| status.counters.written == 5000).await;
+    let file = name(0).as_name().parent().unwrap().to_name();
+    for (limit, expected) in [(usize::MAX, 5000), (4096, 4096), (4100, 4100)] {
+        let listed = store.list(file.as_name(), limit).await;
+        let names: HashSet<_> = listed.iter().map(|stored| &stored.name).collect();
+        assert_eq!((listed.len(), names.len()), (expected, expected));
+    }
+    store.mark_published(&[name(4999)]).await;
+    assert_eq!(store.published_below(file.as_name()).await, Some([name(4999)].into()));
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ impl Admin {
         path: &str,
         query: &[(&str, String)],
     ) -> Result<T, Box<dyn Error>> {
-        json(self.ask(Method::GET, path, query, Some(TIMEOUT))?)
+        json(self.ask(Method::GET, path, query, None, Some(TIMEOUT))?)
     }
 
     /// Asks for a change, and returns the answer.
@@ -55,7 +55,7 @@ impl Admin {
         path: &str,
         query: &[(&str, String)],
     ) -> Result<T, Box<dyn Error>> {
-        json(self.ask(Method::POST, path, query, Some(CHANGE_TIMEOUT))?)
+        json(self.ask(Method::POST, path, query, None, Some(CHANGE_TIMEOUT))?)
     }
 
     /// Gets `path` as bytes, without a deadline.
@@ -63,7 +63,7 @@ impl Admin {
     /// # Errors
     /// As [`get`](Self::get).
     pub fn open(&self, path: &str, query: &[(&str, String)]) -> Result<impl Read, Box<dyn Error>> {
-        self.ask(Method::GET, path, query, None)
+        self.ask(Method::GET, path, query, None, None)
     }
 
     /// Gets `path` line by line, until the node ends the answer.
@@ -92,9 +92,24 @@ impl Admin {
         &self,
         path: &str,
         query: &[(&str, String)],
+        take: impl FnMut(&str) -> Result<(), Box<dyn Error>>,
+    ) -> Result<(), Box<dyn Error>> {
+        self.post_text(path, query, String::new(), take)
+    }
+
+    /// The same as [`post_lines`](Self::post_lines), with a body. Secrets belong there, because proxies log URLs.
+    ///
+    /// # Errors
+    /// As [`post_lines`](Self::post_lines).
+    pub fn post_text(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        body: String,
         mut take: impl FnMut(&str) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
-        BufReader::new(self.ask(Method::POST, path, query, None)?).lines().try_for_each(|line| take(&line?))
+        let response = self.ask(Method::POST, path, query, Some(body), None)?;
+        BufReader::new(response).lines().try_for_each(|line| take(&line?))
     }
 
     fn ask(
@@ -102,6 +117,7 @@ impl Admin {
         method: Method,
         path: &str,
         query: &[(&str, String)],
+        body: Option<String>,
         timeout: Option<Duration>,
     ) -> Result<Response, Box<dyn Error>> {
         let url = format!("{}{path}", self.url);
@@ -119,6 +135,9 @@ impl Admin {
             if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
                 request = request.bearer_auth(token.trim());
             }
+        }
+        if let Some(body) = body {
+            request = request.body(body);
         }
         let response = request.send().map_err(|error| silent(&error))?;
         match response.status() {

@@ -30,6 +30,18 @@ fn a_model_of_the_real_hub_comes_once() {
     assert!(before >= length && cost < length / 100);
 }
 
+#[test]
+fn a_whole_model_of_the_real_hub_is_prefetched() {
+    let nodes =
+        Nodes::start("[[origin]]\nname = 'hub'\nurl = 'https://huggingface.co/'\nkind = 'huggingface'");
+    let model = "timm/resnet18.a1_in1k";
+    nodes.shell.run(&nodes.command(0, &format!("get hub/{model} --nodes all")));
+    let before = nodes.received();
+    let read = nodes.shell.run(&download(&nodes, 1, &format!("file {model} model.safetensors")));
+    let length: usize = read.split_once(' ').unwrap().1.parse().unwrap();
+    assert!(before >= length && nodes.received() - before < length / 100);
+}
+
 /// Starts a hub and its CDN. Each model has the file `weights`, and needs the token `hf_good` until `revoked` is set.
 fn mock_hub(weights: &'static [u8], revoked: Flag) -> [Origin; 2] {
     let cdn = Origin::start(move |request| match request.header("authorization") {
@@ -44,6 +56,11 @@ fn mock_hub(weights: &'static [u8], revoked: Flag) -> [Origin; 2] {
         let xet_token = format!("http://{}/xet-read-token", request.header("host"));
         if request.header("authorization") != "Bearer hf_good" || revoked.is_set() {
             Reply::new(401, "{}").with("x-error-code", "GatedRepo")
+        } else if request.target.contains("/paged/tree/") && !request.target.contains("cursor=") {
+            let next =
+                format!("<http://{}{}&cursor=1>; rel=\"next\"", request.header("host"), request.target);
+            json(json!([{"type": "directory", "path": "folder", "oid": COMMIT, "size": 0}]))
+                .with("link", next)
         } else if request.target.contains("/tree/") {
             let lfs = json!({"oid": digest, "size": size, "pointerSize": 134});
             json(
@@ -100,4 +117,25 @@ fn a_snapshot_comes_once_though_its_list_offers_xet() {
 #[test]
 fn equal_weights_of_two_models_come_once() {
     read_gated_model(["file team/model", "file team/fork"]);
+}
+
+#[test]
+fn a_gated_model_is_prefetched_with_the_token_and_forgotten() {
+    let weights = random(1, 8 * MIB + 1);
+    let [hub, cdn] = mock_hub(weights, Flag::new());
+    let nodes =
+        Nodes::start(&hub.section("hub", &format!("kind = 'huggingface'\nfollow = ['{}']", cdn.address)));
+    let bring = nodes.command(0, "get hub/team/paged@refs/pr/1 --nodes all --pin 1h");
+    nodes.shell.assert_fails(&bring, "HF_TOKEN");
+    nodes.shell.run(&format!("HF_TOKEN=hf_good {bring}"));
+    assert_eq!(hub.requests()[0].target, "/api/models/team/paged/revision/refs%2Fpr%2F1");
+    let read = |node| {
+        _ = nodes
+            .shell
+            .run(&format!("HF_TOKEN=hf_good {}", download(&nodes, node, "file team/paged weights")))
+    };
+    (0..2).for_each(read);
+    assert!(cdn.sent() < weights.len() * 101 / 100);
+    nodes.shell.run(&nodes.command(0, "forget hub/team/paged"));
+    assert_comes_once(weights.len(), || cdn.sent(), read);
 }

@@ -128,6 +128,48 @@ fn skopeo_pulls_a_private_image_once() {
 }
 
 #[test]
+fn a_private_image_is_prefetched_with_the_saved_login() {
+    let registry = Registry::start();
+    let (nodes, shell) = (&registry.nodes, &registry.shell);
+    // The tag 2 is an index that lists the same image.
+    shell.run(&format!(
+        "python3 \"$PROGRAMS/index.py\" {PRIVATE}; {COPY} --all --dest-creds=alice:secret oci:{PRIVATE}:2 {}",
+        registry.image(0, PRIVATE).replace("app:1", "app:2")
+    ));
+    let bring = |arguments| nodes.command(1, &format!("get images/{PRIVATE}{arguments} --nodes all"));
+    shell.assert_fails(&bring(":1"), "docker login");
+    shell.run(&format!(
+        "skopeo login --tls-verify=false --authfile .docker/config.json -u alice -p secret {}",
+        registry.origin.address
+    ));
+    shell.assert_fails(&bring(":2 --platform linux/s390x"), "one of linux/riscv64");
+    let before = registry.origin.sent();
+    let said = shell.run(&bring(":2 --platform linux/riscv64 --pin 1h"));
+    assert_eq!(said.matches("in 4 files, pinned").count(), 2, "{said}");
+    shell.run(&bring(":1"));
+    (0..2).for_each(|node| registry.skopeo(node, PRIVATE, ALICE).unwrap());
+    assert!(registry.origin.sent() - before < LAYER_BYTES * 105 / 100);
+    assert_eq!(nodes[1].metric("smartswitch_content_pinned_bytes") as usize / LAYER_BYTES, 1);
+
+    shell.assert_fails(&nodes.command(0, &format!("forget images/{PRIVATE}:1")), "without a tag");
+    shell.run(&nodes.command(0, &format!("forget images/{PRIVATE}")));
+    assert_eq!(nodes[1].metric("smartswitch_content_pinned_bytes"), 0.0);
+    let pull = |node| registry.skopeo(node, PRIVATE, ALICE).unwrap();
+    assert_comes_once(LAYER_BYTES, || registry.origin.sent(), pull);
+}
+
+#[test]
+fn a_public_image_is_prefetched_through_a_node_without_the_origin() {
+    let registry = Registry::start();
+    registry.push(PUBLIC);
+    let nodes = Nodes::start_each([&registry.origin.section("images", "kind = 'registry'"), ""]);
+    let said = nodes.shell.run(&nodes.command(1, &format!("get images/{PUBLIC}:1 --nodes all")));
+    assert_eq!(said.matches("in 3 files").count(), 2, "{said}");
+    let listed = nodes.shell.run(&nodes.command(1, &format!("ls images/v2/{PUBLIC}/blobs")));
+    assert!(listed.contains(&format!("100 % cached  {}", registry.layer(PUBLIC))), "{listed}");
+}
+
+#[test]
 fn root_containerd_pulls_a_private_image_once() {
     let registry = Registry::start();
     let pull = |node| {

@@ -123,6 +123,34 @@ fn aws_copies_and_syncs_a_private_bucket_once() {
 }
 
 #[test]
+fn a_private_prefix_is_prefetched_with_the_operators_key() {
+    let store = Store::start();
+    store.shell.write("up/a b+ü%41&/large", random(2, OBJECT_BYTES));
+    store.run(1, "echo 1 > up/small; touch up/empty; aws s3 sync --no-progress up s3://alice/set");
+    let bring = |path| store.nodes.command(0, &format!("get objects/alice/{path} --nodes all"));
+    store.shell.assert_fails(&bring("set/"), "AWS_ACCESS_KEY_ID");
+    let before = store.origin.sent();
+    assert_eq!(store.run(0, &bring("set --pin 1h")).matches("in 3 files, pinned").count(), 2);
+    assert_eq!(store.run(0, &bring("weights")).matches("has it, 20.00 MiB").count(), 2);
+    for node in 0..2 {
+        store.run(node, "aws s3 sync s3://alice/set down; diff -r up down; boto3 get copy; rm -r down copy");
+    }
+    assert!(store.origin.sent() - before < 2 * OBJECT_BYTES * 101 / 100);
+}
+
+/// A page of the list has 1,000 objects.
+#[test]
+fn long_a_prefetch_reads_all_pages_of_a_bucket() {
+    let store = Store::start();
+    store.run(
+        0,
+        "mkdir up; for n in $(seq 1010); do echo $n > \"up/a+ $n\"; done; aws s3 sync --quiet up s3://alice",
+    );
+    let said = store.run(0, &store.nodes.command(0, "get objects/alice --nodes all"));
+    assert_eq!(said.matches("in 1011 files").count(), 2, "{said}");
+}
+
+#[test]
 fn only_a_valid_signature_opens_an_object() {
     let (store, weights) = (Store::start(), random(1, OBJECT_BYTES));
     let read = |node| get(&store.run(node, "boto3 presign 600"), &[]).assert(200, weights);

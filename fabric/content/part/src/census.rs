@@ -1,4 +1,4 @@
-//! Asks all nodes how much of an object they have, for `smartswitch where`.
+//! Asks all nodes how much of an object they have, for `smartswitch where`. The same call brings the settings of an origin.
 //!
 //! The directory has one name for an object, and lists at most 64 holders. So only the nodes know. Asking all of them is fine for an
 //! operator's command, and for nothing that a reader causes.
@@ -15,8 +15,9 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::ContentPart;
+use crate::describe::Server;
 
-/// A [`Query`], answered by a [`Holding`]. The number is part of the protocol between nodes.
+/// A [`Query`], answered by a [`Holding`], or by a [`Server`]. The number is part of the protocol between nodes.
 pub(crate) const CENSUS: Calls = Calls::new(26, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);
 /// Nodes that are asked at a time.
 const CONCURRENCY: usize = 128;
@@ -28,6 +29,9 @@ struct Query {
     /// The components of the object's name, as NDN encodes them.
     #[prost(bytes = "bytes", tag = "1")]
     object: Bytes,
+    /// Whether the name is `/files/ORIGIN` instead, and the settings of that origin are wanted.
+    #[prost(bool, tag = "2")]
+    is_origin: bool,
 }
 
 /// The part of an object that one node offers to its peers.
@@ -47,8 +51,12 @@ pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, part: Arc<Con
         let part = Arc::clone(&part);
         tokio::spawn(async move {
             let query = Query::decode(call.request().clone()).ok()?;
-            let holding = part.holding(NameRef::from_bytes(&query.object).ok()?).await;
-            call.reply(holding.encode_to_vec().into()).ok()
+            let name = NameRef::from_bytes(&query.object).ok()?;
+            let answer = match query.is_origin {
+                true => part.own_server(name).unwrap_or_default().encode_to_vec(),
+                false => part.holding(name).await.encode_to_vec(),
+            };
+            call.reply(answer.into()).ok()
         });
     }
 }
@@ -71,9 +79,21 @@ impl ContentPart {
     }
 
     async fn query(&self, node: NodeId, object: &Name) -> Option<(NodeId, Holding)> {
-        let query = |_| Query { object: Bytes::copy_from_slice(object.as_bytes()) };
+        let query = |_| Query { object: Bytes::copy_from_slice(object.as_bytes()), is_origin: false };
         let answer = self.neighbours.call(node, &CENSUS, query, TIMEOUT).await.ok()?;
         Some((node, Holding::decode(answer).ok()?))
+    }
+
+    /// Asks the nodes that have `/files/ORIGIN` for its settings, the near ones first.
+    pub(crate) async fn ask_for_server(&self, origin: NameRef<'_>) -> Option<Server> {
+        let query = |_| Query { object: Bytes::copy_from_slice(origin.as_bytes()), is_origin: true };
+        for peer in self.files.nodes_with_origin(origin)? {
+            let answer = self.neighbours.call(peer.node, &CENSUS, query, TIMEOUT).await.ok();
+            if let Some(server) = answer.and_then(|answer| Server::decode(answer).ok()) {
+                return Some(server);
+            }
+        }
+        None
     }
 
     /// Counts the chunks of an object at this node. Those on disk count once they are published, because peers find them only then.

@@ -1,6 +1,9 @@
-//! `smartswitch get`, `smartswitch ls` and `smartswitch where`: ask a running node for files.
+//! `smartswitch get`, `ls`, `where` and `forget`: ask a running node for files.
 
-mod orders;
+mod collections;
+mod jobs;
+mod list;
+mod progress;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,10 +19,12 @@ use node_part::admin::{Admin, say};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
 
-pub use orders::{ForgetOptions, forget};
+pub use jobs::{ForgetOptions, forget};
+pub use list::list;
 
 use crate::UNRESERVED;
-use crate::http::{Listed, SOURCES};
+use crate::describe::Description;
+use crate::http::SOURCES;
 use crate::status::Whereabouts;
 
 /// Characters of a path that stay as they are in a name.
@@ -35,6 +40,12 @@ Examples:
   smartswitch get models/list.txt -o -                writes to standard output
   smartswitch get models/llama/weights.bin --nodes all   brings it to all nodes, and writes no file
 
+With --nodes, PATH may also be a whole thing. Its credentials are those of its usual client:
+  smartswitch get models/llama --nodes all --pin 24h        a folder
+  smartswitch get docker/library/debian:12 --nodes all      an image (docker login)
+  smartswitch get hub/owner/model@main --nodes zone:fra     a model (HF_TOKEN)
+  smartswitch get s3/bucket/prefix/ --nodes 1,2a            objects (AWS_ACCESS_KEY_ID, ...)
+
 At the end it tells how much came from where: this node's memory or disk, other nodes, or the origin.
 curl and wget read the same files from the address in [content].";
 
@@ -48,9 +59,15 @@ pub struct GetOptions {
     /// The file to write. Default: the last part of PATH, in this folder. `-` is standard output.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: Option<PathBuf>,
-    /// Bring the file to these nodes, and write no file: `all`, or ids such as 1,2a.
+    /// Prefetch to these nodes, and write no file: `all`, a zone such as zone:fra/row1, or ids such as 1,2a.
     #[arg(long, value_name = "NODES", conflicts_with = "output")]
     pub nodes: Option<String>,
+    /// Keep it from being evicted for this time, such as 90m, 24h or 7d. Pins may take half of a node's disk.
+    #[arg(long, value_name = "TIME", requires = "nodes", value_parser = jobs::seconds)]
+    pub pin: Option<u64>,
+    /// The platforms of an image, such as linux/arm64, or `all`. Default: Linux on this machine's CPU.
+    #[arg(long = "platform", value_name = "PLATFORM", requires = "nodes", value_delimiter = ',')]
+    pub platforms: Vec<String>,
     /// A header field for an HTTP origin, such as 'Authorization: Bearer TOKEN'. May be given several times.
     #[arg(short = 'H', long = "header", value_name = "FIELD", value_parser = field)]
     pub headers: Vec<(HeaderName, String)>,
@@ -79,6 +96,11 @@ struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// Asks the node what a path stands for. `None` if it does not tell, as nodes of earlier releases do not.
+    fn describe(&self, path: &str) -> Option<Description> {
+        Admin::new(&self.admin).get("/api/content/describe", &[("path", encode(path))]).ok()
+    }
+
     /// Returns the URL of a path on the node's HTTP server.
     fn url(&self, path: &str) -> Result<String, Box<dyn Error>> {
         let status: Value = Admin::new(&self.admin).get("/api/status", &[])?;
@@ -97,6 +119,13 @@ impl NodeOptions {
 /// Returns a path as it stands in a URL.
 fn encode(path: &str) -> String {
     format!("/{}", utf8_percent_encode(path.trim_start_matches('/'), ENCODED))
+}
+
+/// Escapes control characters, so that a name stays text in a terminal.
+fn printable(text: &str) -> String {
+    let escape =
+        |sign: char| if sign.is_control() { sign.escape_default().to_string() } else { sign.to_string() };
+    text.chars().map(escape).collect()
 }
 
 fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
@@ -122,7 +151,7 @@ pub(crate) fn refusal(status: StatusCode, text: &str) -> String {
 /// If the node does not give the file, or it cannot be written.
 pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
     if let Some(nodes) = &options.nodes {
-        return orders::prefetch(options, nodes);
+        return jobs::prefetch(options, nodes);
     }
     let url = options.node.url(&options.path)?;
     let request =
@@ -196,32 +225,6 @@ fn summary(from: &BTreeMap<String, u64>) -> String {
     let total = from.values().sum::<u64>().max(1);
     let parts = from.iter().map(|(source, bytes)| format!("{source} {} %", bytes * 100 / total));
     parts.collect::<Vec<_>>().join(", ")
-}
-
-/// Lists a folder.
-///
-/// # Errors
-/// If the node does not list it.
-pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    let url = options.node.url(options.path.trim_end_matches('/'))?;
-    let url = if url.ends_with('/') { url } else { format!("{url}/") };
-    let mut response = answer(&url, ureq::get(&url).header("accept", "application/json"))?;
-    let entries: Vec<Listed> =
-        response.body_mut().with_config().limit(u64::MAX).read_json().map_err(|_| {
-            format!("{} belongs to an HTTP server, whose lists are for browsers: open {url}", options.path)
-        })?;
-    if options.json {
-        say(format_args!("{}", serde_json::to_string(&entries)?));
-        return Ok(());
-    }
-    for entry in entries {
-        say(format_args!(
-            "{:>12}  {}",
-            entry.size.map(|size| HumanBytes(size).to_string()).unwrap_or_default(),
-            entry.name
-        ));
-    }
-    Ok(())
 }
 
 /// Shows where the copies of a file are, or which server has a key of memcached.

@@ -18,6 +18,8 @@ pub use web::{Proxy, WebOrigin};
 const LEAST_MEMORY: u64 = 64 << 20;
 /// The least space on disk. Chunks leave the disk 64 MiB at a time.
 const LEAST_CAPACITY: u64 = 1 << 30;
+/// The least bandwidth limit, in bytes a second. Below it, a few chunks in a queue would exceed the timeouts of their readers.
+const LEAST_BANDWIDTH: u64 = 1 << 20;
 
 /// `[content]` with its origins.
 #[derive(Clone, Debug, PartialEq)]
@@ -99,6 +101,10 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     let span = place.unwrap_or_else(|| table.span.clone());
     table.finish();
     document.listens("[content]", config.listen, &span);
+}
+
+fn bandwidth(table: &mut Reader<'_, '_>, key: &'static str) -> Option<u64> {
+    size(table, key, LEAST_BANDWIDTH..=u64::MAX).map(|rate| rate.value.0)
 }
 
 fn origin(

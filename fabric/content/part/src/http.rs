@@ -113,8 +113,13 @@ impl Frontend {
 
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
     pub(crate) fn web_request(&self, path: &str) -> Option<web::Request> {
+        self.web_request_with(path, HeaderMap::new())
+    }
+
+    /// The same with headers.
+    pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<web::Request> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        web::Request::new(Method::GET, target, HeaderMap::new(), crate::orders::THIS_NODE)
+        web::Request::new(Method::GET, target, headers, crate::orders::THIS_NODE)
     }
 }
 

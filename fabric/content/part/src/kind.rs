@@ -92,11 +92,11 @@ impl Kind for Content {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Get a file from the nearest copy.
+    /// Get a file from the nearest copy, or prefetch files, images and models to many nodes.
     Get(cli::GetOptions),
-    /// Remove the copies of a file from the nodes.
+    /// Remove the copies of a file, a folder or an origin from the nodes.
     Forget(cli::ForgetOptions),
-    /// List the files of an origin.
+    /// List the files of a folder, or the cached files of an HTTP origin.
     Ls(cli::PathOptions),
     /// Show which nodes have copies of a file, or which memcached server has a key: /mc/POOL/KEY.
     Where(cli::PathOptions),

@@ -17,7 +17,9 @@
 //! | `web` | the cache for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
 //! | `serve` | answers to other nodes |
-//! | `orders` | fetches or forgets a file on many nodes |
+//! | `orders` | prefetches, pins or purges a file on many nodes |
+//! | `describe` | tells commands what a path stands for |
+//! | `bandwidth` | limits toward origins and peers |
 //! | `census` | asks all nodes how much of an object they have |
 //! | `wire` | messages between nodes |
 //! | [`interests`] | Interests of NDN clients on the packet path |
@@ -25,9 +27,11 @@
 //! | `status` | status, metrics and routes of the admin server |
 //! | [`cli`] | `smartswitch get`, `ls`, `where` and `forget` |
 
+mod bandwidth;
 mod census;
 pub mod cli;
 pub mod config;
+mod describe;
 mod files;
 mod http;
 pub mod interests;
@@ -52,7 +56,7 @@ use fabric_content::choose::Nearest;
 use fabric_store::{Settings, Store};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use naming::NodeId;
+use naming::{NodeId, Rack};
 use naming_directory_part::{Directory, Serve};
 use node_part::config::Document;
 use node_part::http::{Limits, Server};
@@ -129,6 +133,8 @@ pub struct ContentPart {
     frontend: Arc<Frontend>,
     listeners: Mutex<Listeners>,
     node: NodeId,
+    rack: Rack,
+    directory: Option<Arc<Directory>>,
     /// What workers of the packet path answer, if there are any.
     interests: Option<Arc<Interests>>,
     /// Taken when the part begins to run.
@@ -150,7 +156,7 @@ impl ContentPart {
         sampling: Sampling,
     ) -> Result<Self, BoxError> {
         let Opened { config, bound, own, store } = opened;
-        let neighbours = Neighbours::new(directory, identity.rack.clone());
+        let neighbours = Neighbours::new(directory.clone(), identity.rack.clone());
         let content = Content::new(
             Arc::new(store.clone()),
             Arc::clone(&neighbours) as _,
@@ -177,6 +183,8 @@ impl ContentPart {
             frontend: Arc::new(frontend),
             listeners: Mutex::default(),
             node: identity.id,
+            rack: identity.rack.clone(),
+            directory,
             interests,
             calls: Mutex::new(Some(channels.0)),
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::{get, post};
 use fabric_content::{Counters, Object};
@@ -14,6 +14,7 @@ use node_part::metrics::Metrics;
 use percent_encoding::percent_encode;
 use serde::{Deserialize, Serialize};
 
+use crate::describe::{PathQuery, describe};
 use crate::origin::object;
 use crate::{ContentPart, UNRESERVED, orders};
 
@@ -60,6 +61,9 @@ pub(crate) fn router(part: Arc<ContentPart>) -> Router {
     Router::new()
         .route("/api/content/where", get(whereabouts))
         .route("/api/content/get", post(orders::get))
+        .route("/api/content/pin", post(orders::pin))
+        .route("/api/content/describe", get(describe))
+        .route("/api/content/cached", get(cached).post(cached))
         .route("/api/content/forget", post(orders::forget))
         .with_state(part)
 }
@@ -68,6 +72,21 @@ async fn whereabouts(State(part): State<Arc<ContentPart>>, Query(asked): Query<A
     match part.whereabouts(&asked.name).await {
         Ok(found) => Json(found).into_response(),
         Err(text) => (StatusCode::NOT_FOUND, format!("{text}\n")).into_response(),
+    }
+}
+
+/// Lists the cached files of an HTTP origin. `GET` lists only public ones. `POST` lists all, and needs the right to change the node.
+async fn cached(
+    State(part): State<Arc<ContentPart>>,
+    method: Method,
+    Query(query): Query<PathQuery>,
+) -> Response {
+    let Some(request) = part.frontend.web_request(&query.path) else {
+        return (StatusCode::NOT_FOUND, "no node has such an HTTP origin\n").into_response();
+    };
+    match part.web.list(&request, method == Method::POST).await {
+        Some(entries) => Json(entries).into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the disk does not answer; try again\n").into_response(),
     }
 }
 
@@ -119,6 +138,14 @@ impl ContentPart {
         }
         let help = "Bytes that HTTP origins sent to this node, headers included.";
         metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.sites.received());
+        if let Some(disk) = self.store.status().disk {
+            metrics.gauge(
+                "smartswitch_content_pinned_bytes",
+                "Space on disk that pins take.",
+                &[],
+                disk.pinned_bytes as f64,
+            );
+        }
         self.web.sites.collect(metrics);
     }
 

@@ -5,7 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `peers` | answers the requests and claims of other nodes |
-//! | `commands` | `where` and `forget` |
+//! | `commands` | `where`, `ls`, `forget` and pins |
 //! | `get` | `GET` and `HEAD`: lookup, revalidation, miss |
 //! | `admit` | caches a new response while it passes |
 //! | `serve` | serves a response from the cache |
@@ -66,6 +66,7 @@ use fabric_web::{Outcome, Reason, decision};
 use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
 use cache::Cache;
+pub(crate) use commands::CachedEntry;
 pub(crate) use error::with_causes;
 pub(crate) use request::Request;
 use request::Role;

@@ -17,12 +17,14 @@
 //! | [`sparse`] | the cached byte ranges of a body |
 //! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
 //! | [`registry`] | the login of OCI registries |
+//! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
 //! | [`rules`] | the settings of an origin, and those of the known kinds |
 //! | [`place`], [`links`], [`page`] | the address of a server, and the links to it in headers and pages |
 //! | [`name`] | cache keys: the names of URLs and digests in the fabric |
 //! | [`fields`], [`range`], [`sha256`] | headers, `Range`, and digests |
 
 pub mod body;
+pub mod collection;
 pub mod decision;
 pub mod fields;
 pub mod links;
@@ -37,6 +39,7 @@ pub mod request;
 pub mod rules;
 pub mod sha256;
 pub mod sharing;
+pub mod sigv4;
 pub mod sparse;
 pub mod vendor;
 

@@ -63,6 +63,11 @@ pub(super) fn index_budget(region: u64) -> u64 {
     region / INDEX_PART / 2
 }
 
+/// The bytes of a region that one byte of its index rows stands for.
+pub(super) fn index_scale(region: u64) -> u64 {
+    region / index_budget(region)
+}
+
 /// Opens the file in `folder`, and gives it as many regions as `capacity` and the filesystem allow. The lock on it
 /// belongs to the store.
 pub(super) fn open(folder: &Path, capacity: u64, region: u64) -> Result<Regions, OpenError> {

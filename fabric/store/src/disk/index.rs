@@ -13,7 +13,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 
-use super::row::{CONTENT, Content, NAME, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
+use super::row::{CONTENT, Content, NAME, PIN, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
 use crate::Stored;
 
 /// Memory for rows before they are written to a file. Also decides how long the write-ahead log becomes.
@@ -276,6 +276,28 @@ impl Index {
     /// Returns the content of one region. Does not pass the deleted rows of the regions behind it.
     pub(super) fn region(&self, sequence: u64) -> io::Result<Vec<Content>> {
         contents(&*self.db()?, sequence, 0, sequence).collect()
+    }
+
+    /// Notes the space that a pin takes, and its end.
+    pub(super) fn put_pin(&self, prefix: &Name, bytes: u64, until: u64) -> io::Result<()> {
+        let value = [bytes, until].map(u64::to_be_bytes).concat();
+        self.db()?.put([&[PIN], prefix.as_bytes()].concat(), value).map_err(io::Error::other)
+    }
+
+    pub(super) fn remove_pins<'a>(&self, prefixes: impl Iterator<Item = &'a Name>) -> io::Result<()> {
+        let mut batch = WriteBatch::default();
+        prefixes.for_each(|prefix| batch.delete([&[PIN], prefix.as_bytes()].concat()));
+        if batch.is_empty() { Ok(()) } else { self.db()?.write(batch).map_err(io::Error::other) }
+    }
+
+    /// Returns the prefix, the space and the end of each pin. Skips damaged rows.
+    pub(super) fn pins(&self) -> io::Result<Vec<(Name, u64, u64)>> {
+        let pin = |(key, value): KeyValue| {
+            let (&[bytes, until], []) = value.as_chunks() else { return None };
+            let prefix = NameRef::from_bytes(&key[1..]).ok()?.to_name();
+            Some((prefix, u64::from_be_bytes(bytes), u64::from_be_bytes(until)))
+        };
+        range(&*self.db()?, vec![PIN], vec![PIN + 1]).filter_map(|row| row.map(pin).transpose()).collect()
     }
 
     /// Writes a row that means nothing.

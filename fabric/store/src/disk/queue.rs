@@ -45,6 +45,8 @@ pub(crate) enum Why {
     Wrong,
     /// Is hot, and its region is about to leave. Written again if it is still there, before other chunks and also if the queue is full.
     Hot,
+    /// Is pinned, and its region is about to leave. As a hot chunk, but written also if the region has left meanwhile.
+    Pinned,
 }
 
 /// A change that the writer has taken.
@@ -53,6 +55,13 @@ pub(crate) struct Taken {
     number: u64,
     pub(crate) name: Name,
     pub(crate) change: Change,
+}
+
+impl Why {
+    /// Whether the chunk comes from a region that is about to leave.
+    pub(crate) fn is_rescue(self) -> bool {
+        matches!(self, Self::Hot | Self::Pinned)
+    }
 }
 
 impl Change {
@@ -73,12 +82,15 @@ impl Queue {
     pub(crate) fn put(&self, name: Name, chunk: Chunk, why: Why) -> bool {
         let state = self.state();
         let why = match state.changes.get(name.as_bytes()) {
+            Some((_, Change::Put(known, Why::New | Why::Hot))) if *known == chunk && why == Why::Pinned => {
+                why
+            }
             Some((_, Change::Put(known, _))) if *known == chunk => return true,
-            Some(_) if why == Why::Hot => return true,
+            Some(_) if why.is_rescue() => return true,
             Some((_, Change::Remove | Change::Put(_, Why::Wrong))) => Why::Wrong,
             _ => why,
         };
-        let full = why != Why::Hot && state.bytes + chunk.bytes.len() as u64 > MAX_BYTES;
+        let full = !why.is_rescue() && state.bytes + chunk.bytes.len() as u64 > MAX_BYTES;
         !full && self.add(state, name, Change::Put(chunk, why))
     }
 
@@ -88,14 +100,15 @@ impl Queue {
     }
 
     fn add(&self, mut state: MutexGuard<'_, State>, name: Name, change: Change) -> bool {
-        if state.stopped || state.order.len() >= MAX_CHANGES {
+        let is_pinned = matches!(change, Change::Put(_, Why::Pinned));
+        if state.stopped || state.order.len() >= MAX_CHANGES && !is_pinned {
             return false;
         }
         state.last += 1;
         let number = state.last;
         state.bytes += change.bytes();
         match change {
-            Change::Put(_, Why::Hot) => state.order.push_front((number, name.clone())),
+            Change::Put(_, why) if why.is_rescue() => state.order.push_front((number, name.clone())),
             _ => state.order.push_back((number, name.clone())),
         }
         if let Some((_, former)) = state.changes.insert(name, (number, change)) {

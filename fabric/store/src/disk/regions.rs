@@ -189,6 +189,12 @@ impl Regions {
         self.changed.notify_all();
     }
 
+    /// Returns the number of regions that can be full at a time. The others are kept free, or are open.
+    pub(crate) fn usable(&self) -> u64 {
+        let table = self.table();
+        table.slots.len().saturating_sub(table.reserve() + 1) as u64
+    }
+
     pub(crate) fn totals(&self) -> Totals {
         let table = self.table();
         let sum = |of: fn(&Slot) -> u64| table.slots.iter().map(of).sum();

@@ -5,6 +5,7 @@
 //! | `n`, name | region, offset, length, digest: a [`Row`] |
 //! | `c`, place | slot, length, name: the content of a region in order, valid while the name's row has this place |
 //! | `u`, place | name: not published yet |
+//! | `k`, prefix | bytes, time: the chunks below the prefix are pinned until then |
 //! | `s` | the id of the store |
 //! | `p` | the number of the last probe |
 //!
@@ -43,6 +44,7 @@ pub(crate) struct Content {
 pub(super) const NAME: u8 = b'n';
 pub(super) const CONTENT: u8 = b'c';
 pub(super) const UNPUBLISHED: u8 = b'u';
+pub(super) const PIN: u8 = b'k';
 pub(super) const STORE: [u8; 1] = *b"s";
 pub(super) const PROBE: [u8; 1] = *b"p";
 

@@ -80,7 +80,8 @@ impl Writer<'_> {
         match why {
             Why::New if is_there => counting.equal.add(1),
             Why::Hot if is_there => counting.rescued.add(1),
-            Why::Hot => return Ok(false),
+            Why::Pinned if self.disk.pinned_until(name.as_name()).is_some() => counting.rescued.add(1),
+            Why::Hot | Why::Pinned => return Ok(false),
             Why::New | Why::Wrong => {}
         }
         Ok(why != Why::New || !is_there)

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use fabric_content::{Object, chunk};
+use fabric_web::collection::{self, Manifest};
 use fabric_web::links::Links;
 use fabric_web::page::Page;
 use fabric_web::range::{Wanted, wanted};
@@ -27,6 +28,8 @@ fuzz_target!(|input: &[u8]| {
         assert!(extent.range.start < extent.range.end && extent.range.end <= object.length);
     }
     let text = String::from_utf8_lossy(input);
+    _ = (Manifest::parse(input), collection::commit(input), collection::tree(input));
+    _ = (collection::objects(input), collection::next_query(&text));
     let hub: Place = "http://h/a/".parse().expect("an address");
     _ = (text.parse::<Place>(), hub.here(&text, "/hub"), hub.url(&text, Some(&text)), Sha256::parse(&text));
     assert!(fabric_web::name::of_url(&naming::Digest::of(b""), Some(&text), &text, &text).is_ok());

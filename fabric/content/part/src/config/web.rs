@@ -20,7 +20,8 @@ const MAX_REMEMBER_S: u64 = 10;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 20] = [
+const KEYS: [&str; 21] = [
+    "bandwidth",
     "listen",
     "tls",
     "group",
@@ -58,6 +59,10 @@ pub struct WebOrigin {
     pub group: Option<String>,
     /// How long a permission of the server holds.
     pub remember: Duration,
+    /// Its `kind`.
+    pub kind: Option<&'static str>,
+    /// Bytes a second that this node reads from it, at most.
+    pub bandwidth: Option<u64>,
     /// The needs of its clients.
     pub rules: Rules,
     /// The proxy through which the node reaches it.
@@ -102,7 +107,9 @@ impl WebOrigin {
         let tls = tls(table, "origin.");
         let group = table.text("group").map(|group| group.value);
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
-        let (rules, proxy) = (rules(table), proxy(table));
+        let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
+        let rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
+        let (proxy, bandwidth) = (proxy(table), super::bandwidth(table, "bandwidth"));
         for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
             table.error(
                 &table.span,
@@ -125,6 +132,8 @@ impl WebOrigin {
             tls,
             group,
             remember,
+            kind: kind.map(|(name, _)| name),
+            bandwidth,
             rules,
             proxy,
         })
@@ -163,9 +172,8 @@ fn proxy(table: &mut Reader<'_, '_>) -> Proxy {
     Proxy::None
 }
 
-/// Reads `kind`, and adds the lists of the other keys to its rules.
-fn rules(table: &mut Reader<'_, '_>) -> Rules {
-    let mut rules = table.word("kind", &KINDS).map(|kind| (kind.value)()).unwrap_or_default();
+/// Adds the other keys to the rules of the `kind`.
+fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     if let Some(host) = table.word("host", &[("client", true), ("origin", false)]) {
         rules.host_of_client = host.value;
     }

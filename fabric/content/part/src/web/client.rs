@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::connector::{Connector, KEEP_ALIVE, Route};
 use super::error::UpstreamError;
 use super::response::{holding, respond};
+use crate::bandwidth::Limiter;
 use crate::config::Proxy;
 
 /// How long an origin may take to answer a request without a body. A client that leaves earlier ends the request.
@@ -50,10 +51,11 @@ pub(super) struct Client {
     version_1: Pool,
     streams: Arc<Semaphore>,
     proxies: Arc<Matcher>,
+    limiter: Arc<Limiter>,
 }
 
 impl Client {
-    pub(super) fn new(connector: &Connector, proxy: &Proxy) -> Self {
+    pub(super) fn new(connector: &Connector, proxy: &Proxy, limiter: Arc<Limiter>) -> Self {
         let proxies = Arc::new(match proxy {
             Proxy::Environment => Matcher::from_env(),
             Proxy::None => Matcher::builder().build(),
@@ -75,6 +77,7 @@ impl Client {
             version_1: pool.build(connector.tls().enable_http1().wrap_connector(route)),
             streams: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
             proxies,
+            limiter,
         }
     }
 
@@ -125,9 +128,10 @@ impl Client {
         let is_framed = head.version >= Version::HTTP_2
             || body.size_hint().exact().is_some()
             || head.headers.contains_key(header::TRANSFER_ENCODING);
+        let body = self.limiter.limit(Body::new(body));
         let body = match stream {
-            Some(stream) => holding(Body::new(body), stream),
-            None => Body::new(body),
+            Some(stream) => holding(body, stream),
+            None => body,
         };
         let mut response = respond(head.status, head.headers, body);
         if !is_framed {

@@ -1,12 +1,16 @@
-//! `smartswitch where` and `smartswitch forget` for HTTP origins.
+//! `smartswitch where`, `ls`, `forget` and pins for HTTP origins.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use fabric_content::Object;
-use fabric_web::{Part, Record, name};
-use naming::{Name, NameRef};
+use fabric_web::sparse::Extent;
+use fabric_web::{Part, Record, name, record};
+use naming::{Digest, Name, NameRef};
+use percent_encoding::percent_decode;
+use serde::{Deserialize, Serialize};
 
 use super::{Request, Web};
 
@@ -15,7 +19,74 @@ const KEY: usize = 4;
 const ORIGIN: usize = 2;
 const PATH: usize = 3;
 
+/// A cached file, or the sum of the cached files in a folder.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct CachedEntry {
+    /// Ends with a slash if it is a folder.
+    pub(crate) name: String,
+    /// Bytes at the origin.
+    pub(crate) size: u64,
+    /// Bytes at this node.
+    pub(crate) cached: u64,
+    /// Seconds since 1970 until which all of it is pinned.
+    pub(crate) pinned_until: Option<u64>,
+}
+
 impl Web {
+    /// Returns the object that a request is served from, and the prefixes of the records that lead to it.
+    pub(crate) async fn stored(&self, request: &Request) -> Option<(Object, Vec<Name>)> {
+        let record = self.cache.records.lookup(&request.http).await?;
+        let digest = record.body.digest();
+        let keys = [
+            Some(request.http.key.clone()),
+            digest.and_then(|digest| request.http.key_by_digest(digest)),
+            request.site.digest_name(digest),
+        ];
+        let records = keys.iter().flatten().filter_map(|key| record::prefix(key).ok()).collect();
+        Some((self.source(request, record).await.object.clone(), records))
+    }
+
+    /// Returns the record whose object has the bytes of `record`. Another URL may have brought the same digest.
+    async fn source(&self, request: &Request, record: Arc<Record>) -> Arc<Record> {
+        match self.cache.verified(request, record.body.digest()).await {
+            Some(verified) if verified.body == record.body => {
+                let Ok(first) = verified.object.chunk(0) else { return record };
+                if self.cache.store.lacks(first.as_name()).await { record } else { verified }
+            }
+            _ => record,
+        }
+    }
+
+    /// Lists the cached file at a path, and the entries of the folder there. `None` if the disk does not answer.
+    pub(crate) async fn list(&self, request: &Request, with_private: bool) -> Option<Vec<CachedEntry>> {
+        let (cache, folder) = (&self.cache, name::plain(request.http.path.trim_end_matches('/')));
+        let origin = request.http.key.as_name().prefix(ORIGIN);
+        let names = cache.store.names_below(origin).await?;
+        let keys: BTreeSet<NameRef<'_>> = names.iter().map(|name| name.as_name().prefix(KEY)).collect();
+        let mut entries = BTreeMap::<String, CachedEntry>::new();
+        for key in keys {
+            let Some(name) = entry_name(path_of(key), &folder) else { continue };
+            let is_listed =
+                |record: &Arc<Record>| record.status == StatusCode::OK && (with_private || record.is_public);
+            let Some(record) = cache.records.all(&key.to_name()).await.find(is_listed) else { continue };
+            let object = &self.source(request, record).await.object;
+            let cached = match object.name.as_name().starts_with(origin) {
+                true => cached_bytes(object, &names),
+                false => cached_bytes(object, &cache.store.names_below(object.name.as_name()).await?),
+            };
+            let pinned_until = cache.store.pinned_until(object.name.as_name());
+            let entry = entries.entry(name.clone()).or_insert(CachedEntry {
+                name,
+                pinned_until,
+                ..Default::default()
+            });
+            entry.size = entry.size.saturating_add(object.length);
+            entry.cached += cached;
+            entry.pinned_until = entry.pinned_until.min(pinned_until);
+        }
+        Some(entries.into_values().filter(|entry| entry.cached > 0).collect())
+    }
+
     /// Returns the object with the body of a URL.
     pub(crate) async fn object(&self, request: &Request) -> Option<Object> {
         let (cache, http) = (&self.cache, &request.http);
@@ -30,12 +101,16 @@ impl Web {
         Some(Record::new(http, Part::of(status, headers).ok()?.body, status, headers).ok()?.object)
     }
 
-    /// Removes a path with all its queries and variants, or a folder with all below it. Returns the number of chunks, or `None` if
+    /// Removes a path with all its queries and variants, a folder with all below it, or the whole origin. Returns the number of chunks, or `None` if
     /// the disk does not answer.
     pub(crate) async fn forget(&self, request: &Request) -> Option<u64> {
         let cache = &self.cache;
         let keys = self.keys_below(request).await?;
         let mut prefixes: BTreeSet<Name> = keys.clone();
+        if matches!(request.http.path.as_str(), "" | "/") {
+            let own = [&request.http.key].into_iter().chain(&request.former_key);
+            prefixes.extend(own.map(|key| key.as_name().prefix(ORIGIN).to_name()));
+        }
         let mut digests = vec![request.http.digest()];
         for key in &keys {
             for record in cache.records.all(key).await {
@@ -64,10 +139,12 @@ impl Web {
         for own in own() {
             keys.extend(store.names_below(own.prefix(PATH)).await?.iter().map(key));
         }
-        if keys.is_empty() || path.ends_with('/') {
+        if keys.is_empty() || path.is_empty() || path.ends_with('/') {
             let folder = name::plain(path.trim_end_matches('/')) + "/";
+            // A very long path stands in its key as a digest, so it may be inside.
+            let is_digest = |path: &[u8]| path.len() >= Digest::LEN && !path.starts_with(b"/");
             let is_inside = |name: NameRef<'_>| {
-                name.components().nth(ORIGIN).is_some_and(|path| path.value().starts_with(folder.as_bytes()))
+                folder == "/" || path_of(name).starts_with(folder.as_bytes()) || is_digest(path_of(name))
             };
             for own in own() {
                 keys.extend(
@@ -83,4 +160,33 @@ impl Web {
         keys.extend(own().map(NameRef::to_name));
         Some(keys)
     }
+}
+
+/// Returns the path in a cache key.
+fn path_of(key: NameRef<'_>) -> &[u8] {
+    key.components().nth(ORIGIN).map_or(&[], |path| path.value())
+}
+
+/// Returns the name under which a path appears in the list of a folder, if it is the folder's own path or lies below it.
+fn entry_name(path: &[u8], folder: &str) -> Option<String> {
+    let name = match path.strip_prefix(folder.as_bytes())? {
+        b"" => path.rsplit(|byte| *byte == b'/').next()?,
+        b"/" => b".",
+        rest => rest.strip_prefix(b"/")?.split_inclusive(|byte| *byte == b'/').next()?,
+    };
+    Some(percent_decode(name).decode_utf8_lossy().into_owned())
+}
+
+/// Returns the bytes of an object that are among the stored `names`.
+fn cached_bytes(object: &Object, names: &BTreeSet<Name>) -> u64 {
+    let below = names
+        .range(object.name.clone()..)
+        .take_while(|name| name.as_name().starts_with(object.name.as_name()));
+    let mut ranges: Vec<_> =
+        below.filter_map(|name| Some(Extent::parse(object, name.as_name())?.range)).collect();
+    ranges.sort_by_key(|range| range.start);
+    let add = |(bytes, end): (u64, u64), range: std::ops::Range<u64>| {
+        (bytes + range.end.saturating_sub(range.start.max(end)), end.max(range.end))
+    };
+    ranges.into_iter().fold((0, 0), add).0
 }

@@ -17,6 +17,7 @@ use super::exchange::Server;
 use super::health::Health;
 use super::metrics::OriginMetrics;
 use super::permits::Permits;
+use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
@@ -47,6 +48,7 @@ pub(crate) struct Site {
 pub(super) struct State {
     pub(super) metrics: OriginMetrics,
     pub(super) health: Health,
+    limiter: Arc<Limiter>,
 }
 
 /// The origin that a request is for.
@@ -100,7 +102,9 @@ impl Sites {
     }
 
     fn configured(&self, name: &str, origin: &WebOrigin) -> Arc<Site> {
-        let identity = origin.identity(name);
+        let (identity, state) = (origin.identity(name), self.state(name));
+        state.limiter.set(origin.bandwidth);
+        let client = Client::new(&self.connector, &origin.proxy, Arc::clone(&state.limiter));
         Arc::new(Site {
             name: name.to_owned(),
             identity,
@@ -110,9 +114,9 @@ impl Sites {
                 .as_ref()
                 .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
             rules: Arc::new(origin.rules.clone()),
-            server: Some(Server::new(origin.place.clone(), Client::new(&self.connector, &origin.proxy))),
+            server: Some(Server::new(origin.place.clone(), client)),
             permits: Permits::new(origin.remember, &origin.rules),
-            state: self.state(name),
+            state,
         })
     }
 

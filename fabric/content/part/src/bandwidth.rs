@@ -1,0 +1,145 @@
+//! Bandwidth limits toward an origin and toward peers.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use hyper::body::{Frame, SizeHint};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+/// The unused time that transfers may make up for. Timers fire late, and would otherwise lower the rate.
+const BURST: Duration = Duration::from_millis(50);
+
+/// A rate that transfers share. They take turns.
+#[derive(Default)]
+pub(crate) struct Limiter {
+    /// Bytes a second. 0: no limit.
+    rate: AtomicU64,
+    /// The time at which the bytes that have passed are paid for. The lock is fair, and a waiter that gives up has taken nothing.
+    paid_at: Mutex<Option<Instant>>,
+}
+
+impl Limiter {
+    /// Sets the bytes a second.
+    pub(crate) fn set(&self, rate: Option<u64>) {
+        self.rate.store(rate.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    fn rate(&self) -> Option<u64> {
+        Some(self.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
+    }
+
+    /// Waits until `bytes` may pass.
+    pub(crate) async fn acquire(&self, bytes: usize) {
+        let Some(rate) = self.rate().filter(|_| bytes > 0) else { return };
+        let mut paid_at = self.paid_at.lock().await;
+        let now = Instant::now();
+        let start = paid_at.unwrap_or(now).max(now.checked_sub(BURST).unwrap_or(now));
+        if start > now {
+            sleep_until(start).await;
+        }
+        *paid_at = Some(start + Duration::from_secs_f64(bytes as f64 / rate as f64));
+    }
+
+    /// Returns a body that keeps to the rate. A body that begins without a limit stays without one.
+    pub(crate) fn limit(self: &Arc<Self>, body: Body) -> Body {
+        match self.rate() {
+            Some(_) => Body::new(Limited { body, limiter: Arc::clone(self), waiting: None }),
+            None => body,
+        }
+    }
+}
+
+struct Limited {
+    body: Body,
+    limiter: Arc<Limiter>,
+    /// The frame that waits for its turn, and the length of its data.
+    waiting: Option<(BoxFuture<'static, Frame<Bytes>>, u64)>,
+}
+
+impl HttpBody for Limited {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        loop {
+            if let Some((turn, _)) = &mut self.waiting {
+                let frame = ready!(turn.poll_unpin(context));
+                self.waiting = None;
+                return Poll::Ready(Some(Ok(frame)));
+            }
+            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => frame,
+                end => return Poll::Ready(end),
+            };
+            let (limiter, length) = (Arc::clone(&self.limiter), frame.data_ref().map_or(0, Bytes::len));
+            // The turn is a task of its own. A reader that pauses in the queue would otherwise hold up all others.
+            let turn = Turn(tokio::spawn(async move { limiter.acquire(length).await }));
+            self.waiting = Some((turn.wait().map(|()| frame).boxed(), length as u64));
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.waiting.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let waiting = self.waiting.as_ref().map_or(0, |(_, length)| *length);
+        self.body.size_hint().exact().map(|rest| SizeHint::with_exact(rest + waiting)).unwrap_or_default()
+    }
+}
+
+/// A place in the queue of a limiter. Dropping it leaves the queue.
+struct Turn(tokio::task::JoinHandle<()>);
+
+impl Turn {
+    async fn wait(mut self) {
+        _ = (&mut self.0).await;
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use axum::body::to_bytes;
+    use futures_util::{StreamExt as _, stream};
+
+    use super::*;
+
+    /// Returns a body of 100 frames with 1,000 bytes each.
+    fn body() -> Body {
+        Body::from_stream(stream::repeat(Ok::<_, Infallible>(Bytes::from(vec![0; 1000]))).take(100))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bodies_share_the_rate_and_a_paused_reader_holds_up_nobody() {
+        let limiter = Arc::<Limiter>::default();
+        let read = async || to_bytes(limiter.limit(body()), usize::MAX).await.unwrap().len();
+        for (rate, expected_ms) in [(None, 0..1), (Some(10_000), 19_900..20_200)] {
+            limiter.set(rate);
+            let (start, mut paused) = (Instant::now(), limiter.limit(body()).into_data_stream());
+            paused.next().await;
+            paused.next().now_or_never();
+            assert_eq!(tokio::join!(read(), read()), (100_000, 100_000));
+            assert!(expected_ms.contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
+        }
+        assert_eq!(limiter.limit(Body::from("abc")).size_hint().exact(), Some(3));
+    }
+}

@@ -1,0 +1,97 @@
+//! An object of S3, or all objects below a prefix: `BUCKET/KEY`, `BUCKET/PREFIX/`.
+
+use std::time::SystemTime;
+
+use axum::http::{Method, StatusCode};
+use fabric_web::Place;
+use fabric_web::collection::{self, Member};
+use fabric_web::sigv4::Signer;
+use node_part::BoxError;
+use percent_encoding::percent_decode_str;
+
+use super::{Collection, Credentials, File, Headers, Origin, encode_name, encode_part, paginate, variable};
+
+const HINT: &str = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION";
+
+/// Signs each request for the store's own host, which the node passes on.
+struct Account {
+    signer: Option<Signer>,
+    place: Place,
+    front: String,
+    given: Headers,
+}
+
+impl Credentials for Account {
+    fn headers(&self, method: &str, target: &str) -> Result<Headers, BoxError> {
+        let Some(signer) = &self.signer else { return Ok(self.given.clone()) };
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let path = [self.place.path(), path.strip_prefix(&self.front).unwrap_or(path)].concat();
+        let signed = signer.sign(method, self.place.host(), &path, query, SystemTime::now());
+        Ok(signed
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .chain(self.given.clone())
+            .collect())
+    }
+
+    fn expire(&self) -> bool {
+        self.signer.is_some()
+    }
+}
+
+fn signer() -> Option<Signer> {
+    let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+    Some(Signer {
+        key_id: variable("AWS_ACCESS_KEY_ID")?,
+        secret: variable("AWS_SECRET_ACCESS_KEY")?,
+        session_token: variable("AWS_SESSION_TOKEN"),
+        region: region.unwrap_or_else(|| "us-east-1".to_owned()),
+    })
+}
+
+/// Returns `None` for one object that needs no signature.
+pub(super) fn expand(
+    origin: impl Fn() -> Result<Origin, BoxError>,
+    place: &Place,
+    path: &str,
+) -> Result<Option<Collection>, BoxError> {
+    let path = percent_decode_str(path).decode_utf8()?;
+    // The origin's `url` may name the bucket, in its path or in its host.
+    let is_one_bucket =
+        !place.path().is_empty() || [".s3.", ".s3-"].iter().any(|s3| place.host().contains(s3));
+    let (bucket, key) =
+        if is_one_bucket { ("", &*path) } else { path.split_once('/').unwrap_or((&path, "")) };
+    let origin = origin()?;
+    let signer = signer().filter(|_| origin.authorization().is_none());
+    let account =
+        Account { signer, place: place.clone(), front: origin.front.clone(), given: origin.headers.clone() };
+    let root = match bucket {
+        "" if is_one_bucket => format!("{}/", origin.front),
+        "" => return Err("give a bucket after the origin".into()),
+        bucket => format!("{}/{}/", origin.front, encode_part(bucket)),
+    };
+    let file = |key: &str, length| File { path: format!("{root}{}", encode_name(key)), length };
+    let mut prefix = key.to_owned();
+    if !key.is_empty() && !key.ends_with('/') {
+        let object = file(key, None);
+        // Nodes may read an object although this machine is no client.
+        match origin.send(Method::HEAD, &object.path, &origin.headers) {
+            Ok(response) if response.status != StatusCode::OK => {}
+            _ => return Ok(None),
+        }
+        if origin.send(Method::HEAD, &object.path, &account)?.status != StatusCode::NOT_FOUND {
+            return Ok(Some(Collection { files: vec![object], credentials: Box::new(account) }));
+        }
+        prefix.push('/');
+    }
+    let files = paginate(|token| {
+        let token =
+            token.map(|token| format!("continuation-token={}&", encode_part(token))).unwrap_or_default();
+        let target = format!("{root}?{token}list-type=2&prefix={}", encode_part(&prefix));
+        let (objects, next) = collection::objects(&origin.get(&target, &account, HINT)?.body)?;
+        // Some programs mark a folder by an empty object.
+        let objects = objects.into_iter().filter(|object| object.length > 0 || !object.name.ends_with('/'));
+        Ok((objects.map(|Member { name, length }| file(&name, Some(length))).collect(), next))
+    })?;
+    Ok(Some(Collection { files, credentials: Box::new(account) }))
+}

@@ -1,0 +1,237 @@
+//! The manifests and blobs of an image in a registry: `REPOSITORY[:TAG|@DIGEST]`.
+
+use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::http::{Method, StatusCode};
+use fabric_web::Place;
+use fabric_web::collection::{MANIFEST_TYPES, Manifest};
+use fabric_web::registry::{self, Challenge};
+use fabric_web::rules::may_visit;
+use node_part::BoxError;
+use serde_json::Value;
+
+use super::{Collection, Credentials, File, Headers, Origin, TIMEOUT, encode, printable, variable};
+
+const HINT: &str =
+    "check the name, and log in with `docker login`, or give --header 'Authorization: Basic ...'";
+const DOCKER_HUB: &str = "registry-1.docker.io";
+/// How long a token is used for new orders. It holds for at least a minute.
+const TOKEN_TTL: Duration = Duration::from_secs(20);
+/// The longest response of a token server.
+const MAX_TOKEN: u64 = 64 << 10;
+/// Manifests of one image, at most.
+const MAX_MANIFESTS: usize = 1024;
+
+/// Whether a path names an image. That of a single manifest or blob begins with `v2/`.
+pub(super) fn is_image(path: &str) -> bool {
+    !path.is_empty() && !matches!(path.split('/').next(), Some("v2" | "_link"))
+}
+
+/// Returns the repository, and the digest or else the tag.
+fn parse<'p>(url: &str, path: &'p str) -> (String, Option<&'p str>) {
+    let (name, digest) = path.split_once('@').map_or((path, None), |(name, digest)| (name, Some(digest)));
+    let (name, tag) = name.split_once(':').map_or((name, None), |(name, tag)| (name, Some(tag)));
+    let name = name.trim_end_matches('/');
+    let owner = if url.ends_with(DOCKER_HUB) && !name.contains('/') { "library/" } else { "" };
+    (format!("{owner}{name}"), digest.or(tag))
+}
+
+/// Returns the folder with the manifests and blobs of a repository.
+pub(super) fn prefixes(url: &str, path: &str) -> Result<Vec<String>, String> {
+    match parse(url, path) {
+        (_, Some(_)) => {
+            Err("images share layers, so `forget` purges a whole repository: give it without a tag"
+                .to_owned())
+        }
+        (repository, None) => Ok(vec![format!("v2/{repository}/")]),
+    }
+}
+
+pub(super) fn expand(
+    origin: Origin,
+    place: Place,
+    path: &str,
+    platforms: &[String],
+) -> Result<Collection, BoxError> {
+    let (repository, reference) = parse(&place.root(), path);
+    let root = format!("{}/v2{}", origin.front, encode(&repository));
+    let first = format!("{root}/manifests{}", encode(reference.unwrap_or("latest")));
+    let login = Login::new(origin, &place, &first)?;
+    let (mut files, mut manifests, mut seen) = (Vec::new(), vec![first], BTreeSet::new());
+    let mut budget = 0..MAX_MANIFESTS;
+    while let Some(path) = manifests.pop() {
+        budget.next().ok_or("the image has too many manifests")?;
+        let body = login.origin.get(&path, &login, HINT)?.body;
+        files.push(File { path, length: Some(body.len() as u64) });
+        match Manifest::parse(&body)? {
+            Manifest::Image(blobs) => {
+                let new = blobs.into_iter().filter(|blob| seen.insert(blob.name.clone()));
+                files.extend(new.map(|blob| File {
+                    path: format!("{root}/blobs/{}", blob.name),
+                    length: Some(blob.length),
+                }));
+            }
+            Manifest::Index(entries) => {
+                let offered: Vec<_> = entries.iter().map(|(_, platform)| platform.as_deref()).collect();
+                let chosen =
+                    entries.iter().zip(choose(&offered, platforms)?).filter(|(_, is_chosen)| *is_chosen);
+                let new = chosen
+                    .map(|((manifest, _), _)| &manifest.name)
+                    .filter(|name| seen.insert((*name).clone()));
+                manifests.extend(new.map(|digest| format!("{root}/manifests/{digest}")));
+            }
+        }
+    }
+    Ok(Collection { files, credentials: Box::new(login) })
+}
+
+/// Returns which entries of an index are wanted. One without a platform is for all.
+fn choose(offered: &[Option<&str>], wanted: &[String]) -> Result<Vec<bool>, String> {
+    let own =
+        [format!("linux/{}", std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64"))];
+    let wanted = if wanted.is_empty() { &own } else { wanted };
+    let fits = |offered: &Option<&str>, wanted: &String| {
+        offered
+            .is_none_or(|offered| wanted == "all" || format!("{offered}/").starts_with(&format!("{wanted}/")))
+    };
+    if let Some(missing) = wanted.iter().find(|wanted| !offered.iter().any(|offered| fits(offered, wanted))) {
+        let offered = offered.iter().flatten().copied().collect::<Vec<_>>().join(", ");
+        return Err(printable(&format!(
+            "the image is not for {missing}: give --platform with one of {offered}"
+        )));
+    }
+    Ok(offered.iter().map(|offered| wanted.iter().any(|wanted| fits(offered, wanted))).collect())
+}
+
+/// The operator's login to a repository.
+struct Login {
+    origin: Origin,
+    /// The `Authorization` for the token server, or for the registry if it has none.
+    password: Option<String>,
+    token_url: Option<String>,
+    token: Mutex<Option<(Instant, String)>>,
+}
+
+impl Login {
+    /// Asks the registry which login it wants for a manifest.
+    fn new(mut origin: Origin, place: &Place, manifest: &str) -> Result<Self, BoxError> {
+        let given = origin.authorization().map(str::to_owned);
+        origin.headers.retain(|(name, _)| name != "authorization");
+        origin.headers.push(("accept".to_owned(), MANIFEST_TYPES.to_owned()));
+        let has_token = given.as_ref().is_some_and(|given| !given.to_ascii_lowercase().starts_with("basic "));
+        let mut login = Self { origin, password: given, token_url: None, token: Mutex::default() };
+        if has_token {
+            return Ok(login);
+        }
+        let response = login.origin.send(Method::HEAD, manifest, &login.origin.headers)?;
+        let challenge =
+            Challenge::of(&response.headers).filter(|_| response.status == StatusCode::UNAUTHORIZED);
+        if challenge.is_some() || registry::basic_challenge(&response.headers).is_some() {
+            login.password = login.password.or_else(|| saved_password(place.host()));
+        }
+        if let Some(Challenge { token_url }) = challenge {
+            let is_at_node = token_url.starts_with(&format!("{}/", login.origin.node));
+            if !is_at_node && !may_visit(place, &token_url.parse()?) {
+                return Err(printable(&format!(
+                    "the registry's token server is not safe to ask: {token_url}"
+                ))
+                .into());
+            }
+            login.token_url = Some(token_url);
+        }
+        Ok(login)
+    }
+
+    fn request_token(&self, url: &str) -> Result<String, BoxError> {
+        let body = match url.strip_prefix(&self.origin.node).filter(|target| target.starts_with('/')) {
+            Some(target) => {
+                let headers = self.password.clone().map(|password| ("authorization".to_owned(), password));
+                self.origin.get(target, &Headers::from_iter(headers), HINT)?.body
+            }
+            None => self.request_directly(url).map_err(|error| {
+                printable(&format!("the registry's token server fails: {}", crate::web::with_causes(&*error)))
+            })?,
+        };
+        let issued: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let token = issued["token"].as_str().or(issued["access_token"].as_str());
+        let token = token.filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
+        Ok(format!("Bearer {}", token.ok_or("the registry's token server gives no token")?))
+    }
+
+    fn request_directly(&self, url: &str) -> Result<Vec<u8>, BoxError> {
+        node_part::tls::install_provider();
+        let client =
+            reqwest::blocking::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        let client = if url.starts_with("http:") { client.tls_certs_only([]) } else { client }.build()?;
+        let request = self
+            .password
+            .iter()
+            .fold(client.get(url), |request, password| request.header("authorization", password));
+        let (response, mut body) = (request.send()?, Vec::new());
+        if response.status() != StatusCode::OK {
+            return Err(format!("it answers {}: {HINT}", response.status()).into());
+        }
+        response.take(MAX_TOKEN).read_to_end(&mut body)?;
+        Ok(body)
+    }
+}
+
+impl Credentials for Login {
+    fn headers(&self, _: &str, _: &str) -> Result<Headers, BoxError> {
+        let mut authorization = self.password.clone();
+        if let Some(url) = &self.token_url {
+            let mut token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
+            if token.as_ref().is_none_or(|(issued, _)| issued.elapsed() >= TOKEN_TTL) {
+                *token = Some((Instant::now(), self.request_token(url)?));
+            }
+            authorization = token.clone().map(|(_, token)| token);
+        }
+        let authorization = authorization.map(|value| ("authorization".to_owned(), value));
+        Ok(self.origin.headers.iter().cloned().chain(authorization).collect())
+    }
+
+    fn expire(&self) -> bool {
+        self.token_url.is_some()
+    }
+}
+
+/// Returns the password that `docker login`, `podman login` or `skopeo login` has saved for a registry.
+fn saved_password(host: &str) -> Option<String> {
+    let files = [
+        variable("REGISTRY_AUTH_FILE"),
+        variable("XDG_RUNTIME_DIR").map(|folder| format!("{folder}/containers/auth.json")),
+        variable("DOCKER_CONFIG")
+            .or_else(|| Some(variable("HOME")? + "/.docker"))
+            .map(|folder| format!("{folder}/config.json")),
+    ];
+    let keys = if host == DOCKER_HUB { vec!["https://index.docker.io/v1/", "docker.io"] } else { vec![host] };
+    files.into_iter().flatten().find_map(|file| {
+        let saved: Value = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+        let password = keys.iter().find_map(|key| saved["auths"][key]["auth"].as_str())?;
+        (!password.is_empty()).then(|| format!("Basic {password}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reference_has_a_tag_or_a_digest() {
+        assert_eq!(parse("https://registry-1.docker.io", "debian"), ("library/debian".to_owned(), None));
+        assert_eq!(parse("https://ghcr.io", "app:1"), ("app".to_owned(), Some("1")));
+        assert_eq!(parse("https://ghcr.io", "a/b:1@sha256:ab"), ("a/b".to_owned(), Some("sha256:ab")));
+    }
+
+    #[test]
+    fn a_platform_takes_all_its_variants() {
+        let offered = ["linux/arm/v6", "linux/arm/v7", "linux/arm64"].map(Some);
+        let choose = |wanted: &str| choose(&offered, &[wanted.to_owned()]);
+        assert_eq!(choose("linux/arm"), Ok(vec![true, true, false]));
+        assert_eq!(choose("all"), Ok(vec![true; 3]));
+        assert!(choose("linux/s390x").unwrap_err().ends_with("linux/arm/v7, linux/arm64"));
+    }
+}

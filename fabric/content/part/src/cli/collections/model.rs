@@ -1,0 +1,62 @@
+//! The files of a model or a data set on a Hugging Face hub: `[datasets/]OWNER/NAME[@REVISION]`.
+
+use axum::http::header;
+use fabric_web::collection::{self, Member};
+use node_part::BoxError;
+
+use super::{Collection, File, Origin, encode_name, encode_part, paginate, variable};
+
+const HINT: &str = "check the name, and set HF_TOKEN to a token that may read it";
+
+/// Returns the section of the API, the name in it, and the revision.
+fn parse(path: &str) -> (&'static str, &str, Option<&str>) {
+    let path = path.trim_end_matches('/');
+    let (path, revision) =
+        path.split_once('@').map_or((path, None), |(path, revision)| (path, Some(revision)));
+    match path.strip_prefix("datasets/") {
+        Some(name) => ("datasets", name, revision),
+        None => ("models", path, revision),
+    }
+}
+
+/// Whether a path names a repository. That of a file has more parts.
+pub(super) fn is_model(path: &str) -> bool {
+    let (_, name, _) = parse(path);
+    !name.is_empty() && name.split('/').count() <= 2 && !path.starts_with("api/")
+}
+
+/// Lists the files under the commit of the revision. So all nodes get the same version, at the URLs that `snapshot_download` reads.
+pub(super) fn expand(origin: &Origin, path: &str) -> Result<Collection, BoxError> {
+    let (section, name, revision) = parse(path);
+    let mut headers = origin.headers.clone();
+    let token = variable("HF_TOKEN").filter(|_| origin.authorization().is_none());
+    headers.extend(token.map(|token| ("authorization".to_owned(), format!("Bearer {token}"))));
+    let (front, name) = (&origin.front, encode_name(name));
+    let api = format!("{front}/api/{section}/{name}");
+    let revision = encode_part(revision.unwrap_or("main"));
+    let commit =
+        collection::commit(&origin.get(&format!("{api}/revision/{revision}"), &headers, HINT)?.body)?;
+    let repository = if section == "models" { name } else { format!("{section}/{name}") };
+    let file = |Member { name, length }| File {
+        path: format!("{front}/{repository}/resolve/{commit}/{}", encode_name(&name)),
+        length: Some(length),
+    };
+    let files = paginate(|query| {
+        let query = query.unwrap_or("recursive=true&expand=false");
+        let page = origin.get(&format!("{api}/tree/{commit}?{query}"), &headers, HINT)?;
+        let mut links = page.headers.get_all(header::LINK).iter();
+        let next = links.find_map(|link| collection::next_query(link.to_str().ok()?));
+        Ok((collection::tree(&page.body)?.into_iter().map(file).collect(), next.map(str::to_owned)))
+    })?;
+    Ok(Collection { files, credentials: Box::new(headers) })
+}
+
+/// Returns the further folders with data of a repository. The hub redirects short files to `resolve-cache`.
+pub(super) fn prefixes(path: &str) -> Result<Vec<String>, String> {
+    match parse(path) {
+        (_, _, Some(_)) => Err("`forget` purges all revisions of a model: give it without `@`".to_owned()),
+        (section, name, None) => {
+            Ok(vec![format!("api/{section}/{name}/"), format!("api/resolve-cache/{section}/{name}/")])
+        }
+    }
+}

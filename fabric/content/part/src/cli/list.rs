@@ -1,0 +1,65 @@
+//! `smartswitch ls`: the files of a folder, or the cached files of an HTTP origin.
+
+use std::error::Error;
+use std::time::{Duration, UNIX_EPOCH};
+
+use httpdate::fmt_http_date;
+use indicatif::HumanBytes;
+use node_part::admin::{Admin, say};
+
+use super::{PathOptions, answer, encode, printable};
+use crate::describe::Description;
+use crate::http::Listed;
+use crate::web::CachedEntry;
+
+/// Lists a folder.
+///
+/// # Errors
+/// If the node does not list it.
+pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+    if let Some(Description::Http(_)) = options.node.describe(&options.path) {
+        return list_cached(options);
+    }
+    let url = options.node.url(options.path.trim_end_matches('/'))?;
+    let url = if url.ends_with('/') { url } else { format!("{url}/") };
+    let mut response = answer(&url, ureq::get(&url).header("accept", "application/json"))?;
+    let entries: Vec<Listed> =
+        response.body_mut().with_config().limit(u64::MAX).read_json().map_err(|_| {
+            format!("{} belongs to an HTTP server, whose lists are for browsers: open {url}", options.path)
+        })?;
+    if options.json {
+        say(format_args!("{}", serde_json::to_string(&entries)?));
+        return Ok(());
+    }
+    for entry in entries {
+        let size = entry.size.map(|size| HumanBytes(size).to_string()).unwrap_or_default();
+        say(format_args!("{size:>12}  {}", printable(&entry.name)));
+    }
+    Ok(())
+}
+
+fn list_cached(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+    let (admin, query) = (Admin::new(&options.node.admin), [("path", encode(&options.path))]);
+    let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {
+        admin
+            .get("/api/content/cached", &query)
+            .inspect(|_| eprintln!("only public files are listed: {refusal}"))
+    })?;
+    if options.json {
+        say(format_args!("{}", serde_json::to_string(&entries)?));
+        return Ok(());
+    }
+    for CachedEntry { name, size, cached, pinned_until } in entries {
+        let percent = if size == 0 { 100 } else { u128::from(cached) * 100 / u128::from(size) };
+        // Dates end with the year 9999.
+        let date =
+            |seconds: u64| fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(250_000_000_000)));
+        let pin = pinned_until.map(|until| format!("  (pinned until {})", date(until))).unwrap_or_default();
+        say(format_args!(
+            "{:>12}  {percent:>3} % cached  {}{pin}",
+            HumanBytes(size).to_string(),
+            printable(&name)
+        ));
+    }
+    Ok(())
+}

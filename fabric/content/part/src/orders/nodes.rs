@@ -1,0 +1,79 @@
+//! The nodes that an order is for: `all`, `zone:PREFIX`, or ids.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use naming::{NodeId, Rack};
+
+use crate::ContentPart;
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Selection {
+    /// Never empty.
+    pub(super) nodes: BTreeSet<NodeId>,
+    /// Whether the operator has named each node. Otherwise those without `[content]` are passed over.
+    pub(super) is_by_id: bool,
+}
+
+impl Selection {
+    /// Selects among the nodes in `racks`. A zone is a prefix of a rack that ends before a slash.
+    pub(super) fn of(text: &str, racks: &BTreeMap<NodeId, Rack>) -> Result<Self, String> {
+        if text == "all" {
+            return Ok(Self { nodes: racks.keys().copied().collect(), is_by_id: false });
+        }
+        if let Some(zone) = text.strip_prefix("zone:") {
+            let prefix = format!("{}/", zone.trim_matches('/'));
+            let is_inside =
+                |rack: &Rack| format!("{}/", rack.as_str().trim_matches('/')).starts_with(&prefix);
+            let nodes: BTreeSet<_> =
+                racks.iter().filter(|(_, rack)| is_inside(rack)).map(|(node, _)| *node).collect();
+            return match nodes.is_empty() {
+                true => Err(format!("no node has a `rack` in the zone `{}`", zone.escape_debug())),
+                false => Ok(Self { nodes, is_by_id: false }),
+            };
+        }
+        let nodes = text.split(',').map(|id| id.trim().parse()).collect::<Result<_, _>>().map_err(|_| {
+            format!(
+                "`{}` names no nodes: give `all`, a zone such as `zone:fra/row1`, or ids such as `1,2a`",
+                text.escape_debug()
+            )
+        })?;
+        Ok(Self { nodes, is_by_id: true })
+    }
+}
+
+impl ContentPart {
+    /// Returns the racks of this node and of all that the directory knows, also those that are down.
+    pub(super) fn racks(&self) -> BTreeMap<NodeId, Rack> {
+        let mut racks = BTreeMap::new();
+        if let Some(directory) = &self.directory {
+            racks.extend(directory.nodes().borrow().iter().map(|(node, known)| (*node, known.rack.clone())));
+        }
+        racks.insert(self.node, self.rack.clone());
+        racks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zone_ends_before_a_slash() {
+        let racks = [("1", "fra/1/a"), ("2", "/fra/10/a"), ("3", "frankfurt")];
+        let racks = racks.map(|(node, rack)| (node.parse().unwrap(), rack.parse().unwrap())).into();
+        let ids =
+            |text| Some(Selection::of(text, &racks).ok()?.nodes.iter().map(|node| node.get()).collect());
+        for (text, expected) in [
+            ("all", Some(vec![1, 2, 3])),
+            ("zone:fra", Some(vec![1, 2])),
+            ("zone:/fra/1/", Some(vec![1])),
+            ("zone:frankfurt", Some(vec![3])),
+            ("2, a,2", Some(vec![2, 10])),
+            ("zone:fr", None),
+            ("zone:", None),
+            ("", None),
+        ] {
+            assert_eq!(ids(text), expected, "{text}");
+        }
+    }
+}

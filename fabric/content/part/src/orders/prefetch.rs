@@ -1,0 +1,114 @@
+//! Brings a file to this node.
+
+use std::time::{Duration, Instant};
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use axum::response::Response;
+use fabric_content::FetchedFrom;
+use futures_util::StreamExt as _;
+use headers::{ContentLength, HeaderMapExt as _};
+use node_part::BoxError;
+use tokio::sync::mpsc;
+
+use super::{Order, Report, THIS_NODE};
+use crate::ContentPart;
+
+/// Begins the error for a file that the cache does not store, in all releases.
+pub(crate) const UNCACHEABLE: &str = "it cannot be kept";
+/// Pause between two reports of a node.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Redirects within the node that an order follows.
+const MAX_REDIRECTS: usize = 5;
+/// The longest text of a refusal that is shown.
+const MAX_REFUSAL: usize = 1024;
+
+impl ContentPart {
+    /// Reads a file as a client would, but no faster than the disk keeps it. A file whose pin is refused is still fetched.
+    pub(super) async fn prefetch(
+        &self,
+        order: &Order,
+        report: &mut Report,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<(), BoxError> {
+        let _prefetching = self.store.prefetching();
+        let mut headers = HeaderMap::new();
+        for (name, value) in order.headers.lines().filter_map(|line| line.split_once(':')) {
+            headers.try_append(name.parse::<HeaderName>()?, value.trim().parse()?)?;
+        }
+        let (uri, reply) = self.open(order.path.parse()?, &headers).await?;
+        let length = reply.headers().typed_get().map(|ContentLength(length)| length);
+        if reply.extensions().get::<FetchedFrom>().is_none() && length != Some(0) {
+            let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
+            return Err(format!("{UNCACHEABLE}: {text}").into());
+        }
+        report.length = length.unwrap_or_default();
+        let is_own_folder = order.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
+        if is_own_folder || length == Some(0) {
+            (report.done, report.is_pinned) = (report.length, order.pin_s > 0);
+            return Ok(());
+        }
+        if report.length > self.config.capacity() {
+            return Err("it is larger than the room for copies: raise `capacity` in [content]".into());
+        }
+        report.capacity = Some(self.config.capacity());
+        if order.pin_s == 0 {
+            return self.drain(reply, report, reports).await;
+        }
+        // Keeps the beginning of the file while the rest arrives.
+        let _early = self.reserve(&uri, &headers).await;
+        self.drain(reply, report, reports).await?;
+        let pinned = self.pin(&uri, &headers, Duration::from_secs(order.pin_s)).await;
+        report.is_pinned = pinned.is_ok();
+        pinned.map_err(|error| format!("it is fetched, but not pinned: {error}").into())
+    }
+
+    async fn drain(
+        &self,
+        reply: Response,
+        report: &mut Report,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<(), BoxError> {
+        let (mut body, mut next) = (reply.into_body().into_data_stream(), Instant::now());
+        while let Some(data) = body.next().await {
+            report.done += data?.len() as u64;
+            self.store.caught_up().await;
+            if Instant::now() >= next && report.done != report.length {
+                reports.send(report.clone()).await?;
+                next = Instant::now() + PAUSE;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reply with a file, and the file's URL after redirects.
+    async fn open(&self, mut uri: Uri, headers: &HeaderMap) -> Result<(Uri, Response), BoxError> {
+        for _ in 0..MAX_REDIRECTS {
+            let mut request = Request::get(&uri).body(Body::empty())?;
+            *request.headers_mut() = headers.clone();
+            let reply = self.frontend.answer(None, THIS_NODE, request).await;
+            let status = reply.status();
+            if status == StatusCode::OK {
+                return Ok((uri, reply));
+            }
+            let Some(place) = reply.headers().get(header::LOCATION) else {
+                let text = to_bytes(reply.into_body(), MAX_REFUSAL).await.unwrap_or_default();
+                return Err(crate::cli::refusal(status, &String::from_utf8_lossy(&text)).into());
+            };
+            let place = place.to_str()?;
+            uri = place
+                .strip_prefix("http://localhost")
+                .filter(|path| path.starts_with('/'))
+                .unwrap_or(place)
+                .parse()?;
+            if let Some(host) = uri.host() {
+                return Err(format!(
+                    "the origin redirects to {host}: if that host has its files, add it to `follow`"
+                )
+                .into());
+            }
+        }
+        Err("the origin redirects too often".into())
+    }
+}

@@ -1,0 +1,225 @@
+//! The lists of files that make up an image, a model, or a prefix of a bucket.
+
+use serde::Deserialize;
+
+use crate::Sha256;
+
+/// The `Accept` header for the manifests that [`Manifest::parse`] reads.
+pub const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
+
+/// A response that is not the expected list.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the origin's response is no {0}")]
+pub struct Malformed(&'static str);
+
+/// A file of a collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// A digest such as `sha256:...`, a path in a model, or a key in a bucket.
+    pub name: String,
+    /// Bytes.
+    pub length: u64,
+}
+
+/// A manifest of a registry (OCI Image Format, and Docker's schema 2).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Manifest {
+    /// Further manifests, each with its platform if it names one: `linux/arm/v7`.
+    Index(Vec<(Member, Option<String>)>),
+    /// The configuration and the layers. Layers that other servers have are left out.
+    Image(Vec<Member>),
+}
+
+#[derive(Deserialize)]
+struct ManifestJson {
+    manifests: Option<Vec<Descriptor>>,
+    config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: String,
+    size: u64,
+    urls: Option<Vec<String>>,
+    platform: Option<Platform>,
+}
+
+#[derive(Deserialize)]
+struct Platform {
+    os: String,
+    architecture: String,
+    variant: Option<String>,
+}
+
+impl Manifest {
+    /// Reads a manifest.
+    ///
+    /// # Errors
+    /// If it has Docker's schema 1, or a digest that is no SHA-256.
+    pub fn parse(json: &[u8]) -> Result<Self, Malformed> {
+        let malformed = Malformed("manifest of schema 2 with SHA-256 digests");
+        let member = |descriptor: &Descriptor| match Sha256::parse(&descriptor.digest) {
+            Some(digest) => Ok(Member { name: format!("sha256:{digest}"), length: descriptor.size }),
+            None => Err(malformed.clone()),
+        };
+        match serde_json::from_slice(json) {
+            Ok(ManifestJson { manifests: Some(manifests), .. }) => {
+                let text = |Platform { os, architecture, variant }: Platform| {
+                    [os, architecture].into_iter().chain(variant).collect::<Vec<_>>().join("/")
+                };
+                let entry =
+                    |descriptor: Descriptor| Ok((member(&descriptor)?, descriptor.platform.map(text)));
+                manifests.into_iter().map(entry).collect::<Result<_, _>>().map(Self::Index)
+            }
+            Ok(ManifestJson { config: Some(config), layers, .. }) => {
+                let is_here = |layer: &&Descriptor| layer.urls.as_ref().is_none_or(Vec::is_empty);
+                let blobs = [&config].into_iter().chain(layers.iter().flatten().filter(is_here));
+                blobs.map(member).collect::<Result<_, _>>().map(Self::Image)
+            }
+            _ => Err(malformed),
+        }
+    }
+}
+
+/// Reads the commit in a hub's response to `/api/models/REPOSITORY/revision/REVISION`.
+///
+/// # Errors
+/// If it has none.
+pub fn commit(json: &[u8]) -> Result<String, Malformed> {
+    #[derive(Deserialize)]
+    struct Revision {
+        sha: String,
+    }
+    let is_commit = |sha: &String| !sha.is_empty() && sha.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let revision = serde_json::from_slice::<Revision>(json).ok();
+    revision.map(|revision| revision.sha).filter(is_commit).ok_or(Malformed("revision of a model"))
+}
+
+/// Reads the files in a page of a hub's `/api/models/REPOSITORY/tree/REVISION`.
+///
+/// # Errors
+/// If it is no such page.
+pub fn tree(json: &[u8]) -> Result<Vec<Member>, Malformed> {
+    #[derive(Deserialize)]
+    #[serde(tag = "type", rename_all = "lowercase")]
+    enum Entry {
+        File { path: String, size: u64 },
+        Directory {},
+    }
+    let entries: Vec<Entry> =
+        serde_json::from_slice(json).map_err(|_| Malformed("list of a model's files"))?;
+    let file = |entry| match entry {
+        Entry::File { path, size } => Some(Member { name: path, length: size }),
+        Entry::Directory {} => None,
+    };
+    Ok(entries.into_iter().filter_map(file).collect())
+}
+
+/// Returns the query of the next page in a `Link` header (RFC 8288).
+pub fn next_query(link: &str) -> Option<&str> {
+    link.split('<').find_map(|link| {
+        let (url, parameters) = link.split_once('>')?;
+        let is_next = |parameter: &str| matches!(parameter.trim(), "rel=\"next\"" | "rel=next");
+        parameters.split([';', ',']).any(is_next).then(|| url.split_once('?').map_or("", |(_, query)| query))
+    })
+}
+
+/// Reads a page of S3's `ListObjectsV2`. Returns its objects, and the token for the next page.
+///
+/// # Errors
+/// If it is no such page, or is truncated without a token.
+pub fn objects(xml: &[u8]) -> Result<(Vec<Member>, Option<String>), Malformed> {
+    let read = || {
+        // The parser recurses for each level, and a list has four.
+        let mut depths = xml.split(|byte| *byte == b'<').skip(1).scan(0u32, |depth, tag| {
+            let is_empty =
+                tag.iter().position(|byte| *byte == b'>').is_some_and(|end| tag[..end].ends_with(b"/"));
+            *depth =
+                if tag.starts_with(b"/") { depth.saturating_sub(1) } else { *depth + u32::from(!is_empty) };
+            Some(*depth)
+        });
+        depths.all(|depth| depth <= 16).then_some(())?;
+        let document = roxmltree::Document::parse(std::str::from_utf8(xml).ok()?).ok()?;
+        let root = Some(document.root_element()).filter(|root| root.has_tag_name("ListBucketResult"))?;
+        let text = |node: roxmltree::Node<'_, '_>, name: &str| {
+            Some(node.children().find(|child| child.has_tag_name(name))?.text()?.to_owned())
+        };
+        let member =
+            |node| Some(Member { name: text(node, "Key")?, length: text(node, "Size")?.parse().ok()? });
+        let members = root.children().filter(|node| node.has_tag_name("Contents")).map(member);
+        let next = match text(root, "IsTruncated")?.parse().ok()? {
+            true => Some(text(root, "NextContinuationToken")?),
+            false => None,
+        };
+        Some((members.collect::<Option<_>>()?, next))
+    };
+    read().ok_or(Malformed("list of objects (ListObjectsV2)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    fn member(name: &str, length: u64) -> Member {
+        Member { name: name.to_owned(), length }
+    }
+
+    #[test]
+    fn a_manifest_names_manifests_or_blobs() {
+        let parse = |json: serde_json::Value| Manifest::parse(json.to_string().as_bytes());
+        let digest = format!("sha256:{}", "a".repeat(64));
+        let platform = json!({"os": "linux", "architecture": "arm", "variant": "v7"});
+        assert_eq!(
+            parse(json!({"manifests": [{"digest": digest, "size": 1, "platform": platform}]})),
+            Ok(Manifest::Index(vec![(member(&digest, 1), Some("linux/arm/v7".to_owned()))]))
+        );
+        let layers =
+            json!([{"digest": digest, "size": 2}, {"digest": digest, "size": 3, "urls": ["elsewhere"]}]);
+        assert_eq!(
+            parse(json!({"config": {"digest": digest, "size": 1}, "layers": layers})),
+            Ok(Manifest::Image(vec![member(&digest, 1), member(&digest, 2)]))
+        );
+        assert!(parse(json!({"config": {"digest": "../a", "size": 1}})).is_err());
+        assert!(parse(json!({"schemaVersion": 1, "fsLayers": []})).is_err());
+    }
+
+    #[test]
+    fn a_list_is_whole_or_an_error() {
+        let page = |rest: &str| objects(format!("<ListBucketResult>{rest}</ListBucketResult>").as_bytes());
+        assert_eq!(page("<IsTruncated>false</IsTruncated>"), Ok((Vec::new(), None)));
+        assert!(page("<IsTruncated>true</IsTruncated>").is_err());
+        assert!(page("<IsTruncated>false</IsTruncated><Contents><Key>a</Key></Contents>").is_err());
+        assert!(page(&"<a>".repeat(1_000_000)).is_err());
+        assert!(objects(b"<html>Log in</html>").is_err());
+        assert_eq!(next_query("<h/a?p=1>; rel=\"prev\", <h/a?p=3,4>; rel=\"next\""), Some("p=3,4"));
+        assert_eq!(next_query("<h/a?p=1>; rel=\"prev\""), None);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn any_name_reads_back(name in "[ -~ü]{1,40}", length: u64) {
+            let key = name.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+            let xml = format!(
+                "<?xml version='1.0'?><ListBucketResult xmlns='s3'><Prefix/><IsTruncated>true</IsTruncated><NextContinuationToken>{key}\
+                 </NextContinuationToken><Contents><Key>{key}</Key><Size>{length}</Size></Contents></ListBucketResult>"
+            );
+            prop_assert_eq!(objects(xml.as_bytes()), Ok((vec![member(&name, length)], Some(name.clone()))));
+            let json = json!([{"type": "directory", "path": "a"}, {"type": "file", "path": name, "size": length}]);
+            prop_assert_eq!(tree(json.to_string().as_bytes()), Ok(vec![member(&name, length)]));
+        }
+
+        #[test]
+        fn other_text_is_an_error(text in "[<>/{}\"?;:a-z ]{1,60}") {
+            let bytes = text.as_bytes();
+            prop_assert!(Manifest::parse(bytes).is_err() && commit(bytes).is_err());
+            prop_assert!(tree(bytes).is_err() && objects(bytes).is_err() && next_query(&text).is_none());
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Pins: prefixes of names whose chunks stay on disk until a time.
+//!
+//! The table is in memory, and each kept pin has a row in the index. Times are seconds since 1970, so that they outlast a restart.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use naming::{Name, NameRef};
+
+use super::row::index_bytes;
+use super::{Disk, file};
+
+/// The share of the disk that pins may take. The regions that are kept free or open do not count as a part of the disk.
+const PINNED_PERCENT: u64 = 50;
+/// Pins at most. Each takes memory, and a row of the index.
+const MAX_PINS: usize = 1 << 18;
+/// The bytes by which a chunk's name is longer than its pin's, roughly.
+const SUFFIX: u64 = 32;
+
+/// A pin is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum PinError {
+    #[error("only a disk holds pins: set `disk` and `capacity`")]
+    NoDisk,
+    #[error("the disk does not answer; try again")]
+    Unavailable,
+    #[error("pins may take {} MiB of the disk, and this one does not fit: raise `capacity`, or forget pinned files", limit >> 20)]
+    TooLarge { limit: u64 },
+    #[error("there are {MAX_PINS} pins already: forget pinned files")]
+    TooMany,
+}
+
+/// A pin that holds until it is dropped, or longer if it is [kept](crate::Store::keep_pin).
+#[must_use]
+pub struct Pin {
+    pub(crate) prefix: Name,
+    _holder: Arc<()>,
+}
+
+#[derive(Default)]
+struct Entry {
+    /// The space that its chunks take.
+    bytes: u64,
+    until: u64,
+    /// Each [`Pin`] has a clone.
+    holders: Arc<()>,
+}
+
+impl Entry {
+    fn holds(&self, now: u64) -> bool {
+        self.until > now || Arc::strong_count(&self.holders) > 1
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Pins(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    entries: HashMap<Name, Entry>,
+    /// The sum over all entries, also those that have ended since the last sweep.
+    bytes: u64,
+}
+
+impl Pins {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a pin from the index.
+    pub(super) fn restore(&self, prefix: Name, bytes: u64, until: u64) {
+        let mut table = self.table();
+        table.bytes = table.bytes.saturating_add(bytes);
+        table.entries.insert(prefix, Entry { bytes, until, ..Entry::default() });
+    }
+
+    /// Returns the time until which a chunk is pinned. `None` if it is not.
+    pub(super) fn until(&self, name: NameRef<'_>) -> Option<u64> {
+        let (table, now) = (self.table(), now());
+        let prefixes = (1..=name.len()).take_while(|_| !table.entries.is_empty());
+        let entries = prefixes.filter_map(|len| table.entries.get(name.prefix(len).as_bytes()));
+        entries.filter(|entry| entry.holds(now)).map(|entry| entry.until.max(now)).max()
+    }
+
+    /// Returns the space that the pins take.
+    pub(super) fn bytes(&self) -> u64 {
+        let (table, now) = (self.table(), now());
+        table.entries.values().filter(|entry| entry.holds(now)).map(|entry| entry.bytes).sum()
+    }
+
+    pub(super) fn clear(&self) {
+        *self.table() = Table::default();
+    }
+}
+
+impl Disk {
+    /// Returns the space that pins may take.
+    pub(super) fn pin_limit(&self) -> u64 {
+        self.regions.usable() * self.tuning.region * PINNED_PERCENT / 100
+    }
+
+    /// Pins the chunks below `prefix`, which have `length` bytes.
+    pub(crate) fn pin(&self, prefix: Name, length: u64) -> io::Result<Result<Pin, PinError>> {
+        // A short chunk takes a greater part of its region's index than of the region.
+        let last_chunk = (index_bytes(&prefix) + 3 * SUFFIX) * file::index_scale(self.tuning.region);
+        let (bytes, limit) = (length.saturating_add(last_chunk), self.pin_limit());
+        let refusal = |table: &Table| {
+            let known = table.entries.get(&prefix).map_or(0, |entry| entry.bytes);
+            match bytes.saturating_sub(known) {
+                0 => None,
+                more if table.bytes.saturating_add(more) > limit => Some(PinError::TooLarge { limit }),
+                _ => (table.entries.len() >= MAX_PINS).then_some(PinError::TooMany),
+            }
+        };
+        let (mut table, now) = (self.pins.table(), now());
+        if refusal(&table).is_some() {
+            self.remove_pins(&mut table, |_, entry| !entry.holds(now))?;
+        }
+        if let Some(refusal) = refusal(&table) {
+            return Ok(Err(refusal));
+        }
+        let entry = table.entries.entry(prefix.clone()).or_default();
+        let (more, _holder) = (bytes.saturating_sub(entry.bytes), Arc::clone(&entry.holders));
+        entry.bytes += more;
+        table.bytes += more;
+        Ok(Ok(Pin { prefix, _holder }))
+    }
+
+    /// Lets a pin hold for at least `seconds` from now. Returns `false` if it has been removed.
+    pub(crate) fn keep_pin(&self, prefix: &Name, seconds: u64) -> io::Result<bool> {
+        let mut table = self.pins.table();
+        let Some(entry) = table.entries.get_mut(prefix) else { return Ok(false) };
+        entry.until = entry.until.max(now().saturating_add(seconds));
+        self.index.put_pin(prefix, entry.bytes, entry.until).map(|()| true)
+    }
+
+    /// Removes the pins whose prefixes are `chosen`.
+    pub(crate) fn unpin(&self, chosen: impl Fn(&Name) -> bool) -> io::Result<()> {
+        self.remove_pins(&mut self.pins.table(), |prefix, _| chosen(prefix))
+    }
+
+    pub(crate) fn pinned_until(&self, name: NameRef<'_>) -> Option<u64> {
+        self.pins.until(name)
+    }
+
+    /// Whether the disk has a chunk in a region that is not about to leave.
+    pub(crate) fn keeps(&self, name: NameRef<'_>) -> io::Result<bool> {
+        Ok(self.index.get(name)?.is_some_and(|row| self.regions.stays(row.region)))
+    }
+
+    fn remove_pins(&self, table: &mut Table, chosen: impl Fn(&Name, &Entry) -> bool) -> io::Result<()> {
+        let gone: Vec<_> = table.entries.extract_if(|prefix, entry| chosen(prefix, entry)).collect();
+        table.bytes = gone.iter().fold(table.bytes, |bytes, (_, entry)| bytes.saturating_sub(entry.bytes));
+        self.index.remove_pins(gone.iter().map(|(prefix, _)| prefix))
+    }
+}
+
+pub(super) fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

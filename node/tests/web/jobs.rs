@@ -1,0 +1,125 @@
+//! Whole things: prefetch, pins and purges of folders and origins, the list of cached files, and bandwidth limits.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::client::get;
+use crate::nodes::Nodes;
+use crate::origin::{Origin, Reply};
+use crate::{MIB, random};
+
+fn is_cached(nodes: &Nodes, node: usize, path: &str) -> bool {
+    ["memory", "disk"].contains(&get(&nodes.url(node, path), &[]).header("x-cache"))
+}
+
+fn pinned(nodes: &Nodes, node: usize) -> usize {
+    nodes[node].metric("smartswitch_content_pinned_bytes") as usize
+}
+
+#[test]
+fn a_folder_comes_to_a_zone_with_all_below_it() {
+    let nodes = Nodes::start("");
+    nodes.shell.write("folder-0/set/large", random(1, 3 * MIB));
+    nodes.shell.write("folder-0/set/a b/100%41?/small", "small");
+    nodes.shell.run("cd folder-0; touch set/empty; mkdir set/none; echo 1 > set-2");
+    let bring = |arguments| nodes.command(0, &format!("get {arguments}"));
+    nodes.shell.assert_fails(&bring("folder-0/set --nodes zone:r"), "no node has a `rack` in the zone `r`");
+    nodes.shell.assert_fails(&bring("folder-0/set/none --nodes all"), "has no files");
+    let said = nodes.shell.run(&bring("folder-0/set --nodes zone:r2"));
+    assert_eq!(said, "node 0000000000000002 has it, 3.00 MiB in 3 files");
+    let paths = ["folder-0/set/large", "folder-0/set/a%20b/100%2541%3F/small", "folder-0/set-2"];
+    assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [true, true, false]);
+    nodes.shell.run(&nodes.command(0, "forget folder-0"));
+    assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [false; 3]);
+    nodes.shell.run("ln -s . folder-0/set/loop");
+    nodes.shell.assert_fails(&bring("folder-0 --nodes all"), "does a symbolic link lead back?");
+}
+
+#[test]
+fn a_pin_outlasts_a_restart_and_ends_with_forget() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let mut nodes = Nodes::start(&origin.section("web", ""));
+    nodes.shell.write("folder-0/weights", file);
+    // A file that is cached already can be pinned, too.
+    get(&nodes.url(1, "web/a"), &[]).assert(200, file);
+    for path in ["web/a", "folder-0/weights"] {
+        let said = nodes.shell.run(&nodes.command(0, &format!("get {path} --nodes all --pin 24h")));
+        assert_eq!(said.matches("has it, 3.00 MiB, pinned").count(), 2, "{said}");
+    }
+    nodes.restart(1);
+    assert_eq!([0, 1].map(|node| pinned(&nodes, node) / MIB), [3, 6]);
+    assert!(nodes.shell.run(&nodes.command(1, "ls web")).contains("100 % cached  a  (pinned until "));
+    nodes.shell.run(&nodes.command(1, "forget web --nodes 2"));
+    nodes.shell.run(&nodes.command(1, "forget folder-0/weights --nodes 2"));
+    assert_eq!(pinned(&nodes, 1), 0);
+
+    // The route that needs no right to change the node pins nothing.
+    let url = format!("http://{}/api/content/get?path=/web/a&nodes=2&pin_s=1000", nodes[1].admin);
+    let reports = crate::client::send("POST", &url, &[("x-smartswitch", "1")], b"");
+    assert_eq!((reports.status, pinned(&nodes, 1)), (200, 0));
+}
+
+#[test]
+fn long_a_pin_beyond_the_share_of_the_disk_is_refused() {
+    let nodes = Nodes::start("");
+    nodes.shell.run("truncate -s 353M folder-0/large");
+    let pin = nodes.command(0, "get folder-0/large --nodes 2 --pin 1h");
+    nodes.shell.assert_fails(&pin, "it is fetched, but not pinned: pins may take 352 MiB of the disk");
+    assert_eq!(pinned(&nodes, 1), 0);
+}
+
+#[test]
+fn ls_shows_what_is_cached_and_forget_purges_one_origin() {
+    let file = random(1, 2 * MIB);
+    let origin = Origin::start(move |request| match request.target.as_str() {
+        "/private" if request.header("authorization").is_empty() => Reply::new(401, ""),
+        _ => request.file("1", file),
+    });
+    let other = Origin::start(|request| request.file("1", b"file"));
+    let nodes = Nodes::start_each([&(origin.section("web", "") + &other.section("other", "")), ""]);
+    let long = format!("web/long/{}", "a".repeat(2000));
+    let paths = ["web/a/1", "web/a/b/2", &long, "other/a"];
+    paths.iter().for_each(|path| _ = get(&nodes.url(1, path), &[]));
+    get(&nodes.url(1, "web/a%1B%20b"), &[("range", "bytes=0-1048575")]);
+    get(&nodes.url(1, "web/private"), &[("authorization", "Bearer good")]);
+    let list = |arguments| nodes.shell.run(&nodes.command(1, &format!("ls {arguments}")));
+    let lines = [
+        "2.00 MiB   50 % cached  a\\u{1b} b",
+        "4.00 MiB  100 % cached  a/",
+        "2.00 MiB  100 % cached  private",
+    ];
+    assert_eq!(list("web").lines().map(str::trim).collect::<Vec<_>>(), lines);
+    assert_eq!(
+        serde_json::from_str::<Value>(&list("--json web/a/1")).unwrap(),
+        json!([{"name": "1", "size": 2 * MIB, "cached": 2 * MIB, "pinned_until": null}])
+    );
+    let public = get(&format!("http://{}/api/content/cached?path=/web", nodes[1].admin), &[]).body;
+    assert_eq!(serde_json::from_slice::<Vec<Value>>(&public).unwrap().len(), 2);
+
+    nodes.shell.run(&nodes.command(0, "forget web/long/"));
+    assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [true, true, false, true]);
+    nodes.shell.run(&nodes.command(0, "forget web"));
+    assert_eq!(list("web"), "");
+    assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [false, false, false, true]);
+}
+
+/// Reads 3 MiB at a limit of 1 MiB a second. The last MiB may pass at once, and a busy machine only takes longer.
+#[track_caller]
+fn assert_limited(url: &str, file: &[u8]) {
+    let start = Instant::now();
+    get(url, &[]).assert(200, file);
+    assert!(start.elapsed() > Duration::from_millis(1800), "{url} took {:?}", start.elapsed());
+}
+
+#[test]
+fn a_reload_limits_the_bandwidth_toward_an_origin() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    nodes.configure(0, &origin.section("web", "bandwidth = '1MiB'"));
+    nodes.shell.run(&nodes.command(0, "reload"));
+    assert_limited(&nodes.url(0, "web/a"), file);
+    assert!(is_cached(&nodes, 0, "web/a"));
+}
