@@ -166,7 +166,7 @@ fn a_public_image_is_prefetched_through_a_node_without_the_origin() {
     let said = nodes.shell.run(&nodes.command(1, &format!("get images/{PUBLIC}:1 --nodes all")));
     assert_eq!(said.matches("in 3 files").count(), 2, "{said}");
     let listed = nodes.shell.run(&nodes.command(1, &format!("ls images/v2/{PUBLIC}/blobs")));
-    assert!(listed.contains(&format!("100 % cached  {}", registry.layer(PUBLIC))), "{listed}");
+    assert!(listed.contains("7.63 MiB  100 % cached  sha256:"), "{listed}");
 }
 
 #[test]

@@ -123,3 +123,14 @@ fn a_reload_limits_the_bandwidth_toward_an_origin() {
     assert_limited(&nodes.url(0, "web/a"), file);
     assert!(is_cached(&nodes, 0, "web/a"));
 }
+
+#[test]
+fn a_reload_limits_the_bandwidth_toward_peers() {
+    let file = random(1, 3 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    nodes.configure(0, &format!("peer_bandwidth = '1MiB'\n{}", origin.section("web", "")));
+    nodes.shell.run(&nodes.command(0, "reload"));
+    nodes.shell.write("folder-0/a", file);
+    ["web/a", "folder-0/a"].iter().for_each(|path| assert_limited(&nodes.url(1, path), file));
+}

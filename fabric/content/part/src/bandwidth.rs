@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
+use fabric_quic::IncomingCall;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// The unused time that transfers may make up for. Timers fire late, and would otherwise lower the rate.
 const BURST: Duration = Duration::from_millis(50);
+/// Replies up to this length do not wait for their turn. A peer gives the description of a file only a second.
+const SHORT_REPLY: usize = 256;
 
 /// A rate that transfers share. They take turns.
 #[derive(Default)]
@@ -46,6 +49,16 @@ impl Limiter {
             sleep_until(start).await;
         }
         *paid_at = Some(start + Duration::from_secs_f64(bytes as f64 / rate as f64));
+    }
+
+    /// Replies to a peer when its turn has come, unless it gives up before.
+    pub(crate) async fn reply(&self, call: IncomingCall, reply: Bytes) {
+        let length = if reply.len() > SHORT_REPLY { reply.len() } else { 0 };
+        tokio::select! {
+            biased;
+            () = self.acquire(length) => drop(call.reply(reply)),
+            () = call.cancelled() => {}
+        }
     }
 
     /// Returns a body that keeps to the rate. A body that begins without a limit stays without one.

@@ -36,6 +36,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Whether each request gets a line in the log.
     pub log_requests: bool,
+    /// Bytes a second that this node sends to all other nodes, at most.
+    pub peer_bandwidth: Option<u64>,
     /// Origins by their name.
     pub origins: BTreeMap<String, Place>,
 }
@@ -58,6 +60,7 @@ impl Default for Config {
             disk: None,
             tls: None,
             log_requests: false,
+            peer_bandwidth: None,
             origins: BTreeMap::new(),
         }
     }
@@ -97,6 +100,7 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     config.disk = disk(&mut table, LEAST_CAPACITY, "/var/lib/smartswitch/content")
         .map(|(path, capacity)| DiskSettings { path, capacity: capacity.0 });
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
+    config.peer_bandwidth = bandwidth(&mut table, "peer_bandwidth");
     config.tls = tls(&mut table, "content.");
     let span = place.unwrap_or_else(|| table.span.clone());
     table.finish();

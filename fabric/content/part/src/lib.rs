@@ -199,6 +199,7 @@ impl ContentPart {
             Place::Folder(_) => None,
         }));
         self.files.set_own(own);
+        self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
         self.listeners().serve(bound, &self.server, &self.frontend);
     }
@@ -252,7 +253,9 @@ impl Part for ContentPart {
 
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
         new.has("content")
-            && ["origin", "content.tls", "content.log_requests"].iter().any(|start| path.starts_with(start))
+            && ["origin", "content.tls", "content.log_requests", "content.peer_bandwidth"]
+                .iter()
+                .any(|start| path.starts_with(start))
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {

@@ -11,6 +11,7 @@ use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
+use crate::bandwidth::Limiter;
 use crate::files::Files;
 use crate::interests::Station;
 use crate::trace;
@@ -54,10 +55,11 @@ impl Calls {
     pub(crate) async fn serve(mut self, part: Arc<ContentPart>) {
         let ContentPart { content, files, web, interests, .. } = &*part;
         let station = interests.as_ref().map(|interests| interests.station());
+        let limiter = || Arc::clone(&web.peer_limiter);
         while let Some(served) = self.receiver.recv().await {
             match served {
-                Served::Chunks(calls) => tokio::spawn(chunks(calls, content.clone())),
-                Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(files))),
+                Served::Chunks(calls) => tokio::spawn(chunks(calls, content.clone(), limiter())),
+                Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(files), limiter())),
                 Served::Stations(calls) => tokio::spawn(stations(calls, station)),
                 Served::Web(streams) => tokio::spawn(peers::serve_requests(streams, Arc::clone(web))),
                 Served::Claims(calls) => tokio::spawn(peers::serve_claims(calls, Arc::clone(web))),
@@ -68,15 +70,14 @@ impl Calls {
     }
 }
 
-async fn chunks(mut calls: mpsc::Receiver<IncomingCall>, content: Content) {
+async fn chunks(mut calls: mpsc::Receiver<IncomingCall>, content: Content, limiter: Arc<Limiter>) {
     while let Some(call) = calls.recv().await {
-        let content = content.clone();
+        let (content, limiter) = (content.clone(), Arc::clone(&limiter));
         tokio::spawn(async move {
             let Ok(Wanted { name, trace }) = Wanted::decode(call.request().clone()) else { return };
             let Ok(name) = NameRef::from_bytes(&name) else { return };
             let chunk = give(&content, name).with_context(trace::answer(name, &trace)).await;
-            // The other node may have gone.
-            _ = call.reply(chunk.unwrap_or_default());
+            limiter.reply(call, chunk.unwrap_or_default()).await;
         });
     }
 }
@@ -86,12 +87,12 @@ async fn give(content: &Content, name: NameRef<'_>) -> Option<Bytes> {
     if fabric_web::name::is_web(name) { None } else { content.give(name).await }
 }
 
-async fn origins(mut calls: mpsc::Receiver<IncomingCall>, files: Arc<Files>) {
+async fn origins(mut calls: mpsc::Receiver<IncomingCall>, files: Arc<Files>, limiter: Arc<Limiter>) {
     while let Some(call) = calls.recv().await {
-        let files = Arc::clone(&files);
+        let (files, limiter) = (Arc::clone(&files), Arc::clone(&limiter));
         tokio::spawn(async move {
             tokio::select! {
-                reply = ask(&files, call.request().clone()) => drop(call.reply(answer(reply))),
+                reply = ask(&files, call.request().clone()) => limiter.reply(call, answer(reply)).await,
                 // Its place is for those that still wait.
                 () = call.cancelled() => {}
             }

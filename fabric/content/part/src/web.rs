@@ -63,6 +63,7 @@ use fabric_store::Store;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Reason, decision};
 
+use crate::bandwidth::Limiter;
 use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
 use cache::Cache;
@@ -75,6 +76,8 @@ use sites::Sites;
 /// The HTTP cache of this node.
 pub(crate) struct Web {
     pub(crate) sites: Arc<Sites>,
+    /// Limits the bytes that other nodes get, also those of folders and HDFS.
+    pub(crate) peer_limiter: Arc<Limiter>,
     cache: Arc<Cache>,
 }
 
@@ -88,7 +91,7 @@ impl Web {
     ) -> Result<Arc<Self>, rustls::Error> {
         let sites = Arc::new(Sites::new(Arc::clone(&neighbours), Descriptions(store.clone()))?);
         let cache = Arc::new(Cache::new(content, store, neighbours, Arc::clone(&sites), config));
-        Ok(Arc::new(Self { sites, cache }))
+        Ok(Arc::new(Self { sites, peer_limiter: Arc::default(), cache }))
     }
 
     /// Answers a request of a client or of another node, and reports its [`Outcome`].

@@ -110,12 +110,14 @@ impl Origin {
         Ok(Response { status: head.status, headers: head.headers, body })
     }
 
-    /// Gets a page. `hint` says how to give credentials.
+    /// Gets a page. `hint` says how to give credentials. Some servers answer 404 without them.
     fn get(&self, target: &str, credentials: &dyn Credentials, hint: &str) -> Result<Response, BoxError> {
         let response = self.send(Method::GET, target, credentials)?;
         let reason = match response.status {
             StatusCode::OK => return Ok(response),
-            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) if !hint.is_empty() => {
+            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)
+                if !hint.is_empty() =>
+            {
                 format!("the origin answers {status}: {hint}")
             }
             status => refusal(status, &String::from_utf8_lossy(&response.body)),

@@ -50,6 +50,7 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError
                 .into_response()
         };
         let (head, body) = answer(&web, header, body).await.unwrap_or_else(unknown).into_parts();
+        let body = web.peer_limiter.limit(body);
         let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
         stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers))]).chain(body)
     });

@@ -11,7 +11,8 @@ use percent_encoding::percent_decode_str;
 
 use super::{Collection, Credentials, File, Headers, Origin, encode_name, encode_part, paginate, variable};
 
-const HINT: &str = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION";
+const HINT: &str =
+    "check the bucket, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION";
 
 /// Signs each request for the store's own host, which the node passes on.
 struct Account {
