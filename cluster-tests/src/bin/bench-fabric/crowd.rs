@@ -16,8 +16,6 @@ pub(crate) const SIZES: [usize; 3] = [4, 16, 48];
 const ALL_CASES_AT: usize = 16;
 /// The nodes of larger crowds have only memory, because each disk reserves 1 GiB.
 const MOST_DISKS: usize = 16;
-/// So slow that two cores can run all racks.
-const UPLINK_MBIT: u32 = 20;
 const FILE_MIB: usize = 20;
 const LIBTORRENT: &str = "libtorrent";
 
@@ -57,18 +55,18 @@ struct Case {
 }
 
 /// Measures crowds of these sizes, once each.
-pub(crate) fn measure(sizes: &[usize]) -> Result<Crowds, Box<dyn Error>> {
-    let transfer_s = build(1)?.direct_read()?.as_secs_f64();
+pub(crate) fn measure(sizes: &[usize], uplink_mbit: u32) -> Result<Crowds, Box<dyn Error>> {
+    let transfer_s = build(1, uplink_mbit)?.direct_read()?.as_secs_f64();
     let (mut rows, mut failures) = (Vec::new(), Vec::new());
     for case in sizes.iter().copied().flat_map(cases) {
-        match case.measure(transfer_s) {
+        match case.measure(uplink_mbit, transfer_s) {
             Ok(row) => rows.push(row),
             Err(error) => {
                 failures.push(format!("{} racks, {}, {}: {error}", case.racks, case.name, case.program))
             }
         }
     }
-    Ok(Crowds { uplink_mbit: UPLINK_MBIT, file_mib: FILE_MIB, transfer_s, rows, failures })
+    Ok(Crowds { uplink_mbit, file_mib: FILE_MIB, transfer_s, rows, failures })
 }
 
 fn cases(racks: usize) -> Vec<Case> {
@@ -82,14 +80,14 @@ fn cases(racks: usize) -> Vec<Case> {
     cases
 }
 
-fn build(racks: usize) -> Result<Crowd, Box<dyn Error>> {
+fn build(racks: usize, uplink_mbit: u32) -> Result<Crowd, Box<dyn Error>> {
     let names: Vec<String> = (1..=racks).map(|rack| rack.to_string()).collect();
-    Ok(Crowd::build(&names, UPLINK_MBIT, FILE_MIB << 20)?)
+    Ok(Crowd::build(&names, uplink_mbit, FILE_MIB << 20)?)
 }
 
 impl Case {
-    fn measure(self, transfer_s: f64) -> Result<Row, Box<dyn Error>> {
-        let mut crowd = build(self.racks)?;
+    fn measure(self, uplink_mbit: u32, transfer_s: f64) -> Result<Row, Box<dyn Error>> {
+        let mut crowd = build(self.racks, uplink_mbit)?;
         match self.program {
             NODE => crowd.start_nodes(self.origin, |_| self.racks <= MOST_DISKS)?,
             _ => start_libtorrent(&mut crowd)?,

@@ -48,6 +48,9 @@ struct Arguments {
     /// Number of racks in a crowd; may be repeated.
     #[arg(long, default_values_t = crowd::SIZES)]
     racks: Vec<usize>,
+    /// Rate of each uplink in a crowd, in Mbit/s. Lower it if the CPUs are the limit.
+    #[arg(long, default_value_t = 20)]
+    uplink_mbit: u32,
     #[command(subcommand)]
     hidden: Option<Hidden>,
 }
@@ -81,7 +84,7 @@ enum Hidden {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let Arguments { output, mib, rounds, only, racks, hidden } = Arguments::parse();
+    let Arguments { output, mib, rounds, only, racks, uplink_mbit, hidden } = Arguments::parse();
     if let Some(Hidden::Interests { file }) = hidden {
         return interests::work(&file);
     }
@@ -101,7 +104,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 });
             }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
-            Case::Crowd => report.crowd = Some(crowd::measure(&racks)?),
+            Case::Crowd => report.crowd = Some(crowd::measure(&racks, uplink_mbit)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
             Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,
             Case::Small => small::hot(files.path(), rounds, &mut report)?,
