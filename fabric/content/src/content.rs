@@ -8,25 +8,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use fabric_store::{Chunk, Keep, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use naming::component::ComponentType;
 use naming::{Name, NameRef, NodeId};
 use opentelemetry::trace::FutureExt as _;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
-use crate::choose::{Choice, Strategy};
-use crate::outside::{Copies, Directory, Distance, Holder, OriginError, OriginObject, Peers, Store};
-use crate::publish;
+use crate::chunk::{self, CHUNK_LEN};
+use crate::claim::{Demand, Source};
+use crate::outside::{Fabric, OnMiss, OriginAt, OriginError, OriginObject, PeerChunk, Store};
+use crate::route::{Route, Routes};
+use crate::{Fault, Stripe, publish};
 
-/// Nodes that are asked for a chunk before the origin is.
-const MAX_NODES: usize = 2;
 /// How long a fetch may take in all.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// How long to wait for the origin before copies that are farther away are asked as well.
-const ORIGIN_PATIENCE: Duration = Duration::from_secs(2);
-/// Fetches at a time for each origin. Each holds a chunk in memory. Further ones wait.
+/// The shortest object whose stripes may come from different nodes.
+const MIN_STRIPED: u64 = 4 * CHUNK_LEN;
+/// Chunks of a stripe that a parent fetches beyond the one that a child wants. A reader's own window spans both stripes. So without this,
+/// the stripe in which a node is a leaf would hold up the one that it passes on.
+const STRIPE_AHEAD: u64 = 2;
+/// Reads at a time from each origin. Each holds a chunk in memory. Further ones wait.
 const MAX_FETCHES: usize = 256;
 /// Names that are to be withdrawn, at most. Further ones are withdrawn when they are asked for again.
 const MAX_MISSING: usize = 4096;
@@ -72,11 +75,11 @@ pub struct Counters {
     pub missing_copies: u64,
     /// Chunks from other nodes with a wrong digest.
     pub damaged_copies: u64,
-    /// Nodes that were asked and did not answer in time.
+    /// Times that a source or an arbiter did not answer.
     pub silent_nodes: u64,
-    /// Chunks of an origin that differ from what the directory knows. They are not kept.
+    /// First chunks of objects that differ from what the directory knows. They are not kept.
     pub differing_chunks: u64,
-    /// Copies that this node published.
+    /// Chunks on this node's disk whose objects it has published.
     pub published_copies: u64,
 }
 
@@ -90,8 +93,7 @@ pub(crate) struct Counts {
     shared: AtomicU64,
     missing: AtomicU64,
     damaged: AtomicU64,
-    silent: AtomicU64,
-    differing: AtomicU64,
+    pub(crate) differing: AtomicU64,
     pub(crate) published: AtomicU64,
 }
 
@@ -103,12 +105,11 @@ pub struct Content(Arc<Inner>);
 
 struct Inner {
     store: Arc<dyn Store>,
-    directory: Arc<dyn Directory>,
-    peers: Arc<dyn Peers>,
-    choice: Choice,
+    /// `None` if the node is alone.
+    routes: Option<Arc<Routes>>,
     /// Fetches that are under way, by the name of their chunk.
     fetches: Mutex<HashMap<Name, Fetch>>,
-    /// Limits the fetches for each origin, so that an origin that hangs holds up no other. The key is the first two components of
+    /// Limits the reads from each origin, so that an origin that hangs holds up no other. The key is the first two components of
     /// a chunk's name.
     slots: Mutex<HashMap<Name, Arc<Semaphore>>>,
     counts: Arc<Counts>,
@@ -116,7 +117,7 @@ struct Inner {
     missing: mpsc::Sender<Name>,
     clean: watch::Receiver<bool>,
     /// Tasks that publish and withdraw copies.
-    _tasks: JoinSet<()>,
+    _tasks: Option<JoinSet<()>>,
 }
 
 /// A chunk that was asked for before it is read.
@@ -145,31 +146,19 @@ impl Ahead {
     }
 }
 
-/// Who is asked for a chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
-    Node(NodeId),
-    Origin,
-}
-
 impl Content {
-    /// Creates the access, and starts to publish copies. Must be called on a tokio runtime.
-    pub fn new(
-        store: Arc<dyn Store>,
-        peers: Arc<dyn Peers>,
-        directory: Arc<dyn Directory>,
-        strategy: Box<dyn Strategy>,
-    ) -> Self {
+    /// Creates the access, and starts to publish copies. A node without a `fabric` is alone. Must be called on a tokio runtime.
+    pub fn new(store: Arc<dyn Store>, fabric: Option<Fabric>) -> Self {
         let (missing, to_withdraw) = mpsc::channel(MAX_MISSING);
         let is_clean = watch::Sender::new(false);
         let clean = is_clean.subscribe();
         let counts = Arc::<Counts>::default();
-        let tasks = publish::start(&store, &directory, &counts, to_withdraw, is_clean);
+        let publish =
+            |fabric: &Fabric| publish::start(&store, &fabric.directory, &counts, to_withdraw, is_clean);
+        let tasks = fabric.as_ref().map(publish);
         Self(Arc::new(Inner {
             store,
-            directory,
-            peers,
-            choice: Choice::new(strategy),
+            routes: fabric.map(Routes::new),
             fetches: Mutex::default(),
             slots: Mutex::default(),
             counts,
@@ -177,6 +166,11 @@ impl Content {
             clean,
             _tasks: tasks,
         }))
+    }
+
+    /// Returns the routes of this node, for callers that move bytes themselves. `None` if the node is alone.
+    pub fn routes(&self) -> Option<&Arc<Routes>> {
+        self.0.routes.as_ref()
     }
 
     /// Fetches a chunk from the nearest copy. `origin` is asked if no node gives it.
@@ -202,7 +196,7 @@ impl Content {
         }
         add(&self.0.counts.shared, 1);
         match fetched {
-            Err(_) if !origin.is_shared() => self.0.fetch(name, index, &**origin).await,
+            Err(_) if !origin.is_shared() => self.0.fetch(name, index, origin).await,
             fetched => fetched,
         }
     }
@@ -212,22 +206,15 @@ impl Content {
         Some(self.0.found(self.0.store.in_memory(name.as_name())?, Tier::Memory))
     }
 
-    /// Stores a chunk that the caller has fetched itself. Returns `false`, and drops the chunk, if the directory knows another digest.
-    pub fn keep(&self, name: Name, bytes: Bytes, from: FetchedFrom) -> bool {
-        let (chunk, counts) = (Chunk::of(bytes), &self.0.counts);
-        self.count_fetched(from, chunk.bytes.len());
-        if self.0.directory.copies(name.as_name()).is_some_and(|copies| copies.digest != chunk.digest()) {
-            add(if from == FetchedFrom::Origin { &counts.differing } else { &counts.damaged }, 1);
-            tracing::warn!(%name, ?from, "a chunk differs from its other copies; it is not kept");
-            return false;
-        }
-        self.0.store.put(name, chunk, Keep::Disk);
-        true
+    /// Stores a chunk that the caller has fetched itself.
+    pub fn keep(&self, name: Name, bytes: Bytes, from: FetchedFrom) {
+        self.count_fetched(from, bytes.len());
+        self.0.store.put(name, Chunk::of(bytes), Keep::Disk);
     }
 
     /// Counts bytes that the caller has fetched itself, from a node or the origin.
     pub fn count_fetched(&self, from: FetchedFrom, bytes: usize) {
-        add(if from == FetchedFrom::Origin { &self.0.counts.origin } else { &self.0.counts.nodes }, bytes);
+        self.0.count_fetched(from, bytes);
     }
 
     /// Counts bytes that the caller has sent to another node itself.
@@ -262,7 +249,7 @@ impl Content {
         // In the trace of the reader that came first.
         let task = tokio::spawn(
             async move {
-                let fetched = inner.fetch(&name_of_task, index, &*origin).await;
+                let fetched = inner.fetch(&name_of_task, index, &origin).await;
                 inner.fetches().remove(&name_of_task);
                 fetched
             }
@@ -274,24 +261,56 @@ impl Content {
         (fetch, true)
     }
 
-    /// Returns a chunk for another node, if this node has it. If not, and the directory says otherwise, the copy is withdrawn.
-    pub async fn give(&self, name: NameRef<'_>) -> Option<Bytes> {
-        match self.0.store.get(name).await {
-            Some((chunk, _)) => {
-                add(&self.0.counts.sent, chunk.bytes.len());
-                Some(chunk.bytes)
+    /// Returns a chunk for another node. If this node lacks it, and the directory says otherwise, the copy is withdrawn.
+    pub async fn give(&self, name: NameRef<'_>, on_miss: OnMiss) -> Option<Chunk> {
+        let index = name.components().last()?.number(ComponentType::SEGMENT);
+        let route = self
+            .routes()
+            .filter(|_| on_miss != OnMiss::Refuse)
+            .and_then(|routes| routes.find(name.parent()?));
+        let origin = route.and_then(|route| route.origin().clone());
+        let chunk = match (origin, index) {
+            (Some(origin), Some(index)) => {
+                let ahead = if on_miss == OnMiss::FetchStripe { STRIPE_AHEAD } else { 0 };
+                self.fetch_for_child(name, index, ahead, &origin).await
             }
-            None => {
-                _ = self.0.missing.try_send(name.to_name());
-                None
+            _ => self.0.store.get(name).await.map(|(chunk, _)| chunk),
+        };
+        match &chunk {
+            Some(chunk) => add(&self.0.counts.sent, chunk.bytes.len()),
+            None => _ = self.0.missing.try_send(name.to_name()),
+        }
+        chunk
+    }
+
+    /// Fetches a chunk, and begins to fetch the next `ahead` chunks of its stripe.
+    async fn fetch_for_child(
+        &self,
+        name: NameRef<'_>,
+        index: u64,
+        ahead: u64,
+        origin: &Arc<dyn OriginObject>,
+    ) -> Option<Chunk> {
+        let (object, chunks) = (name.parent()?, origin.length().div_ceil(CHUNK_LEN));
+        let cached = self.0.store.in_memory(name);
+        let fetch =
+            (cached.is_none() && index < chunks).then(|| self.begin(&name.to_name(), index, origin).0);
+        for next in (index..chunks).step_by(2).skip(1).take(ahead as usize) {
+            let name = object.numbered(ComponentType::SEGMENT, next).ok()?;
+            if !self.0.store.is_in_memory(name.as_name()) {
+                _ = self.begin(&name, next, origin);
             }
+        }
+        match fetch {
+            Some(fetch) => fetch.await.ok().map(|fetched| fetched.chunk),
+            None => cached,
         }
     }
 
     /// Waits until the copies of earlier runs that are gone are withdrawn. What this node publishes before is withdrawn with
     /// them.
     pub async fn may_publish(&self) {
-        // Fails only if the node stops.
+        // Fails if the node stops, or is alone.
         _ = self.0.clean.clone().wait_for(|clean| *clean).await;
     }
 
@@ -308,7 +327,7 @@ impl Content {
             shared_fetches: read(&counts.shared),
             missing_copies: read(&counts.missing),
             damaged_copies: read(&counts.damaged),
-            silent_nodes: read(&counts.silent),
+            silent_nodes: self.routes().map_or(0, |routes| routes.silent_peers()),
             differing_chunks: read(&counts.differing),
             published_copies: read(&counts.published),
         }
@@ -331,30 +350,19 @@ impl Inner {
         &self,
         name: &Name,
         index: u64,
-        origin: &dyn OriginObject,
+        origin: &Arc<dyn OriginObject>,
     ) -> Result<Fetched, OriginError> {
         if let Some((chunk, tier)) = self.store.get(name.as_name()).await {
             return Ok(self.found(chunk, tier));
         }
-        let slots = self.slots(name.as_name().prefix(2));
-        let _slot = slots.acquire().await;
-        let copies = self.directory.copies(name.as_name());
-        let asked = timeout(DEADLINE, self.ask(name, index, origin, copies.as_ref()));
-        let (bytes, from) = asked.await.map_err(|_| late())??;
-        let chunk = match (copies, from) {
-            // Its digest was compared.
-            (Some(copies), Asked::Node(_)) => Chunk::checked(bytes, copies.digest),
-            (copies, _) => {
-                let chunk = Chunk::of(bytes);
-                if copies.is_some_and(|copies| copies.digest != chunk.digest()) {
-                    return self.differing(name, index, origin, chunk).await;
-                }
-                chunk
-            }
+        let fetched = match self.route(name, index, origin) {
+            Some(route) => timeout(DEADLINE, self.follow(&route, name, index, &**origin)).await,
+            None => timeout(DEADLINE, self.read_origin(name, index, &**origin)).await,
         };
-        let from = self.count(from, chunk.bytes.len());
-        self.store.put(name.clone(), chunk.clone(), origin.keep());
-        Ok(Fetched { chunk, from })
+        let fetched = fetched.map_err(|_| late())??;
+        self.count_fetched(fetched.from, fetched.chunk.bytes.len());
+        self.store.put(name.clone(), fetched.chunk.clone(), origin.keep());
+        Ok(fetched)
     }
 
     /// Counts a chunk that this node had.
@@ -367,125 +375,120 @@ impl Inner {
         Fetched { chunk, from }
     }
 
-    fn count(&self, from: Asked, len: usize) -> FetchedFrom {
-        let (from, count) = match from {
-            Asked::Node(node) => (FetchedFrom::Node(node), &self.counts.nodes),
-            Asked::Origin => (FetchedFrom::Origin, &self.counts.origin),
-        };
-        add(count, len);
-        from
+    fn count_fetched(&self, from: FetchedFrom, bytes: usize) {
+        add(if from == FetchedFrom::Origin { &self.counts.origin } else { &self.counts.nodes }, bytes);
     }
 
-    /// Returns whom to ask: the best nodes, and the origin in front of those that are farther away.
-    fn order(&self, origin: &dyn OriginObject, holders: &[Holder]) -> Vec<Asked> {
-        let nodes = self.choice.order(holders, Instant::now()).into_iter().take(MAX_NODES);
-        let mut order: Vec<Asked> = nodes.map(Asked::Node).collect();
-        let is_near = |asked: &&Asked| holders.iter().any(|by| by.near && Asked::Node(by.node) == **asked);
-        let nearer = match origin.distance() {
-            Distance::Here => 0,
-            Distance::Near => order.iter().take_while(is_near).count(),
-            Distance::Far => order.len(),
+    /// Returns the route of a chunk's object. `None` if no peer can do better than the origin.
+    fn route(&self, name: &Name, index: u64, origin: &Arc<dyn OriginObject>) -> Option<Route> {
+        let origin_node = match origin.at() {
+            OriginAt::ThisNode => return None,
+            OriginAt::Node(node) => Some(node),
+            OriginAt::Outside => None,
         };
-        order.insert(nearer, Asked::Origin);
-        order
+        let (names, may_stripe) = (vec![name.as_name().parent()?.to_name()], origin.length() >= MIN_STRIPED);
+        let demand = Demand { names, may_stripe, origin_node, origin_rack: None };
+        let route = self.routes.as_ref()?.open(demand, index.saturating_mul(CHUNK_LEN))?;
+        *route.origin() = Some(Arc::clone(origin));
+        Some(route)
     }
 
-    /// Asks nodes with a copy and the origin, the best first. Each is asked when the one before has failed or takes longer than
-    /// usual. The first right answer counts.
+    /// Asks the sources that the route names, until one has the chunk or the origin fails.
+    async fn follow(
+        &self,
+        route: &Route,
+        name: &Name,
+        index: u64,
+        origin: &dyn OriginObject,
+    ) -> Result<Fetched, OriginError> {
+        let position = index.saturating_mul(CHUNK_LEN);
+        let stripes = [Stripe::at(position)];
+        let _waiting = route.waiting(&stripes);
+        loop {
+            let source = route.source(stripes[0]).await;
+            let fetched = match source.node() {
+                None => Some(self.read_origin(name, index, origin).await?),
+                Some(node) => tokio::select! {
+                    biased;
+                    fetched = self.ask(route, source, name, index, origin) => fetched?,
+                    () = route.abandoned(Some(node), &stripes) => None,
+                },
+            };
+            if let Some(fetched) = fetched {
+                route.received(position, chunk::len_of(origin.length(), index));
+                return Ok(fetched);
+            }
+        }
+    }
+
+    /// Asks a peer, and tells the route of its faults. An error is the origin's, and final.
     async fn ask(
         &self,
+        route: &Route,
+        source: Source,
         name: &Name,
         index: u64,
         origin: &dyn OriginObject,
-        copies: Option<&Copies>,
-    ) -> Result<(Bytes, Asked), OriginError> {
-        let holders = copies.map_or(&[][..], |copies| &copies.holders);
-        let mut next = self.order(origin, holders).into_iter().peekable();
-        let mut answers = FuturesUnordered::new();
-        let mut failure = None;
-        while let Some(whom) = next.next() {
-            let patience = match whom {
-                Asked::Node(node) => self.choice.patience(node),
-                Asked::Origin => ORIGIN_PATIENCE,
-            };
-            answers.push(self.ask_one(whom, name, index, origin, copies));
-            let until = Instant::now() + patience;
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(answer) = answers.next() => match answer {
-                        Ok(found) => return Ok(found),
-                        Err(why) => failure = why.or(failure),
-                    },
-                    () = sleep_until(until), if next.peek().is_some() => {
-                        self.choice.asked_twice();
-                        break;
-                    }
-                }
-                if answers.is_empty() {
-                    break;
-                }
-            }
-        }
-        Err(failure.unwrap_or_else(|| OriginError::Unavailable("nobody answered".to_owned())))
-    }
-
-    /// Asks a node or the origin. A node's failure is not worth telling the reader.
-    async fn ask_one(
-        &self,
-        whom: Asked,
-        name: &Name,
-        index: u64,
-        origin: &dyn OriginObject,
-        copies: Option<&Copies>,
-    ) -> Result<(Bytes, Asked), Option<OriginError>> {
-        let node = match whom {
-            Asked::Origin => return Ok((origin.read(index).await.map_err(Some)?, whom)),
-            Asked::Node(node) => node,
+    ) -> Result<Option<Fetched>, OriginError> {
+        let (Some(node), Some(routes)) = (source.node(), &self.routes) else { return Ok(None) };
+        let Some(_window) = route.window(node, Stripe::at(index.saturating_mul(CHUNK_LEN))).await else {
+            return Ok(None);
         };
-        let question = self.choice.ask(node);
-        let answer = self.peers.fetch(node, name.as_name()).await;
-        match answer {
-            Ok(Some(bytes)) if copies.is_some_and(|copies| copies.digest.matches(&bytes)) => {
-                question.answered();
-                return Ok((bytes, whom));
-            }
-            Ok(Some(_)) => {
-                add(&self.counts.damaged, 1);
-                tracing::warn!(%node, %name, "a node sent a damaged chunk; asking elsewhere");
-            }
+        if route.origin_node() == Some(node) {
+            return match self.read_origin(name, index, origin).await {
+                Err(OriginError::Unavailable(_)) => {
+                    route.report(node, Fault::Lacking);
+                    Ok(None)
+                }
+                result => result.map(Some),
+            };
+        }
+        let on_miss = match source {
+            Source::Parent(_) if route.is_split() => OnMiss::FetchStripe,
+            Source::Parent(_) => OnMiss::Fetch,
+            _ => OnMiss::Refuse,
+        };
+        let fault = match routes.fabric.peers.fetch(node, name.as_name(), on_miss).await {
+            Ok(Some(sent)) => match checked(sent, chunk::len_of(origin.length(), index)) {
+                Some(chunk) => return Ok(Some(Fetched { chunk, from: FetchedFrom::Node(node) })),
+                None => {
+                    add(&self.counts.damaged, 1);
+                    tracing::warn!(%node, %name, "a node sent a damaged chunk; asking elsewhere");
+                    Fault::Failed
+                }
+            },
             Ok(None) => {
-                question.answered();
                 add(&self.counts.missing, 1);
+                Fault::Lacking
             }
             Err(error) => {
-                add(&self.counts.silent, 1);
                 tracing::debug!(%node, %name, %error, "a node did not give its copy");
+                routes.note_silent(node);
+                Fault::Failed
             }
-        }
-        Err(None)
+        };
+        route.report(node, fault);
+        Ok(None)
     }
 
-    /// The origin gave other bytes than the directory knows of. Reads once more. If the difference stays, the reader gets what the
-    /// origin has now, and nothing is kept.
-    async fn differing(
+    async fn read_origin(
         &self,
         name: &Name,
         index: u64,
         origin: &dyn OriginObject,
-        first: Chunk,
     ) -> Result<Fetched, OriginError> {
-        let bytes = timeout(DEADLINE, origin.read(index)).await.map_err(|_| late())??;
-        let chunk = Chunk::of(bytes);
-        let known = self.directory.copies(name.as_name()).map(|copies| copies.digest);
-        let from = self.count(Asked::Origin, first.bytes.len() + chunk.bytes.len());
-        if known.is_none_or(|known| known == chunk.digest()) {
-            self.store.put(name.clone(), chunk.clone(), origin.keep());
-        } else {
-            add(&self.counts.differing, 1);
-            tracing::warn!(%name, "the origin changed a chunk without a new version; it is served and not kept");
-        }
-        Ok(Fetched { chunk, from })
+        let slots = self.slots(name.as_name().prefix(2));
+        let _slot = slots.acquire().await;
+        Ok(Fetched { chunk: Chunk::of(origin.read(index).await?), from: FetchedFrom::Origin })
+    }
+}
+
+/// Returns a peer's chunk, unless it differs from its digest or has less than `len` bytes of data.
+fn checked(PeerChunk { bytes, digest }: PeerChunk, len: usize) -> Option<Chunk> {
+    chunk::data(&bytes).filter(|data| data.len() >= len)?;
+    match digest {
+        Some(digest) => digest.matches(&bytes).then(|| Chunk::checked(bytes, digest)),
+        None => Some(Chunk::of(bytes)),
     }
 }
 

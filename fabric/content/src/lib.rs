@@ -1,29 +1,42 @@
 //! Fetches immutable content from the nearest copy: this node's memory, its disk, another node, or the origin.
 //!
-//! Content is cut into [chunks](chunk). [`Content`] fetches one chunk at a time:
+//! Content is cut into [chunks](chunk). The readers of an object form distribution trees, so that the origin sends it once:
 //!
 //! ```text
-//!  reader ──► memory ──► disk ──► up to two nodes with a copy, nearest first ──► origin
-//!                ▲                                  │                              │
-//!                └────── store, and publish in the directory ◄─────────────────────┘
+//!  reader ──► memory ──► disk ──► the source that the object's arbiter names: a holder, a parent, or the origin
+//!                ▲                                  │
+//!                └────── store, and publish the object in the directory
 //! ```
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`chunk`] | how objects are cut into chunks, and what a chunk looks like |
-//! | [`content`] | [`Content`]: fetches chunks, and folds equal fetches into one |
-//! | [`choose`] | which nodes are asked, in which order, and how long to wait for them |
-//! | [`publish`] | tells the directory which chunks this node has and which are gone |
+//! | [`content`] | [`Content`]: fetches chunks of folders and HDFS blocks, and folds equal fetches into one |
+//! | [`route`] | [`Route`]: the sources of one object at this node. The HTTP cache uses it too |
+//! | `follower`, `experience` | the progress of one read, and the failures and throughput of peers |
+//! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
+//! | [`claim`] | the messages between a reader and an arbiter |
+//! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
+//! | [`publish`] | tells the directory which objects this node has and which are gone |
 //! | [`outside`] | traits for everything outside: store, other nodes, directory, origin |
 //!
-//! Nothing here opens a socket or a file. Tests run several nodes in one thread, on a clock of their own.
+//! Nothing here opens a socket or a file. Tests run up to 1,000 nodes in one thread, on a clock of their own.
 
-pub mod choose;
+pub mod arbiter;
 pub mod chunk;
+pub mod claim;
 pub mod content;
+mod experience;
+mod follower;
 pub mod outside;
 pub mod publish;
+pub mod route;
+mod stripe;
+pub mod topology;
+pub mod tree;
 
 pub use chunk::Object;
 pub use content::{Ahead, Content, Counters, Fetched, FetchedFrom};
-pub use outside::{Copies, Directory, OriginError, OriginObject, Peers, Store};
+pub use follower::Fault;
+pub use outside::{Directory, Fabric, OriginAt, OriginError, OriginObject, Peers, Store};
+pub use route::Route;
+pub use stripe::Stripe;

@@ -1,10 +1,15 @@
 //! What is outside: the node's store, other nodes, the directory, and origins. [`Content`](crate::Content) knows them only by
 //! these traits, so that tests can lose messages, stop nodes and slow disks down.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use fabric_store::{Chunk, Keep, Stored, Tier};
 use futures_util::future::BoxFuture;
-use naming::{Digest, Name, NameRef, NodeId};
+use naming::{Digest, Name, NameRef, NodeId, Rack};
+
+use crate::claim::{Claim, Sources};
 
 /// Chunks of this node.
 pub trait Store: Send + Sync {
@@ -18,6 +23,8 @@ pub trait Store: Send + Sync {
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>>;
     /// Whether the chunk is certainly not here. `false` if the disk does not answer.
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
+    /// Returns the first chunks on disk below `prefix`. `None` if the disk does not answer.
+    fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>>;
     /// Stores a chunk if there is room. Does not wait for the disk.
     fn put(&self, name: Name, chunk: Chunk, keep: Keep);
     /// Removes a chunk.
@@ -49,6 +56,10 @@ impl Store for fabric_store::Store {
         Box::pin(self.lacks(name))
     }
 
+    fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>> {
+        Box::pin(self.try_list(prefix, limit))
+    }
+
     fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         self.put(name, chunk, keep);
     }
@@ -77,47 +88,87 @@ impl Store for fabric_store::Store {
     }
 }
 
+/// This node's connection to the others.
+#[derive(Clone)]
+pub struct Fabric {
+    /// The id of this node.
+    pub this: NodeId,
+    /// The other nodes.
+    pub peers: Arc<dyn Peers>,
+    /// The name directory.
+    pub directory: Arc<dyn Directory>,
+}
+
 /// Other nodes.
 pub trait Peers: Send + Sync {
-    /// Asks `node` for a chunk. `Ok(None)`: the node does not have it.
+    /// Whether any other node is known.
+    fn exist(&self) -> bool;
+    /// Returns the other nodes that live, each with the number of its run.
+    fn epochs(&self) -> Vec<(NodeId, u64)>;
+    /// Returns the rack of a node that lives, which may be this one.
+    fn rack(&self, node: NodeId) -> Option<Rack>;
+    /// Returns the round-trip time to a node, or an estimate.
+    fn round_trip(&self, node: NodeId) -> Duration;
+    /// Whether a node answers at all.
+    fn ping(&self, node: NodeId, within: Duration) -> BoxFuture<'_, bool>;
+    /// Sends a claim to an arbiter, which passes it to [`Routes::answer`](crate::route::Routes::answer).
+    fn claim<'a>(
+        &'a self,
+        node: NodeId,
+        claim: &'a Claim,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Sources, PeerError>>;
+    /// Asks a node for a chunk, which passes the request to [`Content::give`](crate::Content::give). `Ok(None)`: it lacks the chunk.
     fn fetch<'a>(
         &'a self,
         node: NodeId,
         name: NameRef<'a>,
-    ) -> BoxFuture<'a, Result<Option<Bytes>, PeerError>>;
+        on_miss: OnMiss,
+    ) -> BoxFuture<'a, Result<Option<PeerChunk>, PeerError>>;
 }
 
-/// A node that did not answer, with the reason.
+/// What a node does if a peer wants a chunk that it lacks. The numbers are part of the protocol between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum OnMiss {
+    /// It says so.
+    Refuse = 0,
+    /// It fetches the chunk, if it is reading the object.
+    Fetch = 1,
+    /// The same, and it also fetches the next chunks of that stripe.
+    FetchStripe = 2,
+}
+
+/// A chunk from a peer.
+#[derive(Clone, Debug)]
+pub struct PeerChunk {
+    /// The chunk, in the form of [`chunk`](crate::chunk).
+    pub bytes: Bytes,
+    /// The digest that the peer has for it. Earlier releases send none.
+    pub digest: Option<Digest>,
+}
+
+/// The reason why a node gave no answer.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct PeerError(pub String);
-
-/// The copies of a chunk, as the directory knows them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copies {
-    /// The digest of the chunk.
-    pub digest: Digest,
-    /// Other nodes that live and have a copy.
-    pub holders: Vec<Holder>,
-}
-
-/// A node with a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holder {
-    /// The node.
-    pub node: NodeId,
-    /// Whether it is in the rack of this node.
-    pub near: bool,
+pub enum PeerError {
+    /// The node runs an earlier release, or has no `[content]`.
+    #[error("the node does not serve this kind of request")]
+    Unsupported,
+    /// The node cannot be reached, or is too slow.
+    #[error("{0}")]
+    Unreachable(String),
 }
 
 /// The name directory.
 pub trait Directory: Send + Sync {
-    /// Returns the copies of a chunk from the node's own table, without asking anybody. `None`: no copy is known.
-    fn copies(&self, name: NameRef<'_>) -> Option<Copies>;
+    /// Returns the nodes that have published one of these objects. Fails soon if the directory does not answer.
+    fn holders<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<NodeId>, DirectoryError>>;
     /// Publishes copies of this node. Returns the names that have other content in the directory.
     fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>>;
     /// Withdraws copies of this node.
     fn withdraw<'a>(&'a self, names: &'a [Name]) -> BoxFuture<'a, Result<(), DirectoryError>>;
+    /// Returns the names that this node has published below these objects.
+    fn own_below<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>>;
     /// Withdraws everything that earlier runs of this node published.
     fn retire(&self) -> BoxFuture<'_, Result<(), DirectoryError>>;
 }
@@ -138,21 +189,23 @@ pub trait OriginObject: Send + Sync {
     fn read(&self, index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>>;
     /// Where chunks of this object are kept. Objects that are on a disk of this node need no second copy there.
     fn keep(&self) -> Keep;
-    /// How far away the origin is. Copies that are farther away are asked after it.
-    fn distance(&self) -> Distance {
-        Distance::Far
+    /// Returns the length of the object in bytes.
+    fn length(&self) -> u64;
+    /// Returns where the origin is.
+    fn at(&self) -> OriginAt {
+        OriginAt::Outside
     }
 }
 
-/// How far away an origin is.
+/// The location of an origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Distance {
-    /// On this node.
-    Here,
-    /// In the rack of this node.
-    Near,
-    /// Elsewhere.
-    Far,
+pub enum OriginAt {
+    /// On this node. No peer is asked.
+    ThisNode,
+    /// At another node, which is then the root of the distribution tree.
+    Node(NodeId),
+    /// On a server outside the fabric.
+    Outside,
 }
 
 /// An origin does not give a chunk.

@@ -1,14 +1,18 @@
-//! Tells the directory which chunks this node has on its disk, and which are gone.
+//! Tells the directory which objects this node has on its disk, and which are gone.
 //!
-//! One task does both, so that a withdrawal never overtakes a publication. Copies survive a restart of the node and are not published
-//! again: the store remembers which of its chunks are published.
+//! An object costs the directory two names at most, however long it is. `OBJECT/seg=0` stands for its first chunk, and has that chunk's
+//! digest. `OBJECT` stands for any other chunks.
+//!
+//! One task publishes and withdraws, so that a withdrawal never overtakes a publication. Copies survive a restart of the node and are not
+//! published again: the store remembers which of its chunks are published.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_store::Stored;
-use naming::Name;
+use naming::component::ComponentType;
+use naming::{Digest, Name, NameRef};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -20,10 +24,22 @@ use crate::outside::{Directory, Store};
 const PAUSE: Duration = Duration::from_secs(1);
 /// Names in a batch.
 const MAX_BATCH: usize = 4096;
+/// Objects that are withdrawn at once. Each costs a listing.
+const MAX_OBJECTS: usize = 256;
 /// How long the withdrawal of chunks may hold up their removal.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Names to withdraw that are remembered while the directory is away. More are withdrawn when they are asked for in vain.
 const MAX_GONE: usize = 1 << 20;
+
+/// Returns the object that stands for a chunk in the directory. `None` if the chunk stands for itself, as a first chunk and a record do.
+fn object_for(chunk: NameRef<'_>) -> Option<NameRef<'_>> {
+    let version =
+        chunk.components().enumerate().filter(|(_, part)| part.kind() == ComponentType::VERSION).last()?;
+    let object = chunk.prefix(version.0 + 1);
+    let is_first = chunk.len() == object.len() + 1
+        && chunk.components().last()?.number(ComponentType::SEGMENT) == Some(0);
+    (chunk != object && !is_first).then_some(object)
+}
 
 /// Starts the task. It ends with the returned set. `is_clean` turns true once no copy of an earlier run is known that is gone.
 pub(crate) fn start(
@@ -35,7 +51,8 @@ pub(crate) fn start(
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (store, directory, counts) = (Arc::clone(store), Arc::clone(directory), Arc::clone(counts));
-    tasks.spawn(Publisher { store, directory, counts, gone: BTreeSet::new() }.run(missing, is_clean));
+    let (gone, gone_objects) = Default::default();
+    tasks.spawn(Publisher { store, directory, counts, gone, gone_objects }.run(missing, is_clean));
     tasks
 }
 
@@ -43,8 +60,9 @@ struct Publisher {
     store: Arc<dyn Store>,
     directory: Arc<dyn Directory>,
     counts: Arc<Counts>,
-    /// Chunks that are gone and not withdrawn yet.
+    /// Chunks and objects that are gone and not withdrawn yet.
     gone: BTreeSet<Name>,
+    gone_objects: BTreeSet<Name>,
 }
 
 impl Publisher {
@@ -62,7 +80,7 @@ impl Publisher {
             tokio::select! {
                 biased;
                 (names, _leaving) = store.leaving() => {
-                    self.forget(names);
+                    _ = timeout(PAUSE, self.forget(names)).await;
                     self.withdraw().await;
                 }
                 stored = stored => {
@@ -77,7 +95,7 @@ impl Publisher {
                     _ = timeout(PAUSE, self.forget_missing(names)).await;
                     self.withdraw().await;
                 }
-                () = sleep(PAUSE), if !self.gone.is_empty() => self.withdraw().await,
+                () = sleep(PAUSE), if !(self.gone.is_empty() && self.gone_objects.is_empty()) => self.withdraw().await,
             }
         }
     }
@@ -86,7 +104,7 @@ impl Publisher {
     async fn forget_missing(&mut self, names: Vec<Name>) {
         for name in names {
             if self.store.lacks(name.as_name()).await {
-                self.forget([name]);
+                self.forget(vec![name]).await;
             }
         }
     }
@@ -104,7 +122,16 @@ impl Publisher {
 
     /// Returns whether the directory knows the chunks now.
     async fn publish(&mut self, stored: Vec<Stored>) -> bool {
-        let refused = match self.directory.publish(&stored).await {
+        let copy = |chunk: &Stored| match object_for(chunk.name.as_name()) {
+            Some(object) => {
+                Stored { name: object.to_name(), digest: Digest::of(object.as_bytes()), length: 0 }
+            }
+            None => chunk.clone(),
+        };
+        let copies: BTreeMap<Name, Stored> =
+            stored.iter().map(copy).map(|copy| (copy.name.clone(), copy)).collect();
+        let copies: Vec<Stored> = copies.into_values().collect();
+        let refused = match self.directory.publish(&copies).await {
             Ok(refused) => refused,
             Err(error) => {
                 tracing::debug!(%error, "copies are not published yet");
@@ -113,26 +140,75 @@ impl Publisher {
         };
         for name in &refused {
             tracing::warn!(%name, "the directory knows this chunk with another digest; the copy is dropped");
+            add(&self.counts.differing, 1);
             self.store.remove(name.as_name());
         }
         let names: Vec<Name> = stored.into_iter().map(|stored| stored.name).collect();
-        names.iter().for_each(|name| _ = self.gone.remove(name));
-        add(&self.counts.published, names.len() - refused.len());
+        for Stored { name, .. } in &copies {
+            self.gone.remove(name);
+            self.gone_objects.remove(name);
+        }
+        add(&self.counts.published, names.len().saturating_sub(refused.len()));
         self.store.mark_published(&names).await;
         true
     }
 
-    fn forget(&mut self, names: impl IntoIterator<Item = Name>) {
-        let room = MAX_GONE.saturating_sub(self.gone.len());
-        self.gone.extend(names.into_iter().take(room));
+    /// Notes that chunks are gone, or about to go. An object is gone with the last chunk that it stands for.
+    async fn forget(&mut self, names: Vec<Name>) {
+        let mut objects: BTreeMap<Name, BTreeSet<Name>> = BTreeMap::new();
+        for name in names {
+            match object_for(name.as_name()) {
+                Some(object) => _ = objects.entry(object.to_name()).or_default().insert(name),
+                None if self.gone.len() < MAX_GONE => _ = self.gone.insert(name),
+                None => {}
+            }
+        }
+        for (object, leaving) in objects {
+            let Some(stored) = self.store.list(object.as_name(), leaving.len() + 2).await else { return };
+            let stays =
+                |chunk: &Stored| !leaving.contains(&chunk.name) && object_for(chunk.name.as_name()).is_some();
+            if !stored.iter().any(stays) && self.gone_objects.len() < MAX_GONE {
+                self.gone_objects.insert(object);
+            }
+        }
     }
 
     async fn withdraw(&mut self) {
-        let names: Vec<Name> = self.gone.iter().take(MAX_BATCH).cloned().collect();
-        match timeout(MAX_DELAY, self.directory.withdraw(&names)).await {
-            Ok(Ok(())) => names.iter().for_each(|name| _ = self.gone.remove(name)),
+        let chunks: Vec<Name> = self.gone.iter().take(MAX_BATCH).cloned().collect();
+        let objects: Vec<Name> = self.gone_objects.iter().take(MAX_OBJECTS).cloned().collect();
+        let withdrawn = async {
+            let mut names = [&chunks[..], &objects].concat();
+            // Earlier releases have published each chunk by its own name.
+            let earlier = self.directory.own_below(&objects).await?;
+            names.extend(earlier.into_iter().filter(|name| object_for(name.as_name()).is_some()));
+            if names.is_empty() { Ok(()) } else { self.directory.withdraw(&names).await }
+        };
+        match timeout(MAX_DELAY, withdrawn).await {
+            Ok(Ok(())) => {
+                chunks.iter().for_each(|name| _ = self.gone.remove(name));
+                objects.iter().for_each(|name| _ = self.gone_objects.remove(name));
+            }
             Ok(Err(error)) => tracing::debug!(%error, "copies are not withdrawn yet"),
             Err(_) => tracing::debug!("the directory did not withdraw copies in time"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_stands_for_all_its_chunks_but_the_first() {
+        for (chunk, object) in [
+            ("/files/a/v=1/seg=0", None),
+            ("/files/a/v=1/seg=7", Some("/files/a/v=1")),
+            ("/web/a/v=1/4-100/seg=0", Some("/web/a/v=1")),
+            ("/web/a/32=record/v=1", None),
+            ("/files/a/32=described/x", None),
+        ] {
+            let chunk: Name = chunk.parse().unwrap();
+            assert_eq!(object_for(chunk.as_name()).map(|object| object.to_string()).as_deref(), object);
         }
     }
 }

@@ -97,10 +97,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         match case {
             Case::Spine => {
                 report.ablation.spine_bytes = Some(SpineBytes {
-                    lce_any: spine::bytes(Keeping::Lce, false)?,
-                    lce_nearest: spine::bytes(Keeping::Lce, true)?,
-                    lcd_any: spine::bytes(Keeping::Lcd, false)?,
-                    lcd_nearest: spine::bytes(Keeping::Lcd, true)?,
+                    lce_any: spine::bytes(Keeping::Lce, false),
+                    lce_nearest: spine::bytes(Keeping::Lce, true),
+                    lcd_any: spine::bytes(Keeping::Lcd, false),
+                    lcd_nearest: spine::bytes(Keeping::Lcd, true),
                 });
             }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),

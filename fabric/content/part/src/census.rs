@@ -66,7 +66,7 @@ impl ContentPart {
     pub(crate) async fn census(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
         // Nodes of earlier releases do not know the query, but publish a name for each chunk.
         let mut holdings = BTreeMap::<NodeId, Holding>::new();
-        for (name, node) in self.neighbours.copies_below(object.as_name()) {
+        for (name, node) in self.neighbours.copies_below(object.as_name()).await {
             holdings.entry(node).or_default().chunks += u64::from(is_chunk(&name, object.as_name()));
         }
         let living = self.neighbours.living(self.neighbours.others());

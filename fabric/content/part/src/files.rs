@@ -7,8 +7,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_content::outside::{DirectoryError, Distance, Holder};
-use fabric_content::{Content, Directory as _, Fetched, Object, OriginError, OriginObject};
+use fabric_content::outside::DirectoryError;
+use fabric_content::{Content, Directory as _, Fetched, Object, OriginAt, OriginError, OriginObject};
 use fabric_store::Store;
 use naming::{Component, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::config::Place;
 use crate::http::reader::Reader;
-use crate::neighbours::Neighbours;
+use crate::neighbours::{Holder, Neighbours};
 use crate::origin::{self, Origin, OriginFile, Remote};
 use crate::web::sites::MARK;
 use crate::wire::{Entry, Failure, File, Kind, MAX_QUESTIONS, Thing};
@@ -157,7 +157,7 @@ impl Files {
         }
         let asked = async {
             let (origin, path) = self.origin(name)?;
-            Ok((origin.find(path).await?, origin.distance() == Distance::Here))
+            Ok((origin.find(path).await?, origin.at() == OriginAt::ThisNode))
         };
         // Nobody waits long for what is known already.
         let patience = if matches!(&*known, Some((_, Ok(_)))) { PATIENCE } else { DEADLINE };

@@ -12,6 +12,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fabric_content::Directory as _;
 use fabric_content::chunk;
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
@@ -204,7 +205,7 @@ impl Host {
         if may_pass_on
             && !is_own
             && local.is_none()
-            && let Some(mac) = self.neighbour_with(file_name, segment(version)?.as_name()).await
+            && let Some(mac) = self.neighbour_with(file_name, &found.object.name).await
         {
             return Ok((Known::Neighbour(mac), LIFETIME));
         }
@@ -220,8 +221,9 @@ impl Host {
     }
 
     /// Returns the MAC address of a node of this rack that has a file, and answers Interests.
-    async fn neighbour_with(&self, file: NameRef<'_>, chunk: NameRef<'_>) -> Option<MacAddr> {
-        let copies = self.neighbours.holders(chunk).map(|(_, holders)| holders).unwrap_or_default();
+    async fn neighbour_with(&self, file: NameRef<'_>, object: &Name) -> Option<MacAddr> {
+        let holders = self.neighbours.holders(std::slice::from_ref(object)).await;
+        let copies = self.neighbours.living(holders.unwrap_or_default());
         let origins = self.files.nodes_with_origin(file).unwrap_or_default();
         for holder in copies.into_iter().chain(origins).filter(|holder| holder.near) {
             if let Some(mac) = self.neighbours.station(holder.node, &self.station).await {

@@ -16,7 +16,7 @@
 //! | `origin` | folders, HTTP servers, and origins of other nodes |
 //! | `web` | the cache for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
-//! | `serve` | answers to other nodes |
+//! | `serve`, `claims` | answers to other nodes |
 //! | `orders` | prefetches, pins or purges a file on many nodes |
 //! | `describe` | tells commands what a path stands for |
 //! | `bandwidth` | limits toward origins and peers |
@@ -29,6 +29,7 @@
 
 mod bandwidth;
 mod census;
+mod claims;
 pub mod cli;
 pub mod config;
 mod describe;
@@ -52,7 +53,6 @@ use std::time::Duration;
 
 use axum::Router;
 use fabric_content::Content;
-use fabric_content::choose::Nearest;
 use fabric_store::{Settings, Store};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -157,12 +157,7 @@ impl ContentPart {
     ) -> Result<Self, BoxError> {
         let Opened { config, bound, own, store } = opened;
         let neighbours = Neighbours::new(directory.clone(), identity.rack.clone());
-        let content = Content::new(
-            Arc::new(store.clone()),
-            Arc::clone(&neighbours) as _,
-            Arc::clone(&neighbours) as _,
-            Box::new(Nearest),
-        );
+        let content = Content::new(Arc::new(store.clone()), neighbours.fabric());
         let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
         let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), &config)?;
         let frontend = Frontend {

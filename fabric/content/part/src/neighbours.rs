@@ -1,16 +1,20 @@
 //! Other nodes and the directory, as the content of this node uses them.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fabric_content::outside::{DirectoryError, Holder, PeerError};
-use fabric_content::{Copies, Directory, Peers};
+use fabric_content::claim::{Claim, Sources, decode_sources};
+use fabric_content::outside::{DirectoryError, OnMiss, PeerChunk, PeerError};
+use fabric_content::topology::closeness;
+use fabric_content::{Directory, Fabric, Peers};
 use fabric_dataplane::packet::MacAddr;
-use fabric_quic::{Calls, ChunkReceiver, ChunkSender, Streams};
+use fabric_quic::{CallFailure, Calls, ChunkReceiver, ChunkSender, Endpoint, Refusal, StreamError, Streams};
 use fabric_store::Stored;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
+use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef, NodeId, Rack};
 use naming_directory::catalog::{Change, Event};
 use naming_directory::proto::CopyRefusal;
@@ -19,34 +23,50 @@ use naming_directory_client::cache::Size;
 use naming_directory_client::client::Copy;
 use naming_directory_client::{Cache, Client, Error};
 use naming_directory_part::Directory as DirectoryPart;
+use naming_directory_transport::wire::Freshness;
 use node_part::BoxError;
 use opentelemetry::trace::FutureExt as _;
 use prost::Message;
+use tokio::time::timeout;
 
 use crate::interests::Station;
 use crate::trace;
-use crate::wire::{CHUNKS, STATIONS, Serves, Wanted};
+use crate::wire::{CHECKED_CHUNKS, CHUNKS, STATIONS, Serves, TREES, Wanted};
 
-/// Copies that the node knows without asking: 16 million chunks, which is 16 TB of content.
-const KNOWN: Size = Size { names: 1 << 24, bytes: 1 << 30 };
+/// Origins that the node knows without asking.
 const KNOWN_ORIGINS: Size = Size { names: 1 << 16, bytes: 16 << 20 };
-/// Pause between two attempts to get the directory's list of copies.
+/// Pause between two attempts to get the directory's list of origins.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a node may take to send a chunk. Others are asked much earlier.
-const FETCH: Duration = Duration::from_secs(10);
+/// How long a node that answers pings may take to send a chunk. It may have to wait for its own parent.
+const FETCH: Duration = Duration::from_secs(20);
+/// How long a reader waits for the directory's list of holders, and how long readers do without it after that.
+const LOOKUP: Duration = Duration::from_millis(600);
+const LOOKUP_BACKOFF: Duration = Duration::from_secs(3);
+/// The estimate for a node without a connection. It allows for the handshake.
+const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(50);
+/// How long a command waits for a listing.
+const LISTING: Duration = Duration::from_secs(5);
 
 /// How long a node may take to tell its MAC address, and how long that is used.
 const STATION: Duration = Duration::from_secs(1);
 const STATION_LIFETIME: Duration = Duration::from_secs(60);
 
+/// Another node that lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Holder {
+    pub(crate) node: NodeId,
+    /// Whether it is in the rack of this node.
+    pub(crate) near: bool,
+}
+
 /// A node without a directory is alone: it knows no copies and publishes none.
 pub(crate) struct Neighbours {
     directory: Option<Arc<DirectoryPart>>,
     rack: Rack,
-    /// Everything that the directory knows, once it is listed.
-    copies: OnceLock<Cache>,
-    /// The origins in a list of their own, so that they have room however many copies there are.
+    /// The origins of all nodes, once they are listed. Copies are looked up only when they are wanted.
     origins: OnceLock<Cache>,
+    /// When a lookup last failed.
+    lookup_failed_at: Mutex<Option<Instant>>,
     /// MAC addresses at which nodes answer Interests, with the time of their answer.
     stations: Mutex<HashMap<NodeId, (Instant, Option<MacAddr>)>>,
 }
@@ -56,28 +76,34 @@ impl Neighbours {
         Arc::new(Self {
             directory,
             rack,
-            copies: OnceLock::new(),
+            lookup_failed_at: Mutex::default(),
             origins: OnceLock::new(),
             stations: Mutex::default(),
         })
     }
 
-    /// Gets the directory's lists of origins and copies, and keeps them up to date from then on.
+    /// Returns the connection to other nodes for the fetch engine, if this node has a directory.
+    pub(crate) fn fabric(self: &Arc<Self>) -> Option<Fabric> {
+        Some(Fabric { this: self.this()?, peers: Arc::clone(self) as _, directory: Arc::clone(self) as _ })
+    }
+
+    /// Gets the directory's list of origins, and keeps it up to date from then on.
     pub(crate) async fn follow(&self, origins: &Name) {
         let Some(directory) = &self.directory else { return };
-        for (list, prefix, size) in
-            [(&self.origins, origins, KNOWN_ORIGINS), (&self.copies, &Name::root(), KNOWN)]
-        {
-            while list.get().is_none() {
-                match directory.client().cache(prefix.clone(), size).await {
-                    Ok(known) => _ = list.set(known),
-                    Err(error) => {
-                        tracing::debug!(%error, "the directory does not tell yet where copies are");
-                        tokio::time::sleep(PAUSE).await;
-                    }
+        while self.origins.get().is_none() {
+            match directory.client().cache(origins.clone(), KNOWN_ORIGINS).await {
+                Ok(known) => _ = self.origins.set(known),
+                Err(error) => {
+                    tracing::debug!(%error, "the directory does not tell yet where origins are");
+                    tokio::time::sleep(PAUSE).await;
                 }
             }
         }
+    }
+
+    fn endpoint(&self) -> Result<&Endpoint, PeerError> {
+        let endpoint = self.directory.as_ref().and_then(|directory| directory.endpoint());
+        endpoint.ok_or_else(|| PeerError::Unreachable("this node has no [fabric]".to_owned()))
     }
 
     /// Asks a node. `request` gets the place in the [trace] of this read.
@@ -88,12 +114,24 @@ impl Neighbours {
         request: impl FnOnce(Vec<u8>) -> M,
         within: Duration,
     ) -> Result<Bytes, PeerError> {
-        let endpoint = self.directory.as_ref().and_then(|directory| directory.endpoint());
-        let endpoint = endpoint.ok_or_else(|| PeerError("this node has no [fabric]".to_owned()))?;
         let context = trace::question(node);
-        let request = request(trace::place(&context)).encode_to_vec().into();
-        let answer = endpoint.call(node, channel, request, within).with_context(context).await;
-        answer.map_err(|error| PeerError(error.to_string()))
+        let request = request(trace::place(&context)).encode_to_vec();
+        self.call_encoded(node, channel, request, within).with_context(context).await
+    }
+
+    async fn call_encoded(
+        &self,
+        node: NodeId,
+        channel: &Calls,
+        request: Vec<u8>,
+        within: Duration,
+    ) -> Result<Bytes, PeerError> {
+        self.endpoint()?.call(node, channel, request.into(), within).await.map_err(|error| {
+            match error.reason {
+                CallFailure::Stream(StreamError::Refused(Refusal::Channel)) => PeerError::Unsupported,
+                _ => PeerError::Unreachable(error.to_string()),
+            }
+        })
     }
 
     /// Opens a stream to a node.
@@ -103,14 +141,45 @@ impl Neighbours {
         channel: &Streams,
         opening: &impl Message,
     ) -> Result<(ChunkSender, ChunkReceiver), BoxError> {
-        let endpoint = self.directory.as_ref().and_then(|directory| directory.endpoint());
-        let endpoint = endpoint.ok_or("this node has no [fabric]")?;
-        Ok(endpoint.open(node, channel, opening.encode_to_vec().into()).await?)
+        Ok(self.endpoint()?.open(node, channel, opening.encode_to_vec().into()).await?)
     }
 
-    /// Returns the copies below `prefix` that the directory knows, each with its node.
-    pub(crate) fn copies_below(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)> {
-        listed(&self.copies, prefix).unwrap_or_default()
+    /// Asks the directory for the copies below `prefix`, each with its node. Returns none if it does not answer.
+    pub(crate) async fn copies_below(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)> {
+        timeout(LISTING, self.list(prefix)).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn list(&self, prefix: NameRef<'_>) -> Result<Vec<(Name, NodeId)>, Error> {
+        let Some(directory) = &self.directory else { return Ok(Vec::new()) };
+        Ok(copies(directory.client().list(prefix, Freshness::Local).await?.0))
+    }
+
+    /// Returns the nodes with a record of a URL, or with chunks of another object.
+    async fn look_up(&self, client: &Client, object: &Name) -> Result<Vec<NodeId>, BoxError> {
+        if fabric_web::name::is_web(object.as_name()) {
+            let records = self.list(fabric_web::record::prefix(object)?.as_name()).await?;
+            return Ok(records.into_iter().map(|(_, node)| node).collect());
+        }
+        let first = object.as_name().numbered(ComponentType::SEGMENT, 0)?;
+        let found = client.resolve(&[object.as_name(), first.as_name()], Freshness::Local).await?;
+        Ok(found.into_iter().flatten().flat_map(|copies| copies.holders).collect())
+    }
+
+    /// Fetches a chunk with its digest.
+    async fn fetch_checked(
+        &self,
+        endpoint: &Endpoint,
+        node: NodeId,
+        wanted: &Wanted,
+    ) -> Result<Option<PeerChunk>, StreamError> {
+        let (_sender, mut receiver) =
+            endpoint.open(node, &CHECKED_CHUNKS, wanted.encode_to_vec().into()).await?;
+        let Some(digest) = receiver.next().await? else { return Ok(None) };
+        let digest = Digest::from_bytes(digest.as_ref().try_into().or(Err(StreamError::CutOff))?);
+        let bytes = receiver.next().await?.ok_or(StreamError::CutOff)?;
+        // A stream that is dropped before its end costs a further packet.
+        _ = receiver.next().await;
+        Ok(Some(PeerChunk { bytes, digest: Some(digest) }))
     }
 
     /// Returns all other nodes that the directory knows, also those that are down.
@@ -119,24 +188,23 @@ impl Neighbours {
         directory.nodes().borrow().keys().copied().filter(|node| *node != directory.node()).collect()
     }
 
-    /// Returns the digest of a name and the other nodes that live and have a copy, the near ones first.
-    pub(crate) fn holders(&self, name: NameRef<'_>) -> Option<(Digest, Vec<Holder>)> {
-        let known = self.copies.get()?.resolve(name).ok()??;
-        Some((known.digest, self.living(known.holders)))
-    }
-
-    /// Returns those of `nodes` that live, without this one. The near ones come first.
+    /// Returns those of `nodes` that live, without this one. The nearest come first.
     pub(crate) fn living(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Holder> {
         let Some(directory) = &self.directory else { return Vec::new() };
         let known = directory.nodes();
         let known = known.borrow();
-        let holder = |node: NodeId| {
-            let neighbour = known.get(&node).filter(|neighbour| neighbour.lives)?;
-            (node != directory.node()).then(|| Holder { node, near: neighbour.rack == self.rack })
+        let with_distance = |node: NodeId| {
+            let neighbour =
+                known.get(&node).filter(|neighbour| neighbour.lives && node != directory.node())?;
+            Some((Reverse(closeness(&self.rack, &neighbour.rack)), node))
         };
-        let mut holders: Vec<Holder> = nodes.into_iter().filter_map(holder).collect();
-        holders.sort_by_key(|holder| !holder.near);
-        holders
+        let mut nodes: Vec<_> = nodes.into_iter().filter_map(with_distance).collect();
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes
+            .into_iter()
+            .map(|(Reverse(closeness), node)| Holder { node, near: closeness == u8::MAX })
+            .collect()
     }
 
     /// Returns the MAC address at which a node answers Interests, if it does so for the clients of this one.
@@ -158,7 +226,7 @@ impl Neighbours {
     /// Returns the names below `prefix` that nodes have published for their origins, each with its node. `None` if the directory has
     /// not listed them yet.
     pub(crate) fn origins(&self, prefix: NameRef<'_>) -> Option<Vec<(Name, NodeId)>> {
-        listed(&self.origins, prefix)
+        Some(copies(self.origins.get()?.list(prefix).ok()?))
     }
 
     /// Whether the directory has not told yet what it knows.
@@ -196,34 +264,115 @@ impl Neighbours {
     }
 }
 
-/// Returns the copies below `prefix`, each with its node.
-fn listed(list: &OnceLock<Cache>, prefix: NameRef<'_>) -> Option<Vec<(Name, NodeId)>> {
+/// Returns the copies in a listing, each with its node.
+fn copies(events: Vec<Event>) -> Vec<(Name, NodeId)> {
     let copy = |event: Event| match event.change {
         Change::Copy { node, .. } => Some((event.name, node)),
         _ => None,
     };
-    Some(list.get()?.list(prefix).ok()?.into_iter().filter_map(copy).collect())
+    events.into_iter().filter_map(copy).collect()
 }
 
 impl Peers for Neighbours {
+    fn exist(&self) -> bool {
+        let has_others = |directory: &Arc<DirectoryPart>| {
+            directory.nodes().borrow().keys().any(|node| !self.is_this(*node))
+        };
+        self.directory.as_ref().is_some_and(has_others)
+    }
+
+    fn epochs(&self) -> Vec<(NodeId, u64)> {
+        let Some(directory) = &self.directory else { return Vec::new() };
+        let nodes = directory.nodes();
+        let nodes = nodes.borrow();
+        let others = nodes.iter().filter(|(node, neighbour)| neighbour.lives && **node != directory.node());
+        others.map(|(node, neighbour)| (*node, neighbour.epoch)).collect()
+    }
+
+    fn rack(&self, node: NodeId) -> Option<Rack> {
+        if self.is_this(node) {
+            return Some(self.rack.clone());
+        }
+        let nodes = self.directory.as_ref()?.nodes();
+        nodes.borrow().get(&node).filter(|neighbour| neighbour.lives).map(|neighbour| neighbour.rack.clone())
+    }
+
+    fn round_trip(&self, node: NodeId) -> Duration {
+        self.endpoint().ok().and_then(|endpoint| endpoint.round_trip(node)).unwrap_or(UNKNOWN_ROUND_TRIP)
+    }
+
+    fn ping(&self, node: NodeId, within: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Ok(endpoint) = self.endpoint() else { return false };
+            let answer = endpoint.call(node, &STATIONS, Bytes::new(), within).await;
+            answer
+                .err()
+                .is_none_or(|error| matches!(error.reason, CallFailure::Stream(StreamError::Refused(_))))
+        })
+    }
+
+    fn claim<'a>(
+        &'a self,
+        node: NodeId,
+        claim: &'a Claim,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Sources, PeerError>> {
+        Box::pin(async move {
+            let answer = self.call_encoded(node, &TREES, claim.encode(), within).await?;
+            decode_sources(&answer).map_err(|error| PeerError::Unreachable(error.to_string()))
+        })
+    }
+
     fn fetch<'a>(
         &'a self,
         node: NodeId,
         name: NameRef<'a>,
-    ) -> BoxFuture<'a, Result<Option<Bytes>, PeerError>> {
+        on_miss: OnMiss,
+    ) -> BoxFuture<'a, Result<Option<PeerChunk>, PeerError>> {
         Box::pin(async move {
-            let name = Bytes::copy_from_slice(name.as_bytes());
-            let chunk = self.call(node, &CHUNKS, |trace| Wanted { name, trace }, FETCH).await?;
-            Ok((!chunk.is_empty()).then_some(chunk))
+            let (context, name) = (trace::question(node), Bytes::copy_from_slice(name.as_bytes()));
+            let wanted = Wanted { name, trace: trace::place(&context), on_miss: on_miss.into() };
+            match timeout(FETCH, self.fetch_checked(self.endpoint()?, node, &wanted)).await {
+                Ok(Err(StreamError::Refused(Refusal::Channel))) => {
+                    let bytes = self.call_encoded(node, &CHUNKS, wanted.encode_to_vec(), FETCH).await?;
+                    Ok((!bytes.is_empty()).then_some(PeerChunk { bytes, digest: None }))
+                }
+                Ok(chunk) => chunk.map_err(|error| PeerError::Unreachable(error.to_string())),
+                // The node lives, or a ping would have told. It waits for the origin.
+                Err(_) => Ok(None),
+            }
         })
     }
 }
 
 impl Directory for Neighbours {
-    fn copies(&self, name: NameRef<'_>) -> Option<Copies> {
-        let (digest, holders) = self.holders(name)?;
-        // No node gives a chunk of an HTTP origin for its name alone.
-        Some(Copies { digest, holders: if fabric_web::name::is_web(name) { Vec::new() } else { holders } })
+    fn holders<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<NodeId>, DirectoryError>> {
+        Box::pin(async move {
+            let Some(directory) = self.directory.as_ref().filter(|_| self.exist()) else {
+                return Ok(Vec::new());
+            };
+            let failed_at = || self.lookup_failed_at.lock().unwrap_or_else(PoisonError::into_inner);
+            if failed_at().is_none_or(|at| at.elapsed() >= LOOKUP_BACKOFF) {
+                let lookups = objects.iter().map(|object| self.look_up(directory.client(), object));
+                match timeout(LOOKUP, try_join_all(lookups)).await {
+                    Ok(found) => {
+                        return found
+                            .map(|found| found.concat())
+                            .map_err(|error| DirectoryError(error.to_string()));
+                    }
+                    Err(_) => *failed_at() = Some(Instant::now()),
+                }
+            }
+            Err(DirectoryError("the directory does not answer".to_owned()))
+        })
+    }
+
+    fn own_below<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
+        Box::pin(async move {
+            let listed = try_join_all(objects.iter().map(|object| self.list(object.as_name()))).await;
+            let listed = listed.map_err(|error| DirectoryError(error.to_string()))?.into_iter().flatten();
+            Ok(listed.filter(|(_, node)| self.is_this(*node)).map(|(name, _)| name).collect())
+        })
     }
 
     fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {

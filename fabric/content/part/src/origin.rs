@@ -7,8 +7,7 @@ mod remote;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fabric_content::outside::Distance;
-use fabric_content::{Object, OriginError, OriginObject};
+use fabric_content::{Object, OriginAt, OriginError, OriginObject};
 use fabric_store::Keep;
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
@@ -31,8 +30,8 @@ pub(crate) trait Origin: Send + Sync {
         file: File,
         chunk: u64,
     ) -> BoxFuture<'a, Result<Bytes, OriginError>>;
-    /// How far away it is. One on a disk of this machine may be asked often, and needs no copies there.
-    fn distance(&self) -> Distance;
+    /// Where it is. One on a disk of this machine may be asked often, and needs no copies there.
+    fn at(&self) -> OriginAt;
 }
 
 /// Opens an origin of this node.
@@ -74,11 +73,15 @@ impl OriginObject for OriginFile {
     }
 
     fn keep(&self) -> Keep {
-        if self.distance() == Distance::Here { Keep::Memory } else { Keep::Disk }
+        if self.at() == OriginAt::ThisNode { Keep::Memory } else { Keep::Disk }
     }
 
-    fn distance(&self) -> Distance {
-        self.origin.distance()
+    fn length(&self) -> u64 {
+        self.file.length
+    }
+
+    fn at(&self) -> OriginAt {
+        self.origin.at()
     }
 }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_content::Content;
+use fabric_content::outside::OnMiss;
 use fabric_quic::{IncomingCall, IncomingStream};
+use fabric_store::Chunk;
 use naming::NameRef;
 use naming_directory_part::Serve;
 use opentelemetry::trace::FutureExt as _;
@@ -15,9 +17,12 @@ use crate::bandwidth::Limiter;
 use crate::files::Files;
 use crate::interests::Station;
 use crate::trace;
-use crate::web::{peers, tunnel, upstream};
-use crate::wire::{CHUNKS, Failure, MAX_QUESTIONS, ORIGINS, Question, STATIONS, Serves, Wanted, answer};
-use crate::{ContentPart, census, orders};
+use crate::web::{peers, tunnel};
+use crate::wire::{
+    CHECKED_CHUNKS, CHUNKS, Failure, MAX_QUESTIONS, ORIGINS, Question, STATIONS, Serves, TREES, Wanted,
+    answer,
+};
+use crate::{ContentPart, census, claims, orders};
 
 /// Calls of other nodes. They come once the node's endpoint listens.
 pub(crate) struct Calls {
@@ -28,7 +33,9 @@ enum Served {
     Chunks(mpsc::Receiver<IncomingCall>),
     Origins(mpsc::Receiver<IncomingCall>),
     Stations(mpsc::Receiver<IncomingCall>),
-    Claims(mpsc::Receiver<IncomingCall>),
+    CheckedChunks(mpsc::Receiver<IncomingStream>),
+    Trees(mpsc::Receiver<IncomingCall>),
+    Fetchers(mpsc::Receiver<IncomingCall>),
     Census(mpsc::Receiver<IncomingCall>),
     Orders(mpsc::Receiver<IncomingStream>),
     Web(mpsc::Receiver<IncomingStream>),
@@ -43,7 +50,9 @@ impl Calls {
             _ = sender.send(Served::Chunks(builder.calls(&CHUNKS)));
             _ = sender.send(Served::Origins(builder.calls(&ORIGINS)));
             _ = sender.send(Served::Stations(builder.calls(&STATIONS)));
-            _ = sender.send(Served::Claims(builder.calls(&upstream::CLAIMS)));
+            _ = sender.send(Served::CheckedChunks(builder.streams(&CHECKED_CHUNKS)));
+            _ = sender.send(Served::Trees(builder.calls(&TREES)));
+            _ = sender.send(Served::Fetchers(builder.calls(&claims::FETCHERS)));
             _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
             _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
             _ = sender.send(Served::Web(builder.streams(&tunnel::WEB)));
@@ -62,7 +71,13 @@ impl Calls {
                 Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(files), limiter())),
                 Served::Stations(calls) => tokio::spawn(stations(calls, station)),
                 Served::Web(streams) => tokio::spawn(peers::serve_requests(streams, Arc::clone(web))),
-                Served::Claims(calls) => tokio::spawn(peers::serve_claims(calls, Arc::clone(web))),
+                Served::CheckedChunks(streams) => {
+                    tokio::spawn(checked_chunks(streams, content.clone(), limiter()))
+                }
+                Served::Trees(calls) => tokio::spawn(claims::serve_trees(calls, content.clone())),
+                Served::Fetchers(calls) => {
+                    tokio::spawn(claims::serve_fetchers(calls, Arc::clone(&part.neighbours)))
+                }
                 Served::Census(calls) => tokio::spawn(census::serve(calls, Arc::clone(&part))),
                 Served::Orders(streams) => tokio::spawn(orders::serve(streams, Arc::clone(&part))),
             };
@@ -74,17 +89,45 @@ async fn chunks(mut calls: mpsc::Receiver<IncomingCall>, content: Content, limit
     while let Some(call) = calls.recv().await {
         let (content, limiter) = (content.clone(), Arc::clone(&limiter));
         tokio::spawn(async move {
-            let Ok(Wanted { name, trace }) = Wanted::decode(call.request().clone()) else { return };
-            let Ok(name) = NameRef::from_bytes(&name) else { return };
-            let chunk = give(&content, name).with_context(trace::answer(name, &trace)).await;
-            limiter.reply(call, chunk.unwrap_or_default()).await;
+            let chunk = give(&content, call.request().clone()).await;
+            limiter.reply(call, chunk.map(|chunk| chunk.bytes).unwrap_or_default()).await;
+        });
+    }
+}
+
+async fn checked_chunks(
+    mut streams: mpsc::Receiver<IncomingStream>,
+    content: Content,
+    limiter: Arc<Limiter>,
+) {
+    while let Some(IncomingStream { opening, mut sender, receiver, .. }) = streams.recv().await {
+        let (content, limiter) = (content.clone(), Arc::clone(&limiter));
+        tokio::spawn(async move {
+            let _receiver = receiver;
+            let in_turn = async {
+                let chunk = give(&content, opening).await?;
+                limiter.acquire(chunk.bytes.len()).await;
+                Some(chunk)
+            };
+            let chunk = tokio::select! {
+                chunk = in_turn => chunk,
+                () = sender.closed() => None,
+            };
+            if let Some(chunk) = chunk {
+                sender.send(Bytes::copy_from_slice(chunk.digest().as_bytes())).await?;
+                sender.send(chunk.bytes).await?;
+            }
+            sender.finish()
         });
     }
 }
 
 /// Returns a chunk for another node. Chunks of HTTP origins need a reader's permission, so they leave by the [tunnel] only.
-async fn give(content: &Content, name: NameRef<'_>) -> Option<Bytes> {
-    if fabric_web::name::is_web(name) { None } else { content.give(name).await }
+async fn give(content: &Content, wanted: Bytes) -> Option<Chunk> {
+    let wanted = Wanted::decode(wanted).ok()?;
+    let name = NameRef::from_bytes(&wanted.name).ok().filter(|name| !fabric_web::name::is_web(*name))?;
+    let on_miss = OnMiss::try_from(wanted.on_miss).unwrap_or(OnMiss::Refuse);
+    content.give(name, on_miss).with_context(trace::answer(name, &wanted.trace)).await
 }
 
 async fn origins(mut calls: mpsc::Receiver<IncomingCall>, files: Arc<Files>, limiter: Arc<Limiter>) {
@@ -134,22 +177,20 @@ async fn ask(files: &Files, question: Bytes) -> Result<Bytes, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use fabric_content::choose::Nearest;
-    use fabric_store::{Chunk, Keep, Settings, Store};
-    use naming::{Name, Rack};
+    use fabric_store::{Keep, Settings, Store};
+    use naming::Name;
 
     use super::*;
-    use crate::neighbours::Neighbours;
 
     #[tokio::test]
     async fn a_name_is_not_enough_to_get_a_chunk_of_an_http_origin() {
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
-        let alone = Neighbours::new(None, Rack::default());
-        let content = Content::new(Arc::new(store.clone()), alone.clone(), alone, Box::new(Nearest));
+        let content = Content::new(Arc::new(store.clone()), None);
         for (name, is_given) in [("/files/a/b/v=1/seg=0", true), ("/web/a/b/c/v=1/seg=0", false)] {
             let name: Name = name.parse().unwrap();
             store.put(name.clone(), Chunk::of(Bytes::from_static(b"bytes")), Keep::Memory);
-            assert_eq!(give(&content, name.as_name()).await.is_some(), is_given);
+            let wanted = Wanted { name: name.as_bytes().to_vec().into(), ..Wanted::default() };
+            assert_eq!(give(&content, wanted.encode_to_vec().into()).await.is_some(), is_given);
         }
     }
 }

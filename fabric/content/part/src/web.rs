@@ -4,7 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `peers` | answers the requests and claims of other nodes |
+//! | `peers` | answers the requests of other nodes |
 //! | `commands` | `where`, `ls`, `forget` and pins |
 //! | `get` | `GET` and `HEAD`: lookup, revalidation, miss |
 //! | `admit` | caches a new response while it passes |
@@ -12,9 +12,9 @@
 //! | `public` | asks a registry whether an image is public |
 //! | `earlier` | objects that version 0.1.0 has stored |
 //! | `index` | caches a body without a strong validator |
-//! | `reader`, `transfer` | sends cached bytes to a client, and fetches the missing ones |
+//! | `reader`, `transfer`, `source` | sends cached bytes to a client, and fetches the missing ones |
 //! | `cache` | the state that all requests share |
-//! | `upstream` | chooses between peers and the origin |
+//! | `upstream` | sends a request to the peer that its route names, or to the origin |
 //! | `tunnel`, `pipe` | requests and responses between nodes |
 //! | `request`, `sites` | a client's request, and the origin that it is for |
 //! | `exchange` | a request to the origin: redirects, digests and links |
@@ -48,9 +48,10 @@ mod request;
 mod response;
 mod serve;
 pub(crate) mod sites;
+mod source;
 mod transfer;
 pub(crate) mod tunnel;
-pub(crate) mod upstream;
+mod upstream;
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -2,13 +2,16 @@
 //!
 //! | channel | question | answer |
 //! |---|---|---|
-//! | [`CHUNKS`] | [`Wanted`]: the name of a chunk | the chunk; nothing if the node does not have it |
+//! | [`TREES`] | a [claim](fabric_content::claim) | the sources of the two stripes |
+//! | [`CHECKED_CHUNKS`] | [`Wanted`]: the name of a chunk | its digest, and then the chunk; nothing if the node lacks it |
+//! | [`CHUNKS`] | the same, with nodes of earlier releases | the chunk alone |
 //! | [`ORIGINS`] | [`Question`] about an origin of the node | [`Thing`] or a chunk; or [`Failure`] |
 //! | [`STATIONS`] | [`Serves`] | the MAC address at which the node answers Interests of the same clients; else nothing |
 
 use bytes::{Buf as _, Bytes};
+use fabric_content::outside::OnMiss;
 use fabric_content::{OriginError, chunk};
-use fabric_quic::Calls;
+use fabric_quic::{Calls, Streams};
 use prost::Message;
 
 /// The longest chunk: data, appendix and the length in front.
@@ -16,13 +19,18 @@ const MAX_CHUNK: usize = chunk::CHUNK_LEN as usize + chunk::MAX_APPENDIX + 4;
 /// A listing of 100,000 files is about 6 MiB long.
 const MAX_ANSWER: usize = 128 << 20;
 
-/// Fetches chunks from a node that has a copy. The numbers are part of the protocol between nodes.
+/// Sends claims to an arbiter. The numbers are part of the protocol between nodes.
+pub(crate) const TREES: Calls = Calls::new(23, "content-trees").max_bytes(32 << 10, 1 << 10).concurrent(4096);
+/// Fetches chunks from a peer.
+pub(crate) const CHECKED_CHUNKS: Streams =
+    Streams::new(25, "content-checked-chunks").max_chunk_bytes(MAX_CHUNK).concurrent(1024);
+/// Fetches chunks between a node of an earlier release and any other.
 pub(crate) const CHUNKS: Calls =
     Calls::new(16, "content-chunks").max_bytes(8 << 10, MAX_CHUNK).concurrent(256);
 /// Asks a node about the files of its origins.
 pub(crate) const ORIGINS: Calls =
     Calls::new(17, "content-origins").max_bytes(8 << 10, MAX_ANSWER).concurrent(1024);
-/// Asks a node for its MAC address.
+/// Asks a node for its MAC address. An empty request serves as a ping, because all releases answer it.
 pub(crate) const STATIONS: Calls = Calls::new(18, "content-stations").max_bytes(64, 16).concurrent(64);
 /// Questions about one origin that a node answers at a time. So an origin that hangs leaves calls for the others.
 pub(crate) const MAX_QUESTIONS: usize = 256;
@@ -58,6 +66,8 @@ pub(crate) struct Wanted {
     /// The place in a [trace](crate::trace), if there is one.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) trace: Vec<u8>,
+    #[prost(enumeration = "OnMiss", tag = "3")]
+    pub(crate) on_miss: i32,
 }
 
 /// Which chunk of a file to read.

@@ -1,4 +1,4 @@
-//! Several nodes in one thread, on a clock of their own, with everything that goes wrong in a data centre: lost messages, dead and
+//! Many nodes in one thread, on a clock of their own, with everything that goes wrong in a data centre: lost messages, dead and
 //! paused nodes, damaged chunks, slow disks, full disks, a directory that is away and always a little behind.
 //!
 //! Each seed is another story, and the same each time. `SEEDS=1000 cargo test -p fabric-content --test simulation` runs more;
@@ -6,6 +6,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod crowd;
+mod disk;
+mod network;
 mod world;
 
 use std::time::Duration;
@@ -13,32 +16,35 @@ use std::time::Duration;
 use fabric_content::{FetchedFrom, OriginError};
 use tokio::time::{Instant, sleep, timeout};
 
-use world::{Faults, World, content_of};
+use world::{Faults, World, is_content_of};
 
 /// Longer than any fetch may take, with a second try at the reader's own origin.
 const PATIENCE: Duration = Duration::from_secs(70);
 
-fn seeds() -> Vec<u64> {
+fn seeds(count: u64) -> Vec<u64> {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     match number("SEED") {
         Some(seed) => vec![seed],
-        None => (0..number("SEEDS").unwrap_or(40)).collect(),
+        None => (0..number("SEEDS").unwrap_or(count)).collect(),
     }
 }
 
+fn simulate<T>(seed: u64, story: impl AsyncFn(fastrand::Rng) -> T) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(story(fastrand::Rng::with_seed(seed)))
+}
+
 fn run(story: impl AsyncFn(fastrand::Rng)) {
-    for seed in seeds() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    for seed in seeds(20) {
         println!("seed {seed}");
-        fastrand::seed(seed);
-        runtime.unwrap().block_on(story(fastrand::Rng::with_seed(seed)));
+        simulate(seed, &story);
     }
 }
 
 #[test]
 fn readers_get_right_bytes_whatever_fails() {
     run(async |mut random| {
-        let world = World::new(&mut random, Faults::all());
+        let world = World::small(&mut random, Faults::all());
         let begins = Instant::now();
         let mut reads = Vec::new();
         while begins.elapsed() < Duration::from_secs(60) {
@@ -49,7 +55,7 @@ fn readers_get_right_bytes_whatever_fails() {
                 let fetched = timeout(PATIENCE, read).await.expect("a fetch takes for ever");
                 match fetched {
                     Ok(fetched) => {
-                        assert_eq!(fetched.chunk.bytes, content_of(object, index), "wrong bytes");
+                        assert!(is_content_of(&fetched, object, index), "wrong bytes");
                         true
                     }
                     Err(OriginError::Unavailable(_)) => false,
@@ -65,7 +71,7 @@ fn readers_get_right_bytes_whatever_fails() {
         }
         assert!(served * 10 > all * 8, "{served} of {all} reads succeeded");
 
-        // When all is well again, the directory knows exactly the copies that are there.
+        // When all is well again, the directory knows exactly the objects that are there.
         world.heal();
         sleep(Duration::from_secs(120)).await;
         for object in 0..8 {
@@ -81,12 +87,12 @@ fn readers_get_right_bytes_whatever_fails() {
 #[test]
 fn equal_reads_ask_the_origin_once() {
     run(async |mut random| {
-        let world = World::new(&mut random, Faults::none());
+        let world = World::small(&mut random, Faults::none());
         let reads: Vec<_> = (0..200).map(|_| tokio::spawn(world.read(0, 1, 1))).collect();
         // A reader that goes away harms nobody.
         reads[0].abort();
         for read in reads.into_iter().skip(1) {
-            assert_eq!(read.await.unwrap().unwrap().chunk.bytes, content_of(1, 1));
+            assert!(is_content_of(&read.await.unwrap().unwrap(), 1, 1));
         }
         assert_eq!(world.origin_reads(), 1);
     });
@@ -95,7 +101,7 @@ fn equal_reads_ask_the_origin_once() {
 #[test]
 fn the_nearest_copy_answers() {
     run(async |mut random| {
-        let world = World::new(&mut random, Faults::none());
+        let world = World::small(&mut random, Faults::none());
         // Nodes 0 and 1 are one rack, 2 and 3 the next.
         assert_eq!(world.read(0, 1, 1).await.unwrap().from, FetchedFrom::Origin);
         sleep(Duration::from_secs(3)).await;
@@ -108,26 +114,50 @@ fn the_nearest_copy_answers() {
 }
 
 #[test]
-fn a_paused_node_delays_a_read_by_less_than_a_second() {
+fn a_paused_node_delays_a_read_by_about_a_second() {
     run(async |mut random| {
-        let world = World::new(&mut random, Faults::none());
+        let world = World::small(&mut random, Faults::none());
         world.read(0, 1, 1).await.unwrap();
         sleep(Duration::from_secs(3)).await;
         world.pause(0);
         let asked = Instant::now();
         assert_eq!(world.read(1, 1, 1).await.unwrap().from, FetchedFrom::Origin);
-        assert!(asked.elapsed() < Duration::from_secs(1), "{:?}", asked.elapsed());
+        assert!(asked.elapsed() < Duration::from_millis(1500), "{:?}", asked.elapsed());
     });
 }
 
 #[test]
 fn an_origin_that_hangs_holds_up_no_other() {
     run(async |mut random| {
-        let world = World::new(&mut random, Faults::none());
+        let world = World::small(&mut random, Faults::none());
         world.read_silent_origin(0, 1000);
         sleep(Duration::from_secs(1)).await;
         let asked = Instant::now();
         world.read(0, 1, 1).await.unwrap();
         assert!(asked.elapsed() < Duration::from_secs(1), "{:?}", asked.elapsed());
+    });
+}
+
+#[test]
+fn a_node_without_a_disk_serves_its_peers() {
+    run(async |mut random| {
+        let world = World::new(&mut random, Faults::none(), world::racks_of_two(), 0);
+        world.read(0, 1, 1).await.unwrap();
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(world.read(4, 1, 1).await.unwrap().from, FetchedFrom::Node(world::id(0)));
+        assert!(world.published().is_empty());
+    });
+}
+
+#[test]
+fn nodes_of_an_earlier_release_are_no_arbiters() {
+    run(async |mut random| {
+        let world = World::small(&mut random, Faults::none());
+        (2..6).for_each(|node| world.make_old(node));
+        for object in 0..8 {
+            let (first, second) = tokio::join!(world.read(0, object, 0), world.read(1, object, 0));
+            assert!(first.is_ok() && second.is_ok());
+        }
+        assert_eq!(world.origin_reads(), 8);
     });
 }

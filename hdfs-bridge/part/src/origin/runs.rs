@@ -55,6 +55,10 @@ impl OriginObject for Runs {
     fn keep(&self) -> Keep {
         Keep::Disk
     }
+
+    fn length(&self) -> u64 {
+        self.0.block.length()
+    }
 }
 
 impl Queue {

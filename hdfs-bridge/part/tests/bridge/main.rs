@@ -11,15 +11,12 @@ use std::time::Duration;
 
 use client::{Calls, Reads};
 use cluster::{Cluster, Mode, token};
-use fabric_content::choose::Nearest;
-use fabric_content::outside::{DirectoryError, PeerError};
-use fabric_content::{Content, Copies, Directory, Peers};
-use fabric_store::{Settings, Store, Stored};
-use futures_util::future::{BoxFuture, FutureExt as _, ready};
+use fabric_content::Content;
+use fabric_store::{Settings, Store};
 use hdfs_bridge::proto::Status;
 use hdfs_part::config::{Config, NameNode, Paths};
 use hdfs_part::{HdfsPart, Opened};
-use naming::{Name, NameRef, NodeId};
+use naming::NameRef;
 use node_part::Part as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -27,37 +24,6 @@ use tokio::time::{sleep, timeout};
 
 /// More than two chunks, and no whole number of checksums.
 const LEN: usize = 2_500_123;
-
-/// A node without others.
-struct Alone;
-
-impl Peers for Alone {
-    fn fetch<'a>(
-        &'a self,
-        _: NodeId,
-        _: NameRef<'a>,
-    ) -> BoxFuture<'a, Result<Option<bytes::Bytes>, PeerError>> {
-        ready(Ok(None)).boxed()
-    }
-}
-
-impl Directory for Alone {
-    fn copies(&self, _: NameRef<'_>) -> Option<Copies> {
-        None
-    }
-
-    fn publish<'a>(&'a self, _: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
-        ready(Ok(Vec::new())).boxed()
-    }
-
-    fn withdraw<'a>(&'a self, _: &'a [Name]) -> BoxFuture<'a, Result<(), DirectoryError>> {
-        ready(Ok(())).boxed()
-    }
-
-    fn retire(&self) -> BoxFuture<'_, Result<(), DirectoryError>> {
-        ready(Ok(())).boxed()
-    }
-}
 
 struct Bridge {
     cluster: Arc<Cluster>,
@@ -93,8 +59,7 @@ impl Bridge {
         };
         change(&mut config);
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
-        let content =
-            Content::new(Arc::new(store.clone()), Arc::new(Alone), Arc::new(Alone), Box::new(Nearest));
+        let content = Content::new(Arc::new(store.clone()), None);
         let part = Arc::new(HdfsPart::new(Opened::open(config).unwrap(), content, store.clone()));
         let (drain, draining) = watch::channel(false);
         tokio::spawn(Arc::clone(&part).run(draining));

@@ -21,6 +21,10 @@ fuzz_target!(|input: &[u8]| {
     if let Ok(record) = Record::decode(input) {
         assert_eq!(Record::decode(&record.encode()), Ok(record));
     }
+    if let Ok(claim) = fabric_content::claim::Claim::decode(input) {
+        assert_eq!(fabric_content::claim::Claim::decode(&claim.encode()), Ok(claim));
+    }
+    _ = fabric_content::claim::decode_sources(input);
     let object = Object { name: naming::Name::root(), length: 3 << 20 };
     if let Some(extent) =
         naming::NameRef::from_bytes(input).ok().and_then(|name| Extent::parse(&object, name))

@@ -9,7 +9,7 @@ use axum::http::HeaderName;
 use axum::http::uri::Authority;
 use fabric_web::rules::{DIGEST, KINDS};
 use fabric_web::{Place, Rules};
-use naming::Digest;
+use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
@@ -20,7 +20,8 @@ const MAX_REMEMBER_S: u64 = 10;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 21] = [
+const KEYS: [&str; 22] = [
+    "rack",
     "bandwidth",
     "listen",
     "tls",
@@ -63,6 +64,8 @@ pub struct WebOrigin {
     pub kind: Option<&'static str>,
     /// Bytes a second that this node reads from it, at most.
     pub bandwidth: Option<u64>,
+    /// The rack of the server, which tells whether it is nearer than a peer.
+    pub rack: Option<Rack>,
     /// The needs of its clients.
     pub rules: Rules,
     /// The proxy through which the node reaches it.
@@ -110,6 +113,7 @@ impl WebOrigin {
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
         let rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
         let (proxy, bandwidth) = (proxy(table), super::bandwidth(table, "bandwidth"));
+        let rack = table.parsed::<Rack>("rack", "a rack, such as \"site/row/rack\"").map(|rack| rack.value);
         for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
             table.error(
                 &table.span,
@@ -134,6 +138,7 @@ impl WebOrigin {
             remember,
             kind: kind.map(|(name, _)| name),
             bandwidth,
+            rack,
             rules,
             proxy,
         })

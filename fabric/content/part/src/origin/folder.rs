@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::outside::Distance;
+use fabric_content::OriginAt;
 use fabric_content::{OriginError, chunk};
 use futures_util::future::BoxFuture;
 use naming::{Component, NameRef};
@@ -221,8 +221,8 @@ impl Origin for Folder {
         Box::pin(self.blocking(move |folder| folder.read_now(path.as_name(), file, chunk)))
     }
 
-    fn distance(&self) -> Distance {
-        Distance::Here
+    fn at(&self) -> OriginAt {
+        OriginAt::ThisNode
     }
 }
 

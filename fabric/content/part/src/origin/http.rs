@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use fabric_content::outside::Distance;
+use fabric_content::OriginAt;
 use fabric_content::{OriginError, chunk};
 use futures_util::future::BoxFuture;
 use headers::{ContentRange, HeaderMapExt as _, LastModified};
@@ -105,8 +105,8 @@ impl Origin for Server {
         Box::pin(self.read_now(path, file, chunk))
     }
 
-    fn distance(&self) -> Distance {
-        Distance::Far
+    fn at(&self) -> OriginAt {
+        OriginAt::Outside
     }
 }
 

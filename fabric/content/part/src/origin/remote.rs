@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::outside::{Distance, Holder};
-use fabric_content::{OriginError, chunk};
+use fabric_content::{OriginAt, OriginError, chunk};
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 use prost::Message as _;
 
 use super::Origin;
-use crate::neighbours::Neighbours;
+use crate::neighbours::{Holder, Neighbours};
 use crate::wire::{Failure, File, Kind, ORIGINS, Question, Read, Thing, read_answer};
 
 /// How long a node may take for an answer. It may have to ask a slow server.
@@ -78,7 +77,7 @@ impl Origin for Remote {
         })
     }
 
-    fn distance(&self) -> Distance {
-        if self.nodes.first().is_some_and(|holder| holder.near) { Distance::Near } else { Distance::Far }
+    fn at(&self) -> OriginAt {
+        self.nodes.first().map_or(OriginAt::Outside, |holder| OriginAt::Node(holder.node))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use axum::response::Response;
-use fabric_content::FetchedFrom;
+use fabric_content::{FetchedFrom, Stripe};
 use fabric_web::decision::{self, Admission, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Sha256};
 
@@ -28,15 +28,18 @@ impl Get<'_> {
         if is_head {
             cache.records.expect(&http.key, Sha256::of(response.headers()));
         } else if response.status().is_success() {
-            let is_shareable = match &admission {
+            let is_collapsible = match &admission {
                 Ok(Admission::Index(record)) => http.is_page() && record.has_validator(),
                 admission => admission.is_ok(),
             };
-            cache.records.set_shareable(http, is_shareable);
+            cache.records.set_collapsible(http, is_collapsible);
         }
         let reason = match admission {
             Ok(Admission::Bytes(selection)) => {
                 return self.admit_bytes(selection, response, from, miss).await;
+            }
+            Ok(Admission::Index(_)) if response.extensions().get::<Stripe>().is_some() => {
+                Reason::Inconsistent
             }
             Ok(Admission::Index(_)) if may_end_early(&response, from) => Reason::NoLength,
             Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
@@ -53,7 +56,7 @@ impl Get<'_> {
             }
             Err(reason) => reason,
         };
-        Ok((Outcome::Bypass(reason), request.pass(response, from)))
+        self.pass(response, from, reason).await
     }
 
     /// Lets a response fill its range of an object, while the client reads it.
@@ -76,7 +79,7 @@ impl Get<'_> {
         }
         let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
         else {
-            return Ok((Outcome::Bypass(Reason::NoMemory), request.pass(response, from)));
+            return self.pass(response, from, Reason::NoMemory).await;
         };
         if let Some(digest) = record.body.digest().filter(|_| from == FetchedFrom::Origin) {
             let (cache, request) = (Arc::clone(cache), Arc::clone(request));
@@ -84,11 +87,11 @@ impl Get<'_> {
         }
         let (status, headers) = (response.status(), response.headers().clone());
         self.remember(&selection, &None, &headers);
-        let body = Reader::new(cache, request, selection, None).follow(response, from, memory);
+        let body = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache.records.insert(&request.http, &record).await;
         self.confirm(&record, &headers, from).await;
-        Ok((Outcome::Miss(miss), from_copy(request.respond(status, headers, body), from)))
+        Ok((Outcome::Miss(miss), self.respond(&selection, status, headers, (from, body))))
     }
 }
 

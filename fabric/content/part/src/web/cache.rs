@@ -48,7 +48,7 @@ impl Cache {
         let records = Arc::new(Records::new(store.clone()));
         Self {
             objects: Objects::new(store.clone(), content.clone()),
-            upstream: Upstream::new(neighbours, Arc::clone(&sites), Arc::clone(&records)),
+            upstream: Upstream::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
             downloads: Arc::default(),
             gates: Arc::default(),
             max_unattended: config.capacity() / 4,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use fabric_content::Stripe;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::sha256::Check;
 use naming::Name;
@@ -84,12 +85,22 @@ struct State {
 /// The bytes that a transfer still brings.
 struct Coming {
     range: Range<u64>,
+    /// The only stripe of that range that it brings.
+    stripe: Option<Stripe>,
     /// The end of the last bytes that it has brought. Cached bytes may lie between there and `range`.
     brought: u64,
     /// How far beyond the start of `range` a reader may wait.
     reach: u64,
     /// The first of these bytes, before they are stored.
     partial: Option<Segment>,
+}
+
+impl Coming {
+    fn is_about_to_bring(&self, position: u64) -> bool {
+        self.range.contains(&position)
+            && position <= self.range.start + self.reach
+            && self.stripe.is_none_or(|stripe| stripe == Stripe::at(position))
+    }
 }
 
 impl State {
@@ -99,15 +110,24 @@ impl State {
     }
 
     fn brings(&self, position: u64) -> Option<u64> {
-        let coming = self.transfers.values().filter(|coming| position <= coming.range.start + coming.reach);
-        let ranges = coming.map(|coming| coming.range.clone()).chain(self.recent.iter().map(Segment::range));
-        ranges.filter(|range| range.contains(&position)).map(|range| range.end).max()
+        let chunk_end = (position / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
+        let has_other_stripe =
+            || self.transfers.values().any(|coming| coming.stripe == Some(Stripe::at(chunk_end)));
+        let coming = self.transfers.values().filter(|coming| coming.is_about_to_bring(position));
+        let ends = coming.map(|coming| match coming.stripe.is_none() || has_other_stripe() {
+            true => coming.range.end,
+            false => coming.range.end.min(chunk_end),
+        });
+        let recent = self.recent.iter().map(Segment::range).filter(|range| range.contains(&position));
+        ends.chain(recent.map(|range| range.end)).max()
     }
 
     /// Returns the position of the fastest reader that is near a transfer and wants its bytes.
     fn fastest(&self, transfer: u64) -> Option<u64> {
-        let Coming { range, brought, reach, .. } = self.transfers.get(&transfer)?;
-        let near = (brought.saturating_sub(REACH), 0)..(range.end.min(range.start + reach + 1), 0);
+        let Coming { range, stripe, brought, reach, .. } = self.transfers.get(&transfer)?;
+        // The readers of a stripe may be far behind, because they wait for the other one.
+        let first = if stripe.is_some() { 0 } else { brought.saturating_sub(REACH) };
+        let near = (first.min(range.end), 0)..(range.end.min(range.start + reach + 1), 0);
         self.readers.range(near).rfind(|(_, end)| **end > range.start).map(|((position, _), _)| *position)
     }
 
@@ -155,10 +175,15 @@ impl Download {
 
     /// Adds a transfer that brings `range`. Only a whole-object download lets distant readers wait: the reader of a range may
     /// leave at any time, and the bytes in between would then be fetched for nobody.
-    pub(super) fn add_transfer(self: &Arc<Self>, range: Range<u64>, is_whole: bool) -> Progress {
+    pub(super) fn add_transfer(
+        self: &Arc<Self>,
+        range: Range<u64>,
+        stripe: Option<Stripe>,
+        is_whole: bool,
+    ) -> Progress {
         let mut state = lock(&self.state);
-        let (number, reach) = (state.number(), if is_whole { REACH } else { CHUNK_LEN });
-        state.transfers.insert(number, Coming { brought: range.start, range, reach, partial: None });
+        let (number, reach) = (state.number(), if is_whole || stripe.is_some() { REACH } else { CHUNK_LEN });
+        state.transfers.insert(number, Coming { brought: range.start, range, stripe, reach, partial: None });
         Progress { download: Arc::clone(self), number }
     }
 
@@ -187,6 +212,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// Returns the first byte that the transfer has not brought.
+    pub(super) fn position(&self) -> u64 {
+        lock(&self.download.state).transfers.get(&self.number).map_or(u64::MAX, |coming| coming.range.start)
+    }
+
     /// Gives readers bytes that are not stored yet.
     pub(super) fn show(&self, partial: Segment) {
         lock(&self.download.state)
@@ -220,11 +250,8 @@ impl Progress {
 
     /// Waits while a transfer that has no bytes to skip is about to bring the byte at `position`.
     pub(super) async fn give_way(&self, position: u64) {
-        let is_nearer = |coming: &Coming| {
-            coming.brought == coming.range.start
-                && coming.range.contains(&position)
-                && position <= coming.brought + coming.reach
-        };
+        let is_nearer =
+            |coming: &Coming| coming.brought == coming.range.start && coming.is_about_to_bring(position);
         loop {
             let arrived = self.download.arrived.notified();
             if !lock(&self.download.state)
@@ -325,17 +352,26 @@ mod tests {
     fn readers_wait_for_the_next_bytes_only() {
         for (is_whole, reach) in [(true, REACH), (false, CHUNK_LEN)] {
             let download = download();
-            let _transfer = download.add_transfer(2..END, is_whole);
+            let _transfer = download.add_transfer(2..END, None, is_whole);
             let waits = |position| download.wait(position).now_or_never().is_none();
             assert_eq!([1, 2, 2 + reach, 3 + reach].map(waits), [false, true, true, false]);
         }
     }
 
     #[test]
+    fn the_transfer_of_a_stripe_brings_only_its_own_chunks() {
+        let download = download();
+        let _even = download.add_transfer(0..END, Some(Stripe::Even), true);
+        assert_eq!([0, CHUNK_LEN].map(|position| download.brings(position)), [Some(CHUNK_LEN), None]);
+        let _odd = download.add_transfer(CHUNK_LEN..END, Some(Stripe::Odd), true);
+        assert_eq!([0, CHUNK_LEN].map(|position| download.brings(position)), [Some(END); 2]);
+    }
+
+    #[test]
     fn a_segment_stays_until_its_reader_has_passed() {
         let download = download();
         let mut reader = download.add_reader(&(0..END));
-        download.add_transfer(2..5, false).advance(ABC, 5);
+        download.add_transfer(2..5, None, false).advance(ABC, 5);
         assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
         reader.set(Some(5));
         assert_eq!(download.wait(4).now_or_never(), Some(None));
@@ -344,7 +380,7 @@ mod tests {
     #[test]
     fn a_transfer_waits_for_its_fastest_reader() {
         let download = download();
-        let transfer = download.add_transfer(0..END, true);
+        let transfer = download.add_transfer(0..END, None, true);
         let mut readers = [download.add_reader(&(0..END)), download.add_reader(&(0..END))];
         let goes_on = || transfer.reader_reaches(1).now_or_never();
         assert_eq!(goes_on(), None);
@@ -357,7 +393,7 @@ mod tests {
     #[test]
     fn readers_of_other_ranges_keep_no_transfer_going() {
         let (download, start) = (download(), 50 * CHUNK_LEN);
-        let transfer = download.add_transfer(start..END, false);
+        let transfer = download.add_transfer(start..END, None, false);
         let _readers =
             [0..END, start - 1..start, start + REACH..END].map(|range| download.add_reader(&range));
         assert_eq!(transfer.abandoned().now_or_never(), Some(()));
@@ -366,7 +402,7 @@ mod tests {
     #[test]
     fn a_transfer_that_must_skip_gives_way_to_one_that_need_not() {
         let download = download();
-        let [first, second] = [0, 2].map(|start| download.add_transfer(start..END, false));
+        let [first, second] = [0, 2].map(|start| download.add_transfer(start..END, None, false));
         first.skip_to(2);
         assert_eq!([&first, &second].map(|transfer| transfer.give_way(2).now_or_never()), [None, Some(())]);
         second.advance(ABC, 5);
@@ -376,7 +412,7 @@ mod tests {
     #[test]
     fn readers_get_bytes_before_they_are_stored() {
         let download = download();
-        let transfer = download.add_transfer(2..END, true);
+        let transfer = download.add_transfer(2..END, None, true);
         transfer.show(ABC);
         assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
         assert_eq!(download.wait(5).now_or_never(), None);

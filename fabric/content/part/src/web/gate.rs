@@ -11,7 +11,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Peers wait longer. The first reader may be deep in a distribution tree, where each level waits for the origin.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A URL and a range.
 type Key = (Name, Option<HeaderValue>);
@@ -27,7 +29,12 @@ pub(super) struct Gate {
 
 impl Gates {
     /// Returns the gate to the first reader. Others wait until that reader has a reply, and get `None`.
-    pub(super) async fn enter(self: &Arc<Self>, url: &Name, range: Option<&HeaderValue>) -> Option<Gate> {
+    pub(super) async fn enter(
+        self: &Arc<Self>,
+        url: &Name,
+        range: Option<&HeaderValue>,
+        within: Duration,
+    ) -> Option<Gate> {
         let key = (url.clone(), range.cloned());
         let mut first = match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()) {
             Entry::Occupied(first) => first.get().subscribe(),
@@ -36,7 +43,7 @@ impl Gates {
                 return Some(Gate { gates: Arc::clone(self), key });
             }
         };
-        _ = timeout(PATIENCE, first.changed()).await;
+        _ = timeout(within, first.changed()).await;
         None
     }
 }
@@ -56,12 +63,14 @@ mod tests {
     #[tokio::test]
     async fn readers_of_the_same_range_wait_for_the_first() {
         let (gates, url) = (Arc::<Gates>::default(), "/web/host/a".parse::<Name>().unwrap());
-        let first = gates.enter(&url, None).await.expect("nobody else is there");
-        assert!(gates.enter(&url, Some(&HeaderValue::from_static("bytes=1-"))).await.is_some());
-        let mut second = Box::pin(gates.enter(&url, None));
+        let first = gates.enter(&url, None, CLIENT_TIMEOUT).await.expect("nobody else is there");
+        assert!(
+            gates.enter(&url, Some(&HeaderValue::from_static("bytes=1-")), CLIENT_TIMEOUT).await.is_some()
+        );
+        let mut second = Box::pin(gates.enter(&url, None, CLIENT_TIMEOUT));
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);
         assert!(matches!(second.now_or_never(), Some(None)));
-        assert!(gates.enter(&url, None).await.is_some());
+        assert!(gates.enter(&url, None, CLIENT_TIMEOUT).await.is_some());
     }
 }

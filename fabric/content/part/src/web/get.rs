@@ -11,11 +11,11 @@ use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Verdict};
 use fabric_web::{Outcome, Reason, Record, fields, registry};
 
 use super::cache::{Cache, LOOKAHEAD};
-use super::earlier;
 use super::error::UpstreamError;
 use super::request::{Request, Role};
 use super::response::{discard, holding, respond};
 use super::serve::{Answer, Found, Get, not_cached};
+use super::{earlier, gate};
 
 /// Answers a request that may use the cache.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
@@ -142,8 +142,9 @@ impl Get<'_> {
         let first = first.filter(|first| decision::plan(http, &first.cached) != Plan::Miss);
         let is_login = self.login_during_outage().is_some();
         let mut gate = None;
-        if http.method == Method::GET && !is_login && cache.records.is_shareable(http) {
-            gate = cache.gates.enter(&http.key, fields::range(&http.headers)).await;
+        if http.method == Method::GET && !is_login && cache.records.may_collapse(http) {
+            let within = if request.is_from_peer { gate::PEER_TIMEOUT } else { gate::CLIENT_TIMEOUT };
+            gate = cache.gates.enter(&http.key, fields::range(&http.headers), within).await;
             earlier::adopt(cache, request).await;
             // Another reader may have had its response meanwhile.
             let object = |found: &Found| found.cached.selection.record.object.clone();
@@ -181,10 +182,13 @@ impl Get<'_> {
         let Self { cache, request, .. } = self;
         let fetch = || {
             let (cache, request) = (Arc::clone(cache), Arc::clone(request));
-            async move { cache.upstream.fetch(&request, &request.http.headers).await }
+            async move { cache.upstream.fetch(&request).await }
         };
-        let is_known_to_peers = request.http.method == Method::HEAD && cache.upstream.has_holders(request);
-        if !is_login && !is_known_to_peers {
+        let holders = match request.http.method == Method::HEAD {
+            true => cache.upstream.holders(request).await,
+            false => Vec::new(),
+        };
+        if !is_login && holders.is_empty() {
             return fetch().await;
         }
         let fetched = request.site.state.health.guard(fetch()).await;
@@ -193,7 +197,7 @@ impl Get<'_> {
         {
             return fetched;
         }
-        match cache.upstream.ask_holders(request).await {
+        match cache.upstream.ask_holders(request, &holders).await {
             Some(stale) => Ok(stale),
             None if matches!(fetched, Err(UpstreamError::Timeout(_))) => fetch().await,
             None => fetched,

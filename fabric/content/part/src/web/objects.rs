@@ -147,7 +147,7 @@ impl Objects {
 
     /// Stores a [chunk](chunk::empty) with the bytes from `start` on. They must not cross a border of the object's chunks.
     ///
-    /// Returns the same bytes, or their whole chunk if they have completed it. `None` if the directory knows other bytes for them.
+    /// Returns the same bytes, or their whole chunk if they have completed it. `None` if `bytes` is no chunk.
     pub(super) async fn write(
         &self,
         object: &Object,
@@ -163,7 +163,7 @@ impl Objects {
             self.content.count_fetched(from, bytes.len());
             return Some(segment);
         }
-        self.content.keep(extent.name(object).ok()?, bytes, from).then_some(())?;
+        self.content.keep(extent.name(object).ok()?, bytes, from);
         let is_chunk = extent.is_chunk();
         self.add(object, extent).await;
         if is_chunk {

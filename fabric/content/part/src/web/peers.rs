@@ -1,13 +1,15 @@
-//! Answers the requests and claims of other nodes.
+//! Answers the requests of other nodes.
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use fabric_quic::{IncomingCall, IncomingStream};
+use fabric_content::Stripe;
+use fabric_quic::IncomingStream;
 use fabric_web::{Sha256, fields};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use naming::NodeId;
 use node_part::BoxError;
 use node_part::http::Peer;
 use opentelemetry::trace::FutureExt as _;
@@ -22,13 +24,6 @@ use super::sites::Target;
 use super::tunnel::{RequestHeader, ResponseHeader};
 use crate::trace;
 
-/// Answers the claims of other nodes.
-pub(crate) async fn serve_claims(mut calls: mpsc::Receiver<IncomingCall>, web: Arc<Web>) {
-    while let Some(call) = calls.recv().await {
-        web.cache.upstream.answer_claim(call);
-    }
-}
-
 /// Answers the requests of other nodes.
 pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
     while let Some(stream) = streams.recv().await {
@@ -38,7 +33,8 @@ pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, 
 
 /// An error resets the stream, which tells the other node.
 async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError> {
-    let header = RequestHeader::decode(stream.opening)?;
+    let mut header = RequestHeader::decode(stream.opening)?;
+    header.hops.push(stream.from.get());
     let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
     let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
     let body =
@@ -52,14 +48,19 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError
         let (head, body) = answer(&web, header, body).await.unwrap_or_else(unknown).into_parts();
         let body = web.peer_limiter.limit(body);
         let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
-        stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers))]).chain(body)
+        stream::iter([Ok(ResponseHeader::encoded(
+            head.status,
+            &head.headers,
+            head.extensions.get::<Stripe>().is_some(),
+        ))])
+        .chain(body)
     });
     let with_interim = async move {
         tokio::select! {
             biased;
             response = &mut response => response.boxed(),
             Ok(()) = is_read, if expects_continue => {
-                let interim = ResponseHeader::encoded(StatusCode::CONTINUE, &Default::default());
+                let interim = ResponseHeader::encoded(StatusCode::CONTINUE, &Default::default(), false);
                 stream::iter([Ok(interim)]).chain(stream::once(response).flatten()).boxed()
             }
         }
@@ -74,7 +75,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     let is_known = [site.identity, site.former_identity]
         .iter()
         .any(|identity| identity.as_bytes()[..] == header.identity)
-        && (site.server.is_some() || role == Role::Holder);
+        && (site.server.is_some() || matches!(role, Role::Holder | Role::Parent));
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
@@ -83,6 +84,8 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     let mut request =
         Request::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
     (request.role, request.is_from_peer) = (role, true);
+    request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
+    request.stripe = header.stripe.and_then(|index| Stripe::BOTH.get(index as usize).copied());
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     Some(web.answer(request, body).with_context(context).await)

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::cache::Cache;
 use super::client::STALL;
 use super::exchange::{Login, Server};
+use super::gate::CLIENT_TIMEOUT;
 use super::request::Request;
 
 /// How long the client's response waits for the check. So an image is ready for an outage when its first pull ends.
@@ -42,7 +43,10 @@ pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &A
     let (cache, request, record) = (Arc::clone(cache), Arc::clone(request), Arc::clone(record));
     let task = async move {
         let server = request.site.server.as_ref()?;
-        let _first = cache.gates.enter(&request.http.key, Some(&HeaderValue::from_static("public"))).await?;
+        let _first = cache
+            .gates
+            .enter(&request.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
+            .await?;
         let login = timeout(STALL, log_in(server, &request, &record, token)).await.ok().flatten();
         cache.records.set_public(&request.http, &record, login.is_some()).await;
         server.logins.insert(repository, login.unwrap_or_else(|| Login::Refused(Instant::now())));

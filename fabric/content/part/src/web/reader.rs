@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::{Ahead, FetchedFrom, Object, OriginError, OriginObject};
+use fabric_content::{Ahead, FetchedFrom, Object, OriginAt, OriginError, OriginObject, Stripe};
 use fabric_store::Keep;
 use fabric_web::decision::Selection;
 use fabric_web::sparse::chunk_around;
@@ -21,7 +21,8 @@ use super::cache::Cache;
 use super::download::Position;
 use super::objects::Segment;
 use super::request::{Request, Role};
-use super::transfer::{ReadError, Source};
+use super::source::{ReadError, Source};
+use super::transfer;
 use crate::http::reader::READ_AHEAD;
 
 /// Transfers that a reader begins for one byte before it gives up.
@@ -32,6 +33,8 @@ pub(super) struct Reader {
     position: Position,
     /// The bytes that are not sent yet.
     rest: Range<u64>,
+    /// The only stripe that is sent, for a peer.
+    stripe: Option<Stripe>,
     /// Whether the reader may wait for transfers and begin them. For a holder that is so only if it has a response of its own.
     may_wait: bool,
     /// The next chunks, which the disk reads already, with their indices.
@@ -46,13 +49,16 @@ impl Reader {
         verified: Option<Object>,
     ) -> Self {
         let download = cache.downloads.of(&selection.record.object.name);
-        let (position, rest) = (download.add_reader(&selection.range), selection.range.clone());
+        let (stripe, mut rest) = (request.stripe_of(&selection), selection.range.clone());
+        rest.start = stripe.map_or(rest.start, |stripe| stripe.next(rest.start));
+        let position = download.add_reader(&rest);
         let source =
             Source { cache: Arc::clone(cache), request: Arc::clone(request), selection, verified, download };
         Self {
             source: Arc::new(source),
             position,
             rest,
+            stripe,
             may_wait: request.role != Role::Holder,
             ahead: VecDeque::new(),
         }
@@ -76,7 +82,7 @@ impl Reader {
 
     /// Lets a response with just the selected bytes fill the object, and returns the body that follows it.
     pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: OwnedSemaphorePermit) -> Body {
-        self.source.begin(response, from, memory);
+        transfer::begin(&self.source, response, from, memory);
         Self { may_wait: true, ..self }.body(None)
     }
 
@@ -104,8 +110,13 @@ impl Reader {
         if self.source.verified.is_none() {
             self.source.check(&segment).await?;
         }
-        let bytes = segment.slice(&self.rest);
-        self.rest.start += bytes.len() as u64;
+        let Range { start, mut end } = self.rest;
+        if self.stripe.is_some() {
+            end = end.min(chunk_around(self.source.object(), start).end);
+        }
+        let bytes = segment.slice(&(start..end));
+        let next = start + bytes.len() as u64;
+        self.rest.start = self.stripe.map_or(next, |stripe| stripe.next(next));
         Ok((segment.from, self.source.request.deliver(segment.from, bytes)))
     }
 
@@ -125,7 +136,7 @@ impl Reader {
             let lock = source.download.request_lock(position);
             let _alone = lock.lock().await;
             if attempt < ATTEMPTS && source.download.brings(position).is_none() {
-                Box::pin(source.fill(position)).await?;
+                Box::pin(transfer::fill(&source, position)).await?;
             }
         }
         Err(ReadError::Broken)
@@ -184,5 +195,13 @@ impl OriginObject for Nowhere {
 
     fn keep(&self) -> Keep {
         Keep::Disk
+    }
+
+    fn length(&self) -> u64 {
+        0
+    }
+
+    fn at(&self) -> OriginAt {
+        OriginAt::ThisNode
     }
 }

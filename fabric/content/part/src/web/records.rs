@@ -157,8 +157,8 @@ impl Records {
     }
 
     /// Notes whether the body of a request could be shared between readers.
-    pub(super) fn set_shareable(&self, request: &Request, is_shareable: bool) {
-        if is_shareable {
+    pub(super) fn set_collapsible(&self, request: &Request, is_collapsible: bool) {
+        if is_collapsible {
             self.unshared.remove(&request.key);
         } else {
             self.unshared.insert(request.key.clone(), request.is_anonymous());
@@ -166,7 +166,7 @@ impl Records {
     }
 
     /// Whether the readers of a URL may gain by waiting for each other, or by asking a peer to fetch it.
-    pub(super) fn is_shareable(&self, request: &Request) -> bool {
+    pub(super) fn may_collapse(&self, request: &Request) -> bool {
         self.unshared.get(&request.key) != Some(request.is_anonymous())
     }
 

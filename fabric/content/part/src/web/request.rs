@@ -1,15 +1,20 @@
 //! A client's request for an HTTP origin.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header::{self, HeaderMap};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use fabric_content::FetchedFrom;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::{Fault, FetchedFrom, Route, Stripe};
+use fabric_web::body::Validator;
+use fabric_web::decision::Selection;
 use fabric_web::{fields, name};
+use headers::HeaderMapExt as _;
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
 use node_part::http::Peer;
@@ -19,14 +24,14 @@ use super::sites::{Site, Target};
 use crate::http::SOURCES;
 use crate::http::reader::frame;
 
-/// The sources that a node may use for a request. Fetchers and holders may use fewer, so that nodes never wait for each other.
+/// The sources that a node may use for a request. The numbers are part of the protocol between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Role {
     /// Any source.
     Client = 0,
-    /// The cache of any node, or the origin. This node fetches the URL for all nodes.
-    Fetcher = 1,
+    /// Any source, for a child in the distribution tree. The origin is asked for its permission each time.
+    Parent = 1,
     /// Only bytes that this node has stored already, with the origin's permission.
     Holder = 2,
     /// Only the origin.
@@ -45,8 +50,12 @@ pub(crate) struct Request {
     pub(super) is_from_peer: bool,
     /// Whether the client wants frames that tell where the bytes come from.
     with_sources: bool,
-    /// Peers that failed to send the body. They are not asked again for this request.
-    failed: Mutex<Vec<NodeId>>,
+    /// The only stripe that the peer wants.
+    pub(super) stripe: Option<Stripe>,
+    /// The nodes that have passed the request on.
+    pub(super) hops: Vec<NodeId>,
+    /// The sources of the body, once a miss has needed them.
+    pub(super) route: OnceLock<Route>,
 }
 
 impl Request {
@@ -71,25 +80,41 @@ impl Request {
             key,
             rules: Arc::clone(&site.rules),
         };
-        let (client, role, failed) = (peer.address, Role::Client, Mutex::default());
-        Some(Self { http, site, client, former_key, role, is_from_peer: false, with_sources, failed })
+        Some(Self {
+            http,
+            site,
+            client: peer.address,
+            former_key,
+            role: Role::Client,
+            is_from_peer: false,
+            with_sources,
+            stripe: None,
+            hops: Vec::new(),
+            route: OnceLock::new(),
+        })
     }
 
-    /// Notes that the peer that sent bytes has failed. Returns `false` if they came from the origin.
-    pub(super) fn blame(&self, from: FetchedFrom) -> bool {
+    /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.
+    pub(super) fn first_byte(&self) -> u64 {
+        let range = self.http.headers.typed_get::<headers::Range>();
+        match range.and_then(|range| range.satisfiable_ranges(u64::MAX).next()) {
+            Some((Bound::Included(first), _)) => first,
+            _ => 0,
+        }
+    }
+
+    /// Returns the stripe that a peer gets in place of all selected bytes.
+    pub(super) fn stripe_of(&self, selection: &Selection) -> Option<Stripe> {
+        let Selection { record, range, .. } = selection;
+        let has_both = range.end > (range.start / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
+        self.stripe.filter(|_| has_both && record.body.validator != Validator::Weak)
+    }
+
+    /// Tells the route that a peer's response was of no use. Returns `false` if the response came from the origin.
+    pub(super) fn blame(&self, from: FetchedFrom, fault: Fault) -> bool {
         let FetchedFrom::Node(node) = from else { return false };
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).push(node);
+        self.route.get().inspect(|route| route.report(node, fault));
         true
-    }
-
-    /// Returns how often a peer has failed for this request.
-    pub(super) fn failures(&self, node: NodeId) -> usize {
-        self.failed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .filter(|failed| **failed == node)
-            .count()
     }
 
     /// Counts bytes of the body, and returns them as the client gets them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use fabric_content::{FetchedFrom, Object};
+use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Record, fields};
@@ -17,7 +17,7 @@ use super::public;
 use super::reader::Reader;
 use super::request::{Request, Role};
 use super::response::{discard, respond};
-use super::transfer::ReadError;
+use super::source::ReadError;
 use crate::http::reader::from_copy;
 
 pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
@@ -125,7 +125,7 @@ impl Get<'_> {
         }
         match Reader::read(cache, request, selection, verified).await {
             Ok((from, body)) => {
-                Ok((outcome, from_copy(request.respond(selection.status(), headers, body), from)))
+                Ok((outcome, self.respond(selection, selection.status(), headers, (from, body))))
             }
             Err(_) if request.role == Role::Holder => Ok(not_cached()),
             Err(error @ ReadError::WrongDigest) => Ok((
@@ -137,6 +137,30 @@ impl Get<'_> {
                 Box::pin(bypass(cache, request, Reason::Unreadable, Body::empty())).await
             }
         }
+    }
+
+    /// Returns a response whose body a [`Reader`] sends.
+    pub(super) fn respond(
+        self,
+        selection: &Selection,
+        status: StatusCode,
+        headers: HeaderMap,
+        (from, body): (FetchedFrom, Body),
+    ) -> Response {
+        let mut response = from_copy(self.request.respond(status, headers, body), from);
+        if let Some(stripe) = self.request.stripe_of(selection) {
+            response.extensions_mut().insert(stripe);
+        }
+        response
+    }
+
+    /// Passes a response on without caching it. One stripe is no body for a client, so the request is then relayed anew.
+    pub(super) async fn pass(self, response: Response, from: FetchedFrom, reason: Reason) -> Answer {
+        if response.extensions().get::<Stripe>().is_some() {
+            drop(response);
+            return Box::pin(bypass(self.cache, self.request, reason, Body::empty())).await;
+        }
+        Ok((Outcome::Bypass(reason), self.request.pass(response, from)))
     }
 }
 

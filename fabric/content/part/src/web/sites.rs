@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use fabric_web::{Rules, Sha256, name};
-use naming::{Component, Digest, Name, NodeId};
+use naming::{Component, Digest, Name, NodeId, Rack};
 use node_part::metrics::Metrics;
 use percent_encoding::percent_decode_str;
 
@@ -39,6 +39,8 @@ pub(crate) struct Site {
     pub(super) rules: Arc<Rules>,
     /// `None` if only other nodes have the origin.
     pub(super) server: Option<Server>,
+    /// The rack of the server, if the operator has named it.
+    pub(super) rack: Option<Rack>,
     pub(super) permits: Permits,
     pub(super) state: Arc<State>,
 }
@@ -116,6 +118,7 @@ impl Sites {
             rules: Arc::new(origin.rules.clone()),
             server: Some(Server::new(origin.place.clone(), client)),
             permits: Permits::new(origin.remember, &origin.rules),
+            rack: origin.rack.clone(),
             state,
         })
     }
@@ -131,6 +134,7 @@ impl Sites {
             group: identity,
             rules,
             server: None,
+            rack: None,
             permits,
             state,
         })

@@ -1,32 +1,30 @@
-//! One response of an origin or a peer, which fills a range of an object while its readers read.
+//! Fills a range of an object from responses of the origin or of peers, while its readers read.
+//!
+//! A transfer follows its [route](Route): it continues at another peer after a move, and becomes two transfers if the stripes of the
+//! object come from different peers.
 
-use std::mem::take;
+use std::future::pending;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::BodyDataStream;
-use axum::http::{StatusCode, header};
+use axum::body::Body;
 use axum::response::Response;
 use bytes::{Buf as _, Bytes, BytesMut};
 use fabric_content::chunk::{self, CHUNK_LEN};
-use fabric_content::{FetchedFrom, Object};
-use fabric_web::Part;
+use fabric_content::{Fault, FetchedFrom, Route, Stripe, claim};
 use fabric_web::body::Validator;
-use fabric_web::decision::Selection;
-use fabric_web::sha256::Check;
 use fabric_web::sparse::chunk_around;
 use futures_util::StreamExt as _;
-use headers::HeaderMapExt as _;
+use futures_util::future::try_join_all;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::cache::Cache;
 use super::client::STALL;
-use super::download::{Download, MAX_AHEAD, Progress};
-use super::error::UpstreamError;
+use super::download::{MAX_AHEAD, Progress};
 use super::objects::Segment;
-use super::request::Request;
+use super::source::{ATTEMPTS, Incoming, ReadError, Source};
+use super::upstream::Routed;
 
 /// How long readers wait for a whole segment before they get its start. For a range this begins short and doubles, because its reader
 /// may want only a few bytes.
@@ -42,169 +40,75 @@ const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
 const LINGER: Duration = Duration::from_secs(2);
 /// A reader that leaves before so many bytes has only probed the file. Socket buffers take about half of them unread.
 const MIN_SPLIT: u64 = 8 * CHUNK_LEN;
-/// Requests in a row that may bring no new byte.
-const ATTEMPTS: usize = 3;
-/// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
-const MAX_RETRY_S: u64 = 30;
+/// The shortest rest of a range for which a transfer splits into stripes.
+const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
-/// The reason why a reader does not get the next bytes.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
-    #[error(transparent)]
-    Upstream(#[from] UpstreamError),
-    #[error("the origin does not send the rest of this version: it answers {0}")]
-    Other(StatusCode),
-    #[error("the responses of the origin break off")]
-    Broken,
-    #[error("the body does not have the digest that the origin gives for it")]
-    WrongDigest,
-    #[error("the cached bytes of this node end here")]
-    NotCached,
-}
-
-/// The bytes that a client reads, with the request by which the missing ones are fetched.
-pub(super) struct Source {
-    pub(super) cache: Arc<Cache>,
-    pub(super) request: Arc<Request>,
-    pub(super) selection: Selection,
-    /// The object whose bytes were found to have the body's digest. It may belong to another URL, and is read first.
-    pub(super) verified: Option<Object>,
-    pub(super) download: Arc<Download>,
-}
-
-/// The body of a response with bytes of the object.
-struct Incoming {
-    body: BodyDataStream,
+/// Begins a transfer with the response to the client's own request.
+pub(super) fn begin(
+    source: &Arc<Source>,
+    response: Response,
     from: FetchedFrom,
-    /// Bytes that come next and are not wanted, because they are cached. Also, an origin without ranges begins anew, and so does a signed range.
-    skip: u64,
-    /// Bytes that have come, and are in no segment yet.
-    rest: Bytes,
-    /// Whether a further request can begin at any byte.
-    can_seek: bool,
+    memory: OwnedSemaphorePermit,
+) {
+    let range = source.selection.range.clone();
+    spawn(source, range.clone(), source.incoming(response, from, range.start), Some(memory));
 }
 
-impl Source {
-    /// Returns the object that transfers fill.
-    pub(super) fn object(&self) -> &Object {
-        &self.selection.record.object
+/// Begins a transfer for the gap at `start`.
+pub(super) async fn fill(source: &Arc<Source>, start: u64) -> Result<(), ReadError> {
+    if source.selection.record.body.validator == Validator::Weak {
+        return Err(ReadError::NotCached);
     }
+    source.ensure_digest().await?;
+    let (rest, stripe) = (start..source.selection.range.end, source.request.stripe_of(&source.selection));
+    let object = source.verified.as_ref().unwrap_or(source.object());
+    let gap = start..source.cache.objects.gap_end(object, rest.clone()).await;
+    let incoming = source.request_range(gap.clone(), stripe).await?;
+    // Otherwise each later gap would cost all the bytes before it again.
+    spawn(source, if incoming.can_seek { gap } else { rest }, incoming, None);
+    Ok(())
+}
 
-    /// Begins a transfer with the response to the client's own request.
-    pub(super) fn begin(
-        self: &Arc<Self>,
-        response: Response,
-        from: FetchedFrom,
-        memory: OwnedSemaphorePermit,
-    ) {
-        self.spawn(self.selection.range.clone(), self.incoming(response, from, 0), Some(memory));
-    }
-
-    /// Begins a transfer for the gap at `start`.
-    pub(super) async fn fill(self: &Arc<Self>, start: u64) -> Result<(), ReadError> {
-        if self.selection.record.body.validator == Validator::Weak {
-            return Err(ReadError::NotCached);
-        }
-        self.ensure_digest().await?;
-        let rest = start..self.selection.range.end;
-        let gap = start
-            ..self.cache.objects.gap_end(self.verified.as_ref().unwrap_or(self.object()), rest.clone()).await;
-        let incoming = self.request_range(gap.clone()).await?;
-        // Otherwise each later gap would cost all the bytes before it again.
-        self.spawn(if incoming.can_seek { gap } else { rest }, incoming, None);
-        Ok(())
-    }
-
-    fn spawn(self: &Arc<Self>, range: Range<u64>, incoming: Incoming, memory: Option<OwnedSemaphorePermit>) {
-        let progress = self.download.add_transfer(range.clone(), !self.selection.is_range);
-        let transfer = Transfer { source: Arc::clone(self), progress, range };
-        tokio::spawn(async move {
-            if let Err(error) = transfer.run(incoming).await {
-                tracing::debug!(path = transfer.source.request.http.path, %error, "a transfer ends early");
-            }
-            drop(memory);
-        });
-    }
-
-    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
-    async fn request_range(&self, range: Range<u64>) -> Result<Incoming, ReadError> {
-        let request = &*self.request;
-        let (mut narrows, mut may_pause, mut status) = (!request.http.fixes_range(), true, StatusCode::OK);
-        for _ in 0..=ATTEMPTS {
-            let mut headers = request.http.headers.clone();
-            if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
-                headers.typed_insert(range);
-            }
-            let (response, from) = self.cache.upstream.fetch(request, &headers).await?;
-            status = response.status();
-            if let Ok(part) = Part::of(status, response.headers())
-                && part.body == self.selection.record.body
-                && part.range.contains(&range.start)
-            {
-                let incoming = self.incoming(response, from, range.start - part.range.start);
-                return Ok(Incoming {
-                    can_seek: narrows && status == StatusCode::PARTIAL_CONTENT,
-                    ..incoming
-                });
-            }
-            let pause = response
-                .headers()
-                .get(header::RETRY_AFTER)
-                .and_then(|pause| pause.to_str().ok()?.parse().ok());
-            match (status.as_u16(), pause) {
-                (429 | 503, Some(pause @ ..=MAX_RETRY_S)) if take(&mut may_pause) => {
-                    sleep(Duration::from_secs(pause)).await
+fn spawn(source: &Arc<Source>, range: Range<u64>, incoming: Incoming, memory: Option<OwnedSemaphorePermit>) {
+    let source = Arc::clone(source);
+    let stripes: &[Option<Stripe>] = match incoming.stripe {
+        // A peer wants only this stripe.
+        stripe if stripe.is_none() || source.request.stripe.is_some() => &[stripe],
+        _ => &Stripe::BOTH.map(Some),
+    };
+    let mut transfers = Transfer::group(&source, &range, stripes);
+    tokio::spawn(async move {
+        let _memory = memory;
+        source.withdraw_digest().await;
+        let mut first = Some(incoming);
+        loop {
+            match try_join_all(transfers.iter().map(|transfer| transfer.run(first.take()))).await {
+                Ok(_) | Err(Stop::Unwanted) => return,
+                Err(Stop::Failed(error)) => {
+                    return tracing::debug!(path = source.request.http.path, %error, "a transfer ends early");
                 }
-                (400 | 403 | 416 | 501, _) if take(&mut narrows) => {}
-                // A peer may have another version than the origin.
-                (200..300, _) if request.blame(from) => {}
-                _ => break,
+                Err(Stop::Regroup(stripes)) => {
+                    let start = transfers.iter().map(|transfer| transfer.progress.position()).min();
+                    // The new transfers exist before the old ones end, so that no reader begins one of its own.
+                    transfers = Transfer::group(&source, &(start.unwrap_or(range.end)..range.end), stripes);
+                }
             }
         }
-        Err(ReadError::Other(status))
-    }
+    });
+}
 
-    fn incoming(&self, response: Response, from: FetchedFrom, skip: u64) -> Incoming {
-        let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
-            || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
-        let can_seek = has_ranges && !self.request.http.fixes_range();
-        Incoming { body: response.into_body().into_data_stream(), from, skip, rest: Bytes::new(), can_seek }
-    }
+/// The reason why the transfers of a range end before their last byte.
+enum Stop {
+    /// The readers have left, or the next bytes are cached.
+    Unwanted,
+    /// The route has changed. The rest comes by one transfer for each of these stripes.
+    Regroup(&'static [Option<Stripe>]),
+    Failed(ReadError),
+}
 
-    /// Feeds a segment to the check of the body's digest, if it is a whole chunk. The last chunk passes only if the digest is right.
-    /// Then other URLs may use the body. A wrong body is removed.
-    pub(super) async fn check(&self, segment: &Segment) -> Result<(), ReadError> {
-        let (record, cache) = (&self.selection.record, &self.cache);
-        let is_chunk = || segment.range() == chunk_around(&record.object, segment.start);
-        let Some(digest) = record.body.digest().filter(|_| is_chunk()) else { return Ok(()) };
-        let mut check = self.download.check.lock().await;
-        let check = check.get_or_insert_with(|| Check::new(digest, record.object.chunks()));
-        let is_last = check.feed(segment.start / CHUNK_LEN, &segment.data);
-        if check.has_failed() {
-            if is_last {
-                cache.store.remove_below(record.object.name.as_name()).await;
-                cache.downloads.abandon(&record.object.name);
-            }
-            return Err(ReadError::WrongDigest);
-        }
-        if is_last && let Some(name) = self.request.site.digest_name(Some(digest)) {
-            cache.records.replace(&name, Some(record), |_| true).await;
-        }
-        Ok(())
-    }
-
-    async fn ensure_digest(&self) -> Result<(), ReadError> {
-        match self.download.check.lock().await.as_ref().is_some_and(Check::has_failed) {
-            true => Err(ReadError::WrongDigest),
-            false => Ok(()),
-        }
-    }
-
-    /// Withdraws the object from other URLs, because it gets bytes that are not verified yet.
-    async fn withdraw_digest(&self) {
-        if let Some(name) = self.request.site.digest_name(self.selection.record.body.digest()) {
-            self.cache.records.replace(&name, None, |verified| verified.object == *self.object()).await;
-        }
+impl From<ReadError> for Stop {
+    fn from(error: ReadError) -> Self {
+        Self::Failed(error)
     }
 }
 
@@ -212,22 +116,48 @@ struct Transfer {
     source: Arc<Source>,
     progress: Progress,
     range: Range<u64>,
+    /// The only stripe of the range that it fetches.
+    stripe: Option<Stripe>,
 }
 
 impl Transfer {
+    fn group(source: &Arc<Source>, range: &Range<u64>, stripes: &[Option<Stripe>]) -> Vec<Self> {
+        let transfer = |&stripe: &Option<Stripe>| {
+            let range = stripe.map_or(range.start, |stripe| stripe.next(range.start))..range.end;
+            let progress = source.download.add_transfer(range.clone(), stripe, !source.selection.is_range);
+            Self { source: Arc::clone(source), progress, range, stripe }
+        };
+        stripes.iter().map(transfer).collect()
+    }
+
+    fn route(&self) -> Option<&Route> {
+        self.source.request.route.get()
+    }
+
+    /// Returns the first byte that this transfer fetches from `position` on.
+    fn next(&self, position: u64) -> u64 {
+        self.stripe.map_or(position, |stripe| stripe.next(position))
+    }
+
     /// Fetches one segment after the other. A segment ends at the next border of a chunk.
-    async fn run(&self, mut incoming: Incoming) -> Result<(), ReadError> {
-        let Self { source, progress, range } = self;
+    async fn run(&self, incoming: Option<Incoming>) -> Result<(), Stop> {
+        let Self { source, progress, range, .. } = self;
         let (cache, object, is_range) = (&source.cache, source.object(), source.selection.is_range);
         let outlives_readers = !is_range && object.length <= cache.max_unattended;
-        source.withdraw_digest().await;
         let mut position = range.start;
-        while position < range.end {
+        let mut incoming = match incoming {
+            Some(incoming) => incoming,
+            None if range.is_empty() => return Ok(()),
+            None => self.request(position).await?,
+        };
+        loop {
+            incoming.seek(position);
             if position > range.start {
-                let Some(gap) = self.next_gap(position, &mut incoming, outlives_readers).await else {
-                    return Ok(());
-                };
-                position = gap;
+                position =
+                    self.next_gap(position, &mut incoming, outlives_readers).await.ok_or(Stop::Unwanted)?;
+            }
+            if position >= range.end {
+                return Ok(());
             }
             let next = position..chunk_around(object, position).end.min(range.end);
             let mut buffer = chunk::empty((next.end - next.start) as usize);
@@ -237,13 +167,33 @@ impl Transfer {
                 () = progress.abandoned(), if !outlives_readers => {
                     let from = incoming.from;
                     drop(incoming);
-                    return self.store_start(position, chunk::room(&mut buffer), from).await;
+                    self.store_start(position, chunk::room(&mut buffer), from).await?;
+                    return Err(Stop::Unwanted);
                 }
             }
             let segment = self.store(position, buffer.freeze(), incoming.from).await?;
-            position = next.end;
+            position = self.next(next.end);
             progress.advance(segment, position);
+            if position >= range.end {
+                return Ok(());
+            }
         }
+    }
+
+    /// Requests the bytes from `position` on.
+    async fn request(&self, position: u64) -> Result<Incoming, Stop> {
+        if let Some((route, stripe)) = self.route().zip(self.stripe)
+            && route.source(stripe).await == claim::Source::Origin
+        {
+            return Err(Stop::Regroup(&[None]));
+        }
+        Ok(self.source.request_range(position..self.range.end, self.stripe).await?)
+    }
+
+    /// Closes a response, and requests the bytes that it has not brought.
+    async fn replace(&self, incoming: &mut Incoming) -> Result<(), Stop> {
+        incoming.body = Body::empty().into_data_stream();
+        *incoming = self.request(incoming.position).await?;
         Ok(())
     }
 
@@ -256,10 +206,13 @@ impl Transfer {
         incoming: &mut Incoming,
         outlives_readers: bool,
     ) -> Option<u64> {
-        let Self { source, progress, range } = self;
+        let Self { source, progress, range, stripe } = self;
         let (cache, is_range) = (&source.cache, source.selection.is_range);
-        let mut ahead =
-            if is_range { MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR) } else { MAX_AHEAD };
+        let mut ahead = if is_range && stripe.is_none() {
+            MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR)
+        } else {
+            MAX_AHEAD
+        };
         loop {
             while !progress.reader_reaches(position.saturating_sub(ahead)).await {
                 if outlives_readers {
@@ -269,7 +222,7 @@ impl Transfer {
                 (is_range && !incoming.can_seek && position - range.start >= MIN_SPLIT).then_some(())?;
                 timeout(LINGER, progress.reader_arrives()).await.ok()?;
             }
-            if incoming.skip > 0 {
+            if incoming.skip > 0 && stripe.is_none() {
                 progress.give_way(position).await;
             }
             let enough = if incoming.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
@@ -277,22 +230,21 @@ impl Transfer {
             if gap == position || gap == enough {
                 return (gap == position || gap - position < MIN_CACHED_REST).then_some(position);
             }
-            incoming.skip += gap - position;
-            (position, ahead) = (gap, 0);
+            (position, ahead) = (self.next(gap), 0);
+            incoming.seek(position);
             progress.skip_to(position);
+            if position >= range.end {
+                return Some(position);
+            }
         }
     }
 
     /// Stores and checks a segment, and returns it for the readers.
     async fn store(&self, start: u64, bytes: Bytes, from: FetchedFrom) -> Result<Segment, ReadError> {
         let source = &self.source;
-        let received = Segment { from, start, data: chunk::data(&bytes).ok_or(ReadError::Broken)? };
         source.ensure_digest().await?;
-        let stored = source.cache.objects.write(source.object(), start, bytes, from).await;
-        if stored.is_none() && source.request.blame(from) {
-            return Err(ReadError::Broken);
-        }
-        let segment = stored.unwrap_or(received);
+        let segment =
+            source.cache.objects.write(source.object(), start, bytes, from).await.ok_or(ReadError::Broken)?;
         source.check(&segment).await?;
         Ok(segment)
     }
@@ -307,21 +259,71 @@ impl Transfer {
         Ok(())
     }
 
-    /// Appends the bytes of `range` to `buffer`. If the response breaks off, requests the rest.
+    /// Appends the bytes of `range` to `buffer`. If the response breaks off or the route moves, requests the rest.
     async fn receive(
         &self,
         incoming: &mut Incoming,
         range: &Range<u64>,
         buffer: &mut BytesMut,
-    ) -> Result<(), ReadError> {
-        let length = (range.end - range.start) as usize;
-        let (mut filled, mut shown, mut failures) = (0, 0, 0);
+    ) -> Result<(), Stop> {
+        let stripe = [Stripe::at(range.start)];
+        let _waiting = self
+            .route()
+            .map(|route| route.waiting(if self.stripe.is_some() { &stripe } else { &Stripe::BOTH }));
+        let (mut failures, mut is_first) = (0, true);
+        loop {
+            let before = incoming.position;
+            // A request that cannot be narrowed stays with its peer, as long as that is the source of any stripe.
+            let stripes: &[Stripe] =
+                if incoming.can_seek || self.stripe.is_some() { &stripe } else { &Stripe::BOTH };
+            // Without ranges, a peer would have to send all earlier bytes too.
+            let may_move = |Routed(node): &Routed| node.is_some() || incoming.can_seek;
+            let peer = self.route().zip(incoming.routed.filter(may_move).map(|Routed(node)| node));
+            if let Some((route, node)) = peer.filter(|_| std::mem::take(&mut is_first)) {
+                if self.stripe.is_none()
+                    && incoming.can_seek
+                    && route.is_split()
+                    && self.range.end - range.start > MIN_STRIPED
+                {
+                    return Err(Stop::Regroup(&[Some(Stripe::Even), Some(Stripe::Odd)]));
+                }
+                if range.start > self.range.start && !route.uses(node, stripes) {
+                    self.replace(incoming).await?;
+                    continue;
+                }
+            }
+            let moved = async {
+                match peer {
+                    Some((route, node)) => route.abandoned(node, stripes).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                is_complete = self.copy(incoming, range, buffer) => {
+                    if is_complete {
+                        return Ok(());
+                    }
+                    failures = if incoming.position > before { 1 } else { failures + 1 };
+                    if failures > ATTEMPTS {
+                        return Err(ReadError::Broken.into());
+                    }
+                    self.source.request.blame(incoming.from, Fault::BrokeOff);
+                }
+                () = moved => {}
+            }
+            self.replace(incoming).await?;
+        }
+    }
+
+    /// Appends the body's bytes up to the end of `range` to `buffer`, and shows them to the readers. Returns `false` if the body breaks off.
+    async fn copy(&self, incoming: &mut Incoming, range: &Range<u64>, buffer: &mut BytesMut) -> bool {
         // A segment that ends the range is wanted whole.
         let is_probing = self.source.selection.is_range
             && range.start - self.range.start < CHUNK_LEN
             && range.end < self.range.end;
         let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
-        let mut show_at = Instant::now() + pause;
+        let (mut shown, mut show_at) = (range.start, Instant::now() + pause);
         loop {
             let skipped = incoming.skip.min(incoming.rest.len() as u64) as usize;
             if skipped > 0 {
@@ -329,29 +331,28 @@ impl Transfer {
                 incoming.rest.advance(skipped);
                 incoming.skip -= skipped as u64;
             }
-            let taken = incoming.rest.split_to(incoming.rest.len().min(length - filled));
+            let taken =
+                incoming.rest.split_to(incoming.rest.len().min((range.end - incoming.position) as usize));
             buffer.extend_from_slice(&taken);
-            filled += taken.len();
-            if filled == length {
-                return Ok(());
+            if let Some(route) = self.route().filter(|_| skipped + taken.len() > 0) {
+                route.received(incoming.position, skipped + taken.len());
             }
-            failures = if taken.is_empty() { failures } else { 0 };
-            let until = if shown < filled { show_at } else { Instant::now() + STALL };
-            match timeout_at(until, incoming.body.next()).await {
+            incoming.position += taken.len() as u64;
+            if incoming.position == range.end {
+                return true;
+            }
+            let has_news = shown < incoming.position;
+            match timeout_at(if has_news { show_at } else { Instant::now() + STALL }, incoming.body.next())
+                .await
+            {
                 Ok(Some(Ok(data))) => incoming.rest = data,
-                Err(_) if shown < filled => {
+                Err(_) if has_news => {
                     let data = Bytes::copy_from_slice(chunk::room(buffer));
                     self.progress.show(Segment { from: incoming.from, start: range.start, data });
                     pause = PARTIAL.min(2 * pause);
-                    (shown, show_at) = (filled, Instant::now() + pause);
+                    (shown, show_at) = (incoming.position, Instant::now() + pause);
                 }
-                _ if failures == ATTEMPTS => return Err(ReadError::Broken),
-                _ => {
-                    failures += 1;
-                    self.source.request.blame(incoming.from);
-                    *incoming =
-                        self.source.request_range(range.start + filled as u64..self.range.end).await?;
-                }
+                _ => return false,
             }
         }
     }

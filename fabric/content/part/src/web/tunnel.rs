@@ -7,6 +7,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use fabric_content::Stripe;
 use fabric_quic::Streams;
 use fabric_web::Sha256;
 use fabric_web::fields::{self, Field};
@@ -61,6 +62,12 @@ pub(super) struct RequestHeader {
     /// Whether the body waits for a response header with status 100.
     #[prost(bool, tag = "14")]
     pub(super) expects_continue: bool,
+    /// The index of the only stripe that the asker wants.
+    #[prost(uint32, optional, tag = "15")]
+    pub(super) stripe: Option<u32>,
+    /// The nodes that have passed the request on, without its last sender.
+    #[prost(uint64, repeated, tag = "16")]
+    pub(super) hops: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -72,17 +79,21 @@ pub(super) struct ResponseHeader {
     /// The format of the sender's records, which tells by which rules it shares bodies.
     #[prost(uint32, tag = "3")]
     format: u32,
+    /// Whether the body has only the wanted stripe of the bytes that the headers describe.
+    #[prost(bool, tag = "4")]
+    is_striped: bool,
 }
 
 impl ResponseHeader {
-    pub(super) fn encoded(status: StatusCode, headers: &HeaderMap) -> Bytes {
-        Self { status: status.as_u16().into(), fields: fields::encode(headers), format: FORMAT }
+    pub(super) fn encoded(status: StatusCode, headers: &HeaderMap, is_striped: bool) -> Bytes {
+        Self { status: status.as_u16().into(), fields: fields::encode(headers), format: FORMAT, is_striped }
             .encode_to_vec()
             .into()
     }
 }
 
 /// A request for a peer.
+#[derive(Clone, Copy)]
 pub(super) struct Tunneled<'a> {
     pub(super) request: &'a Request,
     pub(super) role: Role,
@@ -90,9 +101,17 @@ pub(super) struct Tunneled<'a> {
     pub(super) headers: &'a HeaderMap,
     /// The digest that the body is expected to have.
     pub(super) expected: Option<Sha256>,
+    /// The only stripe that is wanted.
+    pub(super) stripe: Option<Stripe>,
 }
 
-impl Tunneled<'_> {
+impl<'a> Tunneled<'a> {
+    /// Returns the client's request as it came.
+    pub(super) fn unchanged(request: &'a Request, role: Role) -> Self {
+        let fabric_web::Request { method, headers, .. } = &request.http;
+        Self { request, role, method, headers, expected: None, stripe: None }
+    }
+
     /// Sends the request. Returns the response before its body has come, and the format of the peer's records.
     pub(super) async fn send(
         &self,
@@ -100,7 +119,7 @@ impl Tunneled<'_> {
         node: NodeId,
         body: Body,
     ) -> Result<(Response, u32), UpstreamError> {
-        let Self { request, role, method, headers, expected } = *self;
+        let Self { request, role, method, headers, expected, stripe } = *self;
         let context = trace::question(node);
         let header = RequestHeader {
             origin: request.site.name.clone(),
@@ -117,6 +136,8 @@ impl Tunneled<'_> {
             expected: expected.map(|digest| digest.0.to_vec()).unwrap_or_default(),
             trace: trace::place(&context),
             expects_continue: headers.contains_key(header::EXPECT),
+            stripe: stripe.map(|stripe| stripe.index() as u32),
+            hops: request.hops.iter().copied().map(NodeId::get).collect(),
         };
         let response = async {
             let (sender, receiver) = neighbours.open(node, &WEB, &header).await?;
@@ -130,10 +151,11 @@ impl Tunneled<'_> {
                 let status = StatusCode::from_u16(header.status.try_into()?)?;
                 if status != StatusCode::CONTINUE {
                     let headers = fields::decode(header.fields).ok_or("its response has a damaged header")?;
-                    return Ok::<_, BoxError>((
-                        respond(status, headers, Body::from_stream(response)),
-                        header.format,
-                    ));
+                    let mut response = respond(status, headers, Body::from_stream(response));
+                    if let Some(stripe) = stripe.filter(|_| header.is_striped) {
+                        response.extensions_mut().insert(stripe);
+                    }
+                    return Ok::<_, BoxError>((response, header.format));
                 }
                 go_on.notify_one();
             }

@@ -1,107 +1,125 @@
-//! Chooses where a request goes after a miss: to a peer that has cached it, to the node that fetches the URL, or to the origin.
+//! Sends a request upstream after a miss: to the source that the URL's [route](fabric_content::route) names, or to the origin.
 //!
-//! The directory tells of a copy about a second after it is on a disk. That is too late for racks that begin at the same moment. So the
-//! nodes of an origin choose an *arbiter* for each URL by hashing. The first node that asks the arbiter is the URL's *fetcher*.
+//! A peer gets the client's own request, and revalidates with it. So each source answers with the origin's permission only.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
-use bytes::Bytes;
-use fabric_content::FetchedFrom;
-use fabric_quic::{Calls, IncomingCall};
-use fabric_web::{Sha256, decision, record};
-use naming::{Digest, Name, NodeId};
-use prost::Message;
-use quick_cache::sync::Cache;
+use fabric_content::claim::{Demand, Source};
+use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe};
+use fabric_web::{Sha256, decision, fields};
+use naming::{Name, NodeId};
 use tokio::time::timeout;
 
 use super::error::UpstreamError;
 use super::records::Records;
 use super::request::{Request, Role};
-use super::sites::{Site, Sites};
+use super::sites::Sites;
 use super::tunnel::Tunneled;
 use crate::http::CACHE;
 use crate::neighbours::Neighbours;
 
-/// Asks an arbiter for the fetcher of a URL. The answer is a node's id. The number is part of the protocol between nodes.
-pub(crate) const CLAIMS: Calls = Calls::new(21, "content-claims").max_bytes(64, 16).concurrent(1024);
-/// URLs whose fetcher an arbiter remembers. The least used ones make room.
-const MAX_CLAIMS: usize = 100_000;
-/// How long an arbiter may take. Without its answer a node fetches for itself.
-const ARBITER: Duration = Duration::from_millis(500);
-/// How long a node may take for the header of its reply. It has to ask the origin first.
-const NODE: Duration = Duration::from_secs(10);
-/// Nodes with a copy that are asked before the fetcher.
+/// How long a peer that answers pings may take for the header of its response. Each node above it has to ask the origin first.
+const PEER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Holders that are asked for the response to a `HEAD` during an outage.
 const MAX_HOLDERS: usize = 2;
-
-/// The offer of a node to fetch a URL.
-#[derive(Clone, PartialEq, Message)]
-struct Claim {
-    /// A digest of the URL's name.
-    #[prost(bytes = "vec", tag = "1")]
-    url: Vec<u8>,
-}
 
 /// A response, and who sent it.
 type Fetched = (Response, FetchedFrom);
 
+/// Marks a response from the peer that the route has named, or from the origin if it has named none. Its transfer follows the route's moves.
+#[derive(Clone, Copy)]
+pub(super) struct Routed(pub(super) Option<NodeId>);
+
+/// The bytes of a response that a request wants. A response with only one [`Stripe`] has it as an extension.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// All bytes, from the source of this stripe.
+    All(Stripe),
+    /// One stripe, if the source can send it alone.
+    Only(Stripe),
+    /// The even stripe if the route is split, and else all bytes.
+    FirstStripe,
+}
+
 pub(super) struct Upstream {
+    content: Content,
     neighbours: Arc<Neighbours>,
     sites: Arc<Sites>,
     records: Arc<Records>,
-    /// The fetchers of the URLs for which this node is the arbiter.
-    claims: Cache<Vec<u8>, NodeId>,
 }
 
 impl Upstream {
-    pub(super) fn new(neighbours: Arc<Neighbours>, sites: Arc<Sites>, records: Arc<Records>) -> Self {
-        Self { neighbours, sites, records, claims: Cache::new(MAX_CLAIMS) }
+    pub(super) fn new(
+        content: Content,
+        neighbours: Arc<Neighbours>,
+        sites: Arc<Sites>,
+        records: Arc<Records>,
+    ) -> Self {
+        Self { content, neighbours, sites, records }
     }
 
-    /// Sends a `GET` or a `HEAD` to the nearest source of its response. Each source answers with the origin's permission only.
-    pub(super) async fn fetch(
+    /// Sends the client's `GET` or `HEAD` to the nearest source of its response.
+    pub(super) async fn fetch(&self, request: &Request) -> Result<Fetched, UpstreamError> {
+        let headers = &request.http.headers;
+        let wanted = match request.stripe {
+            Some(stripe) => Wanted::Only(stripe),
+            None if fields::range(headers).is_none() => Wanted::FirstStripe,
+            None => Wanted::All(Stripe::at(request.first_byte())),
+        };
+        self.fetch_part(request, headers, wanted).await
+    }
+
+    /// The same with other headers, for a part of the body.
+    pub(super) async fn fetch_part(
         &self,
         request: &Request,
         headers: &HeaderMap,
+        wanted: Wanted,
     ) -> Result<Fetched, UpstreamError> {
         let (method, expected) = (&request.http.method, self.records.expected(&request.http));
-        let with = |role| Tunneled { request, role, method, headers, expected };
-        if may_use_peers(request) && method == Method::GET {
-            if let Some(fetched) = self.try_holders(&with(Role::Holder)).await {
-                return Ok(fetched);
-            }
-            if self.records.is_shareable(&request.http)
-                && let Some(node) = self.fetcher(request).await
-                && let Some(fetched) = self.try_peer(node, &with(Role::Fetcher)).await
-            {
-                return Ok(fetched);
+        let tunneled = Tunneled { request, role: Role::Client, method, headers, expected, stripe: None };
+        let Some(route) = self.route(request) else {
+            return self.toward_origin(tunneled, Body::empty()).await;
+        };
+        if let Some(fetched) = Box::pin(self.follow(route, tunneled, wanted)).await {
+            return Ok(fetched);
+        }
+        let (_waiting, is_routed) = (route.waiting(&Stripe::BOTH), route.uses(None, &Stripe::BOTH));
+        let (mut response, from) = self.toward_origin(tunneled, Body::empty()).await?;
+        if is_routed {
+            response.extensions_mut().insert(Routed(None));
+        }
+        Ok((response, from))
+    }
+
+    /// Returns the peers that the directory lists for the URL, the nearest first.
+    pub(super) async fn holders(&self, request: &Request) -> Vec<NodeId> {
+        if !may_use_peers(request) {
+            return Vec::new();
+        }
+        let holders = self.neighbours.holders(&self.names(request)).await.unwrap_or_default();
+        self.neighbours.living(holders).iter().take(MAX_HOLDERS).map(|holder| holder.node).collect()
+    }
+
+    /// Sends the client's request to holders, until one has the response.
+    pub(super) async fn ask_holders(&self, request: &Request, holders: &[NodeId]) -> Option<Fetched> {
+        let tunneled = Tunneled::unchanged(request, Role::Holder);
+        for &node in holders {
+            if let Ok(response) = self.ask_peer(node, tunneled).await {
+                return Some((response, FetchedFrom::Node(node)));
             }
         }
-        self.toward_origin(with(Role::Client), Body::empty()).await
-    }
-
-    /// Whether a peer has a record of the URL.
-    pub(super) fn has_holders(&self, request: &Request) -> bool {
-        may_use_peers(request) && !self.holders(request).is_empty()
-    }
-
-    /// Sends the client's request to the peers that have a record of its URL.
-    pub(super) async fn ask_holders(&self, request: &Request) -> Option<Fetched> {
-        let fabric_web::Request { method, headers, .. } = &request.http;
-        self.try_holders(&Tunneled { request, role: Role::Holder, method, headers, expected: None }).await
+        None
     }
 
     /// Sends the client's request to the origin as it came. No cache answers it.
     pub(super) async fn relay(&self, request: &Request, body: Body) -> Result<Fetched, UpstreamError> {
-        let fabric_web::Request { method, headers, .. } = &request.http;
-        let relayed = self
-            .toward_origin(Tunneled { request, role: Role::Relay, method, headers, expected: None }, body)
-            .await;
-        if !method.is_safe() {
+        let relayed = self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
+        if !request.http.method.is_safe() {
             request.site.permits.invalidate();
         }
         relayed
@@ -122,8 +140,95 @@ impl Upstream {
             return Ok(response);
         }
         let tunneled =
-            Tunneled { request, role: Role::Relay, method: &method, headers: &headers, expected: None };
+            Tunneled { method: &method, headers: &headers, ..Tunneled::unchanged(request, Role::Relay) };
         Ok(Box::pin(self.through_peer(tunneled, body)).await?.0)
+    }
+
+    /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
+    pub(super) async fn claim_both(&self, request: &Request, digest: Sha256) {
+        for name in request.site.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
+            let demand = Demand { names: vec![name], ..Demand::default() };
+            if let Some(route) = self.content.routes().and_then(|routes| routes.open(demand, 0)) {
+                route.source(Stripe::Even).await;
+            }
+        }
+    }
+
+    /// Returns the name of the body's digest, if that is known, and the URL's.
+    fn names(&self, request: &Request) -> Vec<Name> {
+        let digest = request.site.digest_name(self.records.expected(&request.http));
+        digest.into_iter().chain([request.http.key.clone()]).collect()
+    }
+
+    /// Returns the route of a request. `None` if no peer can help with it.
+    fn route<'a>(&self, request: &'a Request) -> Option<&'a Route> {
+        if let Some(route) = request.route.get() {
+            return Some(route);
+        }
+        let (http, site) = (&request.http, &request.site);
+        (may_use_peers(request) && http.method == Method::GET && self.records.may_collapse(http))
+            .then_some(())?;
+        let gateways = site.server.is_none().then(|| self.neighbours.living(self.sites.nodes(site)));
+        let demand = Demand {
+            names: self.names(request),
+            may_stripe: fields::range(&http.headers).is_none() || request.stripe.is_some(),
+            origin_node: gateways.and_then(|gateways| Some(gateways.first()?.node)),
+            origin_rack: site.rack.clone(),
+        };
+        let route = self.content.routes()?.open(demand, request.first_byte())?;
+        Some(request.route.get_or_init(|| route))
+    }
+
+    /// Asks the peers that a route names, until one has the response. `None`: the route leads to the origin.
+    async fn follow(&self, route: &Route, mut tunneled: Tunneled<'_>, wanted: Wanted) -> Option<Fetched> {
+        let stripes = match wanted {
+            Wanted::All(stripe) | Wanted::Only(stripe) => [stripe],
+            Wanted::FirstStripe => [Stripe::Even],
+        };
+        let _waiting = route.waiting(&stripes);
+        loop {
+            let source = route.source(stripes[0]).await;
+            // A node that has passed this request on waits for its response.
+            let node = source.node().filter(|node| !tunneled.request.hops.contains(node))?;
+            tunneled.role = match source {
+                _ if route.origin_node() == Some(node) => Role::Client,
+                Source::Holder(_) => Role::Holder,
+                _ => Role::Parent,
+            };
+            let is_striped =
+                matches!(wanted, Wanted::Only(_)) || wanted == Wanted::FirstStripe && route.is_split();
+            tunneled.stripe = is_striped.then_some(stripes[0]);
+            let asked = tokio::select! {
+                biased;
+                asked = self.ask_peer(node, tunneled) => asked,
+                () = route.abandoned(Some(node), &stripes) => continue,
+            };
+            match asked {
+                Ok(mut response) => {
+                    response.extensions_mut().insert(Routed(Some(node)));
+                    return Some((response, FetchedFrom::Node(node)));
+                }
+                Err(fault) => route.report(node, fault),
+            }
+        }
+    }
+
+    async fn ask_peer(&self, node: NodeId, tunneled: Tunneled<'_>) -> Result<Response, Fault> {
+        let sent = Box::pin(tunneled.send(&self.neighbours, node, Body::empty()));
+        // A peer that is late waits for the origin, and so would this node.
+        let (response, format) =
+            timeout(PEER_TIMEOUT, sent).await.or(Err(Fault::Lacking))?.or(Err(Fault::Failed))?;
+        // The node that has the origin for this one has the last word on an outage.
+        let is_gateway = tunneled.role == Role::Client;
+        let lacks = matches!(response.status().as_u16(), 502..=504) && !is_gateway
+            || response.status() == StatusCode::MISDIRECTED_REQUEST;
+        if lacks || !is_trusted(&tunneled, &response, format) {
+            return Err(Fault::Lacking);
+        }
+        if is_gateway {
+            tunneled.request.site.state.health.responded();
+        }
+        Ok(response)
     }
 
     /// Sends a request to the origin, or to a peer that has the origin.
@@ -159,94 +264,11 @@ impl Upstream {
         }
         Err(failure)
     }
-
-    async fn try_holders(&self, tunneled: &Tunneled<'_>) -> Option<Fetched> {
-        for node in self.holders(tunneled.request) {
-            if let Some(fetched) = self.try_peer(node, tunneled).await {
-                return Some(fetched);
-            }
-        }
-        None
-    }
-
-    async fn try_peer(&self, node: NodeId, tunneled: &Tunneled<'_>) -> Option<Fetched> {
-        let (response, format) =
-            timeout(NODE, Box::pin(tunneled.send(&self.neighbours, node, Body::empty()))).await.ok()?.ok()?;
-        let has_failed = matches!(response.status().as_u16(), 502..=504)
-            || response.status() == StatusCode::MISDIRECTED_REQUEST;
-        (!has_failed && is_trusted(tunneled, &response, format))
-            .then_some((response, FetchedFrom::Node(node)))
-    }
-
-    /// Returns the nearest nodes that have a record of the URL or of its digest.
-    fn holders(&self, request: &Request) -> Vec<NodeId> {
-        let digest = request.site.digest_name(self.records.expected(&request.http));
-        let prefixes = digest.iter().chain([&request.http.key]).filter_map(|name| record::prefix(name).ok());
-        let mut nodes: Vec<NodeId> = prefixes
-            .flat_map(|prefix| self.neighbours.copies_below(prefix.as_name()))
-            .map(|(_, node)| node)
-            .collect();
-        nodes.retain(|node| request.failures(*node) == 0);
-        // Each node has an order of its own, so that the holders share the load.
-        let this = self.neighbours.this().map_or(0, NodeId::get);
-        nodes.sort_by_cached_key(|node| rank(&request.http.key, node.get() ^ this.rotate_left(32)));
-        nodes.dedup();
-        self.neighbours.living(nodes).iter().take(MAX_HOLDERS).map(|holder| holder.node).collect()
-    }
-
-    /// Returns the fetcher of a URL. `None`: this node fetches.
-    async fn fetcher(&self, request: &Request) -> Option<NodeId> {
-        if request.role != Role::Client {
-            return None;
-        }
-        let digest = request.site.digest_name(self.records.expected(&request.http));
-        let fetcher = self.claim(&request.site, digest.as_ref().unwrap_or(&request.http.key)).await?;
-        // The fetcher gets a second chance: asked as a holder, it breaks off at the first chunk that has not come yet.
-        (!self.neighbours.is_this(fetcher) && request.failures(fetcher) < 2).then_some(fetcher)
-    }
-
-    /// Claims a URL and the digest of its body, because other nodes may know only one of them.
-    pub(super) async fn claim_both(&self, request: &Request, digest: Sha256) {
-        for name in request.site.digest_name(Some(digest)).iter().chain([&request.http.key]) {
-            self.claim(&request.site, name).await;
-        }
-    }
-
-    /// Offers the arbiter to fetch a URL or a digest. Returns the fetcher.
-    async fn claim(&self, site: &Site, name: &Name) -> Option<NodeId> {
-        let this = self.neighbours.this().filter(|_| site.server.is_some())?;
-        let others = self.neighbours.living(self.sites.nodes(site));
-        let arbiter =
-            others.iter().map(|other| other.node).chain([this]).max_by_key(|node| rank(name, node.get()))?;
-        let claim = Claim { url: Digest::of(name.as_bytes()).as_bytes().to_vec() };
-        if arbiter == this {
-            return Some(self.decide(claim, this));
-        }
-        let answer = self.neighbours.call(arbiter, &CLAIMS, |_| claim, ARBITER).await.ok()?;
-        NodeId::new(u64::from_be_bytes(*answer.first_chunk()?))
-    }
-
-    /// Returns the fetcher of a URL. That is `asker`, unless another node that lives has asked before.
-    fn decide(&self, claim: Claim, asker: NodeId) -> NodeId {
-        let is_dead =
-            |node: &NodeId| !self.neighbours.is_this(*node) && self.neighbours.living([*node]).is_empty();
-        self.claims.remove_if(&claim.url, is_dead);
-        let Ok(fetcher) = self.claims.get_or_insert_with(&claim.url, || Ok::<_, Infallible>(asker));
-        fetcher
-    }
-
-    /// Answers the claim of another node.
-    pub(super) fn answer_claim(&self, call: IncomingCall) {
-        let Ok(claim) = Claim::decode(call.request().clone()) else { return };
-        let fetcher = self.decide(claim, call.from());
-        // The other node may have gone.
-        _ = call.reply(Bytes::copy_from_slice(&fetcher.get().to_be_bytes()));
-    }
 }
 
 fn may_use_peers(request: &Request) -> bool {
     // The links in a page lead to the node that has rewritten them.
-    request.role <= Role::Fetcher && !request.http.is_page()
+    request.role <= Role::Parent && !request.http.is_page()
 }
 
 /// Whether a peer's response may reach the client. A peer with records of format 0 may have served it another user's body.
@@ -255,9 +277,4 @@ fn is_trusted(tunneled: &Tunneled<'_>, response: &Response, format: u32) -> bool
     format > 0
         || !is_from_cache
         || decision::trusts_format_0(&tunneled.request.http, response.status(), response.headers())
-}
-
-/// Returns the rank of a node for a name, for rendezvous hashing.
-fn rank(name: &Name, node: u64) -> Digest {
-    Digest::of(&[name.as_bytes(), &node.to_be_bytes()].concat())
 }

@@ -1,0 +1,181 @@
+//! The bytes that a client reads, and the requests for the missing ones.
+
+use std::mem::take;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::BodyDataStream;
+use axum::http::{StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::{Fault, FetchedFrom, Object, Stripe};
+use fabric_web::decision::Selection;
+use fabric_web::sha256::Check;
+use fabric_web::sparse::chunk_around;
+use fabric_web::{Part, fields};
+use headers::HeaderMapExt as _;
+use tokio::time::sleep;
+
+use super::cache::Cache;
+use super::download::Download;
+use super::error::UpstreamError;
+use super::objects::Segment;
+use super::request::Request;
+use super::upstream::{Routed, Wanted};
+
+/// Requests in a row that may bring no new byte.
+pub(super) const ATTEMPTS: usize = 3;
+/// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
+const MAX_RETRY_S: u64 = 30;
+
+/// The reason why a reader does not get the next bytes.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error(transparent)]
+    Upstream(#[from] UpstreamError),
+    #[error("the origin does not send the rest of this version: it answers {0}")]
+    Other(StatusCode),
+    #[error("the responses of the origin break off")]
+    Broken,
+    #[error("the body does not have the digest that the origin gives for it")]
+    WrongDigest,
+    #[error("the cached bytes of this node end here")]
+    NotCached,
+}
+
+/// The bytes that a client reads, with the request by which the missing ones are fetched.
+pub(super) struct Source {
+    pub(super) cache: Arc<Cache>,
+    pub(super) request: Arc<Request>,
+    pub(super) selection: Selection,
+    /// The object whose bytes were found to have the body's digest. It may belong to another URL, and is read first.
+    pub(super) verified: Option<Object>,
+    pub(super) download: Arc<Download>,
+}
+
+/// The body of a response with bytes of the object.
+pub(super) struct Incoming {
+    pub(super) body: BodyDataStream,
+    pub(super) from: FetchedFrom,
+    /// The only stripe that the body has.
+    pub(super) stripe: Option<Stripe>,
+    /// The byte of the object that follows those to skip.
+    pub(super) position: u64,
+    /// Bytes that come next and are not wanted, because they are cached. Also, an origin without ranges begins anew, and so does a signed range.
+    pub(super) skip: u64,
+    /// Bytes that have come, and are in no segment yet.
+    pub(super) rest: Bytes,
+    /// Whether a further request can begin at any byte.
+    pub(super) can_seek: bool,
+    pub(super) routed: Option<Routed>,
+}
+
+impl Incoming {
+    /// Notes that the bytes before `position` are not wanted.
+    pub(super) fn seek(&mut self, position: u64) {
+        let between = self.position..position.max(self.position);
+        self.position = between.end;
+        self.skip += self.stripe.map_or(between.end - between.start, |stripe| stripe.len_of(between));
+    }
+}
+
+impl Source {
+    /// Returns the object that transfers fill.
+    pub(super) fn object(&self) -> &Object {
+        &self.selection.record.object
+    }
+
+    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
+    pub(super) async fn request_range(
+        &self,
+        range: Range<u64>,
+        stripe: Option<Stripe>,
+    ) -> Result<Incoming, ReadError> {
+        let request = &*self.request;
+        let wanted = stripe.map_or(Wanted::All(Stripe::at(range.start)), Wanted::Only);
+        // A parent may still wait for its own response. Only an equal request waits with it.
+        let is_whole_stripe = stripe.is_some_and(|stripe| range == (stripe.next(0)..self.object().length))
+            && fields::range(&request.http.headers).is_none();
+        let (mut narrows, mut may_pause, mut status) =
+            (!request.http.fixes_range() && !is_whole_stripe, true, StatusCode::OK);
+        for _ in 0..=ATTEMPTS {
+            let mut headers = request.http.headers.clone();
+            if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
+                headers.typed_insert(range);
+            }
+            let (response, from) = self.cache.upstream.fetch_part(request, &headers, wanted).await?;
+            status = response.status();
+            if let Ok(part) = Part::of(status, response.headers())
+                && part.body == self.selection.record.body
+                && part.range.contains(&range.start)
+            {
+                let mut incoming = self.incoming(response, from, part.range.start);
+                incoming.seek(range.start);
+                incoming.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
+                return Ok(incoming);
+            }
+            let pause = response
+                .headers()
+                .get(header::RETRY_AFTER)
+                .and_then(|pause| pause.to_str().ok()?.parse().ok());
+            match (status.as_u16(), pause) {
+                (429 | 503, Some(pause @ ..=MAX_RETRY_S)) if take(&mut may_pause) => {
+                    sleep(Duration::from_secs(pause)).await
+                }
+                (400 | 403 | 416 | 501, _) if take(&mut narrows) => {}
+                // A peer may have another version than the origin.
+                (200..300, _) if request.blame(from, Fault::Lacking) => {}
+                _ => break,
+            }
+        }
+        Err(ReadError::Other(status))
+    }
+
+    /// Takes the body of a response whose range begins at `position`.
+    pub(super) fn incoming(&self, response: Response, from: FetchedFrom, position: u64) -> Incoming {
+        let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
+            || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
+        let can_seek = has_ranges && !self.request.http.fixes_range();
+        let (stripe, routed) = (response.extensions().get().copied(), response.extensions().get().copied());
+        let body = response.into_body().into_data_stream();
+        Incoming { body, from, stripe, position, skip: 0, rest: Bytes::new(), can_seek, routed }
+    }
+
+    /// Feeds a segment to the check of the body's digest, if it is a whole chunk. The last chunk passes only if the digest is right.
+    /// Then other URLs may use the body. A wrong body is removed.
+    pub(super) async fn check(&self, segment: &Segment) -> Result<(), ReadError> {
+        let (record, cache) = (&self.selection.record, &self.cache);
+        let is_chunk = || segment.range() == chunk_around(&record.object, segment.start);
+        let Some(digest) = record.body.digest().filter(|_| is_chunk()) else { return Ok(()) };
+        let mut check = self.download.check.lock().await;
+        let check = check.get_or_insert_with(|| Check::new(digest, record.object.chunks()));
+        let is_last = check.feed(segment.start / CHUNK_LEN, &segment.data);
+        if check.has_failed() {
+            if is_last {
+                cache.store.remove_below(record.object.name.as_name()).await;
+                cache.downloads.abandon(&record.object.name);
+            }
+            return Err(ReadError::WrongDigest);
+        }
+        if is_last && let Some(name) = self.request.site.digest_name(Some(digest)) {
+            cache.records.replace(&name, Some(record), |_| true).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn ensure_digest(&self) -> Result<(), ReadError> {
+        match self.download.check.lock().await.as_ref().is_some_and(Check::has_failed) {
+            true => Err(ReadError::WrongDigest),
+            false => Ok(()),
+        }
+    }
+
+    /// Withdraws the object from other URLs, because it gets bytes that are not verified yet.
+    pub(super) async fn withdraw_digest(&self) {
+        if let Some(name) = self.request.site.digest_name(self.selection.record.body.digest()) {
+            self.cache.records.replace(&name, None, |verified| verified.object == *self.object()).await;
+        }
+    }
+}

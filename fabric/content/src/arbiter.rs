@@ -1,0 +1,106 @@
+//! Answers the claims for the objects whose arbiter this node is.
+//!
+//! Each object has its own arbiter, by rendezvous hashing over the nodes that live. Only the arbiter looks the object up in the directory.
+
+use std::sync::{Mutex, PoisonError};
+
+use naming::{Digest, Name, NodeId};
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+use tokio::time::Instant;
+
+use crate::claim::{Claim, Source, Sources};
+use crate::outside::Fabric;
+use crate::tree::Tree;
+
+/// Members of all trees, at about 300 bytes each. The least used trees make room.
+const MAX_MEMBERS: u64 = 200_000;
+/// The memory of a tree without members, in members. Its map allocates eleven at once.
+const TREE_WEIGHT: u64 = 12;
+
+struct ByMembers;
+
+impl Weighter<Name, Tree> for ByMembers {
+    fn weight(&self, _: &Name, tree: &Tree) -> u64 {
+        TREE_WEIGHT + tree.size() as u64
+    }
+}
+
+pub(crate) struct Arbiter {
+    trees: Mutex<Cache<Name, Tree, ByMembers>>,
+}
+
+impl Arbiter {
+    pub(crate) fn new() -> Self {
+        let trees = Cache::with_weighter(MAX_MEMBERS, ByMembers);
+        Self { trees: Mutex::new(trees) }
+    }
+
+    /// Returns the sources for the node that has sent `claim`.
+    pub(crate) async fn answer(&self, fabric: &Fabric, from: NodeId, claim: &Claim) -> Sources {
+        let names = &claim.demand.names;
+        let Some(key) = names.first() else { return [Source::Origin; 2] };
+        let racks = |node| fabric.peers.rack(node);
+        let needs_source = !claim.is_done && claim.stripes.iter().any(|progress| progress.source.is_none());
+        if needs_source
+            && self.with_tree(key, |tree| tree.needs_listing(Instant::now()))
+            && let Ok(holders) = fabric.directory.holders(names).await
+        {
+            self.with_tree(key, |tree| tree.list(Instant::now(), &holders, &racks));
+        }
+        self.with_tree(key, |tree| tree.claim(Instant::now(), from, claim, &racks))
+    }
+
+    fn with_tree<T>(&self, key: &Name, action: impl FnOnce(&mut Tree) -> T) -> T {
+        let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(mut tree) = trees.get_mut(key) {
+            return action(&mut tree);
+        }
+        let mut tree = Tree::new(hash(key));
+        let result = action(&mut tree);
+        trees.insert(key.clone(), tree);
+        result
+    }
+
+    /// Returns the number of members in all trees.
+    pub(crate) fn members(&self) -> u64 {
+        let trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
+        trees.weight().saturating_sub(trees.len() as u64 * TREE_WEIGHT)
+    }
+}
+
+/// Returns the arbiter of an object among `nodes`. The function is part of the protocol between nodes.
+pub fn arbiter_of(key: &Name, nodes: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
+    let hash = hash(key);
+    nodes.into_iter().max_by_key(|node| mix(hash, *node))
+}
+
+fn hash(key: &Name) -> u64 {
+    u64::from_le_bytes(Digest::of(key.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default())
+}
+
+/// Returns the score of a node for a hash, by the finalizer of SplitMix64.
+pub(crate) fn mix(hash: u64, node: NodeId) -> u64 {
+    let mut bits = hash ^ node.get().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arbiters_are_spread_evenly_and_stay_when_another_node_leaves() {
+        let nodes = |count| (1..=count).filter_map(NodeId::new);
+        let mut objects = [0; 10];
+        for object in 0..10_000 {
+            let key = format!("/files/a/{object}").parse().unwrap();
+            let arbiter = arbiter_of(&key, nodes(10)).unwrap();
+            objects[arbiter.get() as usize - 1] += 1;
+            assert!(arbiter.get() == 10 || arbiter_of(&key, nodes(9)) == Some(arbiter));
+        }
+        assert!(objects.iter().all(|objects| (900..1100).contains(objects)), "{objects:?}");
+    }
+}

@@ -1,0 +1,376 @@
+//! The one way in which a node finds its sources for an object, whatever protocol then carries the bytes.
+//!
+//! All readers of an object at a node share one [`Route`]. While they wait for bytes, its task sends claims to the object's arbiter, and
+//! pings a source that has stalled. So a slow peer stays until the arbiter knows a better one, and a dead peer is left within a second.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use naming::{Name, NameRef, NodeId};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Stripe;
+use crate::arbiter::{Arbiter, arbiter_of};
+use crate::chunk::CHUNK_LEN;
+use crate::claim::{Claim, Demand, MAX_LISTED, Source, Sources};
+use crate::experience::Experience;
+use crate::follower::{Fault, Follower};
+use crate::outside::{Fabric, OriginObject, PeerError};
+use crate::tree::PERIOD;
+
+/// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// How long no request must wait before the read counts as done.
+const LINGER: Duration = Duration::from_millis(500);
+/// How long a source may send nothing before it is pinged.
+const STALL: Duration = Duration::from_millis(200);
+/// The timeouts for a ping and for a claim, in addition to [`ROUND_TRIPS`].
+const PING_TIMEOUT: Duration = Duration::from_millis(600);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
+const ROUND_TRIPS: u32 = 4;
+/// Arbiters that may be silent before a node decides for itself.
+const MAX_SILENT_ARBITERS: usize = 3;
+/// How long bytes that are under way may still come from a former source.
+const GRACE: Duration = Duration::from_millis(500);
+/// The most chunks of a stripe that are requested at once.
+const MAX_WINDOW: u32 = 16;
+/// The time that the requested chunks of a stripe should take, in addition to two round trips. Concurrent chunks share a link. So on a
+/// slow link, a larger window would only delay the first of them at each level of the tree.
+const WINDOW_TIME: Duration = Duration::from_millis(100);
+
+/// The routes of a node, and its job as an arbiter.
+pub struct Routes {
+    pub(crate) fabric: Fabric,
+    open: Mutex<HashMap<Name, Weak<Shared>>>,
+    experience: Mutex<Experience>,
+    arbiter: Arbiter,
+    silent_peers: AtomicU64,
+}
+
+/// The sources of one object at this node. Clones are the same route.
+#[derive(Clone)]
+pub struct Route(Arc<Shared>);
+
+struct Shared {
+    routes: Arc<Routes>,
+    demand: Demand,
+    follower: Mutex<Follower>,
+    /// Wakes the requests when a source changes.
+    changed: Notify,
+    /// Changes only while `follower` is locked.
+    has_task: AtomicBool,
+    needs_claim: Notify,
+    windows: [Semaphore; 2],
+    /// The origin of the last reader of chunks, for the chunks that only children want.
+    origin: Mutex<Option<Arc<dyn OriginObject>>>,
+}
+
+/// A request that waits for bytes, until it is dropped.
+pub struct Waiting<'a> {
+    route: &'a Route,
+    stripes: &'a [Stripe],
+}
+
+impl Routes {
+    pub(crate) fn new(fabric: Fabric) -> Arc<Self> {
+        let (open, experience, silent_peers) = Default::default();
+        Arc::new(Self { fabric, open, experience, arbiter: Arbiter::new(), silent_peers })
+    }
+
+    /// Returns the route of an object. If it is a new one, it begins at the byte `position`. `None` if this node has no peers.
+    pub fn open(self: &Arc<Self>, demand: Demand, position: u64) -> Option<Route> {
+        let key = demand.names.first().filter(|_| self.fabric.peers.exist())?.clone();
+        let mut open = lock(&self.open);
+        if let Some(shared) = open.get(&key).and_then(Weak::upgrade) {
+            return Some(Route(shared));
+        }
+        let shared = Arc::new(Shared {
+            routes: Arc::clone(self),
+            demand,
+            follower: Mutex::new(Follower::new(Instant::now(), position)),
+            changed: Notify::new(),
+            has_task: AtomicBool::new(false),
+            needs_claim: Notify::new(),
+            windows: [(); 2].map(|()| Semaphore::new(MAX_WINDOW as usize)),
+            origin: Mutex::default(),
+        });
+        open.insert(key, Arc::downgrade(&shared));
+        Some(Route(shared))
+    }
+
+    /// Returns the route of an object that this node is reading.
+    pub(crate) fn find(&self, object: NameRef<'_>) -> Option<Route> {
+        lock(&self.open).get(object.as_bytes()).and_then(Weak::upgrade).map(Route)
+    }
+
+    /// Answers the claim of another node.
+    pub async fn answer(&self, from: NodeId, claim: &Claim) -> Sources {
+        self.arbiter.answer(&self.fabric, from, claim).await
+    }
+
+    /// Returns the number of entries in all tables: routes, known peers, and the members of the trees that this node arbitrates.
+    pub fn entries(&self) -> u64 {
+        let routes = lock(&self.open).len();
+        (routes + lock(&self.experience).peers()) as u64 + self.arbiter.members()
+    }
+
+    /// Returns how often a peer did not answer.
+    pub(crate) fn silent_peers(&self) -> u64 {
+        self.silent_peers.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a peer did not answer. Other reads avoid it for a while.
+    pub fn note_silent(&self, node: NodeId) {
+        self.silent_peers.fetch_add(1, Ordering::Relaxed);
+        lock(&self.experience).failed(Instant::now(), node);
+    }
+
+    fn timeout(&self, node: NodeId, least: Duration) -> Duration {
+        least + ROUND_TRIPS * self.fabric.peers.round_trip(node)
+    }
+
+    /// Sends a claim to the object's arbiter, which is remembered in `arbiter`. `None` if the arbiter of a running read is silent once.
+    async fn send(&self, claim: &Claim, arbiter: &mut Option<(NodeId, u64)>) -> Option<Sources> {
+        let this = self.fabric.this;
+        let mut silent = 0;
+        loop {
+            let is_known = arbiter.is_some();
+            let (node, epoch) = match *arbiter {
+                Some(known) => known,
+                None if silent == MAX_SILENT_ARBITERS => (this, 0),
+                None => self.choose_arbiter(claim.demand.names.first()?),
+            };
+            let answer = match node == this {
+                true => Ok(self.answer(this, claim).await),
+                false => self.fabric.peers.claim(node, claim, self.timeout(node, CLAIM_TIMEOUT)).await,
+            };
+            *arbiter = answer.is_ok().then_some((node, epoch));
+            match answer {
+                Ok(sources) => {
+                    lock(&self.experience).answered(node);
+                    return Some(sources);
+                }
+                Err(PeerError::Unsupported) => lock(&self.experience).is_no_arbiter(node, epoch),
+                // One lost message must not part this node from the others. The next claim chooses anew, and so asks the same node.
+                Err(_) if is_known && claim.stripes.iter().all(|stripe| stripe.source.is_some()) => {
+                    return None;
+                }
+                Err(error) => {
+                    tracing::debug!(%node, %error, "an arbiter does not answer; asking the next one");
+                    self.note_silent(node);
+                    silent += 1;
+                }
+            }
+        }
+    }
+
+    fn choose_arbiter(&self, key: &Name) -> (NodeId, u64) {
+        let (mut nodes, now) = (self.fabric.peers.epochs(), Instant::now());
+        let experience = lock(&self.experience);
+        nodes.retain(|(node, epoch)| experience.may_arbitrate(now, *node, *epoch));
+        let chosen = arbiter_of(key, nodes.iter().map(|(node, _)| *node).chain([self.fabric.this]));
+        nodes.into_iter().find(|(node, _)| Some(*node) == chosen).unwrap_or((self.fabric.this, 0))
+    }
+}
+
+impl Route {
+    /// Notes that a request waits for bytes of these stripes. Only that time counts when the source's speed is judged.
+    pub fn waiting<'a>(&'a self, stripes: &'a [Stripe]) -> Waiting<'a> {
+        let had_task = self.0.update(|follower, now| {
+            stripes.iter().for_each(|stripe| follower.set_waiting(now, *stripe, true));
+            self.0.has_task.swap(true, Ordering::Relaxed)
+        });
+        if !had_task {
+            tokio::spawn(Arc::clone(&self.0).run());
+        }
+        Waiting { route: self, stripes }
+    }
+
+    /// Returns the source of a stripe, as soon as the arbiter has named one.
+    pub async fn source(&self, stripe: Stripe) -> Source {
+        let stripes = [stripe];
+        let _waiting = self.waiting(&stripes);
+        if self.0.follower().needs_source() {
+            self.0.needs_claim.notify_one();
+        }
+        self.until(|follower| follower.source(stripe)).await
+    }
+
+    /// Whether `node` is the source of one of these stripes. `None` stands for the origin.
+    pub fn uses(&self, node: Option<NodeId>, stripes: &[Stripe]) -> bool {
+        uses(&self.0.follower(), node, stripes)
+    }
+
+    /// Whether the two stripes come from different peers.
+    pub fn is_split(&self) -> bool {
+        let follower = self.0.follower();
+        matches!(Stripe::BOTH.map(|stripe| follower.source(stripe)?.node()), [Some(even), Some(odd)] if even != odd)
+    }
+
+    /// Returns the node through which this one reaches the origin.
+    pub fn origin_node(&self) -> Option<NodeId> {
+        self.0.demand.origin_node
+    }
+
+    /// Waits until a request to `node` should be given up: at once if the node has failed, and a little after a move away from it.
+    pub async fn abandoned(&self, node: Option<NodeId>, stripes: &[Stripe]) {
+        loop {
+            self.until(|follower| (!uses(follower, node, stripes)).then_some(())).await;
+            _ = timeout(GRACE, self.until(|follower| node.filter(|node| follower.has_failed(*node)))).await;
+            if !self.uses(node, stripes) {
+                return;
+            }
+        }
+    }
+
+    /// Notes that `len` bytes of one chunk have arrived, from `position` on.
+    pub fn received(&self, position: u64, len: usize) {
+        self.0.update(|follower, now| follower.received(now, position, len as u64));
+    }
+
+    /// Stops reading from a peer. The arbiter names another source.
+    pub fn report(&self, node: NodeId, fault: Fault) {
+        self.0.report(node, fault);
+    }
+
+    /// Waits until a further chunk of a stripe may be requested from `node`. `None` if the stripe has moved meanwhile.
+    pub(crate) async fn window(&self, node: NodeId, stripe: Stripe) -> Option<SemaphorePermit<'_>> {
+        let time = WINDOW_TIME + 2 * self.0.routes.fabric.peers.round_trip(node);
+        let chunks = |speed: u64| (speed as f64 * time.as_secs_f64() / CHUNK_LEN as f64) as u32;
+        let window = self.0.follower().speed(stripe).map_or(1, chunks).clamp(1, MAX_WINDOW);
+        let permit = self.0.windows[stripe.index()].acquire_many(MAX_WINDOW / window).await.ok();
+        permit.filter(|_| self.uses(Some(node), &[stripe]))
+    }
+
+    pub(crate) fn origin(&self) -> MutexGuard<'_, Option<Arc<dyn OriginObject>>> {
+        lock(&self.0.origin)
+    }
+
+    async fn until<T>(&self, condition: impl Fn(&Follower) -> Option<T>) -> T {
+        loop {
+            let changed = self.0.changed.notified();
+            if let Some(value) = condition(&self.0.follower()) {
+                return value;
+            }
+            changed.await;
+        }
+    }
+}
+
+fn uses(follower: &Follower, node: Option<NodeId>, stripes: &[Stripe]) -> bool {
+    stripes.iter().any(|stripe| follower.source(*stripe).map(Source::node) == Some(node))
+}
+
+impl Shared {
+    fn follower(&self) -> MutexGuard<'_, Follower> {
+        lock(&self.follower)
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Follower, Instant) -> T) -> T {
+        change(&mut self.follower(), Instant::now())
+    }
+
+    fn report(&self, node: NodeId, fault: Fault) {
+        self.update(|follower, now| follower.report(now, node, fault));
+        self.changed.notify_waiters();
+        self.needs_claim.notify_one();
+    }
+
+    async fn run(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.send_claims() => {}
+            () = self.ping_stalled_sources() => {}
+        }
+    }
+
+    /// Sends claims until the read is done.
+    async fn send_claims(&self) {
+        let (mut arbiter, mut pause) = (None, FIRST_PAUSE);
+        loop {
+            let claim = self.claim();
+            let answer = self.routes.send(&claim, &mut arbiter).await;
+            if claim.is_done {
+                if self.update(|follower, _| {
+                    follower.idle_since().is_some() && self.has_task.swap(false, Ordering::Relaxed)
+                }) {
+                    return;
+                }
+                continue;
+            }
+            if let Some(sources) = answer {
+                // A faulty arbiter must not keep this loop spinning.
+                let is_valid = sources.iter().zip(claim.stripes).all(|(source, reported)| {
+                    let is_allowed = |node| node != self.routes.fabric.this && !claim.avoids(node);
+                    source.node() == reported.source.and_then(Source::node)
+                        || source.node().is_none_or(is_allowed)
+                });
+                let sources = if is_valid { sources } else { [Source::Origin; 2] };
+                self.update(|follower, now| follower.assign(now, sources));
+                self.changed.notify_waiters();
+            }
+            let next = Instant::now() + pause;
+            while !self.follower().needs_source() && Instant::now() < next {
+                _ = tokio::time::timeout_at(next, self.needs_claim.notified()).await;
+            }
+            pause = PERIOD.min(2 * pause);
+        }
+    }
+
+    fn claim(&self) -> Claim {
+        let (mut claim, measured) = self.update(|follower, now| {
+            let is_done = follower.idle_since().is_some_and(|since| now >= since + LINGER);
+            (follower.claim(now, &self.demand, is_done), follower.take_measured())
+        });
+        let (mut experience, now) = (lock(&self.routes.experience), Instant::now());
+        measured.into_iter().for_each(|(node, speed)| experience.measured(now, node, speed));
+        claim.failed.extend(experience.backed_off(now));
+        claim.failed.truncate(MAX_LISTED);
+        claim.slow = experience.slow(now);
+        claim
+    }
+
+    async fn ping_stalled_sources(&self) {
+        let routes = &self.routes;
+        loop {
+            let began = Instant::now();
+            sleep(STALL).await;
+            let stalled = self.follower().stalled_since(began);
+            let ping = async |node| {
+                let is_silent = !routes.fabric.peers.ping(node, routes.timeout(node, PING_TIMEOUT)).await;
+                if is_silent && self.follower().stalled_since(began).contains(&node) {
+                    routes.note_silent(node);
+                    self.report(node, Fault::Failed);
+                }
+            };
+            join_all(stalled.into_iter().map(ping)).await;
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let mut open = lock(&self.routes.open);
+        if let Some(key) = self.demand.names.first()
+            && open.get(key).is_some_and(|shared| shared.strong_count() == 0)
+        {
+            open.remove(key);
+        }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.route.0.update(|follower, now| {
+            self.stripes.iter().for_each(|stripe| follower.set_waiting(now, *stripe, false));
+        });
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,185 @@
+use naming::NodeId;
+
+use super::*;
+use crate::chunk::CHUNK_LEN;
+use crate::claim::Demand;
+
+fn id(node: u64) -> NodeId {
+    NodeId::new(node).unwrap()
+}
+
+/// Nodes below 100 are at site `a`, the others at site `b`. Each ten are a row.
+fn racks(node: NodeId) -> Option<Rack> {
+    let node = node.get();
+    format!("{}/{}/{node}", if node < 100 { "a" } else { "b" }, node / 10).parse().ok()
+}
+
+/// An arbiter, and readers that obey it.
+struct Readers {
+    tree: Tree,
+    now: Instant,
+    claims: BTreeMap<u64, Claim>,
+    may_stripe: bool,
+}
+
+impl Readers {
+    fn new(may_stripe: bool) -> Self {
+        Self { tree: Tree::new(1), now: Instant::now(), claims: BTreeMap::new(), may_stripe }
+    }
+
+    /// Returns the nodes that the arbiter names, with 0 for the origin.
+    fn claim(&mut self, node: u64, change: impl FnOnce(&mut Claim)) -> [u64; 2] {
+        let demand = Demand { may_stripe: self.may_stripe, ..Demand::default() };
+        let claim = self.claims.entry(node).or_insert(Claim { demand, ..Claim::default() });
+        change(claim);
+        let sources = self.tree.claim(self.now, id(node), claim, &racks);
+        claim.stripes.iter_mut().zip(sources).for_each(|(progress, source)| progress.source = Some(source));
+        sources.map(|source| source.node().map_or(0, NodeId::get))
+    }
+
+    fn join(&mut self, node: u64) -> [u64; 2] {
+        self.claim(node, |_| ())
+    }
+
+    fn loses(&mut self, node: u64, change: impl FnOnce(&mut Claim)) -> [u64; 2] {
+        self.claim(node, |claim| {
+            claim.stripes.iter_mut().for_each(|progress| progress.source = None);
+            change(claim);
+        })
+    }
+
+    fn holders(&mut self, holders: &[u64]) {
+        self.tree.list(self.now, &holders.iter().copied().map(id).collect::<Vec<_>>(), &racks);
+    }
+
+    fn highest_load(&self) -> usize {
+        self.tree.members.values().map(Member::load).max().unwrap()
+    }
+}
+
+#[test]
+fn readers_of_whole_objects_form_a_binary_tree() {
+    let mut readers = Readers::new(false);
+    let parents: Vec<u64> = (1..=7).map(|node| readers.join(node)[0]).collect();
+    assert_eq!(parents[..3], [0, 1, 1]);
+    assert_eq!([2, 3].map(|node| parents.iter().filter(|parent| **parent == node).count()), [2, 2]);
+}
+
+#[test]
+fn with_stripes_each_node_sends_one_copy_after_the_second_claim() {
+    let mut readers = Readers::new(true);
+    (0..2).for_each(|_| (1..=9).for_each(|node| _ = readers.join(node)));
+    assert_eq!((readers.highest_load(), origin_readers(&readers)), (2, 1));
+}
+
+fn origin_readers(readers: &Readers) -> usize {
+    readers.tree.members.values().filter(|member| member.reads_origin()).count()
+}
+
+#[test]
+fn the_longest_common_prefix_wins_and_then_the_readers_own_experience() {
+    let mut readers = Readers::new(true);
+    readers.holders(&[11, 12, 21, 100]);
+    assert_eq!(readers.claim(13, |claim| claim.slow = vec![id(11)]), [12, 12]);
+    assert_eq!(readers.join(22), [21, 21]);
+    assert_eq!(readers.join(150), [100, 100]);
+}
+
+#[test]
+fn an_origin_that_is_nearer_than_any_copy_serves_two_nodes() {
+    let mut readers = Readers::new(false);
+    readers.holders(&[100]);
+    let mut beside_origin =
+        |node: u64| readers.claim(node, |claim| claim.demand.origin_rack = racks(id(node + 1)))[0];
+    assert_eq!([10, 20].map(&mut beside_origin), [0, 0]);
+    assert_ne!(beside_origin(30), 0);
+}
+
+#[test]
+fn the_node_with_a_folder_is_the_root() {
+    let mut readers = Readers::new(false);
+    assert_eq!(readers.claim(1, |claim| claim.demand.origin_node = Some(id(9))), [9, 9]);
+}
+
+#[test]
+fn one_orphan_goes_to_the_origin_and_the_others_follow_it() {
+    let mut readers = Readers::new(false);
+    (1..=7).for_each(|node| _ = readers.join(node));
+    for orphan in [2, 3] {
+        readers.loses(orphan, |claim| claim.failed = vec![id(1)]);
+    }
+    let parents: Vec<u64> = (2..=7).map(|node| readers.join(node)[0]).collect();
+    assert_eq!(parents.iter().filter(|parent| **parent <= 1).collect::<Vec<_>>(), [&0], "{parents:?}");
+}
+
+#[test]
+fn a_reader_tries_two_holders_and_later_readers_none_of_that_age() {
+    let mut readers = Readers::new(false);
+    readers.holders(&[1, 2, 3, 4]);
+    let mut source = readers.join(5)[0];
+    for _ in 0..2 {
+        source = readers.loses(5, |claim| claim.lacking.push(id(source)))[0];
+    }
+    assert_eq!((source, readers.join(6)), (0, [5, 5]));
+}
+
+#[test]
+fn a_reader_of_other_bytes_gets_the_fetcher() {
+    let mut readers = Readers::new(false);
+    (1..=3).for_each(|node| _ = readers.join(node));
+    assert_eq!(
+        readers.claim(4, |claim| claim.stripes.iter_mut().for_each(|s| s.position = 99 * CHUNK_LEN)),
+        [1, 1]
+    );
+}
+
+#[test]
+fn a_holder_that_sends_nothing_is_left_for_the_origin() {
+    let mut readers = Readers::new(false);
+    readers.holders(&[1]);
+    assert_eq!(readers.join(2), [1, 1]);
+    let mut stalled =
+        || readers.claim(2, |claim| claim.stripes.iter_mut().for_each(|s| s.ceiling = Some(1)))[0];
+    assert_eq!([stalled(), stalled(), stalled()], [1, 1, 0]);
+}
+
+#[test]
+fn the_65th_holder_counts() {
+    let mut readers = Readers::new(false);
+    readers.holders(&(1..=64).collect::<Vec<_>>());
+    readers.claim(100, |claim| (claim.is_done, claim.has_bytes) = (true, true));
+    assert_eq!(readers.join(101), [100, 100]);
+}
+
+#[test]
+fn no_claims_make_a_cycle_or_name_an_avoided_node() {
+    for seed in 0..50 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut readers = Readers::new(seed % 2 == 0);
+        for _ in 0..500 {
+            let (node, avoided) = (random.u64(1..12), random.u64(1..12));
+            readers.now += Duration::from_millis(random.u64(..300));
+            let named = readers.claim(node, |claim| {
+                (claim.failed, claim.is_done) = (vec![id(avoided)], random.u8(..10) == 0);
+                claim.demand.origin_node = NodeId::new(random.u64(..40)).filter(|_| random.u8(..9) == 0);
+                for progress in &mut claim.stripes {
+                    let reported = NodeId::new(random.u64(..12)).map_or(Source::Origin, Source::Parent);
+                    let source =
+                        Some(reported).filter(|_| random.bool() && reported != Source::Parent(id(avoided)));
+                    let ceiling = Some(random.u64(..) >> random.u32(..64));
+                    *progress = Progress {
+                        source,
+                        position: random.u64(..) >> random.u32(..64),
+                        throughput: random.u64(..),
+                        ceiling,
+                    };
+                }
+            });
+            assert!(!named.contains(&node) && !named.contains(&avoided), "seed {seed}");
+            for (stripe, start) in Stripe::BOTH.into_iter().zip([id(node); 2]) {
+                let parent = |node: &NodeId| readers.tree.members[node].link(stripe).parent();
+                assert!(std::iter::successors(Some(start), parent).nth(50).is_none(), "seed {seed}");
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Up to 1,000 racks read one new file. Each runs the product's [`Content`], with its routes and its arbiter.
+//!
+//! `cargo test -p fabric-content --test simulation crowd -- --nocapture` prints the figures. T is one transfer over one uplink.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use fabric_content::arbiter::arbiter_of;
+use fabric_content::{Content, OriginError};
+use tokio::time::{Instant, sleep};
+
+use crate::world::{CHUNK_TIME, Faults, MAX_CHUNKS, Node, World, id, is_content_of};
+
+const T: Duration = CHUNK_TIME.saturating_mul(MAX_CHUNKS as u32);
+/// The chunks that a client's reader fetches ahead.
+const READ_AHEAD: u64 = 4;
+/// A slow link takes so many times as long.
+const SLOWNESS: u32 = 10;
+
+#[derive(Clone, Copy, Default)]
+struct Scenario {
+    name: &'static str,
+    zones: usize,
+    /// The shares of racks that are slow, and that die. Every second slow rack is slow only on its way out.
+    slow: f64,
+    dying: f64,
+    /// The share of racks that begin up to 2 T later.
+    late: f64,
+    first_dies: bool,
+    arbiter_dies: bool,
+}
+
+const CALM: Scenario = Scenario {
+    name: "calm",
+    zones: 1,
+    slow: 0.0,
+    dying: 0.0,
+    late: 0.0,
+    first_dies: false,
+    arbiter_dies: false,
+};
+const SCENARIOS: [Scenario; 6] = [
+    CALM,
+    Scenario { name: "first dies", first_dies: true, ..CALM },
+    Scenario { name: "arbiter dies", arbiter_dies: true, ..CALM },
+    Scenario { name: "slow and dying", slow: 0.05, dying: 0.02, ..CALM },
+    Scenario { name: "ten zones", zones: 10, ..CALM },
+    Scenario {
+        name: "all faults",
+        zones: 10,
+        slow: 0.05,
+        dying: 0.02,
+        late: 0.2,
+        arbiter_dies: true,
+        ..CALM
+    },
+];
+
+/// Times are in T, and bytes in copies of the file.
+#[derive(Clone, Copy, Debug)]
+struct Figures {
+    median: f64,
+    last: f64,
+    most_sent: f64,
+    origin: f64,
+    into_each_zone: f64,
+    /// The most requests and the most table entries of a node that is no arbiter, and of an arbiter.
+    messages: [u64; 2],
+    entries: [u64; 2],
+}
+
+/// Reads the file as a client's reader does, and returns how long that took.
+async fn read(world: World, node: usize, content: Content) -> Result<Duration, OriginError> {
+    let ((object, origin), began) = (world.object(node, 0, MAX_CHUNKS), Instant::now());
+    let mut ahead = VecDeque::new();
+    for index in 0..MAX_CHUNKS {
+        let end = if index == 0 { 1 } else { MAX_CHUNKS.min(index + 1 + READ_AHEAD) };
+        for next in index + ahead.len() as u64..end {
+            ahead.push_back(content.fetch_ahead(object.chunk(next).unwrap(), next, &origin));
+        }
+        assert!(is_content_of(&ahead.pop_front().unwrap().get().await?, 0, index));
+    }
+    Ok(began.elapsed())
+}
+
+async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> Figures {
+    // The first rack is sound: nothing could tell the others that its link is slow.
+    let slowness: Vec<[u32; 2]> = (0..racks)
+        .map(|node| match node > 0 && random.f64() < scenario.slow {
+            true => [SLOWNESS, if random.bool() { SLOWNESS } else { 1 }],
+            false => [1, 1],
+        })
+        .collect();
+    let specs = slowness.iter().enumerate().map(|(node, [up, down])| {
+        (format!("{}/{node}", random.usize(..scenario.zones)), CHUNK_TIME * *up, CHUNK_TIME * *down)
+    });
+    let specs = specs.collect();
+    let world = World::new(&mut random, Faults::none(), specs, MAX_CHUNKS as usize);
+    let arbiter = arbiter_of(&world.object(0, 0, MAX_CHUNKS).0.name, (0..racks).map(id));
+    let mut sound = Vec::new();
+    for (node, [_, down]) in slowness.into_iter().enumerate() {
+        let start = match node {
+            0 => Duration::ZERO,
+            _ if random.f64() < scenario.late => T.mul_f64(2.0 * random.f64()),
+            _ => Duration::from_millis(random.u64(10..110)),
+        };
+        let dies_halfway =
+            node == 0 && scenario.first_dies || Some(id(node)) == arbiter && scenario.arbiter_dies;
+        let dies = (node > 0 && random.f64() < scenario.dying).then(|| start + T.mul_f64(random.f64()));
+        let (dies, its_world) = (dies_halfway.then_some(T / 2).or(dies), world.clone());
+        let reader = tokio::spawn(async move {
+            sleep(start).await;
+            read(its_world.clone(), node, its_world.nodes()[node].content.clone()).await
+        });
+        if let Some(at) = dies {
+            let world = world.clone();
+            tokio::spawn(async move {
+                sleep(at).await;
+                world.pause(node);
+                reader.abort();
+            });
+        } else if down == 1 {
+            sound.push(reader);
+        }
+    }
+    let mut entries = vec![0; racks];
+    while !sound.iter().all(|reader| reader.is_finished()) {
+        sleep(Duration::from_secs(1)).await;
+        for (most, node) in entries.iter_mut().zip(world.nodes()).filter(|(_, node)| !node.is_stopped()) {
+            *most = node.content.routes().unwrap().entries().max(*most);
+        }
+    }
+    let mut times = Vec::new();
+    for reader in sound {
+        times.push(reader.await.unwrap().expect("a sound rack is cut off").div_duration_f64(T));
+    }
+    times.sort_by(f64::total_cmp);
+    let (nodes, copies) = (world.nodes(), |chunks: f64| chunks / MAX_CHUNKS as f64);
+    let most = |of: &dyn Fn(usize, &Node) -> u64| {
+        [false, true].map(|is_arbiter| {
+            let nodes =
+                nodes.iter().enumerate().filter(|(_, node)| (node.claims.load(Relaxed) > 0) == is_arbiter);
+            nodes.map(|(index, node)| of(index, node)).max().unwrap_or_default()
+        })
+    };
+    Figures {
+        median: times[times.len() / 2],
+        last: times[times.len() - 1],
+        most_sent: copies(nodes.iter().map(|node| node.up.chunks()).fold(0.0, f64::max)),
+        origin: copies(world.origin_reads() as f64),
+        into_each_zone: copies(nodes.iter().map(|node| node.across_zones.chunks()).sum())
+            / scenario.zones as f64,
+        messages: most(&|_, node| node.messages.load(Relaxed)),
+        entries: most(&|index, _| entries[index]),
+    }
+}
+
+/// Runs all scenarios, and checks what must hold for a crowd of any size. Returns the most messages and entries of a plain node.
+fn check(racks: usize, seeds: u64) -> (u64, u64) {
+    let seeds = crate::seeds(seeds);
+    println!("{racks} racks, worst of {} seeds", seeds.len());
+    println!("{:16}  median    last    sent  origin    zone   messages (arbiter)   entries (arbiter)", "");
+    let (mut most, mut broken) = ((0, 0), Vec::new());
+    for scenario in SCENARIOS {
+        let runs: Vec<Figures> = seeds
+            .iter()
+            .map(|seed| crate::simulate(*seed, async |random| crowd(scenario, racks, random).await))
+            .collect();
+        let worst = |of: fn(&Figures) -> f64| runs.iter().map(of).fold(0.0, f64::max);
+        let [messages, entries] = [|run: &Figures| run.messages, |run: &Figures| run.entries]
+            .map(|of| [0, 1].map(|kind| runs.iter().map(|run| of(run)[kind]).max().unwrap()));
+        let figures = [
+            worst(|run| run.median),
+            worst(|run| run.last),
+            worst(|run| run.most_sent),
+            worst(|run| run.origin),
+            worst(|run| run.into_each_zone),
+        ];
+        let columns: String = figures.iter().map(|figure| format!("{figure:8.2}")).collect();
+        println!(
+            "{:16}{columns}{:11}{:10}{:10}{:10}",
+            scenario.name, messages[0], messages[1], entries[0], entries[1]
+        );
+        let [_, last, most_sent, origin, into_each_zone] = figures;
+        let is_calm = scenario.slow + scenario.dying == 0.0 && !scenario.first_dies && !scenario.arbiter_dies;
+        let holds = last <= if is_calm && scenario.zones == 1 { 1.5 } else { 2.5 + 2.0 / T.as_secs_f64() }
+            && most_sent <= if scenario.late > 0.0 { 4.0 } else { 3.0 }
+            && origin <= if is_calm { 1.0 } else { 2.5 }
+            && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
+        broken.extend((!holds).then_some(scenario.name));
+        most = (most.0.max(messages[0]), most.1.max(entries[0]));
+    }
+    assert!(broken.is_empty(), "{broken:?}");
+    most
+}
+
+#[test]
+fn a_crowd_needs_little_more_than_one_transfer() {
+    check(10, 10);
+    check(100, 2);
+}
+
+#[test]
+fn long_a_crowd_of_1000_racks_costs_a_node_what_a_small_one_does() {
+    let (small, large) = (check(10, 10), check(1000, 1));
+    // The logarithm of the fleet grows threefold.
+    assert!(large.0 <= 3 * small.0 && large.1 <= 3 * small.1, "{small:?} {large:?}");
+}

@@ -1,0 +1,220 @@
+//! The links between simulated nodes, and the directory as one node reaches it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use fabric_content::claim::{Claim, Sources};
+use fabric_content::outside::{DirectoryError, OnMiss, PeerChunk, PeerError};
+use fabric_content::{Directory, Peers};
+use fabric_store::Stored;
+use futures_util::future::BoxFuture;
+use naming::component::ComponentType;
+use naming::{Name, NameRef, NodeId, Rack};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::world::{DIGEST, Node, World, id};
+
+/// A chunk crosses a link in so many slices, so that concurrent chunks share the link as streams do.
+const SLICES: u32 = 4;
+const ROUND_TRIP: Duration = Duration::from_millis(1);
+/// The timeout for a chunk.
+const FETCH: Duration = Duration::from_secs(20);
+/// How long the directory lists a node that is dead.
+const LEASE: Duration = Duration::from_secs(10);
+/// The holders that the directory lists for a name.
+const MAX_HOLDERS: usize = 64;
+
+/// The copies that the directory knows.
+pub(crate) type Book = BTreeMap<Name, BTreeSet<NodeId>>;
+
+/// One direction of a node's uplink.
+pub(crate) struct Link {
+    chunk_time: Duration,
+    /// When it is free, and the slices that it has carried.
+    state: Mutex<(Instant, u32)>,
+}
+
+impl Link {
+    pub(crate) fn new(chunk_time: Duration) -> Self {
+        Self { chunk_time, state: Mutex::new((Instant::now(), 0)) }
+    }
+
+    /// Queues a slice, and returns when it has passed.
+    fn queue(&self) -> Instant {
+        let (free_at, slices) = &mut *self.state.lock().unwrap();
+        (*free_at, *slices) = (Instant::now().max(*free_at) + self.chunk_time / SLICES, *slices + 1);
+        *free_at
+    }
+
+    pub(crate) fn chunks(&self) -> f64 {
+        f64::from(self.state.lock().unwrap().1) / f64::from(SLICES)
+    }
+}
+
+/// Moves a chunk over links. It never arrives if one of the nodes stops meanwhile.
+pub(crate) async fn carry(links: &[&Link], nodes: &[&Node]) {
+    for _ in 0..SLICES {
+        if nodes.iter().any(|node| node.is_stopped()) {
+            std::future::pending().await
+        }
+        sleep_until(links.iter().map(|link| link.queue()).max().unwrap()).await;
+    }
+}
+
+/// The rest of the world, as one node reaches it.
+pub(crate) struct Network {
+    pub(crate) world: World,
+    pub(crate) node: usize,
+}
+
+impl Network {
+    fn this(&self) -> &Node {
+        &self.world.nodes()[self.node]
+    }
+
+    fn other(&self, node: NodeId) -> &Node {
+        &self.world.nodes()[node.get() as usize - 1]
+    }
+
+    /// Sends a request, which may be lost, and waits for the answer.
+    async fn call<T>(
+        &self,
+        to: &Node,
+        within: Duration,
+        answer: impl Future<Output = T>,
+    ) -> Result<T, PeerError> {
+        let call = async {
+            self.this().messages.fetch_add(1, Relaxed);
+            self.world.network_delay().await;
+            if self.world.loses() || to.is_stopped() || self.this().is_stopped() {
+                std::future::pending().await
+            }
+            to.messages.fetch_add(1, Relaxed);
+            answer.await
+        };
+        timeout(within, call).await.map_err(|_| PeerError::Unreachable("no answer".to_owned()))
+    }
+
+    async fn book(&self) -> Result<MutexGuard<'_, Book>, DirectoryError> {
+        self.this().messages.fetch_add(1, Relaxed);
+        sleep(ROUND_TRIP).await;
+        self.world.network_delay().await;
+        self.world
+            .book()
+            .filter(|_| !self.this().is_stopped())
+            .ok_or_else(|| DirectoryError("unreachable".to_owned()))
+    }
+}
+
+impl Peers for Network {
+    fn exist(&self) -> bool {
+        true
+    }
+
+    fn epochs(&self) -> Vec<(NodeId, u64)> {
+        let others = (0..self.world.nodes().len()).filter(|node| *node != self.node).map(id);
+        others.filter(|node| !self.other(*node).is_stopped_for(LEASE)).map(|node| (node, 1)).collect()
+    }
+
+    fn rack(&self, node: NodeId) -> Option<Rack> {
+        let node = self.other(node);
+        (!node.is_stopped_for(LEASE)).then(|| node.rack.clone())
+    }
+
+    fn round_trip(&self, _: NodeId) -> Duration {
+        ROUND_TRIP
+    }
+
+    fn ping(&self, node: NodeId, within: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.call(self.other(node), within, async {}).await.is_ok() })
+    }
+
+    fn claim<'a>(
+        &'a self,
+        node: NodeId,
+        claim: &'a Claim,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Sources, PeerError>> {
+        let to = self.other(node);
+        let answer = async move {
+            if to.is_old.load(Relaxed) {
+                return Err(PeerError::Unsupported);
+            }
+            to.claims.fetch_add(1, Relaxed);
+            Ok(to.content.routes().unwrap().answer(id(self.node), claim).await)
+        };
+        Box::pin(async move { self.call(to, within, answer).await? })
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        node: NodeId,
+        name: NameRef<'a>,
+        on_miss: OnMiss,
+    ) -> BoxFuture<'a, Result<Option<PeerChunk>, PeerError>> {
+        let (from, to) = (self.other(node), self.this());
+        Box::pin(self.call(from, FETCH, async move {
+            let mut bytes = from.content.give(name, on_miss).await?.bytes;
+            let border = (from.zone() != to.zone()).then_some(&to.across_zones);
+            carry(&[&from.up, &to.down].into_iter().chain(border).collect::<Vec<_>>(), &[from, to]).await;
+            let damages = self.world.damages();
+            if damages == Some(true) {
+                bytes = [&bytes[..], b"x"].concat().into();
+            }
+            // Hashing would be most of the work of a large simulation.
+            Some(PeerChunk { bytes, digest: damages.map(|_| *DIGEST) })
+        }))
+    }
+}
+
+impl Directory for Network {
+    fn holders<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<NodeId>, DirectoryError>> {
+        Box::pin(async move {
+            let names =
+                [objects[0].clone(), objects[0].as_name().numbered(ComponentType::SEGMENT, 0).unwrap()];
+            let book = self.book().await?;
+            Ok(names.iter().filter_map(|name| book.get(name)).flatten().copied().collect())
+        })
+    }
+
+    fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
+        Box::pin(async move {
+            let mut book = self.book().await?;
+            for copy in copies {
+                let holders = book.entry(copy.name.clone()).or_default();
+                if holders.len() < MAX_HOLDERS {
+                    holders.insert(id(self.node));
+                }
+            }
+            Ok(Vec::new())
+        })
+    }
+
+    fn withdraw<'a>(&'a self, names: &'a [Name]) -> BoxFuture<'a, Result<(), DirectoryError>> {
+        Box::pin(async move {
+            let mut book = self.book().await?;
+            for name in names {
+                book.entry(name.clone()).or_default().remove(&id(self.node));
+            }
+            Ok(())
+        })
+    }
+
+    fn own_below<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
+        Box::pin(async move {
+            let book = self.book().await?;
+            let own =
+                book.iter().filter(|(_, holders)| holders.contains(&id(self.node))).map(|(name, _)| name);
+            Ok(own
+                .filter(|name| objects.iter().any(|object| name.as_name().starts_with(object.as_name())))
+                .cloned()
+                .collect())
+        })
+    }
+
+    fn retire(&self) -> BoxFuture<'_, Result<(), DirectoryError>> {
+        Box::pin(async move { self.book().await.map(drop) })
+    }
+}
