@@ -3,12 +3,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `clients` | curl and wget get from a node what nginx gives them |
+//! | `crowd` | many racks read the same new file at once |
 //! | `disks` | killed nodes, flipped bits and full disks |
 //! | `racks` | what passes the links between racks |
 //! | `site` | nodes with content, their files and their readers |
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod clients;
+mod crowd;
 mod disks;
 mod racks;
 mod site;
