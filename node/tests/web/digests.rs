@@ -48,7 +48,7 @@ fn origins_of_a_group_share_a_body() {
 #[test]
 fn a_known_digest_is_no_permission() {
     let (layer, zeros) = (random(1, 2 * MIB), vec![0; 2 * MIB]);
-    let private = Origin::start(move |request| match request.target.split('/').nth(2).unwrap() {
+    let private = Origin::start(move |request| match request.target.split('/').nth(2).unwrap_or_default() {
         _ if request.header("authorization") == "Bearer good" => request.range(layer),
         "page" => Reply::new(200, "who are you?"),
         "page-with-ranges" => request.file("login", b"who are you?"),

@@ -281,7 +281,8 @@ impl Files {
         let origin = self.origins.as_name().child(name.components().nth(1)?).ok()?;
         let listed = self.neighbours.origins(origin.as_name())?;
         // Two nodes may have different origins with this name. All readers get the same one.
-        let same = listed.chunk_by(|(one, _), (other, _)| one == other);
+        let same =
+            listed.chunk_by(|(one, _), (other, _)| one.as_name().prefix(3) == other.as_name().prefix(3));
         let nodes = same.map(|same| self.neighbours.living(same.iter().map(|(_, node)| *node)));
         nodes.max_by_key(|nodes| !nodes.is_empty())
     }

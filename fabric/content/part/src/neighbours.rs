@@ -33,8 +33,8 @@ use crate::interests::Station;
 use crate::trace;
 use crate::wire::{CHECKED_CHUNKS, CHUNKS, STATIONS, Serves, TREES, Wanted};
 
-/// Origins that the node knows without asking.
-const KNOWN_ORIGINS: Size = Size { names: 1 << 16, bytes: 16 << 20 };
+/// Origins that the node knows without asking: a thousand on each of a thousand nodes.
+const KNOWN_ORIGINS: Size = Size { names: 1 << 20, bytes: 256 << 20 };
 /// Pause between two attempts to get the directory's list of origins.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a node that answers pings may take to send a chunk. It may have to wait for its own parent.

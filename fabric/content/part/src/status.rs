@@ -117,6 +117,10 @@ impl ContentPart {
             let help = "Bytes of content by where they came from.";
             metrics.counter("smartswitch_content_bytes_total", help, &[("from", source)], bytes);
         }
+        let entries = self.content.routes().map_or(0, |routes| routes.entries());
+        let help =
+            "Open routes, known peers, and members of the distribution trees that this node arbitrates.";
+        metrics.gauge("smartswitch_content_route_entries", help, &[], entries as f64);
         for (name, help, value) in [
             ("sent_bytes", "Bytes that other nodes got.", counters.sent_bytes),
             ("shared_fetches", "Readers that shared the fetch of another one.", counters.shared_fetches),
@@ -132,7 +136,11 @@ impl ContentPart {
                 "Chunks that an origin changed without a new version.",
                 counters.differing_chunks,
             ),
-            ("published_copies", "Copies that this node told the directory.", counters.published_copies),
+            (
+                "published_copies",
+                "Chunks on disk whose objects this node has published.",
+                counters.published_copies,
+            ),
         ] {
             metrics.counter(&format!("smartswitch_content_{name}_total"), help, &[], value);
         }
