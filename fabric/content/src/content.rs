@@ -415,7 +415,7 @@ impl Inner {
                 },
             };
             if let Some(fetched) = fetched {
-                route.received(position, chunk::len_of(origin.length(), index));
+                route.received(position, chunk::len_of(origin.length(), index), origin.length());
                 return Ok(fetched);
             }
         }

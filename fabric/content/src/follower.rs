@@ -13,6 +13,8 @@ use crate::claim::{Claim, Demand, Progress, Source, Sources};
 const MIN_SAMPLE: Duration = Duration::from_millis(500);
 /// The fewest bytes that tell something about a peer's throughput.
 const MIN_SAMPLE_BYTES: u64 = 256 << 10;
+/// How long no request must wait before a read counts as done, unless it has reached the end of the object.
+const LINGER: Duration = Duration::from_millis(500);
 /// How long a peer that has failed this read is avoided.
 const AVOID: Duration = Duration::from_secs(10);
 /// After so many peers have failed lately, or have lacked the bytes, the read goes to the origin.
@@ -33,6 +35,8 @@ pub enum Fault {
 pub(crate) struct Follower {
     start: u64,
     has_bytes: bool,
+    /// Whether the last byte of the object has come since the read was last done.
+    is_at_end: bool,
     lanes: [Lane; 2],
     failed: Vec<(NodeId, Instant)>,
     lacking: Vec<NodeId>,
@@ -121,6 +125,7 @@ impl Follower {
         Self {
             start: position,
             has_bytes: false,
+            is_at_end: false,
             lanes,
             failed,
             lacking,
@@ -155,8 +160,9 @@ impl Follower {
         self.used_at = now;
     }
 
-    /// Notes that `len` bytes of one chunk have arrived, from `position` on.
-    pub(crate) fn received(&mut self, now: Instant, position: u64, len: u64) {
+    /// Notes that `len` bytes of one chunk have arrived, from `position` on. The object has `length` bytes.
+    pub(crate) fn received(&mut self, now: Instant, position: u64, len: u64, length: u64) {
+        self.is_at_end |= position.saturating_add(len) >= length;
         // The position was a guess if the read is for the last bytes of an object of unknown length.
         if !std::mem::replace(&mut self.has_bytes, true) {
             self.lanes.iter_mut().for_each(|lane| lane.position = position);
@@ -168,9 +174,12 @@ impl Follower {
         lane.sample.bytes += len;
     }
 
-    /// Returns since when no request has waited.
-    pub(crate) fn idle_since(&self) -> Option<Instant> {
-        self.lanes.iter().all(|lane| lane.waiters == 0).then_some(self.used_at)
+    pub(crate) fn is_idle(&self) -> bool {
+        self.lanes.iter().all(|lane| lane.waiters == 0)
+    }
+
+    pub(crate) fn is_done(&self, now: Instant) -> bool {
+        self.is_idle() && (self.is_at_end || now >= self.used_at + LINGER)
     }
 
     /// Returns the peers from which requests have got nothing since `time`.
@@ -223,7 +232,9 @@ impl Follower {
     }
 
     /// Returns the next claim, without the node's experience from other reads.
-    pub(crate) fn claim(&mut self, now: Instant, demand: &Demand, is_done: bool) -> Claim {
+    pub(crate) fn claim(&mut self, now: Instant, demand: &Demand) -> Claim {
+        let is_done = self.is_done(now);
+        self.is_at_end &= !is_done;
         self.failed.retain(|(_, at)| now < *at + AVOID);
         let stripes = self.lanes.each_mut().map(|lane| {
             lane.count_wait(now);
@@ -270,9 +281,9 @@ mod tests {
     fn a_slow_client_does_not_make_its_source_look_slow() {
         let now = Instant::now();
         let mut follower = reading(now);
-        follower.received(now + SECOND, 0, CHUNK_LEN);
+        follower.received(now + SECOND, 0, CHUNK_LEN, u64::MAX);
         follower.set_waiting(now + SECOND, Stripe::Even, false);
-        let [even, odd] = follower.claim(now + 8 * SECOND, &Demand::default(), false).stripes;
+        let [even, odd] = follower.claim(now + 8 * SECOND, &Demand::default()).stripes;
         assert_eq!((even.throughput, even.ceiling, odd.ceiling), (CHUNK_LEN / 8, Some(CHUNK_LEN), None));
     }
 
@@ -280,8 +291,7 @@ mod tests {
     fn the_ceiling_of_a_stalled_source_falls() {
         let now = Instant::now();
         let mut follower = reading(now);
-        let mut ceiling =
-            |after| follower.claim(now + after * SECOND, &Demand::default(), false).stripes[0].ceiling;
+        let mut ceiling = |after| follower.claim(now + after * SECOND, &Demand::default()).stripes[0].ceiling;
         assert_eq!([ceiling(1), ceiling(4)], [Some(CHUNK_LEN), Some(CHUNK_LEN / 4)]);
         assert_eq!(follower.stalled_since(now), [NodeId::FIRST]);
     }

@@ -24,8 +24,6 @@ use crate::tree::PERIOD;
 
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// How long no request must wait before the read counts as done.
-const LINGER: Duration = Duration::from_millis(500);
 /// How long a source may send nothing before it is pinged.
 const STALL: Duration = Duration::from_millis(200);
 /// The timeouts for a ping and for a claim, in addition to [`ROUND_TRIPS`].
@@ -227,9 +225,9 @@ impl Route {
         }
     }
 
-    /// Notes that `len` bytes of one chunk have arrived, from `position` on.
-    pub fn received(&self, position: u64, len: usize) {
-        self.0.update(|follower, now| follower.received(now, position, len as u64));
+    /// Notes that `len` bytes of one chunk have arrived, from `position` on. The object has `length` bytes.
+    pub fn received(&self, position: u64, len: usize, length: u64) {
+        self.0.update(|follower, now| follower.received(now, position, len as u64, length));
     }
 
     /// Stops reading from a peer. The arbiter names another source.
@@ -295,9 +293,9 @@ impl Shared {
             let claim = self.claim();
             let answer = self.routes.send(&claim, &mut arbiter).await;
             if claim.is_done {
-                if self.update(|follower, _| {
-                    follower.idle_since().is_some() && self.has_task.swap(false, Ordering::Relaxed)
-                }) {
+                if self
+                    .update(|follower, _| follower.is_idle() && self.has_task.swap(false, Ordering::Relaxed))
+                {
                     return;
                 }
                 continue;
@@ -314,7 +312,9 @@ impl Shared {
                 self.changed.notify_waiters();
             }
             let next = Instant::now() + pause;
-            while !self.follower().needs_source() && Instant::now() < next {
+            while self
+                .update(|follower, now| now < next && !follower.needs_source() && !follower.is_done(now))
+            {
                 _ = tokio::time::timeout_at(next, self.needs_claim.notified()).await;
             }
             pause = PERIOD.min(2 * pause);
@@ -322,10 +322,8 @@ impl Shared {
     }
 
     fn claim(&self) -> Claim {
-        let (mut claim, measured) = self.update(|follower, now| {
-            let is_done = follower.idle_since().is_some_and(|since| now >= since + LINGER);
-            (follower.claim(now, &self.demand, is_done), follower.take_measured())
-        });
+        let (mut claim, measured) =
+            self.update(|follower, now| (follower.claim(now, &self.demand), follower.take_measured()));
         let (mut experience, now) = (lock(&self.routes.experience), Instant::now());
         measured.into_iter().for_each(|(node, speed)| experience.measured(now, node, speed));
         claim.failed.extend(experience.backed_off(now));
@@ -365,9 +363,13 @@ impl Drop for Shared {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.route.0.update(|follower, now| {
+        let is_done = self.route.0.update(|follower, now| {
             self.stripes.iter().for_each(|stripe| follower.set_waiting(now, *stripe, false));
+            follower.is_done(now)
         });
+        if is_done {
+            self.route.0.needs_claim.notify_one();
+        }
     }
 }
 

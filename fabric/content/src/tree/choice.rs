@@ -35,10 +35,10 @@ struct Rank {
     /// The reader has had a low throughput from it before.
     was_slow: bool,
     misses: u8,
+    /// It has the origin, which any copy should spare.
+    is_origin: bool,
     /// Inner nodes go as high as possible, which keeps the tree flat. Leaves go to the node with the least load.
     position: (u32, u32),
-    /// Holders come first, because the fetcher of a folder is its origin.
-    is_fetcher: bool,
     given: u32,
     tie_break: u64,
 }
@@ -326,8 +326,8 @@ impl Search<'_> {
             fit,
             was_slow: self.claim.slow.contains(&node),
             misses: member.misses,
+            is_origin: self.claim.demand.origin_node == Some(node),
             position: if is_leaf { (load as u32, link.depth) } else { (link.depth, load as u32) },
-            is_fetcher: tree.fetcher == Some(node),
             given: member.given,
             tie_break: crate::arbiter::mix(tree.salt, node),
         }

@@ -335,7 +335,7 @@ impl Transfer {
                 incoming.rest.split_to(incoming.rest.len().min((range.end - incoming.position) as usize));
             buffer.extend_from_slice(&taken);
             if let Some(route) = self.route().filter(|_| skipped + taken.len() > 0) {
-                route.received(incoming.position, skipped + taken.len());
+                route.received(incoming.position, skipped + taken.len(), self.source.object().length);
             }
             incoming.position += taken.len() as u64;
             if incoming.position == range.end {
