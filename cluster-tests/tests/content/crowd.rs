@@ -40,6 +40,11 @@ fn nodes_share_the_upload_of_a_file_from_an_http_origin() {
 }
 
 #[test]
+fn nodes_share_the_upload_of_a_file_from_a_folder() {
+    shares_the_upload(Origin::Folder);
+}
+
+#[test]
 fn the_origin_is_spared_when_the_first_node_dies() {
     let mut crowd = start(&RACKS, Origin::Http);
     let transfer = transfer(&mut crowd, &ALL, Fault::FirstDies);
@@ -65,4 +70,9 @@ fn enters_each_zone_once(origin: Origin) {
 #[test]
 fn a_file_from_an_http_origin_enters_each_zone_once() {
     enters_each_zone_once(Origin::Http);
+}
+
+#[test]
+fn a_file_from_a_folder_enters_each_zone_once() {
+    enters_each_zone_once(Origin::Folder);
 }
