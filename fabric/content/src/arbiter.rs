@@ -48,7 +48,9 @@ impl Arbiter {
         {
             self.with_tree(key, |tree| tree.list(Instant::now(), &holders, &racks));
         }
-        self.with_tree(key, |tree| tree.claim(Instant::now(), from, claim, &racks))
+        let sources = self.with_tree(key, |tree| tree.claim(Instant::now(), from, claim, &racks));
+        tracing::trace!(object = %key, reader = %from, ?claim.stripes, ?claim.failed, ?claim.lacking, claim.is_done, ?sources, "a claim");
+        sources
     }
 
     fn with_tree<T>(&self, key: &Name, action: impl FnOnce(&mut Tree) -> T) -> T {

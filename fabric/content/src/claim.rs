@@ -73,7 +73,7 @@ pub struct Progress {
     pub source: Option<Source>,
     /// The highest byte that the node has reached.
     pub position: u64,
-    /// The bytes per second that arrived lately.
+    /// The bytes per second that the source has delivered lately.
     pub throughput: u64,
     /// The bytes per second that the source delivers at most. `None` if the node has hardly waited for it.
     pub ceiling: Option<u64>,

@@ -283,7 +283,7 @@ impl Content {
         chunk
     }
 
-    /// Fetches a chunk, and begins to fetch the next `ahead` chunks of its stripe.
+    /// Fetches a chunk, and then begins to fetch the next `ahead` chunks of its stripe.
     async fn fetch_for_child(
         &self,
         name: NameRef<'_>,
@@ -292,19 +292,18 @@ impl Content {
         origin: &Arc<dyn OriginObject>,
     ) -> Option<Chunk> {
         let (object, chunks) = (name.parent()?, origin.length().div_ceil(CHUNK_LEN));
-        let cached = self.0.store.in_memory(name);
-        let fetch =
-            (cached.is_none() && index < chunks).then(|| self.begin(&name.to_name(), index, origin).0);
+        let chunk = match self.0.store.in_memory(name) {
+            Some(chunk) => chunk,
+            None if index < chunks => self.begin(&name.to_name(), index, origin).0.await.ok()?.chunk,
+            None => return None,
+        };
         for next in (index..chunks).step_by(2).skip(1).take(ahead as usize) {
             let name = object.numbered(ComponentType::SEGMENT, next).ok()?;
             if !self.0.store.is_in_memory(name.as_name()) {
                 _ = self.begin(&name, next, origin);
             }
         }
-        match fetch {
-            Some(fetch) => fetch.await.ok().map(|fetched| fetched.chunk),
-            None => cached,
-        }
+        Some(chunk)
     }
 
     /// Waits until the copies of earlier runs that are gone are withdrawn. What this node publishes before is withdrawn with
@@ -431,9 +430,7 @@ impl Inner {
         origin: &dyn OriginObject,
     ) -> Result<Option<Fetched>, OriginError> {
         let (Some(node), Some(routes)) = (source.node(), &self.routes) else { return Ok(None) };
-        let Some(_window) = route.window(node, Stripe::at(index.saturating_mul(CHUNK_LEN))).await else {
-            return Ok(None);
-        };
+        let Some(_turn) = route.turn(node, index).await else { return Ok(None) };
         if route.origin_node() == Some(node) {
             return match self.read_origin(name, index, origin).await {
                 Err(OriginError::Unavailable(_)) => {

@@ -30,6 +30,8 @@ pub enum Fault {
     BrokeOff,
     /// It does not have the bytes, and cannot get them.
     Lacking,
+    /// It answers pings, but has not responded for long. It waits for the origin, and other peers would too.
+    Late,
 }
 
 pub(crate) struct Follower {
@@ -56,8 +58,10 @@ struct Lane {
     waiters: u32,
     /// When bytes last arrived, or the wait for them began.
     progress_at: Instant,
+    /// The length of the last bytes that the present source has sent at once.
+    piece: Option<u64>,
     sample: Sample,
-    /// Bytes per second of the last complete sample, over all its time and over the time with waiters.
+    /// Bytes per second of the last complete sample: those that the link has certainly carried, and those over the time with waiters.
     throughput: u64,
     speed: Option<u64>,
 }
@@ -87,18 +91,17 @@ impl Lane {
     /// Begins a new sample. Returns the peer's speed in the old one, if that is meaningful.
     fn end_sample(&mut self, now: Instant) -> Option<(NodeId, u64)> {
         self.count_wait(now);
-        let Sample { began, bytes, waited, .. } = std::mem::replace(&mut self.sample, Sample::new(now));
+        let Sample { bytes, waited, .. } = std::mem::replace(&mut self.sample, Sample::new(now));
         (bytes >= MIN_SAMPLE_BYTES).then_some(())?;
-        (self.throughput, self.speed) = (per_second(bytes, now - began), Some(per_second(bytes, waited)));
+        self.speed = Some(per_second(bytes, waited));
         self.source?.node().zip(self.speed)
     }
 
     fn set_source(&mut self, now: Instant, source: Option<Source>) -> Option<(NodeId, u64)> {
         let mut measured = None;
         if self.source.map(Source::node) != source.map(Source::node) {
-            let throughput = self.throughput;
             measured = self.end_sample(now);
-            (self.throughput, self.progress_at) = (throughput, now);
+            (self.progress_at, self.piece) = (now, None);
         }
         self.source = source;
         measured
@@ -117,6 +120,7 @@ impl Follower {
             position,
             waiters: 0,
             progress_at: now,
+            piece: None,
             sample: Sample::new(now),
             throughput: 0,
             speed: None,
@@ -146,7 +150,7 @@ impl Follower {
     /// Returns the bytes per second at which a stripe arrives while requests wait for it.
     pub(crate) fn speed(&self, stripe: Stripe) -> Option<u64> {
         let Lane { sample, speed, .. } = &self.lanes[stripe.index()];
-        speed.or((sample.bytes >= MIN_SAMPLE_BYTES).then(|| per_second(sample.bytes, sample.waited)))
+        (sample.bytes >= MIN_SAMPLE_BYTES).then(|| per_second(sample.bytes, sample.waited)).or(*speed)
     }
 
     /// Notes that a request begins to wait for a stripe, or stops to.
@@ -172,6 +176,9 @@ impl Follower {
         lane.count_wait(now);
         (lane.position, lane.progress_at) = (lane.position.max(position.saturating_add(len)), now);
         lane.sample.bytes += len;
+        if lane.piece.replace(len).is_none() {
+            self.measured.extend(lane.end_sample(now));
+        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -210,10 +217,10 @@ impl Follower {
             Fault::BrokeOff if self.lanes.iter().any(|lane| lane.source == Some(Source::Holder(node))) => {
                 self.lacking.push(node)
             }
-            Fault::Lacking => self.lacking.push(node),
+            Fault::Lacking | Fault::Late => self.lacking.push(node),
             Fault::Failed | Fault::BrokeOff => self.failed.push((node, now)),
         }
-        if self.failed.len() >= MAX_FAILED || self.lacking.len() >= MAX_LACKING {
+        if fault == Fault::Late || self.failed.len() >= MAX_FAILED || self.lacking.len() >= MAX_LACKING {
             self.assign(now, [Source::Origin; 2]);
             self.has_given_up = true;
         }
@@ -239,9 +246,20 @@ impl Follower {
         let stripes = self.lanes.each_mut().map(|lane| {
             lane.count_wait(now);
             let Sample { began, bytes, waited, .. } = lane.sample;
-            // A chunk may be about to arrive.
-            let ceiling = (waited >= MIN_SAMPLE).then(|| per_second(bytes.max(CHUNK_LEN), waited));
-            if is_done || bytes >= CHUNK_LEN && now - began >= MIN_SAMPLE {
+            // A source is not judged before its first bytes. They may still be on their way down the tree, or wait for the origin.
+            let piece = lane.piece.filter(|_| waited >= MIN_SAMPLE);
+            // The next piece may be about to arrive.
+            let ceiling = piece.map(|piece| per_second(bytes.saturating_add(piece).max(CHUNK_LEN), waited));
+            let is_complete = bytes >= CHUNK_LEN && now - began >= MIN_SAMPLE;
+            if is_complete {
+                lane.throughput = match lane.piece {
+                    // A chunk is requested when it is wanted. The first one may have been under way before the sample.
+                    Some(CHUNK_LEN..) => per_second(bytes - CHUNK_LEN, waited),
+                    // A stream fills buffers while nobody waits, and would seem faster than it is.
+                    _ => per_second(bytes, now - began),
+                };
+            }
+            if is_done || is_complete {
                 self.measured.extend(lane.end_sample(now));
             }
             Progress { source: lane.source, position: lane.position, throughput: lane.throughput, ceiling }
@@ -281,19 +299,27 @@ mod tests {
     fn a_slow_client_does_not_make_its_source_look_slow() {
         let now = Instant::now();
         let mut follower = reading(now);
-        follower.received(now + SECOND, 0, CHUNK_LEN, u64::MAX);
+        follower.received(now, 0, CHUNK_LEN, u64::MAX);
+        follower.received(now + SECOND, 2 * CHUNK_LEN, CHUNK_LEN, u64::MAX);
         follower.set_waiting(now + SECOND, Stripe::Even, false);
         let [even, odd] = follower.claim(now + 8 * SECOND, &Demand::default()).stripes;
-        assert_eq!((even.throughput, even.ceiling, odd.ceiling), (CHUNK_LEN / 8, Some(CHUNK_LEN), None));
+        assert_eq!((even.throughput, even.ceiling, odd.ceiling), (0, Some(2 * CHUNK_LEN), None));
     }
 
     #[test]
-    fn the_ceiling_of_a_stalled_source_falls() {
+    fn the_ceiling_of_a_stalled_source_falls_once_it_has_sent_bytes() {
         let now = Instant::now();
         let mut follower = reading(now);
-        let mut ceiling = |after| follower.claim(now + after * SECOND, &Demand::default()).stripes[0].ceiling;
-        assert_eq!([ceiling(1), ceiling(4)], [Some(CHUNK_LEN), Some(CHUNK_LEN / 4)]);
-        assert_eq!(follower.stalled_since(now), [NodeId::FIRST]);
+        let ceiling = |follower: &mut Follower, after| {
+            follower.claim(now + after * SECOND, &Demand::default()).stripes[0].ceiling
+        };
+        assert_eq!(ceiling(&mut follower, 10), None);
+        follower.received(now + 10 * SECOND, 0, 1, u64::MAX);
+        assert_eq!(
+            [11, 18].map(|after| ceiling(&mut follower, after)),
+            [Some(CHUNK_LEN), Some(CHUNK_LEN / 8)]
+        );
+        assert_eq!(follower.stalled_since(now + 11 * SECOND), [NodeId::FIRST]);
     }
 
     #[test]

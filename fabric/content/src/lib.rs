@@ -12,7 +12,7 @@
 //! |---|---|
 //! | [`content`] | [`Content`]: fetches chunks of folders and HDFS blocks, and folds equal fetches into one |
 //! | [`route`] | [`Route`]: the sources of one object at this node. The HTTP cache uses it too |
-//! | `follower`, `experience` | the progress of one read, and the failures and throughput of peers |
+//! | `follower`, `window`, `experience` | the progress of one read, its chunks in flight, and the failures and throughput of peers |
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
 //! | [`claim`] | the messages between a reader and an arbiter |
 //! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
@@ -33,6 +33,7 @@ pub mod route;
 mod stripe;
 pub mod topology;
 pub mod tree;
+mod window;
 
 pub use chunk::Object;
 pub use content::{Ahead, Content, Counters, Fetched, FetchedFrom};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use naming::{Name, NameRef, NodeId};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Stripe;
@@ -21,6 +21,7 @@ use crate::experience::Experience;
 use crate::follower::{Fault, Follower};
 use crate::outside::{Fabric, OriginObject, PeerError};
 use crate::tree::PERIOD;
+use crate::window::{Turn, Window};
 
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -35,9 +36,8 @@ const MAX_SILENT_ARBITERS: usize = 3;
 /// How long bytes that are under way may still come from a former source.
 const GRACE: Duration = Duration::from_millis(500);
 /// The most chunks of a stripe that are requested at once.
-const MAX_WINDOW: u32 = 16;
-/// The time that the requested chunks of a stripe should take, in addition to two round trips. Concurrent chunks share a link. So on a
-/// slow link, a larger window would only delay the first of them at each level of the tree.
+const MAX_WINDOW: usize = 16;
+/// The time that the requested chunks of a stripe should take, in addition to two round trips.
 const WINDOW_TIME: Duration = Duration::from_millis(100);
 
 /// The routes of a node, and its job as an arbiter.
@@ -62,7 +62,7 @@ struct Shared {
     /// Changes only while `follower` is locked.
     has_task: AtomicBool,
     needs_claim: Notify,
-    windows: [Semaphore; 2],
+    windows: [Window; 2],
     /// The origin of the last reader of chunks, for the chunks that only children want.
     origin: Mutex<Option<Arc<dyn OriginObject>>>,
 }
@@ -93,7 +93,7 @@ impl Routes {
             changed: Notify::new(),
             has_task: AtomicBool::new(false),
             needs_claim: Notify::new(),
-            windows: [(); 2].map(|()| Semaphore::new(MAX_WINDOW as usize)),
+            windows: Default::default(),
             origin: Mutex::default(),
         });
         open.insert(key, Arc::downgrade(&shared));
@@ -235,13 +235,14 @@ impl Route {
         self.0.report(node, fault);
     }
 
-    /// Waits until a further chunk of a stripe may be requested from `node`. `None` if the stripe has moved meanwhile.
-    pub(crate) async fn window(&self, node: NodeId, stripe: Stripe) -> Option<SemaphorePermit<'_>> {
+    /// Waits until the chunk `index` may be requested from `node`. `None` if its stripe has moved meanwhile.
+    pub(crate) async fn turn(&self, node: NodeId, index: u64) -> Option<Turn<'_>> {
+        let stripe = Stripe::at(index.saturating_mul(CHUNK_LEN));
         let time = WINDOW_TIME + 2 * self.0.routes.fabric.peers.round_trip(node);
-        let chunks = |speed: u64| (speed as f64 * time.as_secs_f64() / CHUNK_LEN as f64) as u32;
-        let window = self.0.follower().speed(stripe).map_or(1, chunks).clamp(1, MAX_WINDOW);
-        let permit = self.0.windows[stripe.index()].acquire_many(MAX_WINDOW / window).await.ok();
-        permit.filter(|_| self.uses(Some(node), &[stripe]))
+        let chunks = |speed: u64| (speed as f64 * time.as_secs_f64() / CHUNK_LEN as f64) as usize;
+        let size = || self.0.follower().speed(stripe).map_or(1, chunks).clamp(1, MAX_WINDOW);
+        let turn = self.0.windows[stripe.index()].enter(index, size).await;
+        self.uses(Some(node), &[stripe]).then_some(turn)
     }
 
     pub(crate) fn origin(&self) -> MutexGuard<'_, Option<Arc<dyn OriginObject>>> {

@@ -180,12 +180,21 @@ impl Search<'_> {
         let link = tree.members[&self.node].link(self.stripes[0]);
         let (is_first_move, slow_claims) = (link.moves == 0, link.slow_claims);
         let is_parent_fast = !tree.members[&parent].link(self.stripes[0]).is_slow();
-        match self.best(tree).filter(|(rank, _)| !rank.is_unwell && !rank.is_full) {
+        let is_ahead = |member: &Member| {
+            let (wanted, has) = (link.progress.position, member.link(self.stripes[0]).progress.position);
+            !member.is_reading() || has > wanted.saturating_add(SLACK)
+        };
+        // If no node is ahead, the origin sets the pace for all.
+        let best =
+            self.best_of(tree, |node, member| is_ahead(member) && self.may_have_bytes(tree, node, member));
+        let is_parent_fast = is_parent_fast && is_ahead(&tree.members[&parent]);
+        match best.filter(|(rank, _)| !rank.is_unwell && !rank.is_full) {
             Some((_, better)) => self.go_to(tree, better),
             None if is_first_move
                 && is_parent_fast
                 && slow_claims >= SLOW_CLAIMS_TO_BYPASS
                 && tree.crowd.bypasser.is_none()
+                && self.claim.demand.origin_node.is_none()
                 && origin_readers(tree) < MAX_ORIGIN_READERS =>
             {
                 tree.crowd.bypasser = Some(self.node);

@@ -29,6 +29,8 @@ struct Scenario {
     late: f64,
     first_dies: bool,
     arbiter_dies: bool,
+    /// Whether the file is in a folder of the first rack, with a tenth of the size on links with a tenth of the speed.
+    is_coarse: bool,
 }
 
 const CALM: Scenario = Scenario {
@@ -39,9 +41,11 @@ const CALM: Scenario = Scenario {
     late: 0.0,
     first_dies: false,
     arbiter_dies: false,
+    is_coarse: false,
 };
-const SCENARIOS: [Scenario; 6] = [
+const SCENARIOS: [Scenario; 7] = [
     CALM,
+    Scenario { name: "thin links", is_coarse: true, ..CALM },
     Scenario { name: "first dies", first_dies: true, ..CALM },
     Scenario { name: "arbiter dies", arbiter_dies: true, ..CALM },
     Scenario { name: "slow and dying", slow: 0.05, dying: 0.02, ..CALM },
@@ -71,11 +75,11 @@ struct Figures {
 }
 
 /// Reads the file as a client's reader does, and returns how long that took.
-async fn read(world: World, node: usize, content: Content) -> Result<Duration, OriginError> {
-    let ((object, origin), began) = (world.object(node, 0, MAX_CHUNKS), Instant::now());
+async fn read(world: World, node: usize, content: Content, chunks: u64) -> Result<Duration, OriginError> {
+    let ((object, origin), began) = (world.object(node, 0, chunks), Instant::now());
     let mut ahead = VecDeque::new();
-    for index in 0..MAX_CHUNKS {
-        let end = if index == 0 { 1 } else { MAX_CHUNKS.min(index + 1 + READ_AHEAD) };
+    for index in 0..chunks {
+        let end = if index == 0 { 1 } else { chunks.min(index + 1 + READ_AHEAD) };
         for next in index + ahead.len() as u64..end {
             ahead.push_back(content.fetch_ahead(object.chunk(next).unwrap(), next, &origin));
         }
@@ -85,6 +89,10 @@ async fn read(world: World, node: usize, content: Content) -> Result<Duration, O
 }
 
 async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> Figures {
+    let (chunks, chunk_time) = match scenario.is_coarse {
+        true => (MAX_CHUNKS / 10, T / (MAX_CHUNKS / 10) as u32),
+        false => (MAX_CHUNKS, CHUNK_TIME),
+    };
     // The first rack is sound: nothing could tell the others that its link is slow.
     let slowness: Vec<[u32; 2]> = (0..racks)
         .map(|node| match node > 0 && random.f64() < scenario.slow {
@@ -93,13 +101,16 @@ async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> F
         })
         .collect();
     let specs = slowness.iter().enumerate().map(|(node, [up, down])| {
-        (format!("{}/{node}", random.usize(..scenario.zones)), CHUNK_TIME * *up, CHUNK_TIME * *down)
+        (format!("{}/{node}", random.usize(..scenario.zones)), chunk_time * *up, chunk_time * *down)
     });
     let specs = specs.collect();
-    let world = World::new(&mut random, Faults::none(), specs, MAX_CHUNKS as usize);
-    let arbiter = arbiter_of(&world.object(0, 0, MAX_CHUNKS).0.name, (0..racks).map(id));
+    let world = World::new(&mut random, Faults::none(), specs, chunks as usize);
+    let arbiter = arbiter_of(&world.object(0, 0, chunks).0.name, (0..racks).map(id));
+    if scenario.is_coarse {
+        world.set_folder(0);
+    }
     let mut sound = Vec::new();
-    for (node, [_, down]) in slowness.into_iter().enumerate() {
+    for (node, [_, down]) in slowness.into_iter().enumerate().skip(scenario.is_coarse.into()) {
         let start = match node {
             0 => Duration::ZERO,
             _ if random.f64() < scenario.late => T.mul_f64(2.0 * random.f64()),
@@ -111,7 +122,7 @@ async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> F
         let (dies, its_world) = (dies_halfway.then_some(T / 2).or(dies), world.clone());
         let reader = tokio::spawn(async move {
             sleep(start).await;
-            read(its_world.clone(), node, its_world.nodes()[node].content.clone()).await
+            read(its_world.clone(), node, its_world.nodes()[node].content.clone(), chunks).await
         });
         if let Some(at) = dies {
             let world = world.clone();
@@ -136,7 +147,7 @@ async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> F
         times.push(reader.await.unwrap().expect("a sound rack is cut off").div_duration_f64(T));
     }
     times.sort_by(f64::total_cmp);
-    let (nodes, copies) = (world.nodes(), |chunks: f64| chunks / MAX_CHUNKS as f64);
+    let (nodes, copies) = (world.nodes(), |sent: f64| sent / chunks as f64);
     let most = |of: &dyn Fn(usize, &Node) -> u64| {
         [false, true].map(|is_arbiter| {
             let nodes =
@@ -184,10 +195,14 @@ fn check(racks: usize, seeds: u64) -> (u64, u64) {
         );
         let [_, last, most_sent, origin, into_each_zone] = figures;
         let is_calm = scenario.slow + scenario.dying == 0.0 && !scenario.first_dies && !scenario.arbiter_dies;
-        let holds = last <= if is_calm && scenario.zones == 1 { 1.5 } else { 2.5 + 2.0 / T.as_secs_f64() }
-            && most_sent <= if scenario.late > 0.0 { 4.0 } else { 3.0 }
-            && origin <= if is_calm { 1.0 } else { 2.5 }
-            && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
+        let holds =
+            last <= if is_calm && scenario.zones == 1 && !scenario.is_coarse {
+                1.5
+            } else {
+                2.5 + 2.0 / T.as_secs_f64()
+            } && most_sent <= if scenario.late > 0.0 { 4.0 } else { 3.0 }
+                && origin <= if is_calm { 1.0 } else { 2.5 }
+                && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
         broken.extend((!holds).then_some(scenario.name));
         most = (most.0.max(messages[0]), most.1.max(entries[0]));
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::{Content, Fabric, Fetched, Object, OriginError, OriginObject};
+use fabric_content::{Content, Fabric, Fetched, Object, OriginAt, OriginError, OriginObject};
 use fabric_store::Keep;
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
@@ -82,6 +82,8 @@ struct Shared {
     directory_is_away: AtomicBool,
     origin_is_away: AtomicBool,
     origin_link: Link,
+    /// The node whose folder is the origin.
+    folder: OnceLock<usize>,
 }
 
 pub(crate) struct Node {
@@ -133,6 +135,7 @@ impl World {
             directory_is_away: AtomicBool::new(false),
             origin_is_away: AtomicBool::new(false),
             origin_link: Link::new(CHUNK_TIME),
+            folder: OnceLock::new(),
         }));
         let node = |(node, (rack, up, down)): (usize, Spec)| {
             let disk = Arc::new(Disk::new(world.clone(), capacity));
@@ -218,7 +221,16 @@ impl World {
 
     /// Returns the chunks that the origin has sent.
     pub(crate) fn origin_reads(&self) -> u64 {
-        self.0.origin_link.chunks().ceil() as u64
+        self.origin_link().chunks().ceil() as u64
+    }
+
+    /// Makes the origin a folder of a node.
+    pub(crate) fn set_folder(&self, node: usize) {
+        self.0.folder.set(node).unwrap();
+    }
+
+    fn origin_link(&self) -> &Link {
+        self.0.folder.get().map_or(&self.0.origin_link, |node| &self.nodes()[*node].up)
     }
 
     /// `None` while the directory is away.
@@ -296,7 +308,7 @@ impl OriginObject for Origin {
             let node = &self.world.nodes()[self.node];
             // A node of the small world that is cut off from its peers still reaches the origin.
             let ends: &[&Node] = if self.world.faults().outages { &[] } else { &[node] };
-            carry(&[&self.world.0.origin_link, &node.down], ends).await;
+            carry(&[self.world.origin_link(), &node.down], ends).await;
             Ok(content_of(self.object, index))
         })
     }
@@ -307,6 +319,10 @@ impl OriginObject for Origin {
 
     fn length(&self) -> u64 {
         self.length
+    }
+
+    fn at(&self) -> OriginAt {
+        self.world.0.folder.get().map_or(OriginAt::Outside, |node| OriginAt::Node(id(*node)))
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Peers wait longer. The first reader may be deep in a distribution tree, where each level waits for the origin.
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A URL and a range.
 type Key = (Name, Option<HeaderValue>);

@@ -32,6 +32,8 @@ const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
 /// The transfer of a range reads ahead by this fraction of what it has brought.
 const AHEAD_DIVISOR: u64 = 16;
+/// A stripe of a whole object reads ahead by this fraction of the store's room for unread chunks.
+const STRIPE_ROOM_DIVISOR: u64 = 4;
 /// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a further request can skip them.
 const MIN_CACHED_REST: u64 = 64 << 10;
 const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
@@ -187,7 +189,11 @@ impl Transfer {
         {
             return Err(Stop::Regroup(&[None]));
         }
-        Ok(self.source.request_range(position..self.range.end, self.stripe).await?)
+        let incoming = self.source.request_range(position..self.range.end, self.stripe).await?;
+        if self.stripe.is_some() && incoming.from == FetchedFrom::Origin {
+            return Err(Stop::Regroup(&[None]));
+        }
+        Ok(incoming)
     }
 
     /// Closes a response, and requests the bytes that it has not brought.
@@ -208,10 +214,11 @@ impl Transfer {
     ) -> Option<u64> {
         let Self { source, progress, range, stripe } = self;
         let (cache, is_range) = (&source.cache, source.selection.is_range);
-        let mut ahead = if is_range && stripe.is_none() {
-            MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR)
-        } else {
-            MAX_AHEAD
+        let mut ahead = match stripe {
+            _ if is_range && stripe.is_none() => MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR),
+            // A slow stripe does not hold up the other one. Only so can the arbiter see that it is slow.
+            Some(_) if !is_range => MAX_AHEAD.max(cache.store.room_ahead() / STRIPE_ROOM_DIVISOR),
+            _ => MAX_AHEAD,
         };
         loop {
             while !progress.reader_reaches(position.saturating_sub(ahead)).await {

@@ -23,7 +23,7 @@ use crate::http::CACHE;
 use crate::neighbours::Neighbours;
 
 /// How long a peer that answers pings may take for the header of its response. Each node above it has to ask the origin first.
-const PEER_TIMEOUT: Duration = Duration::from_secs(20);
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Holders that are asked for the response to a `HEAD` during an outage.
 const MAX_HOLDERS: usize = 2;
 
@@ -215,9 +215,8 @@ impl Upstream {
 
     async fn ask_peer(&self, node: NodeId, tunneled: Tunneled<'_>) -> Result<Response, Fault> {
         let sent = Box::pin(tunneled.send(&self.neighbours, node, Body::empty()));
-        // A peer that is late waits for the origin, and so would this node.
         let (response, format) =
-            timeout(PEER_TIMEOUT, sent).await.or(Err(Fault::Lacking))?.or(Err(Fault::Failed))?;
+            timeout(PEER_TIMEOUT, sent).await.or(Err(Fault::Late))?.or(Err(Fault::Failed))?;
         // The node that has the origin for this one has the last word on an outage.
         let is_gateway = tunneled.role == Role::Client;
         let lacks = matches!(response.status().as_u16(), 502..=504) && !is_gateway
