@@ -268,7 +268,7 @@ impl Content {
             .routes()
             .filter(|_| on_miss != OnMiss::Refuse)
             .and_then(|routes| routes.find(name.parent()?));
-        let origin = route.and_then(|route| route.origin().clone());
+        let origin = route.and_then(|route| route.origin());
         let chunk = match (origin, index) {
             (Some(origin), Some(index)) => {
                 let ahead = if on_miss == OnMiss::FetchStripe { STRIPE_AHEAD } else { 0 };
@@ -388,7 +388,7 @@ impl Inner {
         let (names, may_stripe) = (vec![name.as_name().parent()?.to_name()], origin.length() >= MIN_STRIPED);
         let demand = Demand { names, may_stripe, origin_node, origin_rack: None };
         let route = self.routes.as_ref()?.open(demand, index.saturating_mul(CHUNK_LEN))?;
-        *route.origin() = Some(Arc::clone(origin));
+        route.set_origin(origin);
         Some(route)
     }
 

@@ -11,6 +11,8 @@ use crate::claim::{Claim, Demand, Progress, Source, Sources};
 
 /// The shortest time over which throughput is measured.
 const MIN_SAMPLE: Duration = Duration::from_millis(500);
+/// The chunks that may pass on a link while a new source's first chunk is still on its way down the tree.
+const PIPELINE: u64 = 8 * CHUNK_LEN;
 /// The fewest bytes that tell something about a peer's throughput.
 const MIN_SAMPLE_BYTES: u64 = 256 << 10;
 /// How long no request must wait before a read counts as done, unless it has reached the end of the object.
@@ -35,6 +37,8 @@ pub enum Fault {
 }
 
 pub(crate) struct Follower {
+    /// Whether the read requests single chunks, and not a stream.
+    pub(crate) is_by_chunk: bool,
     start: u64,
     has_bytes: bool,
     /// Whether the last byte of the object has come since the read was last done.
@@ -127,6 +131,7 @@ impl Follower {
         };
         let (lanes, failed, lacking) = (Stripe::BOTH.map(lane), Vec::new(), Vec::new());
         Self {
+            is_by_chunk: false,
             start: position,
             has_bytes: false,
             is_at_end: false,
@@ -246,17 +251,20 @@ impl Follower {
         let stripes = self.lanes.each_mut().map(|lane| {
             lane.count_wait(now);
             let Sample { began, bytes, waited, .. } = lane.sample;
-            // A source is not judged before its first bytes. They may still be on their way down the tree, or wait for the origin.
-            let piece = lane.piece.filter(|_| waited >= MIN_SAMPLE);
-            // The next piece may be about to arrive.
-            let ceiling = piece.map(|piece| per_second(bytes.saturating_add(piece).max(CHUNK_LEN), waited));
+            let most = match lane.piece {
+                // The next piece may be about to arrive.
+                Some(piece) => Some(bytes.saturating_add(piece).max(CHUNK_LEN)),
+                // A stream begins only with the origin's permission, and another parent would have to ask anew.
+                None => self.is_by_chunk.then_some(PIPELINE),
+            };
+            let ceiling = most.filter(|_| waited >= MIN_SAMPLE).map(|most| per_second(most, waited));
             let is_complete = bytes >= CHUNK_LEN && now - began >= MIN_SAMPLE;
             if is_complete {
-                lane.throughput = match lane.piece {
+                lane.throughput = match self.is_by_chunk {
                     // A chunk is requested when it is wanted. The first one may have been under way before the sample.
-                    Some(CHUNK_LEN..) => per_second(bytes - CHUNK_LEN, waited),
+                    true => per_second(bytes - CHUNK_LEN, waited),
                     // A stream fills buffers while nobody waits, and would seem faster than it is.
-                    _ => per_second(bytes, now - began),
+                    false => per_second(bytes, now - began),
                 };
             }
             if is_done || is_complete {
@@ -303,7 +311,7 @@ mod tests {
         follower.received(now + SECOND, 2 * CHUNK_LEN, CHUNK_LEN, u64::MAX);
         follower.set_waiting(now + SECOND, Stripe::Even, false);
         let [even, odd] = follower.claim(now + 8 * SECOND, &Demand::default()).stripes;
-        assert_eq!((even.throughput, even.ceiling, odd.ceiling), (0, Some(2 * CHUNK_LEN), None));
+        assert_eq!((even.throughput, even.ceiling, odd.ceiling), (CHUNK_LEN / 8, Some(2 * CHUNK_LEN), None));
     }
 
     #[test]

@@ -245,8 +245,14 @@ impl Route {
         self.uses(Some(node), &[stripe]).then_some(turn)
     }
 
-    pub(crate) fn origin(&self) -> MutexGuard<'_, Option<Arc<dyn OriginObject>>> {
-        lock(&self.0.origin)
+    pub(crate) fn origin(&self) -> Option<Arc<dyn OriginObject>> {
+        lock(&self.0.origin).clone()
+    }
+
+    /// Notes that the object is read chunk by chunk, with this origin.
+    pub(crate) fn set_origin(&self, origin: &Arc<dyn OriginObject>) {
+        self.0.follower().is_by_chunk = true;
+        *lock(&self.0.origin) = Some(Arc::clone(origin));
     }
 
     async fn until<T>(&self, condition: impl Fn(&Follower) -> Option<T>) -> T {

@@ -30,8 +30,10 @@ const LISTING_TTL: Duration = Duration::from_secs(10);
 const SUSPICION: Duration = Duration::from_secs(30);
 /// A holder is dropped when so many readers have found that it lacks their bytes.
 const MAX_MISSES: u8 = 2;
-/// A stripe is slow if its source delivers less than this fraction of the best throughput between two nodes of the tree.
-const SLOW_DIVISOR: u64 = 4;
+/// A stripe is slow if its source delivers less than one of these percentages: of the best throughput between two nodes of the tree, or
+/// of the typical one. The children of an overloaded node get half of the typical throughput, and must not count as slow.
+const PERCENT_OF_BEST: u64 = 25;
+const PERCENT_OF_TYPICAL: u64 = 40;
 /// The bytes per second below which a stripe is slow although no faster one is known.
 const MIN_THROUGHPUT: u64 = 256 << 10;
 
@@ -56,6 +58,8 @@ pub struct Tree {
 struct Crowd {
     /// The highest throughput of a stripe between two nodes, in bytes per second.
     best_throughput: u64,
+    /// The moving average over the stripes that are not slow.
+    typical_throughput: u64,
     /// When a reader went to the origin because holders lacked its bytes. Earlier holders probably have an old version.
     outdated_before: Option<Instant>,
     /// The one reader that was sent to the origin because its parent was slow.
@@ -107,6 +111,23 @@ struct Child {
     node: NodeId,
     /// Whether it passes nothing of this stripe on, so that it can move without harm.
     is_leaf: bool,
+}
+
+impl Crowd {
+    fn is_slow(&self, ceiling: u64) -> bool {
+        let relative = (self.best_throughput / 100 * PERCENT_OF_BEST)
+            .max(self.typical_throughput / 100 * PERCENT_OF_TYPICAL);
+        ceiling < relative.max(MIN_THROUGHPUT)
+    }
+
+    /// Notes the throughput of a stripe between two nodes.
+    fn note(&mut self, throughput: u64, ceiling: Option<u64>) {
+        self.best_throughput = self.best_throughput.max(throughput);
+        if throughput > 0 && ceiling.is_some_and(|ceiling| !self.is_slow(ceiling)) {
+            self.typical_throughput =
+                self.typical_throughput - self.typical_throughput / 16 + throughput / 16;
+        }
+    }
 }
 
 impl Member {
@@ -253,7 +274,7 @@ impl Tree {
     }
 
     fn note_progress(&mut self, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) {
-        let mut best = self.crowd.best_throughput;
+        let mut crowd = self.crowd;
         let member = self.member(node, racks);
         if !member.is_reading() {
             (member.inner, member.misses) = (None, 0);
@@ -265,11 +286,11 @@ impl Tree {
         for (link, progress) in member.links.iter_mut().zip(claim.stripes) {
             // One sample may be a burst out of buffers. And the origin's link says nothing of the links between racks.
             if progress.source.and_then(Source::node).is_some() {
-                best = best.max(progress.throughput.min(link.progress.throughput));
+                crowd.note(progress.throughput.min(link.progress.throughput), progress.ceiling);
             }
             link.progress = Progress { source: None, ..progress };
             match progress.ceiling {
-                Some(ceiling) if ceiling < MIN_THROUGHPUT.max(best / SLOW_DIVISOR) => {
+                Some(ceiling) if crowd.is_slow(ceiling) => {
                     link.slow_claims = link.slow_claims.saturating_add(1);
                 }
                 // A new source has not been measured yet.
@@ -277,7 +298,7 @@ impl Tree {
                 _ => (link.slow_claims, link.moves) = (0, 0),
             }
         }
-        self.crowd.best_throughput = best;
+        self.crowd = crowd;
     }
 
     /// Takes the sources that the node uses as facts, unless they form a cycle. Another arbiter may have named them.
