@@ -24,6 +24,8 @@ use crate::claim::{Claim, Progress, Source, Sources};
 pub const PERIOD: Duration = Duration::from_secs(1);
 /// A reader whose last claim is so old counts as gone.
 const SILENCE: Duration = Duration::from_millis(2500);
+/// How long a slow stripe stays so after a move, unless it shows a good throughput.
+const TRIAL: Duration = Duration::from_millis(2500);
 /// How long the directory's list of holders is used.
 const LISTING_TTL: Duration = Duration::from_secs(10);
 /// How long a node that has failed a child gets no new children, if other nodes can take them.
@@ -294,7 +296,8 @@ impl Tree {
                     link.slow_claims = link.slow_claims.saturating_add(1);
                 }
                 // A new source has not been measured yet.
-                None if link.moved_at.is_some_and(|at| now < at + PERIOD) => {}
+                _ if link.moved_at.is_some_and(|at| now < at + TRIAL)
+                    && crowd.is_slow(progress.throughput) => {}
                 _ => (link.slow_claims, link.moves) = (0, 0),
             }
         }

@@ -21,8 +21,8 @@ const MAX_HOLDERS: usize = 2;
 const MAX_ORIGIN_READERS: usize = 2;
 /// The bytes by which a parent may be behind its child.
 const SLACK: u64 = 4 * CHUNK_LEN;
-/// Slow claims in a row after which a reader without a better peer goes to the origin.
-const SLOW_CLAIMS_TO_BYPASS: u32 = 3;
+/// Slow claims in a row after which a reader accepts a more distant peer, or the origin if there is none.
+const LASTING: u32 = 3;
 
 /// The order of the candidates. The first field counts most, and less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,11 +188,14 @@ impl Search<'_> {
         let best =
             self.best_of(tree, |node, member| is_ahead(member) && self.may_have_bytes(tree, node, member));
         let is_parent_fast = is_parent_fast && is_ahead(&tree.members[&parent]);
-        match best.filter(|(rank, _)| !rank.is_unwell && !rank.is_full) {
+        // A short dip is no reason to cross a border.
+        let present = closeness(&tree.members[&self.node].rack, &tree.members[&parent].rack);
+        let is_near_enough = |rank: &Rank| rank.closeness.0 >= present || slow_claims >= LASTING;
+        match best.filter(|(rank, _)| !rank.is_unwell && !rank.is_full && is_near_enough(rank)) {
             Some((_, better)) => self.go_to(tree, better),
             None if is_first_move
                 && is_parent_fast
-                && slow_claims >= SLOW_CLAIMS_TO_BYPASS
+                && slow_claims >= LASTING
                 && tree.crowd.bypasser.is_none()
                 && self.claim.demand.origin_node.is_none()
                 && origin_readers(tree) < MAX_ORIGIN_READERS =>

@@ -195,14 +195,15 @@ fn check(racks: usize, seeds: u64) -> (u64, u64) {
         );
         let [_, last, most_sent, origin, into_each_zone] = figures;
         let is_calm = scenario.slow + scenario.dying == 0.0 && !scenario.first_dies && !scenario.arbiter_dies;
-        let holds =
-            last <= if is_calm && scenario.zones == 1 && !scenario.is_coarse {
-                1.5
-            } else {
-                2.5 + 2.0 / T.as_secs_f64()
-            } && most_sent <= if scenario.late > 0.0 { 4.0 } else { 3.0 }
-                && origin <= if is_calm { 1.0 } else { 2.5 }
-                && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
+        let longest = match scenario.name {
+            "calm" => 1.2,
+            "all faults" => 3.0,
+            _ => 2.5,
+        };
+        let holds = last <= longest
+            && most_sent <= 3.0
+            && origin <= if is_calm { 1.0 } else { 2.5 }
+            && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
         broken.extend((!holds).then_some(scenario.name));
         most = (most.0.max(messages[0]), most.1.max(entries[0]));
     }
