@@ -236,6 +236,11 @@ impl Disk {
         }
     }
 
+    /// Returns the bytes of all regions. Unlike [`status`](Self::status), it does not wait for the table of pins.
+    pub(crate) fn capacity(&self) -> u64 {
+        self.regions.totals().regions * self.tuning.region
+    }
+
     /// Returns the oldest chunks that are not published.
     pub(crate) fn unpublished(&self, limit: usize) -> io::Result<Vec<Stored>> {
         self.index.unpublished(limit)

@@ -250,7 +250,7 @@ impl Store {
 
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted. Readers fetch no further ahead.
     pub fn room_ahead(&self) -> u64 {
-        let disk = self.0.disk.as_ref().map_or(0, |running| running.disk.status().capacity);
+        let disk = self.0.disk.as_ref().map_or(0, |running| running.disk.capacity());
         self.0.memory.passing_room().max(disk / 100 * PASSING_PERCENT)
     }
 

@@ -120,6 +120,8 @@ struct Transfer {
     range: Range<u64>,
     /// The only stripe of the range that it fetches.
     stripe: Option<Stripe>,
+    /// The bytes by which it may be ahead of its fastest reader.
+    max_ahead: u64,
 }
 
 impl Transfer {
@@ -127,7 +129,12 @@ impl Transfer {
         let transfer = |&stripe: &Option<Stripe>| {
             let range = stripe.map_or(range.start, |stripe| stripe.next(range.start))..range.end;
             let progress = source.download.add_transfer(range.clone(), stripe, !source.selection.is_range);
-            Self { source: Arc::clone(source), progress, range, stripe }
+            // A slow stripe does not hold up the other one. Only so can the arbiter see that it is slow.
+            let max_ahead = match stripe.is_some() && !source.selection.is_range {
+                true => MAX_AHEAD.max(source.cache.store.room_ahead() / STRIPE_ROOM_DIVISOR),
+                false => MAX_AHEAD,
+            };
+            Self { source: Arc::clone(source), progress, range, stripe, max_ahead }
         };
         stripes.iter().map(transfer).collect()
     }
@@ -212,13 +219,12 @@ impl Transfer {
         incoming: &mut Incoming,
         outlives_readers: bool,
     ) -> Option<u64> {
-        let Self { source, progress, range, stripe } = self;
+        let Self { source, progress, range, stripe, .. } = self;
         let (cache, is_range) = (&source.cache, source.selection.is_range);
-        let mut ahead = match stripe {
-            _ if is_range && stripe.is_none() => MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR),
-            // A slow stripe does not hold up the other one. Only so can the arbiter see that it is slow.
-            Some(_) if !is_range => MAX_AHEAD.max(cache.store.room_ahead() / STRIPE_ROOM_DIVISOR),
-            _ => MAX_AHEAD,
+        let mut ahead = if is_range && stripe.is_none() {
+            MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR)
+        } else {
+            self.max_ahead
         };
         loop {
             while !progress.reader_reaches(position.saturating_sub(ahead)).await {
