@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -103,16 +103,43 @@ impl NodeOptions {
 
     /// Returns the URL of a path on the node's HTTP server.
     fn url(&self, path: &str) -> Result<String, Box<dyn Error>> {
+        Ok(format!("http://{}{}", self.listener()?.0, encode(path)))
+    }
+
+    /// Returns the URL of the node's HTTP server, if the operator's credentials may go there.
+    fn url_for_credentials(&self) -> Result<String, Box<dyn Error>> {
+        let (listen, has_tls) = self.listener()?;
+        // Only an address of this machine can be bound.
+        let is_here = UdpSocket::bind((self.host()?, 0)).is_ok();
+        match (is_here, listen.ip().is_loopback(), has_tls) {
+            (false, true, _) => {
+                Err("the node serves files only on its own machine: run the command there".into())
+            }
+            (false, _, true) => {
+                Err("the command reads lists without TLS: run it on the node's machine".into())
+            }
+            _ => Ok(format!("http://{listen}")),
+        }
+    }
+
+    /// Returns the address of the node's HTTP server, and whether it has TLS.
+    fn listener(&self) -> Result<(SocketAddr, bool), Box<dyn Error>> {
         let status: Value = Admin::new(&self.admin).get("/api/status", &[])?;
         let listen = status.pointer("/content/listen").and_then(Value::as_str);
         let listen = listen.ok_or("this node has no content: add [content] to its configuration")?;
         let mut listen: SocketAddr = listen.parse()?;
         if listen.ip().is_unspecified() {
             // The node listens at all its addresses: one of them is known.
-            let admin = self.admin.trim_start_matches("http://").trim_end_matches('/');
-            listen.set_ip(admin.parse::<SocketAddr>().map_or(Ipv4Addr::LOCALHOST.into(), |admin| admin.ip()));
+            listen.set_ip(self.host()?);
         }
-        Ok(format!("http://{listen}{}", encode(path)))
+        Ok((listen, status.pointer("/content/has_tls") == Some(&Value::Bool(true))))
+    }
+
+    /// Returns the address of the admin server's machine. Of several it prefers IPv4, which `0.0.0.0` serves.
+    fn host(&self) -> Result<IpAddr, Box<dyn Error>> {
+        let scheme = if self.admin.contains("://") { "" } else { "http://" };
+        let addresses = reqwest::Url::parse(&format!("{scheme}{}", self.admin))?.socket_addrs(|| None)?;
+        Ok(addresses.iter().min_by_key(|address| address.is_ipv6()).ok_or("--admin has no address")?.ip())
     }
 }
 

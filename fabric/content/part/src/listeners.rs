@@ -101,6 +101,13 @@ impl Listeners {
         self.open.values().find(|open| open.settings.borrow().origin.is_none()).map(|open| open.address)
     }
 
+    /// Whether the address for all origins has TLS.
+    pub(crate) fn shared_has_tls(&self) -> bool {
+        self.open
+            .values()
+            .any(|open| matches!(*open.settings.borrow(), Settings { origin: None, tls: Some(_) }))
+    }
+
     /// Names each address with its URL, the shared one first.
     pub(crate) fn describe(&self) -> Vec<String> {
         let describe = |open: &Listener| {

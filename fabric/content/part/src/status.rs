@@ -23,6 +23,8 @@ use crate::{ContentPart, UNRESERVED, orders};
 struct ContentStatus {
     /// Address of the HTTP server.
     listen: String,
+    /// Whether that server has TLS.
+    has_tls: bool,
     /// Origins of this node.
     origins: Vec<String>,
     #[serde(flatten)]
@@ -92,8 +94,10 @@ async fn cached(
 
 impl ContentPart {
     pub(crate) fn describe(&self) -> impl Serialize {
+        let has_tls = self.listeners().shared_has_tls();
         ContentStatus {
             listen: self.listeners().shared().unwrap_or(self.config.listen).to_string(),
+            has_tls,
             origins: self.files.own().into_keys().collect(),
             counters: self.content.counters(),
             received_bytes: self.web.sites.received(),

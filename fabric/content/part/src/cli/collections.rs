@@ -1,7 +1,7 @@
 //! Expands an image, a model, a folder or a prefix of a bucket into its files, with the operator's credentials.
 //!
-//! The lists are read through the node, as any client reads them. Passwords and secret keys stay in the command: nodes get tokens and
-//! signatures, as they do from other clients.
+//! The lists are read through the node, as any client reads them. Nodes get what they get from other clients: tokens, signatures, and
+//! the password of a registry that has no tokens. The secret key for S3 stays in the command.
 
 mod bucket;
 mod folder;
@@ -10,7 +10,7 @@ mod model;
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use fabric_web::Place;
 use node_part::BoxError;
 use percent_encoding::utf8_percent_encode;
@@ -25,6 +25,10 @@ const MAX_FILES: usize = 1_000_000;
 const MAX_PAGES: usize = 100_000;
 /// Bytes of one page, at most. A folder with a million entries has less.
 const MAX_PAGE: u64 = 256 << 20;
+/// Redirects of one request, at most.
+const MAX_REDIRECTS: usize = 10;
+const ELSEWHERE: &str =
+    "the origin redirects to another host: if that host has its files, add it to `follow`";
 /// How long a page may take.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -80,9 +84,8 @@ struct Response {
 
 impl Origin {
     fn new(options: &GetOptions, name: &str) -> Result<Self, BoxError> {
-        let node = options.node.url("").map_err(|error| error.to_string())?.trim_end_matches('/').to_owned();
-        let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
-        let config = config.redirect_auth_headers(ureq::config::RedirectAuthHeaders::SameHost);
+        let node = options.node.url_for_credentials().map_err(|error| error.to_string())?;
+        let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0);
         let agent = config.timeout_global(Some(TIMEOUT)).build().into();
         Ok(Self { node, front: encode(name), headers: given(options), agent })
     }
@@ -92,8 +95,25 @@ impl Origin {
         self.headers.iter().find(|(name, _)| name == "authorization").map(|(_, value)| value.as_str())
     }
 
-    /// Sends a request for `target`, a path at the node with its query.
+    /// Sends a request for `target`, a path at the node with its query. Follows redirects only within the node, because of the credentials.
     fn send(
+        &self,
+        method: Method,
+        target: &str,
+        credentials: &dyn Credentials,
+    ) -> Result<Response, BoxError> {
+        let mut target = target.to_owned();
+        for _ in 0..MAX_REDIRECTS {
+            let response = self.send_once(method.clone(), &target, credentials)?;
+            let location =
+                response.headers.get(header::LOCATION).filter(|_| response.status.is_redirection());
+            let Some(location) = location else { return Ok(response) };
+            target = within(&self.node, &target, location.to_str()?).ok_or(ELSEWHERE)?;
+        }
+        Err("the origin redirects too often".into())
+    }
+
+    fn send_once(
         &self,
         method: Method,
         target: &str,
@@ -126,6 +146,13 @@ impl Origin {
     }
 }
 
+/// Returns the path and the query of a redirect from `target`, if it stays at `node`.
+fn within(node: &str, target: &str, location: &str) -> Option<String> {
+    let from = reqwest::Url::parse(&format!("{node}{target}")).ok()?;
+    let to = from.join(location).ok().filter(|to| to.origin() == from.origin())?;
+    Some(to.query().map_or_else(|| to.path().to_owned(), |query| format!("{}?{query}", to.path())))
+}
+
 /// Returns the files that the path of a command stands for.
 pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> Result<Collection, BoxError> {
     let (name, path) = split(&options.path);
@@ -156,6 +183,11 @@ pub(super) fn prefixes(whole: &str, description: Option<Description>) -> Result<
     let ((name, path), Some(Description::Http(server))) = (split(whole), description) else {
         return Ok(vec![whole.to_owned()]);
     };
+    if server.url.is_empty() {
+        eprintln!(
+            "warning: no node tells the kind of this origin, so the path is not read as an image or a model"
+        );
+    }
     let more = match server.kind.as_str() {
         "registry" if image::is_image(path) => image::prefixes(&server.url, path)?,
         "huggingface" if model::is_model(path) => model::prefixes(path)?,
@@ -213,4 +245,23 @@ fn paginate(
         }
     }
     Err("the origin's list does not end".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_follow_a_redirect_only_within_the_node() {
+        for (location, expected) in [
+            ("/hub/b?c=d", Some("/hub/b?c=d")),
+            ("b", Some("/hub/b")),
+            ("http://10.0.0.1:9340/hub/b", Some("/hub/b")),
+            ("http://10.0.0.1:9341/hub/b", None),
+            ("http://10.0.0.1:9340@other.example/", None),
+            ("//other.example/hub/b", None),
+        ] {
+            assert_eq!(within("http://10.0.0.1:9340", "/hub/a", location).as_deref(), expected);
+        }
+    }
 }

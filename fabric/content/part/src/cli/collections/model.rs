@@ -56,7 +56,8 @@ pub(super) fn prefixes(path: &str) -> Result<Vec<String>, String> {
     match parse(path) {
         (_, _, Some(_)) => Err("`forget` purges all revisions of a model: give it without `@`".to_owned()),
         (section, name, None) => {
-            Ok(vec![format!("api/{section}/{name}/"), format!("api/resolve-cache/{section}/{name}/")])
+            let files = format!("{}/", path.trim_end_matches('/'));
+            Ok(vec![files, format!("api/{section}/{name}/"), format!("api/resolve-cache/{section}/{name}/")])
         }
     }
 }
