@@ -18,7 +18,7 @@ pub(super) struct Network {
     /// The origin is the first.
     pub(super) racks: Vec<Host>,
     zones: BTreeSet<String>,
-    /// The namespace of all bridges.
+    /// The network namespace with the Linux bridges that connect the racks.
     spine: Host,
     ground: Ground,
 }

@@ -23,7 +23,7 @@ struct Suite {
     name: &'static str,
     /// Where its tests are, below the folder of all suites.
     folder: &'static str,
-    /// The file or folder with its tests, below `folder`.
+    /// The path of the suite's tests, relative to `folder`.
     tests: &'static str,
     /// Whether pytest, too, is told the address. If not, the suite reads it from the environment.
     takes_address: bool,

@@ -11,11 +11,11 @@ use crate::claim::{Claim, Demand, Progress, Source, Sources};
 
 /// The shortest time over which throughput is measured.
 const MIN_SAMPLE: Duration = Duration::from_millis(500);
-/// The chunks that may pass on a link while a new source's first chunk is still on its way down the tree.
+/// The bytes that a new source is credited with until its first chunk arrives, because that has to travel down the tree.
 const PIPELINE: u64 = 8 * CHUNK_LEN;
 /// The fewest bytes that tell something about a peer's throughput.
 const MIN_SAMPLE_BYTES: u64 = 256 << 10;
-/// How long no request must wait before a read counts as done, unless it has reached the end of the object.
+/// The idle time after which a read counts as done. A read that has reached the object's end is done at once.
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a peer that has failed this read is avoided.
 const AVOID: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub enum Fault {
     BrokeOff,
     /// It does not have the bytes, and cannot get them.
     Lacking,
-    /// It answers pings, but has not responded for long. It waits for the origin, and other peers would too.
+    /// It answers pings, but the request has timed out. It probably waits for the origin, as other peers would.
     Late,
 }
 
@@ -62,11 +62,12 @@ struct Lane {
     waiters: u32,
     /// When bytes last arrived, or the wait for them began.
     progress_at: Instant,
-    /// The length of the last bytes that the present source has sent at once.
+    /// The size of the last piece of data from the present source. `None` until it has sent any.
     piece: Option<u64>,
     sample: Sample,
-    /// Bytes per second of the last complete sample: those that the link has certainly carried, and those over the time with waiters.
+    /// A lower bound for the source's bytes per second, from the last complete sample.
     throughput: u64,
+    /// The bytes of the last sample, divided by the time in which requests waited.
     speed: Option<u64>,
 }
 
@@ -261,7 +262,7 @@ impl Follower {
             let is_complete = bytes >= CHUNK_LEN && now - began >= MIN_SAMPLE;
             if is_complete {
                 lane.throughput = match self.is_by_chunk {
-                    // A chunk is requested when it is wanted. The first one may have been under way before the sample.
+                    // Chunks flow only while a request waits. One is left out, because it may have begun before the sample.
                     true => per_second(bytes - CHUNK_LEN, waited),
                     // A stream fills buffers while nobody waits, and would seem faster than it is.
                     false => per_second(bytes, now - began),

@@ -27,15 +27,15 @@ const LASTING: u32 = 3;
 /// The order of the candidates. The first field counts most, and less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// It has failed a child, or is slow itself.
+    /// The candidate has failed a child lately, or its own download is slow.
     is_unwell: bool,
     is_full: bool,
     closeness: Reverse<u8>,
     fit: Fit,
-    /// The reader has had a low throughput from it before.
+    /// The reader has measured a low throughput from this candidate in earlier reads.
     was_slow: bool,
     misses: u8,
-    /// It has the origin, which any copy should spare.
+    /// The candidate is the node with the origin. Any cached copy comes first.
     is_origin: bool,
     /// Inner nodes go as high as possible, which keeps the tree flat. Leaves go to the node with the least load.
     position: (u32, u32),
@@ -304,7 +304,7 @@ impl Search<'_> {
         }
     }
 
-    /// Whether a node is reading, and has the wanted bytes or gets them soon.
+    /// Whether a candidate is downloading the object, and has reached the reader's position or is just short of it.
     fn is_on_the_way(&self, member: &Member) -> bool {
         let State::Reading(claimed_at) = member.state else { return false };
         self.stripes.iter().all(|stripe| {

@@ -233,7 +233,7 @@ impl World {
         self.0.folder.get().map_or(&self.0.origin_link, |node| &self.nodes()[*node].up)
     }
 
-    /// `None` while the directory is away.
+    /// `None` while the directory is unreachable.
     pub(crate) fn book(&self) -> Option<MutexGuard<'_, Book>> {
         (!self.0.directory_is_away.load(Relaxed)).then(|| self.0.book.lock().unwrap())
     }

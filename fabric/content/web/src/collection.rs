@@ -25,7 +25,7 @@ pub struct Member {
 /// A manifest of a registry (OCI Image Format, and Docker's schema 2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manifest {
-    /// Further manifests, each with its platform if it names one: `linux/arm/v7`.
+    /// An image index: the manifests that it lists, each with its platform (such as `linux/arm/v7`) if it has one.
     Index(Vec<(Member, Option<String>)>),
     /// The configuration and the layers. Layers that other servers have are left out.
     Image(Vec<Member>),

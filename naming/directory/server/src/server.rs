@@ -89,7 +89,7 @@ impl Server {
     }
 
     /// Tells the server which nodes have a valid lease, and their epochs. It may have no replica of their shard.
-    /// It ends the watches of other nodes and epochs, and lets any client retire the copies of other nodes.
+    /// The server ends each watch whose node and epoch are not listed. Any client may retire the copies of an unlisted node.
     /// Should be called after each change, and every few seconds.
     pub fn set_live_nodes(&self, epochs: BTreeMap<NodeId, u64>) {
         self.shared.queue.push(Event::LiveNodes(epochs), 0);

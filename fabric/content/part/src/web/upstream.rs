@@ -105,7 +105,7 @@ impl Upstream {
         self.neighbours.living(holders).iter().take(MAX_HOLDERS).map(|holder| holder.node).collect()
     }
 
-    /// Sends the client's request to holders, until one has the response.
+    /// Sends the client's request to the peers that have cached its URL, one after the other, until one can answer.
     pub(super) async fn ask_holders(&self, request: &Request, holders: &[NodeId]) -> Option<Fetched> {
         let tunneled = Tunneled::unchanged(request, Role::Holder);
         for &node in holders {

@@ -145,15 +145,15 @@ impl Client {
         timeout(expected, answer).await.ok()?.ok()?
     }
 
-    /// Asks a node once. Returns `None` if it does not answer within `patience`.
+    /// Asks a node once. Returns `None` if it does not answer in time.
     pub(crate) async fn call_within(
         &self,
-        patience: Duration,
+        within: Duration,
         node: NodeId,
         shard: ShardId,
         body: request::Body,
     ) -> Option<response::Body> {
-        let (mut call, deadline) = (self.0.calls.open(), Instant::now() + patience);
+        let (mut call, deadline) = (self.0.calls.open(), Instant::now() + within);
         self.send(&call, node, shard, body, deadline).then_some(())?;
         Some(call.next(deadline).await?.1)
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Settings;
 
-/// The limits for the pause between two tries.
+/// The shortest and the longest backoff before a request is retried.
 pub(super) const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The limit for servers whose latency is remembered.

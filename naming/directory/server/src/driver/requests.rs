@@ -32,7 +32,7 @@ struct Pending {
 #[derive(Default)]
 pub(super) struct Requests {
     all: HashMap<u64, Pending>,
-    /// The same requests by their client and its id.
+    /// The sending node and the request id of each pending request, to recognize retries.
     open: HashSet<(NodeId, u64)>,
     next: u64,
 }
@@ -73,7 +73,7 @@ impl Driver {
             Some(request::Body::Release(release)) => {
                 self.snapshots.submit(Job::Release(FetchId { to: from, shard, snapshot: release.snapshot }));
             }
-            // A retry gets the answer to the earlier try, and adds nothing to the log.
+            // This is a retry of a request that is still pending. That request's answer serves both, so nothing is proposed twice.
             Some(_) if self.requests.open.contains(&(from, id)) => {}
             Some(body) => self.request_of_shard(from, id, shard, body),
             None => {

@@ -8,7 +8,7 @@ use super::{Collection, File, Origin, encode_name, encode_part, paginate, variab
 
 const HINT: &str = "check the name, and set HF_TOKEN to a token that may read it";
 
-/// Returns the section of the API, the name in it, and the revision.
+/// Splits `[datasets/]OWNER/NAME[@REVISION]` into the hub API's section (such as `datasets`), `OWNER/NAME` and the revision.
 fn parse(path: &str) -> (&'static str, &str, Option<&str>) {
     let path = path.trim_end_matches('/');
     let (path, revision) =
