@@ -27,6 +27,7 @@
 //! | [`open_files`] | how many files this process and its children may open |
 //! | [`proxied`] | memcached servers and a node that serves them over TCP, as a pool or by a route, on the loopback interface |
 //! | [`random`] | a small seeded generator |
+//! | `routed` | racks with networks of their own behind a router, whose nodes are their switches (feature `directory`) |
 //! | [`scratch`] | a directory that goes when it is no longer needed |
 //! | [`wait`] | waiting for a condition, with a deadline |
 
@@ -51,6 +52,8 @@ pub mod nginx;
 pub mod open_files;
 pub mod proxied;
 pub mod rack;
+#[cfg(feature = "directory")]
+pub mod routed;
 pub mod scratch;
 pub mod wait;
 pub mod wire;

@@ -12,6 +12,7 @@ mod linearizable;
 mod memcached_over_udp;
 mod other_traffic;
 mod rack;
+mod routed;
 mod shared_path;
 #[path = "../support/mod.rs"]
 mod support;

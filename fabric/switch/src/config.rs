@@ -1,4 +1,4 @@
-//! `[dataplane]`: ports, cores and memory of the packet path. And `address` and `mac` of `[node]`.
+//! `[dataplane]`: ports, cores and memory of the packet path. And `address`, `mac` and `gateway` of `[node]`.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -27,6 +27,8 @@ pub struct Config {
     pub address: Option<Ipv4Net>,
     /// The node's own MAC address.
     pub mac: MacAddr,
+    /// The router through which the host interface reaches other networks. It is in the network of `address`.
+    pub gateway: Option<Ipv4Addr>,
     /// Processor cores, one worker each. At least one, each named once.
     pub cores: Vec<usize>,
     /// Kind of memory for packets.
@@ -100,6 +102,7 @@ impl Config {
         let Some(mut table) = document.table("dataplane") else {
             // Reports functions that lack the packet path.
             external::config::read(document, Vec::new());
+            gateway(document, None);
             return None;
         };
         let (address, mac) = own_address(document);
@@ -115,9 +118,11 @@ impl Config {
         let kernel_path = table.word("kernel_path", &kernel_path).map(|word| word.value);
         let packet_buffers = table.integer("packet_buffers", 1024..=1 << 22);
         let mtu = table.integer("mtu", 576..=9000);
+        let host_interface = interface(&mut table);
         let mut config = Self {
             address,
             mac,
+            gateway: gateway(document, host_interface.as_ref().and(address)),
             cores,
             huge_pages,
             memory_mib: integer(&mut table, "memory_mib", 32..=1 << 20, 256) as u32,
@@ -127,7 +132,7 @@ impl Config {
             stations: integer(&mut table, "stations", 16..=1 << 24, 16_384) as usize,
             station_age: Duration::from_secs(integer(&mut table, "station_age_s", 1..=86_400, 300)),
             kernel_path: kernel_path.unwrap_or_default(),
-            host_interface: interface(&mut table),
+            host_interface,
             ports: Vec::new(),
             functions: Vec::new(),
             places: Places {
@@ -194,6 +199,30 @@ fn own_address(document: &Document<'_>) -> (Option<Ipv4Net>, MacAddr) {
     let mac = table.as_mut().and_then(mac).map(|mac| mac.value);
     let [a, b, c, d] = address.map_or(Ipv4Addr::UNSPECIFIED, |address| address.addr()).octets();
     (address, mac.unwrap_or(MacAddr([0x02, 0x53, a, b, c, d])))
+}
+
+/// Reads `gateway` of `[node]`. `host` is the address of the host interface, if there is one.
+fn gateway(document: &Document<'_>, host: Option<Ipv4Net>) -> Option<Ipv4Addr> {
+    let mut table = document.table("node")?;
+    let Located { value: gateway, span } =
+        table.parsed::<Ipv4Addr>("gateway", "the address of a router, such as \"10.0.0.1\"")?;
+    let Some(host) = host else {
+        let remedy = "add `address` to [node] and `host_interface` to [dataplane], or remove `gateway`";
+        table.warn(&span, "`gateway` has no effect without a host interface", remedy);
+        return None;
+    };
+    // A /31 has no addresses for the network and for broadcasts (RFC 3021).
+    let is_reserved = host.prefix_len() < 31 && [host.network(), host.broadcast()].contains(&gateway);
+    if !host.contains(&gateway) || is_reserved || gateway == host.addr() {
+        let message = format!("the gateway {gateway} is no other host of the network {}", host.trunc());
+        table.error(
+            &span,
+            message,
+            "give the address that the rack's router has in the network of `address`",
+        );
+        return None;
+    }
+    Some(gateway)
 }
 
 /// Reads `mac`: the MAC address of one station.

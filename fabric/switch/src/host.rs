@@ -1,10 +1,17 @@
-//! The TAP interface to the host's kernel. It gets the node's address and the virtual addresses that the kernel answers, and is
-//! brought up, as a person would do with `ip`.
+//! The TAP interface to the host's kernel. It gets the node's address, the virtual addresses that the kernel answers, and its routes,
+//! and is brought up, as a person would do with `ip`.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
 
 use ipnet::Ipv4Net;
+
+use crate::Config;
+
+/// The metric of the default route. It is above those of DHCP clients, so a default route of another interface keeps its traffic.
+const DEFAULT_ROUTE_METRIC: u32 = 32_000;
+/// The priority of the rule for packets from the node's address: just before the main table, after the operator's own rules.
+const RULE_PRIORITY: u32 = 32_700;
 
 /// The interface could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -14,22 +21,70 @@ pub struct HostError {
     reason: String,
 }
 
-pub(crate) fn configure(
-    interface: &str,
+/// The settings of the host interface. Addresses and routes end with the interface. The routing rule ends when this is dropped.
+pub(crate) struct Host {
+    interface: String,
     address: Ipv4Net,
-    virtual_addresses: impl Iterator<Item = Ipv4Addr>,
+    virtual_addresses: Vec<Ipv4Addr>,
+    gateway: Option<Ipv4Addr>,
     mtu: u16,
-) -> Result<(), HostError> {
-    ip(&["address", "replace", &address.to_string(), "dev", interface])?;
-    for virtual_address in virtual_addresses {
-        ip(&["address", "replace", &format!("{virtual_address}/32"), "dev", interface])?;
-    }
-    ip(&["link", "set", interface, "mtu", &mtu.to_string(), "up"])
 }
 
-fn ip(arguments: &[&str]) -> Result<(), HostError> {
-    let error = |reason: String| HostError { arguments: arguments.join(" "), reason };
-    let output = Command::new("ip").args(arguments).output().map_err(|source| error(source.to_string()))?;
+impl Host {
+    /// Returns `None` if the node has no host interface.
+    pub(crate) fn new(config: &Config, virtual_addresses: Vec<Ipv4Addr>) -> Option<Self> {
+        let (interface, address) = config.host_interface.clone().zip(config.address)?;
+        Some(Self { interface, address, virtual_addresses, gateway: config.gateway, mtu: config.mtu })
+    }
+
+    /// Applies the settings to a new interface.
+    pub(crate) fn configure(&self) -> Result<(), HostError> {
+        let Self { interface, address, mtu, .. } = self;
+        ip(&format!("address replace {address} dev {interface}"))?;
+        for virtual_address in &self.virtual_addresses {
+            ip(&format!("address replace {virtual_address}/32 dev {interface}"))?;
+        }
+        ip(&format!("link set dev {interface} mtu {mtu} up"))?;
+        self.gateway.map_or(Ok(()), |gateway| self.add_routes(gateway))
+    }
+
+    /// Adds a default route. Packets from the node's address use it even if the host prefers another one, so replies leave by the
+    /// interface on which their requests came.
+    fn add_routes(&self, gateway: Ipv4Addr) -> Result<(), HostError> {
+        let (interface, network, table) = (&self.interface, self.address.trunc(), self.table());
+        ip(&format!("route append default via {gateway} dev {interface} metric {DEFAULT_ROUTE_METRIC}"))?;
+        ip(&format!("route replace {network} dev {interface} table {table}"))?;
+        ip(&format!("route replace default via {gateway} dev {interface} table {table}"))?;
+        // A node that was killed has left its rule.
+        _ = self.rule("delete");
+        self.rule("add")
+    }
+
+    /// Returns the number of the routing table. It is the address, so that the nodes of one machine have different tables.
+    fn table(&self) -> u32 {
+        self.address.addr().to_bits()
+    }
+
+    fn rule(&self, verb: &str) -> Result<(), HostError> {
+        let (address, table) = (self.address.addr(), self.table());
+        ip(&format!("rule {verb} priority {RULE_PRIORITY} from {address} lookup {table}"))
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        if self.gateway.is_some() {
+            // A rule that stays does no harm: its table is empty without the interface.
+            _ = self.rule("delete");
+        }
+    }
+}
+
+/// Runs `ip`. No argument has a space in it.
+fn ip(arguments: &str) -> Result<(), HostError> {
+    let error = |reason: String| HostError { arguments: arguments.to_owned(), reason };
+    let output =
+        Command::new("ip").args(arguments.split(' ')).output().map_err(|source| error(source.to_string()))?;
     if output.status.success() {
         return Ok(());
     }

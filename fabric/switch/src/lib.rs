@@ -6,7 +6,7 @@
 //! | module | what it has |
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
-//! | [`config`] | `[dataplane]`, and `address` and `mac` of `[node]` |
+//! | [`config`] | `[dataplane]`, and `address`, `mac` and `gateway` of `[node]` |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | `socket` | the sockets of virtual machines and external functions |

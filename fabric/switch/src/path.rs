@@ -26,7 +26,7 @@ use fabric_dpdk::{
 };
 
 use crate::config::KernelPath;
-use crate::host::{self, HostError};
+use crate::host::{Host, HostError};
 use crate::worker::{self, Activity, Sleep, Wake};
 use crate::{Clock, Config, Functions, Packet, external, kernel, socket};
 
@@ -79,6 +79,7 @@ pub struct Switch {
     chain: Option<Arc<Chain<Packet>>>,
     kernel_rules: &'static [AtomicU64],
     pool: Mempool,
+    _host: Option<Host>,
     /// Wakes the first worker, if it sleeps until a packet comes.
     doorbell: Option<Doorbell>,
     stop: Arc<AtomicBool>,
@@ -131,10 +132,9 @@ impl Switch {
             }
             kernel => kernel?,
         };
-        if let Some((interface, address)) = config.host_interface.as_ref().zip(config.address) {
-            let virtual_addresses = functions.iter().flat_map(|functions| functions.host_addresses());
-            host::configure(interface, address, virtual_addresses, config.mtu)?;
-        }
+        let host =
+            Host::new(&config, functions.iter().flat_map(|functions| functions.host_addresses()).collect());
+        host.iter().try_for_each(Host::configure)?;
         let stations = Arc::new(Stations::new(StationsConfig {
             capacity: config.stations,
             aging: config.station_age,
@@ -160,6 +160,7 @@ impl Switch {
             chain,
             kernel_rules: kernel.as_ref().map_or(&[], |kernel| kernel.rules),
             pool,
+            _host: host,
             doorbell: None,
             stop: Arc::default(),
             maintenance: None,

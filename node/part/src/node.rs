@@ -7,7 +7,7 @@ use naming::{NodeId, Rack};
 use crate::config::Document;
 use crate::config::{machine, values};
 
-/// `[node]`, without the keys `address` and `mac`, which the packet path reads.
+/// `[node]`, without the keys `address`, `mac` and `gateway`, which the packet path reads.
 #[derive(Clone, Debug)]
 pub struct Node {
     /// Name on pages and in messages.
@@ -38,7 +38,7 @@ impl Node {
         if let Some(data) = data.clone().filter(|_| document.has("directory")) {
             table.probe("data", move || machine::writable(&data.join("directory")));
         }
-        table.leave_to_others(&["address", "mac"]);
+        table.leave_to_others(&["address", "mac", "gateway"]);
         table.finish();
         let id = id.map_or(default.id, |id| id.value);
         let rack = rack.map_or(default.rack, |rack| rack.value);

@@ -340,6 +340,22 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
 }
 
 #[test]
+fn the_gateway_is_another_host_of_the_nodes_network() {
+    let with = |gateway: &str| RACK.replacen("[node]", &format!("[node]\ngateway = \"{gateway}\""), 1);
+    let switch = parse(&with("10.0.0.253")).config.unwrap().switch.unwrap();
+    assert_eq!(switch.gateway, Some([10, 0, 0, 253].into()));
+    for wrong in ["10.0.1.253", "10.0.0.254", "10.0.0.0", "10.0.0.255"] {
+        assert_problem(
+            &with(wrong),
+            &format!("f:3:11: error: the gateway {wrong} is no other host of the network 10.0.0.0/24"),
+        );
+    }
+    let unused = "f:3:11: warning: `gateway` has no effect without a host interface";
+    assert_problem(&with("10.0.0.253").replace("host_interface = \"ss0\"", ""), unused);
+    assert_problem("\n[node]\ngateway = \"10.0.0.253\"\n[embedded]\n", unused);
+}
+
+#[test]
 fn passwords_and_datagrams_exclude_one_another() {
     let read = |text: &str| parse(&format!("[embedded]\npassword_file = \"users\"\n{text}"));
     let embedded = read("").config.unwrap().memcached.embedded.unwrap();

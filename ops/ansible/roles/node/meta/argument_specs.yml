@@ -10,3 +10,6 @@ argument_specs:
         description: Rack of the node, such as row1/rack1. Copies are spread over racks.
         type: str
         required: true
+      smartswitch_gateway:
+        description: Router through which a node that is the switch of its rack reaches other racks.
+        type: str
