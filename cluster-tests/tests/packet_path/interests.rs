@@ -1,5 +1,8 @@
 //! NDN clients read files from nodes with a packet path.
 
+mod face;
+mod segments;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -27,18 +30,18 @@ fn sections(number: u32, rack: &str, address: &str, folder: &Path) -> String {
 }
 
 /// Runs a tool of `python-ndn` at a client. Returns what it writes to its file.
-fn tool(client: &Host, folder: &Path, node: &str, arguments: &[&str]) -> Option<String> {
+fn tool(client: &Host, folder: &Path, node: &str, arguments: &[&str]) -> Option<Vec<u8>> {
     let file = folder.join("content");
     _ = std::fs::remove_file(&file);
     let mut command = client.command("python3").unwrap();
     command.args(["-m", "ndn.bin.tools"]).args(arguments).args(["-o", file.to_str().unwrap()]);
     command.env("PYTHONPATH", cluster_tests::cache().join("ndn/python")).env("HOME", folder);
     let output = command.env("NDN_CLIENT_TRANSPORT", format!("udp4://{node}:6363")).output().unwrap();
-    let text = std::fs::read_to_string(file).ok();
-    if text.is_none() {
+    let content = std::fs::read(file).ok();
+    if content.is_none() {
         eprintln!("{arguments:?}: {output:?}");
     }
-    text
+    content
 }
 
 /// Returns the MAC address of the node that answered last.
@@ -88,17 +91,17 @@ fn the_nearest_node_answers_interests() {
         wait::until(name, PATIENCE, || tool(client, &folder, node, &["peek", "-l", "1000", name])).unwrap()
     };
 
-    assert_eq!(read(&node, "/files/site/a"), "content of a");
+    assert_eq!(read(&node, "/files/site/a"), b"content of a");
     let first_mac = answerer(&capture);
     let by_version = ["catchunks", "-l", "1000", "-r", "5", "/files/site/a/32=metadata"];
-    assert_eq!(tool(client, &folder, &node, &by_version).unwrap(), "content of a");
+    assert_eq!(tool(client, &folder, &node, &by_version).unwrap(), b"content of a");
     assert_eq!(answerer(&capture), first_mac);
     let answered = interests(&rack.admin(), "answered");
-    assert_eq!(tool(client, &folder, &node, &by_version).unwrap(), "content of a");
+    assert_eq!(tool(client, &folder, &node, &by_version).unwrap(), b"content of a");
     assert!(interests(&rack.admin(), "answered") >= answered + 2);
 
     // The neighbour has the second file. The first node passes Interests on to it.
-    assert_eq!(read(NEAR, "/files/site/b"), "content of b");
+    assert_eq!(read(NEAR, "/files/site/b"), b"content of b");
     let near_mac = answerer(&capture);
     assert_ne!(near_mac, first_mac);
     // A node that does not know of the copy yet would fetch one of its own.
@@ -108,7 +111,7 @@ fn the_nearest_node_answers_interests() {
     })
     .unwrap();
     wait::until_true("an answer of the neighbour", PATIENCE, || {
-        assert_eq!(read(&node, "/files/site/b"), "content of b");
+        assert_eq!(read(&node, "/files/site/b"), b"content of b");
         answerer(&capture) == near_mac
     })
     .unwrap();

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cluster_tests::bench::capacity::{self, macswap_mpps, pcap};
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::load::Zipf;
@@ -16,18 +17,17 @@ use cluster_tests::scratch::Scratch;
 use cluster_tests::wire::{Datagram, Ethernet, Mac, ethertype};
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::packet::MacAddr;
-use fabric_dataplane::packet::udp4::Udp4;
 use fabric_interests::function::InterestCounters;
-use fabric_interests::{Answer, Answers, Data, Interest, Interests, Known, Node, PORT, Question};
-use naming::{Name, NameRef};
+use fabric_interests::{Answers, Chunk, Interests, Node, PORT, Question, Wanted};
+use naming::Name;
 use serde::Serialize;
 
 /// Interests in the file that is played over and over.
-const INTERESTS: usize = 4096;
+pub(crate) const INTERESTS: usize = 4096;
 const FILES: usize = 10_000;
 const EXPONENT: f64 = 0.99;
 /// Bytes of each file.
-const CONTENT: [u8; 32] = [b'x'; 32];
+const CONTENT: &[u8] = &[b'x'; 32];
 const SECONDS: u64 = 2;
 /// Interests that may come before the worker knows all files.
 const MOST_QUESTIONS: u64 = 1 << 20;
@@ -45,23 +45,48 @@ pub(crate) struct Capacity {
 }
 
 pub(crate) fn measure(rounds: usize) -> Result<Capacity, Box<dyn Error>> {
+    let (zipf, mut random) = (Zipf::new(FILES, EXPONENT), Random::new(99));
+    compare("interests", (0..INTERESTS).map(|_| format!("/files/site/{:05}", zipf.draw(&mut random))), rounds)
+}
+
+/// Runs in a process of its own.
+pub(crate) fn work(file: &Path) -> Result<(), Box<dyn Error>> {
+    answer_all(file, |_| (Bytes::from_static(CONTENT), CONTENT.len() as u64))
+}
+
+/// Measures testpmd and a hidden `command` of this program in turns, with Interests for `names`.
+pub(crate) fn compare(
+    command: &str,
+    names: impl Iterator<Item = String>,
+    rounds: usize,
+) -> Result<Capacity, Box<dyn Error>> {
     let scratch = Scratch::new("bench-fabric-interests")?;
     let file = scratch.path().join("interests.pcap");
-    pcap::write(BufWriter::new(File::create(&file)?), &frames()?)?;
+    pcap::write(BufWriter::new(File::create(&file)?), &frames(names)?)?;
     let (mut hits, mut macswap) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         macswap.push(macswap_mpps(&file, SECONDS as usize)?);
-        hits.push(capacity::run(&["interests", &file.display().to_string()])?);
+        hits.push(capacity::run(&[command, &file.display().to_string()])?);
     }
     let median = |rounds: &[f64]| Spread::of(rounds.iter().copied()).map_or(0.0, |spread| spread.median);
     let of_macswap = Spread::of_ratios(&hits, &macswap);
     Ok(Capacity { hit_mpps: median(&hits), macswap_mpps: median(&macswap), of_macswap })
 }
 
-/// Runs in a process of its own. The host knows every file.
-pub(crate) fn work(file: &Path) -> Result<(), Box<dyn Error>> {
+/// Lets a worker answer the Interests of a capture file. Its host `read`s each chunk and the length of its file at once, and only once.
+pub(crate) fn answer_all(
+    file: &Path,
+    read: impl Fn(&Wanted<'_>) -> (Bytes, u64) + Send + 'static,
+) -> Result<(), Box<dyn Error>> {
     let answers = Answers::new();
     let host = answers.clone();
+    let answer = move |question: &[u8]| {
+        let question = Question::read(question)?;
+        let wanted = question.subject.wanted()?;
+        let (data, file_length) = read(&wanted);
+        let chunk = Chunk { index: wanted.chunk, data, file_length, freshness: Duration::from_secs(1) };
+        Some(question.answer(wanted.answer(wanted.version.unwrap_or(1), chunk)?, Duration::from_secs(3600)))
+    };
     let ask = Box::new(move |question: &[u8]| answer(question).is_some_and(|answer| host.send(answer)));
     let clients = vec!["10.77.0.0/24".parse()?];
     let node = Arc::new(Node { mac: NODE, address: format!("{ADDRESS}/24").parse()?, clients });
@@ -76,20 +101,11 @@ pub(crate) fn work(file: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn answer(question: &[u8]) -> Option<Answer> {
-    let frame = Question::read(question)?.frame;
-    let udp = Udp4::parse(frame)?;
-    let name: Box<[u8]> = Interest::read(&frame[udp.payload..udp.end])?.name.into();
-    let data = Data::new(NameRef::from_bytes(&name).ok()?, Duration::from_secs(1), &CONTENT)?;
-    let lifetime = Duration::from_secs(3600);
-    Some(Answer { question: question.to_vec(), name, known: Known::Data(data), lifetime })
-}
-
-/// Interests of sixteen clients for files by Zipf's law, as `python-ndn` sends them.
-fn frames() -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
-    let (zipf, mut random) = (Zipf::new(FILES, EXPONENT), Random::new(99));
-    let mut frame = |number: usize| {
-        let name: Name = format!("/files/site/{:05}", zipf.draw(&mut random)).parse()?;
+/// Interests of sixteen clients, as `python-ndn` sends them.
+fn frames(names: impl Iterator<Item = String>) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
+    let mut random = Random::new(99);
+    let frame = |(number, name): (usize, String)| {
+        let name: Name = name.parse()?;
         let mut interest = Vec::new();
         name.as_name().write_tlv(&mut interest);
         interest.extend([0x0a, 4]);
@@ -105,5 +121,5 @@ fn frames() -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
         let head = Ethernet { to: Mac(NODE.0), from: Mac([0x02, 0, 0, 0x77, 0, client]), vlan: None };
         Ok(head.frame(ethertype::IPV4, &datagram.packet()))
     };
-    (0..INTERESTS).map(&mut frame).collect()
+    names.enumerate().map(frame).collect()
 }

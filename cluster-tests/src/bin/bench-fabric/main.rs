@@ -13,6 +13,7 @@ mod line;
 mod ranges;
 mod reader;
 mod report;
+mod segments;
 mod small;
 mod spine;
 
@@ -61,6 +62,8 @@ enum Case {
     Spine,
     /// Interests on one core.
     Interests,
+    /// Segments of a large file on one core.
+    Segments,
     /// Many racks read the same new file at once.
     Crowd,
     /// A large file: first, hot, from the neighbour and from disk.
@@ -81,12 +84,17 @@ enum Hidden {
     /// Answers the Interests of a capture file.
     #[command(hide = true)]
     Interests { file: PathBuf },
+    /// The same for the segments of a large file.
+    #[command(hide = true)]
+    Segments { file: PathBuf },
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let Arguments { output, mib, rounds, only, racks, uplink_mbit, hidden } = Arguments::parse();
-    if let Some(Hidden::Interests { file }) = hidden {
-        return interests::work(&file);
+    match hidden {
+        Some(Hidden::Interests { file }) => return interests::work(&file),
+        Some(Hidden::Segments { file }) => return segments::work(&file),
+        None => {}
     }
     open_files::allow(OPEN_FILES)?;
     let mut report = Report::begin(rounds);
@@ -104,6 +112,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 });
             }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
+            Case::Segments => report.segments = Some(segments::measure(rounds)?),
             Case::Crowd => report.crowd = Some(crowd::measure(&racks, uplink_mbit)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
             Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,

@@ -38,6 +38,8 @@ pub(crate) struct Report {
     pub(crate) ablation: Ablation,
     /// Interests on the packet path.
     pub(crate) capacity: Option<Capacity>,
+    /// Segments of a large file on the packet path.
+    pub(crate) segments: Option<Capacity>,
     /// Many racks that read the same new file.
     pub(crate) crowd: Option<Crowds>,
     /// The large file.
@@ -115,10 +117,10 @@ struct Row {
 impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
-        let (ratio_to_nginx, ablation, capacity, crowd, rows, ranges, small_files, image) =
+        let (ratio_to_nginx, ablation, capacity, segments, crowd, rows, ranges, small_files, image) =
             Default::default();
         let run = Run::begin(rounds);
-        Self { run, ratio_to_nginx, ablation, capacity, crowd, rows, ranges, small_files, image }
+        Self { run, ratio_to_nginx, ablation, capacity, segments, crowd, rows, ranges, small_files, image }
     }
 
     /// Adds a round with the large file.
@@ -288,7 +290,7 @@ fn show_mib(rounds: &[u64], digits: usize) -> String {
     show(&rounds.iter().map(|bytes| *bytes as f64 / f64::from(1 << 20)).collect::<Vec<_>>(), digits)
 }
 
-fn show_ratio(ratio: Option<&Spread>) -> String {
+pub(crate) fn show_ratio(ratio: Option<&Spread>) -> String {
     ratio.map_or_else(String::new, |ratio| ratio.show(2))
 }
 
@@ -327,7 +329,8 @@ impl report::Report for Report {
         }
         let tables = [speeds, self.ranges_table(), self.small_table(), self.image_table(), capacity, spine];
         let crowd = self.crowd.as_ref().map(Crowds::table);
-        tables.into_iter().chain(crowd).filter(|table| !table.is_empty()).collect()
+        let segments = self.segments.as_ref().map(crate::segments::table);
+        tables.into_iter().chain(segments).chain(crowd).filter(|table| !table.is_empty()).collect()
     }
 
     fn failures(&self) -> Vec<&str> {

@@ -1,29 +1,28 @@
 //! The network function of a worker.
 
-use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use fabric_dataplane::allowlist::Allowlist;
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict};
 use fabric_dataplane::io::PacketBuf;
+use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::packet::ethernet::set_destination;
-use fabric_dataplane::packet::udp4::{Udp4, turn_around};
-use fabric_dataplane::packet::{MacAddr, Sum};
+use fabric_dataplane::packet::udp4::Udp4;
 use fabric_dataplane::time::Nanos;
-use foldhash::fast::RandomState;
 use ipnet::Ipv4Net;
-use quick_cache::UnitWeighter;
-use quick_cache::unsync::{Cache, DefaultLifecycle};
 
 use crate::PORT;
-use crate::host::{Answer, Answers, Known, Question};
-use crate::packet::{Interest, write_data, write_nack};
+use crate::host::{Answer, Answers, AskHost, Known, Question};
+use crate::packet::Interest;
+use crate::pending::Pending;
+use crate::reply::Scratch;
+use crate::request::{Part, Request, Subject};
+use crate::segment::{CHUNK_LEN, segment_len};
+use crate::table::Table;
 
-/// Names that a worker knows. With content of 1,400 bytes each they take 25 MB.
-const NAMES: usize = 16_384;
-/// The longest frame that is copied for the host.
-const MAX_FRAME: usize = 9216;
+/// Chunks that a worker requests before a reader gets to them.
+const READ_AHEAD: usize = 2;
 
 /// The node on its network.
 #[derive(Clone, Debug)]
@@ -41,12 +40,14 @@ fabric_dataplane::counters! {
     pub struct InterestCounters {
         /// Interests that a worker answered with content.
         answered,
-        /// Interests for which there is no content in one packet.
+        /// Interests that got a Nack.
         not_found,
         /// Interests that a neighbour on the same network answers.
         passed_on,
-        /// Interests about which a worker asked the host.
+        /// Times that a worker asked the host for a packet or a chunk.
         asked_host,
+        /// Interests that waited for the host.
+        waited,
         /// Interests that were dropped because the host is busy, or the memory for packets is used up.
         host_busy,
         /// Interests of addresses that are not in `clients`.
@@ -56,40 +57,16 @@ fabric_dataplane::counters! {
     }
 }
 
-/// Asks the host: gets an encoded [`Question`], and returns whether there was room for it. Must not wait.
-pub type AskHost = Box<dyn FnMut(&[u8]) -> bool + Send>;
-
-/// What a worker knows of a name.
-struct Entry {
-    name: Box<[u8]>,
-    known: Known,
-    until: Nanos,
-}
-
-impl Entry {
-    #[inline]
-    fn is_about(&self, name: &[u8]) -> bool {
-        match &self.known {
-            // The packet is read anyway if it is the answer.
-            Known::Data(data) => data.name() == name,
-            _ => *self.name == *name,
-        }
-    }
-}
-
 /// Answers Interests on one worker.
 pub struct Interests {
     node: Arc<Node>,
     clients: Allowlist,
     /// The node's network.
     network: Allowlist,
-    /// By the hash of the name.
-    table: Cache<u64, Entry, UnitWeighter, RandomState>,
-    hasher: RandomState,
-    ask_host: AskHost,
+    table: Table,
+    pending: Pending,
     answers: Answers,
-    /// Memory for packets that are not sent as they are in the table.
-    scratch: Vec<u8>,
+    scratch: Scratch,
     counters: InterestCounters,
     published: Arc<Published>,
 }
@@ -97,28 +74,29 @@ pub struct Interests {
 impl Interests {
     /// The function of one worker. Its counters appear in `published`.
     pub fn new(node: Arc<Node>, ask_host: AskHost, answers: Answers, published: Arc<Published>) -> Self {
-        let table =
-            Cache::with(NAMES as u64, UnitWeighter, RandomState::default(), DefaultLifecycle::default());
-        let scratch = Vec::with_capacity(MAX_FRAME);
-        let hasher = RandomState::default();
-        let (clients, network) = (Allowlist::new(&node.clients), Allowlist::new(&[node.address]));
         Self {
+            clients: Allowlist::new(&node.clients),
+            network: Allowlist::new(&[node.address]),
             node,
-            clients,
-            network,
-            table,
-            hasher,
-            ask_host,
+            table: Table::new(answers.clone()),
+            pending: Pending::new(ask_host),
             answers,
-            scratch,
+            scratch: Scratch::default(),
             counters: InterestCounters::default(),
             published,
         }
     }
 
-    fn decide<P: PacketBuf>(&mut self, packet: &mut P, context: &mut dyn Context<P>) -> Verdict {
+    /// Turns an Interest into its reply, passes it on, or lets it wait. `awaited` is the answer for which it has waited.
+    #[inline]
+    fn decide<P: PacketBuf>(
+        &mut self,
+        packet: &mut P,
+        awaited: Option<&Answer>,
+        context: &mut dyn Context<P>,
+    ) -> Verdict {
         let Some(udp) = self.claim(packet.bytes()) else { return Verdict::Pass };
-        let frame = packet.bytes();
+        let (frame, now) = (packet.bytes(), context.now());
         if !self.clients.allows(udp.src) {
             self.counters.refused += 1;
             return Verdict::Drop;
@@ -128,28 +106,41 @@ impl Interests {
             self.counters.malformed += 1;
             return Verdict::Drop;
         };
-        let entry = self.table.get(&self.hasher.hash_one(interest.name));
-        let entry = entry.filter(|entry| context.now() < entry.until && entry.is_about(interest.name));
-        match entry.map(|entry| &entry.known) {
-            // The common case, without a copy of the entry.
-            Some(Known::Data(data)) if interest.token.is_empty() => {
-                self.counters.answered += 1;
-                reply(packet, &udp, data.bytes(), data.sum())
+        let Some(request) = Request::read(&interest) else {
+            self.counters.not_found += 1;
+            return self.scratch.nack(&interest).replace(packet, &udp);
+        };
+        let subject = request.subject;
+        let awaited = awaited.filter(|answer| answer.subject() == subject);
+        let Some(answer) = awaited.or_else(|| self.table.lookup(subject, now)) else {
+            return self.wait(packet, &udp, subject, self.is_own_address(&udp), now);
+        };
+        match &answer.known {
+            Known::Neighbour(mac) => {
+                // An Interest that came from a neighbour ends here, so that it does not travel in circles. Earlier releases know no
+                // implicit digests.
+                let port = context.port_of(udp.vlan, *mac).filter(|port| *port != packet.ingress());
+                if port.is_none() || !self.is_own_address(&udp) || request.digest.is_some() {
+                    return self.wait(packet, &udp, subject, false, now);
+                }
+                self.counters.passed_on += 1;
+                set_destination(packet.bytes_mut(), *mac);
+                return Verdict::Deliver;
             }
-            Some(known) => {
-                let known = known.clone();
-                self.answer(packet, &udp, &known, context)
+            Known::Chunk(chunk) if is_second_of_chunk(&request) && !answer.lifetime.is_zero() => {
+                for index in (chunk.index + 1..chunk.file_length.div_ceil(CHUNK_LEN)).take(READ_AHEAD) {
+                    let subject = Subject { part: Part::Chunk(index), ..subject };
+                    let question = Question { subject, client: udp.src.into(), may_pass_on: false };
+                    let is_missing = self.table.lookup(subject, now).is_none();
+                    let has_asked = is_missing && self.pending.ask(self.table.key(subject), &question, now);
+                    self.counters.asked_host += u64::from(has_asked);
+                }
             }
-            // An answer needs no check of the datagram: it has the name, which clients compare with what they asked for.
-            None if !udp.udp_checksum_ok(frame) => {
-                self.counters.malformed += 1;
-                Verdict::Drop
-            }
-            None => {
-                let may_pass_on = self.is_own_address(&udp);
-                self.ask(packet, may_pass_on)
-            }
+            _ => {}
         }
+        let reply = self.scratch.reply(&interest, &request, &answer.known);
+        *if reply.is_nack() { &mut self.counters.not_found } else { &mut self.counters.answered } += 1;
+        reply.replace(packet, &udp)
     }
 
     /// Returns the headers of a datagram to NDN's port and this node's MAC address, on the untagged network. It comes from a client, or a
@@ -169,106 +160,70 @@ impl Interests {
         udp.dst == u32::from(self.node.address.addr())
     }
 
-    /// Turns an Interest into its answer, or into what the neighbour gets.
-    fn answer<P: PacketBuf>(
+    /// Keeps a copy of an Interest until the host has answered for its subject.
+    fn wait<P: PacketBuf>(
         &mut self,
-        packet: &mut P,
+        packet: &P,
         udp: &Udp4,
-        known: &Known,
-        context: &mut dyn Context<P>,
+        subject: Subject<'_>,
+        may_pass_on: bool,
+        now: Nanos,
     ) -> Verdict {
-        let Some(interest) = Interest::read(&packet.bytes()[udp.payload..udp.end]) else {
+        // A reply from the table needs no such check: it has a name, which the client compares with the one that it asked for.
+        if !udp.udp_checksum_ok(packet.bytes()) {
+            self.counters.malformed += 1;
             return Verdict::Drop;
-        };
-        self.scratch.clear();
-        let data = match known {
-            Known::Data(data) => Some(data),
-            Known::Longer(data) => Some(data).filter(|_| interest.can_be_prefix),
-            Known::Neighbour(mac) => {
-                // An Interest that came from a neighbour ends here, so that it does not travel in circles.
-                let port = context.port_of(udp.vlan, *mac).filter(|port| *port != packet.ingress());
-                if port.is_none() || !self.is_own_address(udp) {
-                    return self.ask(packet, false);
-                }
-                self.counters.passed_on += 1;
-                set_destination(packet.bytes_mut(), *mac);
-                return Verdict::Deliver;
-            }
-            Known::Nothing => None,
-        };
-        match data {
-            Some(data) => write_data(&mut self.scratch, data, interest.token),
-            None => write_nack(&mut self.scratch, &interest),
         }
-        let counter = if data.is_some() { &mut self.counters.answered } else { &mut self.counters.not_found };
-        *counter += 1;
-        reply(packet, udp, &self.scratch, Sum::of(&self.scratch))
-    }
-
-    fn ask<P: PacketBuf>(&mut self, packet: &P, may_pass_on: bool) -> Verdict {
-        self.scratch.clear();
-        Question { port: packet.ingress(), may_pass_on, frame: packet.bytes() }.write(&mut self.scratch);
-        let counter = if (self.ask_host)(&self.scratch) {
-            &mut self.counters.asked_host
-        } else {
-            &mut self.counters.host_busy
-        };
-        *counter += 1;
+        let (key, question) =
+            (self.table.key(subject), Question { subject, client: udp.src.into(), may_pass_on });
+        self.counters.asked_host += u64::from(self.pending.ask(key, &question, now));
+        let waits = self.pending.wait(key, packet.ingress(), packet.bytes());
+        *if waits { &mut self.counters.waited } else { &mut self.counters.host_busy } += 1;
         Verdict::Drop
     }
 
-    /// Notes what the host says, and answers the Interest for which it was asked.
-    fn take<P: PacketBuf>(&mut self, answer: Answer, context: &mut dyn Context<P>) {
-        let Answer { question, name, known, lifetime } = answer;
-        let entry = Entry { name, known: known.clone(), until: context.now() + lifetime };
-        self.table.insert(self.hasher.hash_one(&*entry.name), entry);
-        let Some(question) = Question::read(&question) else { return };
-        let Some(udp) = self.claim(question.frame) else { return };
-        let Some(mut packet) = packet_of(&question, context) else {
-            self.counters.host_busy += 1;
-            return;
-        };
-        match self.answer(&mut packet, &udp, &known, context) {
-            Verdict::Reply => context.emit_reply(packet),
-            Verdict::Deliver => context.emit(packet),
-            Verdict::Pass | Verdict::Drop => {}
+    /// Replies to the Interests that have waited for an answer of the host.
+    fn release<P: PacketBuf>(&mut self, answer: &Answer, context: &mut dyn Context<P>) {
+        let Some(frames) = self.pending.close(self.table.key(answer.subject())) else { return };
+        for (port, frame) in frames.iter() {
+            let Some(mut packet) = context.allocate().and_then(|packet| packet.filled(frame)) else {
+                self.counters.host_busy += 1;
+                continue;
+            };
+            packet.set_ingress(port);
+            match self.decide(&mut packet, Some(answer), context) {
+                Verdict::Reply => context.emit_reply(packet),
+                Verdict::Deliver => context.emit(packet),
+                Verdict::Pass | Verdict::Drop => {}
+            }
         }
+        self.pending.recycle(frames);
     }
 }
 
-/// Makes the packet again that a question is about. `None` if the memory for packets is used up.
-fn packet_of<P: PacketBuf>(question: &Question<'_>, context: &mut dyn Context<P>) -> Option<P> {
-    let mut packet = context.allocate()?;
-    packet.set_len(question.frame.len()).ok()?;
-    packet.bytes_mut().copy_from_slice(question.frame);
-    packet.set_ingress(question.port);
-    Some(packet)
-}
-
-/// Turns the datagram in `packet` into its answer. `sum` is the checksum of `payload`.
-fn reply<P: PacketBuf>(packet: &mut P, udp: &Udp4, payload: &[u8], sum: Sum) -> Verdict {
-    if packet.set_len(udp.payload + payload.len()).is_err() {
-        return Verdict::Drop;
-    }
-    let frame = packet.bytes_mut();
-    turn_around(frame, udp, payload.len(), sum);
-    frame[udp.payload..].copy_from_slice(payload);
-    Verdict::Reply
+/// Whether a request shows that a reader goes through a chunk. The first segment does not: it also serves to discover a version.
+#[inline]
+fn is_second_of_chunk(request: &Request<'_>) -> bool {
+    segment_len(request.subject.name).is_some_and(|len| request.segment & (CHUNK_LEN / len - 1) == 1)
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for Interests {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         for index in 0..burst.len() {
             let Some(packet) = burst.undecided(index) else { continue };
-            let verdict = self.decide(packet, context);
+            let verdict = self.decide(packet, None, context);
             burst.decide(index, verdict);
         }
     }
 
     fn tick(&mut self, context: &mut dyn Context<P>) {
+        let now = context.now();
+        self.table.evict(now);
         while let Some(answer) = self.answers.next() {
-            self.take(answer, context);
+            self.release(&answer, context);
+            self.table.insert(answer, now);
         }
+        self.counters.host_busy += self.pending.expire(now);
     }
 
     fn publish(&mut self) {

@@ -1,88 +1,130 @@
-//! What workers and the host say to each other.
+//! The messages between workers and the host.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
-use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
 
 use crate::packet::Data;
+use crate::request::{Part, Subject};
+use crate::segment::Chunk;
 
-/// Answers on their way to a worker at most. More come only if the worker hangs; they are dropped.
-const ANSWERS: usize = 1024;
+/// Questions of one worker that are open at a time. Interests that need a further one are dropped.
+pub const QUESTIONS: usize = 1024;
+/// The time within which the host answers each question.
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is known of a name.
+/// Asks the host: gets an encoded [`Question`], and returns whether there was room for it. Must not wait.
+pub type AskHost = Box<dyn FnMut(&[u8]) -> bool + Send>;
+
+/// The host's knowledge of a subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// The content.
+    /// A finished packet.
     Data(Data),
-    /// The content has a longer name than the Interest. Only Interests with CanBePrefix get it.
-    Longer(Data),
+    /// A chunk, from which the worker cuts segments.
+    Chunk(Chunk),
     /// A neighbour on the same network has the content.
     Neighbour(MacAddr),
-    /// There is no content, or it does not fit a packet.
+    /// There is no such content.
     Nothing,
 }
 
-/// An Interest that a worker could not answer.
-///
-/// Encoded: the port by which it came (2 bytes), whether a neighbour may answer (1 byte), and the frame.
+/// A worker's request for a subject that is not in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Question<'a> {
-    /// The port by which the Interest came.
-    pub port: PortId,
-    /// Whether a neighbour may answer it.
+    /// The subject.
+    pub subject: Subject<'a>,
+    /// The client whose Interest came first.
+    pub client: Ipv4Addr,
+    /// Whether a neighbour may answer the Interest.
     pub may_pass_on: bool,
-    /// The frame.
-    pub frame: &'a [u8],
 }
 
 impl<'a> Question<'a> {
     /// Encodes the question.
     pub fn write(&self, out: &mut Vec<u8>) {
-        out.extend(self.port.0.to_be_bytes());
-        out.push(self.may_pass_on.into());
-        out.extend(self.frame);
+        let (part, index) = match self.subject.part {
+            Part::Packet => (0, 0),
+            Part::Newest => (1, 0),
+            Part::Chunk(index) => (2, index),
+        };
+        out.extend([self.may_pass_on.into(), part]);
+        out.extend(self.client.octets());
+        out.extend(index.to_be_bytes());
+        out.extend(self.subject.name);
     }
 
     /// Decodes a question.
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
-        let ([high, low, may_pass_on], frame) = bytes.split_first_chunk()?;
-        Some(Self { port: PortId(u16::from_be_bytes([*high, *low])), may_pass_on: *may_pass_on == 1, frame })
+        let (&[may_pass_on, part, ref client @ ..], rest) = bytes.split_first_chunk::<6>()?;
+        let (index, name) = rest.split_first_chunk()?;
+        let part =
+            *[Part::Packet, Part::Newest, Part::Chunk(u64::from_be_bytes(*index))].get(usize::from(part))?;
+        Some(Self {
+            subject: Subject { name, part },
+            client: (*client).into(),
+            may_pass_on: may_pass_on == 1,
+        })
+    }
+
+    /// Returns the answer to this question. With a `lifetime` of zero, only the Interests that wait for it get it.
+    pub fn answer(&self, known: Known, lifetime: Duration) -> Answer {
+        Answer { name: self.subject.name.into(), part: self.subject.part, known, lifetime }
     }
 }
 
-/// What the host knows about the name of a question.
+/// The host's answer to a [`Question`].
 #[derive(Debug)]
 pub struct Answer {
-    /// The encoded question.
-    pub question: Vec<u8>,
-    /// The name, as the Interest has it.
-    pub name: Box<[u8]>,
-    /// What is known of it.
-    pub known: Known,
-    /// How long that is true.
-    pub lifetime: Duration,
+    name: Box<[u8]>,
+    part: Part,
+    pub(crate) known: Known,
+    /// How long the worker may use it.
+    pub(crate) lifetime: Duration,
 }
 
-/// Answers of the host to one worker.
+impl Answer {
+    #[inline]
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        Subject { name: &self.name, part: self.part }
+    }
+}
+
+/// The queues between the host and one worker.
 #[derive(Clone, Debug)]
-pub struct Answers(Arc<ArrayQueue<Answer>>);
+pub struct Answers {
+    new: Arc<ArrayQueue<Answer>>,
+    /// Answers with chunks that the worker no longer needs. Freeing a chunk may take a lock, so the host does it.
+    spent: Arc<ArrayQueue<Answer>>,
+}
 
 impl Answers {
-    /// Returns a queue without answers.
+    /// Returns empty queues.
     pub fn new() -> Self {
-        Self(Arc::new(ArrayQueue::new(ANSWERS)))
+        Self { new: Arc::new(ArrayQueue::new(QUESTIONS)), spent: Arc::new(ArrayQueue::new(QUESTIONS)) }
     }
 
     /// Sends an answer. Returns `false` if there is no room for it, because the worker hangs or has ended.
     pub fn send(&self, answer: Answer) -> bool {
-        self.0.push(answer).is_ok()
+        self.free_spent();
+        self.new.push(answer).is_ok()
+    }
+
+    /// Frees the chunks that the worker has given back. The host calls this from time to time.
+    pub fn free_spent(&self) {
+        while self.spent.pop().is_some() {}
     }
 
     pub(crate) fn next(&self) -> Option<Answer> {
-        if self.0.is_empty() { None } else { self.0.pop() }
+        if self.new.is_empty() { None } else { self.new.pop() }
+    }
+
+    /// Gives an answer back to the host. If the queue is full, the worker frees it.
+    pub(crate) fn give_back(&self, answer: Answer) {
+        _ = self.spent.push(answer);
     }
 }
 

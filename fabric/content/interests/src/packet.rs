@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::packet::Sum;
-use naming::NameRef;
-use naming::component::ComponentType;
 use naming::tlv::{self, NAME, read_element, write_number};
 use ring::digest::{SHA256, digest};
+
+/// Types of a name's components.
+pub(crate) const IMPLICIT_DIGEST: u64 = 1;
+pub(crate) const SEGMENT: u64 = 50;
 
 const INTEREST: u64 = 0x05;
 const CAN_BE_PREFIX: u64 = 0x21;
@@ -39,7 +41,7 @@ pub const MAX_DATA: usize = 1400;
 /// A request for content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interest<'a> {
-    /// The components of the name as NDN encodes them. [`NameRef::from_bytes`] checks them.
+    /// The components of the name as NDN encodes them. They are not checked yet.
     pub name: &'a [u8],
     /// Whether the content may have a longer name.
     pub can_be_prefix: bool,
@@ -90,7 +92,7 @@ impl<'a> Interest<'a> {
 
 /// Returns the type and the value of the first element, and the bytes behind it.
 #[inline]
-fn element(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
+pub(crate) fn element(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     // Nearly all types and lengths have one byte.
     if let [kind @ ..=252, len @ ..=252, rest @ ..] = bytes {
         let (value, rest) = rest.split_at_checked(usize::from(*len))?;
@@ -105,6 +107,54 @@ fn only_element(bytes: &[u8]) -> Option<(u64, &[u8])> {
     element(bytes).filter(|(.., rest)| rest.is_empty()).map(|(kind, value, _)| (kind, value))
 }
 
+/// The fields of a Data packet.
+#[derive(Clone, Copy, Debug)]
+pub struct Fields<'a> {
+    /// The components of the name as NDN encodes them, without the segment.
+    pub name: &'a [u8],
+    /// The numbers of this segment and of the last one, if the content has segments.
+    pub segment: Option<(u64, u64)>,
+    /// How long forwarders may give the packet to Interests with MustBeFresh.
+    pub freshness: Duration,
+    /// The content.
+    pub content: &'a [u8],
+}
+
+impl Fields<'_> {
+    /// Replaces the bytes in `out` with the packet, signed by its SHA-256. Returns the position of the name's components.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) -> Range<usize> {
+        let numbered_len = |kind, number| element_len(kind, integer_len(number));
+        let freshness = self.freshness.as_millis() as u64;
+        let name_len = self.name.len() + self.segment.map_or(0, |(this, _)| numbered_len(SEGMENT, this));
+        let last_len = self.segment.map(|(_, last)| numbered_len(SEGMENT, last));
+        let meta_len = numbered_len(FRESHNESS_PERIOD, freshness)
+            + last_len.map_or(0, |len| element_len(FINAL_BLOCK_ID, len));
+        let signed_len = element_len(NAME, name_len)
+            + element_len(META_INFO, meta_len)
+            + element_len(CONTENT, self.content.len())
+            + SIGNED_BY_DIGEST.len();
+        out.clear();
+        write_header(out, DATA, signed_len + element_len(SIGNATURE_VALUE, SHA256.output_len()));
+        write_header(out, NAME, name_len);
+        let name = out.len()..out.len() + name_len;
+        out.extend(self.name);
+        if let Some((this, _)) = self.segment {
+            write_integer(out, SEGMENT, this);
+        }
+        write_header(out, META_INFO, meta_len);
+        write_integer(out, FRESHNESS_PERIOD, freshness);
+        if let Some(((_, last), len)) = self.segment.zip(last_len) {
+            write_header(out, FINAL_BLOCK_ID, len);
+            write_integer(out, SEGMENT, last);
+        }
+        write_element(out, CONTENT, self.content);
+        out.extend(SIGNED_BY_DIGEST);
+        let signature = digest(&SHA256, &out[out.len() - signed_len..]);
+        write_element(out, SIGNATURE_VALUE, signature.as_ref());
+        name
+    }
+}
+
 /// A packet with content, signed by its SHA-256, ready to be sent. Clones share its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Data {
@@ -116,32 +166,14 @@ pub struct Data {
 }
 
 impl Data {
-    /// Makes a packet. Clients take it for fresh for `freshness`. A name that ends in a segment is taken for the last one. `None` if the
-    /// packet would be longer than [`MAX_DATA`].
-    pub fn new(name: NameRef<'_>, freshness: Duration, content: &[u8]) -> Option<Self> {
-        if content.len() > MAX_DATA {
+    /// Makes a packet. `None` if it would be longer than [`MAX_DATA`].
+    pub fn new(fields: &Fields<'_>) -> Option<Self> {
+        if fields.content.len() > MAX_DATA {
             return None;
         }
-        let mut meta = Vec::new();
-        write_element(&mut meta, FRESHNESS_PERIOD, &tlv::integer(freshness.as_millis() as u64));
-        let last = name.components().last().filter(|last| last.kind() == ComponentType::SEGMENT);
-        if let (Some(_), Some(parent)) = (last, name.parent()) {
-            write_element(&mut meta, FINAL_BLOCK_ID, &name.as_bytes()[parent.as_bytes().len()..]);
-        }
-        let mut body = Vec::new();
-        name.write_tlv(&mut body);
-        write_element(&mut body, META_INFO, &meta);
-        write_element(&mut body, CONTENT, content);
-        body.extend(SIGNED_BY_DIGEST);
-        let signature = digest(&SHA256, &body);
-        write_element(&mut body, SIGNATURE_VALUE, signature.as_ref());
         let mut bytes = Vec::new();
-        write_element(&mut bytes, DATA, &body);
-        let sum = Sum::of(&bytes);
-        let name_start =
-            bytes.len() - body.len() + element_len(NAME, name.as_bytes().len()) - name.as_bytes().len();
-        let name = name_start..name_start + name.as_bytes().len();
-        (bytes.len() <= MAX_DATA).then(|| Self { bytes: bytes.into(), sum, name })
+        let name = fields.write(&mut bytes);
+        (bytes.len() <= MAX_DATA).then(|| Self { sum: Sum::of(&bytes), bytes: bytes.into(), name })
     }
 
     /// The packet.
@@ -162,15 +194,11 @@ impl Data {
     }
 }
 
-/// Writes `data` as the answer to an Interest with a token.
-pub fn write_data(out: &mut Vec<u8>, data: &Data, token: &[u8]) {
-    if token.is_empty() {
-        return out.extend(&*data.bytes);
-    }
-    write_number(out, LINK_PACKET);
-    write_number(out, (element_len(PIT_TOKEN, token.len()) + element_len(FRAGMENT, data.bytes.len())) as u64);
+/// Writes the link headers in front of a Data packet of `len` bytes, for an Interest with a token.
+pub(crate) fn write_link_header(out: &mut Vec<u8>, token: &[u8], len: usize) {
+    write_header(out, LINK_PACKET, element_len(PIT_TOKEN, token.len()) + element_len(FRAGMENT, len));
     write_element(out, PIT_TOKEN, token);
-    write_element(out, FRAGMENT, &data.bytes);
+    write_header(out, FRAGMENT, len);
 }
 
 /// Writes the answer to an Interest for which there is no content.
@@ -178,22 +206,33 @@ pub fn write_nack(out: &mut Vec<u8>, interest: &Interest<'_>) {
     /// The reason with its header.
     const NACK_LEN: usize = 5;
     let token_len = if interest.token.is_empty() { 0 } else { element_len(PIT_TOKEN, interest.token.len()) };
-    write_number(out, LINK_PACKET);
     let len = token_len + element_len(NACK, NACK_LEN) + element_len(FRAGMENT, interest.packet.len());
-    write_number(out, len as u64);
+    write_header(out, LINK_PACKET, len);
     if !interest.token.is_empty() {
         write_element(out, PIT_TOKEN, interest.token);
     }
-    write_number(out, NACK);
-    write_number(out, NACK_LEN as u64);
+    write_header(out, NACK, NACK_LEN);
     write_element(out, NACK_REASON, &[NO_ROUTE as u8]);
     write_element(out, FRAGMENT, interest.packet);
 }
 
-fn write_element(out: &mut Vec<u8>, kind: u64, value: &[u8]) {
+fn write_header(out: &mut Vec<u8>, kind: u64, len: usize) {
     write_number(out, kind);
-    write_number(out, value.len() as u64);
+    write_number(out, len as u64);
+}
+
+fn write_element(out: &mut Vec<u8>, kind: u64, value: &[u8]) {
+    write_header(out, kind, value.len());
     out.extend(value);
+}
+
+fn write_integer(out: &mut Vec<u8>, kind: u64, number: u64) {
+    write_element(out, kind, &number.to_be_bytes()[8 - integer_len(number)..]);
+}
+
+/// Returns the bytes of a NonNegativeInteger: 1, 2, 4 or 8.
+fn integer_len(number: u64) -> usize {
+    (8 - number.leading_zeros() as usize / 8).next_power_of_two()
 }
 
 fn element_len(kind: u64, len: usize) -> usize {
@@ -202,7 +241,7 @@ fn element_len(kind: u64, len: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use naming::Name;
+    use naming::{Name, NameRef};
     use proptest::prelude::*;
 
     use super::*;
@@ -235,18 +274,21 @@ mod tests {
     }
 
     #[test]
-    fn data_is_signed_and_says_that_it_is_the_last() {
+    fn data_is_signed_and_names_the_last_segment() {
         let name: Name = "/files/a/v=7/seg=0".parse().unwrap();
-        let data = Data::new(name.as_name(), Duration::from_secs(1), b"text").unwrap();
+        let (version, freshness) = (name.as_name().parent().unwrap().as_bytes(), Duration::from_secs(1));
+        let fields = Fields { name: version, segment: Some((0, 300)), freshness, content: b"text" };
+        let data = Data::new(&fields).unwrap();
         let (kind, body) = only_element(data.bytes()).unwrap();
         let (signed, signature) = body.split_at(body.len() - 34);
         assert_eq!(data.name(), name.as_bytes());
         assert_eq!((kind, &signature[2..]), (DATA, digest(&SHA256, signed).as_ref()));
-        let last = [FINAL_BLOCK_ID as u8, 3, 50, 1, 0];
-        assert!(signed.windows(5).any(|window| window == last));
-        assert_eq!(Data::new(name.as_name(), Duration::ZERO, &[0; MAX_DATA]), None);
+        let last = [FINAL_BLOCK_ID as u8, 4, 50, 2, 1, 44];
+        assert!(signed.windows(6).any(|window| window == last));
+        assert_eq!(Data::new(&Fields { content: &[0; MAX_DATA], ..fields }), None);
         let mut wrapped = Vec::new();
-        write_data(&mut wrapped, &data, &[7; 8]);
+        write_link_header(&mut wrapped, &[7; 8], data.bytes().len());
+        wrapped.extend(data.bytes());
         assert_eq!(wrapped, with_token(&[7; 8], data.bytes()));
     }
 
@@ -262,6 +304,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn integers_have_their_shortest_form(number: u64, shift in 0..64) {
+            prop_assert_eq!(integer_len(number >> shift), tlv::integer(number >> shift).len());
+        }
+
         #[test]
         fn any_bytes_are_read_without_a_panic(mut bytes: Vec<u8>, kind in prop::sample::select(vec![0x05_u8, 0x64])) {
             Interest::read(&bytes);

@@ -14,12 +14,17 @@ use fabric_dataplane::stations::{Stations, StationsConfig};
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Mailboxes, Worker};
 use fabric_interests::function::InterestCounters;
-use fabric_interests::{Answer, Answers, Data, Interest, Interests, Known, Node, PORT, Question};
+use fabric_interests::host::{QUESTIONS, TIMEOUT};
+use fabric_interests::packet::Fields;
+use fabric_interests::request::Part;
+use fabric_interests::segment::{CHUNK_LEN, SEGMENT_LEN};
+use fabric_interests::{Answers, Chunk, Data, Interests, Known, Node, PORT, Question};
 use naming::Name;
 
 const CLIENT: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 const CLIENT_PORT: u16 = 0;
 const NEIGHBOUR_PORT: u16 = 1;
+const SECOND: Duration = Duration::from_secs(1);
 
 /// A node with two ports: one to clients, one to its neighbour.
 struct TestNode {
@@ -78,16 +83,30 @@ impl TestNode {
         sent
     }
 
-    /// Answers the only question to the host, and returns what the worker sends then.
+    /// Answers the last question to the host, and returns what the worker sends then.
     fn host_says(&mut self, known: Known) -> Vec<(u16, Vec<u8>)> {
+        self.host_says_for(known, SECOND)
+    }
+
+    fn host_says_for(&mut self, known: Known, lifetime: Duration) -> Vec<(u16, Vec<u8>)> {
         let question =
             self.questions.lock().expect("no test panics with the lock").pop().expect("a question");
-        let frame = Question::read(&question).expect("a question").frame;
-        let udp = Udp4::parse(frame).expect("a datagram");
-        let name = Interest::read(&frame[udp.payload..]).expect("an Interest").name.into();
-        let lifetime = Duration::from_secs(1);
-        assert!(self.answers.send(Answer { question, name, known, lifetime }));
+        assert!(self.answers.send(Question::read(&question).expect("a question").answer(known, lifetime)));
         self.wait(Duration::from_millis(1))
+    }
+
+    /// Takes the questions to the host, and returns the parts that they ask for.
+    fn take_questions(&self) -> Vec<Part> {
+        let mut questions = self.questions.lock().expect("no test panics with the lock");
+        questions
+            .drain(..)
+            .map(|question| Question::read(&question).expect("a question").subject.part)
+            .collect()
+    }
+
+    /// Lets a client ask for a name, and returns what the worker sends.
+    fn ask(&mut self, name: &str) -> Vec<(u16, Vec<u8>)> {
+        self.pass(CLIENT_PORT, &self.interest_for(ADDRESS, name))
     }
 
     fn count(&mut self, counter: &str) -> u64 {
@@ -97,8 +116,13 @@ impl TestNode {
 
     /// An Interest of a client for `/files/a`.
     fn interest(&self, client: Ipv4Addr) -> Vec<u8> {
-        let name = [7, 10, 8, 5, b'f', b'i', b'l', b'e', b's', 8, 1, b'a'];
-        let payload = [&[5, 18][..], &name, &[0x0a, 4, 1, 2, 3, 4]].concat();
+        self.interest_for(client, "/files/a")
+    }
+
+    fn interest_for(&self, client: Ipv4Addr, name: &str) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        name.parse::<Name>().expect("a name").as_name().write_tlv(&mut encoded);
+        let payload = [&[5, encoded.len() as u8 + 6][..], &encoded, &[0x0a, 4, 1, 2, 3, 4]].concat();
         let spec = Udp4Spec {
             dst_mac: self.mac,
             src_mac: CLIENT,
@@ -119,9 +143,34 @@ impl TestNode {
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 9);
 
+fn packet(name: &str, segment: Option<(u64, u64)>, content: &[u8]) -> Data {
+    let name: Name = name.parse().expect("a name");
+    Data::new(&Fields { name: name.as_bytes(), segment, freshness: SECOND, content })
+        .expect("it fits a packet")
+}
+
 fn data() -> Data {
-    let name: Name = "/files/a".parse().expect("a name");
-    Data::new(name.as_name(), Duration::from_secs(1), b"text").expect("it fits a packet")
+    packet("/files/a", None, b"text")
+}
+
+/// Returns a chunk of a file of 4 MiB. Each byte is the low byte of its segment's number.
+fn chunk(index: u64) -> Chunk {
+    let data = (0..CHUNK_LEN as usize / SEGMENT_LEN).map(|segment| [segment as u8; SEGMENT_LEN]);
+    let data = data.collect::<Vec<_>>().into_flattened().into();
+    Chunk { index, data, file_length: 4 * CHUNK_LEN, freshness: SECOND }
+}
+
+/// Returns the packet of a segment of that file.
+fn segment(number: u64) -> Vec<u8> {
+    packet("/files/a/v=7", Some((number, 4095)), &[number as u8; SEGMENT_LEN]).bytes().to_vec()
+}
+
+fn payloads(sent: &[(u16, Vec<u8>)]) -> Vec<Vec<u8>> {
+    let payload = |(_, frame): &(u16, Vec<u8>)| {
+        let udp = Udp4::parse(frame).filter(|udp| udp.checksums_ok(frame)).expect("a datagram");
+        frame[udp.payload..].to_vec()
+    };
+    sent.iter().map(payload).collect()
 }
 
 /// Checks that the only frame sent is the content, from a node to the client.
@@ -195,8 +244,7 @@ fn others_get_nothing_and_damaged_packets_are_counted() {
     others[..6].copy_from_slice(&[2, 0, 0, 0, 0, 7]);
     assert_eq!(node.pass(CLIENT_PORT, &others), [(NEIGHBOUR_PORT, others.clone())]);
     // A busy host costs Interests, which are counted.
-    let interest = node.interest(ADDRESS);
-    (0..6).for_each(|_| _ = node.pass(CLIENT_PORT, &interest));
+    (0..6).for_each(|file| _ = node.ask(&format!("/files/{file}")));
     assert_eq!((node.count("asked_host"), node.count("host_busy")), (4, 2));
 }
 
@@ -211,6 +259,90 @@ fn missing_content_is_answered_with_a_nack() {
     // Content with a longer name is only for Interests that allow it.
     node.wait(Duration::from_secs(1));
     node.pass(CLIENT_PORT, &interest);
-    assert_eq!(sent, node.host_says(Known::Longer(data())));
+    assert_eq!(sent, node.host_says(Known::Data(packet("/files/a/v=7", Some((0, 0)), b"text"))));
     assert_eq!((node.count("answered"), node.count("not_found")), (0, 3));
+}
+
+#[test]
+fn interests_for_a_missing_chunk_wait_together() {
+    let mut node = TestNode::new(254);
+    for number in 1030..1070 {
+        assert_eq!(node.ask(&format!("/files/a/v=7/seg={number}")), []);
+    }
+    assert_eq!(payloads(&node.host_says(Known::Chunk(chunk(1)))), Vec::from_iter((1030..1070).map(segment)));
+    assert_eq!(payloads(&node.ask("/files/a/v=7/seg=2047")), [segment(2047)]);
+    assert_eq!((node.count("asked_host"), node.count("waited"), node.count("answered")), (1, 40, 41));
+    assert_eq!(node.ask("/files/a/v=8/seg=2047"), [], "another version has chunks of its own");
+}
+
+#[test]
+fn the_next_chunks_are_requested_once_and_early() {
+    let mut node = TestNode::new(254);
+    node.ask("/files/a/v=7/seg=0");
+    node.host_says(Known::Chunk(chunk(0)));
+    assert_eq!(node.take_questions(), []);
+    (0..2).for_each(|_| _ = node.ask("/files/a/v=7/seg=1"));
+    assert_eq!(node.host_says(Known::Chunk(chunk(2))), []);
+    assert_eq!(node.take_questions(), [Part::Chunk(1)]);
+    assert_eq!(payloads(&node.ask("/files/a/v=7/seg=2049")), [segment(2049)]);
+    assert_eq!(node.take_questions(), [Part::Chunk(3)], "the file ends there");
+}
+
+#[test]
+fn an_implicit_digest_names_one_packet() {
+    let mut node = TestNode::new(254);
+    let full_name = |name: &str, packet: &[u8]| {
+        let digest = ring::digest::digest(&ring::digest::SHA256, packet);
+        let digits = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+        format!("{name}/sha256digest={digits}")
+    };
+    node.ask(&full_name("/files/a/v=7/seg=5", &segment(5)));
+    assert_eq!(payloads(&node.host_says(Known::Chunk(chunk(0)))), [segment(5)]);
+    node.ask(&full_name("/files/a", data().bytes()));
+    assert_eq!(payloads(&node.host_says(Known::Data(data()))), [data().bytes()]);
+    node.ask(&full_name("/files/a/v=7/seg=6", &segment(5)));
+    node.ask(&full_name("/files/a", b"other"));
+    assert_eq!((node.count("answered"), node.count("not_found")), (2, 2));
+}
+
+#[test]
+fn an_answer_without_a_lifetime_serves_only_those_that_wait() {
+    let mut node = TestNode::new(254);
+    for (name, known) in [("/files/a", Known::Data(data())), ("/files/a/v=7/seg=1", Known::Chunk(chunk(0)))] {
+        node.ask(name);
+        assert_eq!(node.host_says_for(known, Duration::ZERO).len(), 1);
+        assert_eq!(node.ask(name), []);
+        assert_eq!(node.take_questions().len(), 1);
+    }
+}
+
+#[test]
+fn waiting_is_limited_in_size_and_in_time() {
+    let mut node = TestNode::new(254);
+    (0..2000).for_each(|_| _ = node.ask("/files/a"));
+    assert!((1000..2000).contains(&node.count("waited")));
+    for file in 0..QUESTIONS {
+        node.take_questions();
+        node.ask(&format!("/files/{file}"));
+    }
+    assert_eq!(node.count("asked_host"), QUESTIONS as u64);
+    node.wait(2 * TIMEOUT);
+    assert_eq!(node.count("host_busy"), 2000 + QUESTIONS as u64);
+    node.ask("/files/a");
+    assert_eq!(node.host_says(Known::Data(data())).len(), 1);
+}
+
+#[test]
+fn a_worker_holds_few_chunks_and_the_host_frees_them() {
+    let mut node = TestNode::new(254);
+    let chunk = chunk(0);
+    for version in 0..65 {
+        node.ask(&format!("/files/a/v={version}/seg=0"));
+        node.host_says(Known::Chunk(chunk.clone()));
+    }
+    assert_eq!((node.ask("/files/a/v=0/seg=0").len(), node.ask("/files/a/v=1/seg=0").len()), (0, 1));
+    node.wait(SECOND);
+    assert!(!chunk.data.is_unique());
+    node.answers.free_spent();
+    assert!(chunk.data.is_unique());
 }

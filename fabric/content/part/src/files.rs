@@ -146,12 +146,21 @@ impl Files {
     /// Describes a file, or lists a folder. A description may be [`FRESH`] old, and older while the origin does not answer. Readers
     /// that ask for a file at the same time share one question, also if it fails.
     pub(crate) async fn find(&self, name: NameRef<'_>) -> Result<Arc<Thing>, Failure> {
+        self.find_within(name, FRESH).await
+    }
+
+    /// The same with another limit for the age of a description.
+    pub(crate) async fn find_within(
+        &self,
+        name: NameRef<'_>,
+        max_age: Duration,
+    ) -> Result<Arc<Thing>, Failure> {
         let known = self.seen.get_or_insert_with(&name.to_name(), || Ok::<_, Infallible>(Arc::default()));
         let Ok(known) = known;
         let begins = Instant::now();
         let mut known = known.lock().await;
         match &*known {
-            Some((at, Ok(thing))) if at.elapsed() < FRESH => return Ok(Arc::clone(thing)),
+            Some((at, Ok(thing))) if at.elapsed() < max_age || *at >= begins => return Ok(Arc::clone(thing)),
             Some((at, Err(failure))) if *at >= begins => return Err(failure.clone()),
             _ => {}
         }

@@ -235,7 +235,7 @@ impl ContentPart {
 
     async fn answer_interests(&self) {
         let Some(interests) = &self.interests else { return };
-        if let Err(error) = interests.serve(Arc::clone(&self.files), Arc::clone(&self.neighbours)).await {
+        if let Err(error) = interests.serve(Arc::clone(&self.frontend), Arc::clone(&self.neighbours)).await {
             tracing::error!(%error, "Interests are answered no more");
         }
     }

@@ -2,6 +2,7 @@
 
 mod folder;
 mod http;
+mod numbering;
 mod remote;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use crate::config::Place;
 use crate::wire::{Failure, File, Thing};
 
 pub(crate) use http::describe;
+pub(crate) use numbering::{NUMBER_BITS, Numbering};
 pub(crate) use remote::Remote;
 
 /// A place with files. Paths are names below the name of the origin.

@@ -101,6 +101,9 @@ pub(crate) struct File {
     /// Seconds since 1970; 0 if unknown.
     #[prost(uint64, tag = "3")]
     pub(crate) modified: u64,
+    /// The version in NDN names, which grows. 0 if the origin does not number its versions.
+    #[prost(uint64, tag = "4")]
+    pub(crate) number: u64,
 }
 
 /// An entry of a folder.

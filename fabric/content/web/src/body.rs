@@ -103,7 +103,7 @@ impl Body {
     }
 
     /// Returns bytes that differ for any two versions with strong validators.
-    pub(crate) fn identity(&self) -> Vec<u8> {
+    pub fn identity(&self) -> Vec<u8> {
         let (kind, validator): (u8, &[u8]) = match &self.validator {
             Validator::Digest(digest) => (b'd', &digest.0),
             Validator::Tag(tag) => (b't', tag.as_bytes()),

@@ -49,7 +49,8 @@ pub(crate) fn is_for_everyone(validator: &Validator, response: &HeaderMap) -> bo
     }
 }
 
-pub(crate) fn is_personal(response: &HeaderMap) -> bool {
+/// Whether a response says that it is for one user.
+pub fn is_personal(response: &HeaderMap) -> bool {
     has_directive(response, &["private"]) || response.contains_key(header::SET_COOKIE)
 }
 

@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    const FILE: File = File { version: 0xab, length: 1000, modified: 1_700_000_000 };
+    const FILE: File = File { version: 0xab, length: 1000, modified: 1_700_000_000, number: 0 };
     const TAG: &str = "\"00000000000000ab\"";
     const DATE: &str = "Tue, 14 Nov 2023 22:13:20 GMT";
 

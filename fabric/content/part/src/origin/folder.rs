@@ -24,7 +24,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{SFlag, fstat, fstatat};
 
-use super::Origin;
+use super::{Numbering, Origin};
 use reading::Reading;
 use version::{Version, describe};
 
@@ -41,12 +41,13 @@ const RECENT: Duration = Duration::from_secs(2);
 pub(super) struct Folder {
     path: Arc<Path>,
     reading: Arc<Reading>,
+    numbering: Arc<Numbering>,
 }
 
 impl Folder {
     /// The folder need not be there yet.
     pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.into(), reading: Arc::default() }
+        Self { path: path.into(), reading: Arc::default(), numbering: Arc::default() }
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, String> {
@@ -120,7 +121,8 @@ impl Folder {
         if metadata.is_dir() {
             return Ok(Thing { file: None, entries: self.entries(path, opened)? });
         }
-        let file = describe(&metadata)?;
+        let mut file = describe(&metadata)?;
+        file.number = self.numbering.assign(path, file.version, version::changed(&metadata));
         // Kept from now on, because a reader may get its first chunks from copies. A file of one chunk is read before the reply
         // begins: if it changes, the reader begins anew.
         let may_grow = version::age(&metadata).is_none_or(|age| age < RECENT);
@@ -179,7 +181,7 @@ impl Folder {
             None => {
                 let opened = self.opened(path)?;
                 let metadata = opened.metadata().map_err(unreadable)?;
-                if describe(&metadata)? != file {
+                if describe(&metadata)? != (File { number: 0, ..file }) {
                     return Err(OriginError::Changed);
                 }
                 let version = Arc::new(Version::new(opened, metadata)?);

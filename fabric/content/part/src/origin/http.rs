@@ -1,4 +1,5 @@
-//! An HTTP server as a place with files, for NDN Interests and for nodes of version 0.1.0. All other readers use the [relay](crate::web).
+//! An HTTP server as a place with files, for nodes of earlier releases: for all reads of version 0.1.0, and for the NDN Interests of later
+//! ones. All other readers use the [HTTP cache](crate::web).
 //! Its `ETag`, or else `Last-Modified`, tells versions apart.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -145,7 +146,7 @@ pub(crate) fn describe(headers: &HeaderMap, length: u64) -> File {
     }
     let digest = Digest::of(&identity);
     let version = digest.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
-    File { version, length, modified: modified.unwrap_or(0) }
+    File { version, length, modified: modified.unwrap_or(0), number: 0 }
 }
 
 fn seconds(time: SystemTime) -> u64 {

@@ -96,7 +96,12 @@ fn read_at(opened: &Opened, room: &mut [u8], offset: u64) -> Result<(), OriginEr
 
 /// Returns the time since a file's last change. `None` if the clock of its file system is ahead.
 pub(super) fn age(metadata: &Metadata) -> Option<Duration> {
-    (UNIX_EPOCH + Duration::new(metadata.ctime().max(0) as u64, metadata.ctime_nsec() as u32)).elapsed().ok()
+    (UNIX_EPOCH + changed(metadata)).elapsed().ok()
+}
+
+/// Returns the time of a file's last change, since 1970.
+pub(super) fn changed(metadata: &Metadata) -> Duration {
+    Duration::new(metadata.ctime().max(0) as u64, metadata.ctime_nsec() as u32)
 }
 
 /// The version is made of what changes when a file is replaced or written. The change time is a part of it, because programs such as
@@ -109,5 +114,5 @@ pub(super) fn describe(metadata: &Metadata) -> Result<File, OriginError> {
     let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
     let digest = Digest::of([identity.concat(), times.map(i64::to_le_bytes).concat()].concat().as_slice());
     let version = digest.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
-    Ok(File { version, length: metadata.size(), modified: metadata.mtime().max(0) as u64 })
+    Ok(File { version, length: metadata.size(), modified: metadata.mtime().max(0) as u64, number: 0 })
 }

@@ -1,0 +1,122 @@
+//! Reads the files of folders for Interests, from the nearest copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fabric_content::{Directory as _, OriginError, chunk};
+use fabric_dataplane::packet::MacAddr;
+use fabric_interests::Wanted;
+use fabric_interests::packet::MAX_DATA;
+use fabric_interests::request::Form;
+use naming::{Name, NameRef};
+use quick_cache::sync::Cache;
+use tokio::time::Instant;
+
+use super::Station;
+use super::host::Read;
+use crate::files::Files;
+use crate::neighbours::Neighbours;
+use crate::origin::NUMBER_BITS;
+use crate::wire::File;
+
+/// Versions that stay readable after their files are replaced. Those that are used least are forgotten first.
+const VERSIONS: usize = 100_000;
+/// How long such a version stays readable after its last use. A folder keeps a replaced file open for as long.
+const VERSION_LIFETIME: Duration = Duration::from_secs(600);
+/// Attempts to read a file that changes all the time.
+const ATTEMPTS: usize = 3;
+
+pub(super) struct Folders {
+    files: Arc<Files>,
+    neighbours: Arc<Neighbours>,
+    /// This node.
+    station: Station,
+    /// The versions that clients know, by file and number, with the time of their last use.
+    versions: Cache<(Name, u64), (File, Instant)>,
+}
+
+impl Folders {
+    pub(super) fn new(files: Arc<Files>, neighbours: Arc<Neighbours>, station: Station) -> Self {
+        Self { files, neighbours, station, versions: Cache::new(VERSIONS) }
+    }
+
+    /// Reads the wanted chunk. `None` if neither the origin nor a copy has it.
+    pub(super) async fn read(&self, wanted: &Wanted<'_>) -> Option<Read> {
+        for _ in 0..ATTEMPTS {
+            let file = match wanted.version {
+                Some(version) => self.find_version(wanted.file, version).await?,
+                None => self.files.find(wanted.file).await.ok()?.file?,
+            };
+            let data = match self.fetch(wanted, file).await {
+                // The next description has the new version.
+                Err(OriginError::Changed) if wanted.version.is_none() => continue,
+                data => data.ok()?,
+            };
+            let version = wanted.version.unwrap_or(number(file));
+            self.versions.insert((wanted.file.to_name(), version), (file, Instant::now()));
+            return Some(Read { version, file_length: file.length, data, is_reusable: true });
+        }
+        None
+    }
+
+    async fn find_version(&self, name: NameRef<'_>, version: u64) -> Option<File> {
+        let known = self.versions.get(&(name.to_name(), version));
+        if let Some((file, _)) = known.filter(|(_, used)| used.elapsed() < VERSION_LIFETIME) {
+            return Some(file);
+        }
+        // Earlier releases named a file of one packet by its hash.
+        let is_it = |file: &File| number(*file) == version || file.version == version && fits_packet(*file);
+        let mut file = self.files.find(name).await.ok()?.file?;
+        if !is_it(&file) && version > number(file) {
+            // The client may have learned of a newer version at another node.
+            file = self.files.find_within(name, Duration::ZERO).await.ok()?.file?;
+        }
+        Some(file).filter(is_it)
+    }
+
+    /// Returns the data of the wanted chunk, if it is needed. A folder does not keep a file of one chunk open. So that is fetched for
+    /// its metadata too, and the copy outlasts the file.
+    async fn fetch(&self, wanted: &Wanted<'_>, file: File) -> Result<Bytes, OriginError> {
+        let is_needed = match wanted.form {
+            Form::Whole => fits_packet(file),
+            Form::Metadata => file.length <= chunk::CHUNK_LEN,
+            Form::Segments => true,
+        };
+        if !is_needed || chunk::len_of(file.length, wanted.chunk) == 0 {
+            return Ok(Bytes::new());
+        }
+        let fetched = self.files.fetch(&self.files.open(wanted.file, file)?, wanted.chunk).await?;
+        chunk::data(&fetched.chunk.bytes).ok_or(OriginError::Gone)
+    }
+
+    /// Returns the MAC address of a node of this rack that answers Interests and has a small file, unless this node has it too.
+    pub(super) async fn neighbour_with(&self, name: NameRef<'_>) -> Option<MacAddr> {
+        if self.files.is_own(name) {
+            return None;
+        }
+        let file = self.files.find(name).await.ok()?.file.filter(|file| fits_packet(*file))?;
+        let found = self.files.open(name, file).ok()?;
+        if self.files.local(&found).await.is_some() {
+            return None;
+        }
+        let holders = self.neighbours.holders(std::slice::from_ref(&found.object.name)).await;
+        let copies = self.neighbours.living(holders.unwrap_or_default());
+        let origins = self.files.nodes_with_origin(name).unwrap_or_default();
+        for holder in copies.into_iter().chain(origins).filter(|holder| holder.near) {
+            if let Some(mac) = self.neighbours.station(holder.node, &self.station).await {
+                return Some(mac);
+            }
+        }
+        None
+    }
+}
+
+fn fits_packet(file: File) -> bool {
+    file.length <= MAX_DATA as u64
+}
+
+/// Returns the version in NDN names. A node of an earlier release does not number the versions of its folders.
+fn number(file: File) -> u64 {
+    if file.number == 0 { file.version >> (u64::BITS - NUMBER_BITS) } else { file.number }
+}

@@ -1,0 +1,66 @@
+//! Numbers the versions of files for NDN, where a greater version is a newer one.
+//!
+//! A number is the time of the file's change in microseconds since 1970, so it outlasts a restart, and fits the 53 bits that JavaScript
+//! reads. Its last digits come from a hash of the version, because files can have the same time.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use naming::{Name, NameRef};
+use quick_cache::sync::Cache;
+
+/// Bits of a number.
+pub(crate) const NUMBER_BITS: u32 = 53;
+/// Files whose last version is remembered. Others get the number of their time, also if an earlier version had a greater one.
+const FILES: usize = 100_000;
+
+/// The hash and the number of each file's last version.
+pub(crate) struct Numbering(Cache<Name, (u64, u64)>);
+
+impl Default for Numbering {
+    fn default() -> Self {
+        Self(Cache::new(FILES))
+    }
+}
+
+impl Numbering {
+    /// Returns the number of a file's current version. `changed` is its time since 1970, or zero if that is unknown.
+    pub(crate) fn assign(&self, file: NameRef<'_>, hash: u64, changed: Duration) -> u64 {
+        let last = match self.0.get(file.as_bytes()) {
+            Some((last_hash, number)) if last_hash == hash => return number,
+            last => last.map_or(0, |(_, number)| number),
+        };
+        let now = || SystemTime::now().duration_since(UNIX_EPOCH).ok().and_then(|now| number_at(now, hash));
+        // An older file has replaced a newer one, for example by a symbolic link.
+        let number = number_at(changed, hash).filter(|number| *number > last).or_else(now);
+        let number = number.unwrap_or(0).max(last + 1);
+        self.0.insert(file.to_name(), (hash, number));
+        number
+    }
+}
+
+fn number_at(time: Duration, hash: u64) -> Option<u64> {
+    let unit = if time.subsec_nanos() == 0 { 1_000_000 } else { 1000 };
+    let micros = u64::try_from(time.as_micros()).ok().filter(|micros| *micros > 0)?;
+    (micros - micros % unit).checked_add(hash % unit).filter(|number| number >> NUMBER_BITS == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_grow_whatever_the_times_are() {
+        let (numbering, file) = (Numbering::default(), "/a".parse::<Name>().unwrap());
+        let time = Duration::from_millis(1_700_000_000_123);
+        let mut last = 0;
+        for (hash, changed) in
+            [(9, time), (3, time), (9, time), (4, time / 2), (5, Duration::ZERO), (6, Duration::MAX)]
+        {
+            let number = numbering.assign(file.as_name(), hash, changed);
+            assert!(last < number && number >> NUMBER_BITS == 0, "{last} {number}");
+            assert_eq!(numbering.assign(file.as_name(), hash, changed), number);
+            last = number;
+        }
+        assert_eq!(Numbering::default().assign(file.as_name(), 9, time), 1_700_000_000_123_009);
+    }
+}
