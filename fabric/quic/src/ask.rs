@@ -6,15 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use naming::NodeId;
 
-use crate::channel::{Calls, Streams};
+use crate::channel::{Bulk, Calls, Streams};
 use crate::chunks::{Bounds, ChunkReceiver, ChunkSender};
 use crate::counters::one;
 use crate::error::{CallError, CallFailure, Refusal, StreamError, Unreachable};
 use crate::shared::Shared;
+use crate::tcp::reply::{self, TcpReply};
 
 /// Calls go before streams, and after messages.
 const CALLS: i32 = 1;
 const STREAMS: i32 = 0;
+/// Chunks of a download. All of them are in memory at once.
+const MAX_DOWNLOAD_CHUNKS: usize = 4;
 
 /// A call: one request, one reply.
 pub(crate) async fn call(
@@ -41,12 +44,66 @@ async fn exchange(
     channel: &Calls,
     request: Bytes,
 ) -> Result<Bytes, StreamError> {
-    let bounds = [channel.max_request_bytes, channel.max_reply_bytes];
-    let bounds = bounds.map(|max| Bounds { channel: channel.name, max });
-    let (mut sender, mut receiver) = open(shared, node, channel.number, bounds, CALLS).await?;
+    let mut receiver = request_over_quic(shared, node, &channel.into(), request, CALLS).await?;
+    receiver.next().await?.ok_or(StreamError::Refused(Refusal::Cancelled))
+}
+
+async fn request_over_quic(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    channel: &Bulk,
+    request: Bytes,
+    priority: i32,
+) -> Result<ChunkReceiver, StreamError> {
+    let (mut sender, receiver) =
+        open(shared, node, channel.number, [channel.request, channel.reply], priority).await?;
     sender.send(request).await?;
     sender.finish()?;
-    receiver.next().await?.ok_or(StreamError::Refused(Refusal::Cancelled))
+    Ok(receiver)
+}
+
+pub(crate) async fn request_over_tcp(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    channel: &Bulk,
+    request: &[u8],
+) -> Result<Option<TcpReply>, Unreachable> {
+    let peer = shared.peer(node).ok_or(Unreachable::UnknownPeer(node))?;
+    let reply = reply::request(shared, shared.connection(&peer).await?, channel, request).await;
+    one(if reply.is_some() { &shared.counters.bulk_over_tcp } else { &shared.counters.bulk_over_quic });
+    Ok(reply)
+}
+
+/// Returns all chunks of a reply, over TCP or else over QUIC.
+pub(crate) async fn download<B: AsMut<[u8]>>(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    channel: &Bulk,
+    request: Bytes,
+    allocate: impl Fn(usize) -> B,
+) -> Result<Vec<B>, StreamError> {
+    let mut chunks = Vec::new();
+    let mut push = |chunk| {
+        chunks.push(chunk);
+        if chunks.len() <= MAX_DOWNLOAD_CHUNKS {
+            Ok(())
+        } else {
+            Err(StreamError::Refused(Refusal::Malformed))
+        }
+    };
+    if let Some(mut reply) = request_over_tcp(shared, node, channel, &request).await? {
+        while let Some(chunk) = reply.next(&allocate).await? {
+            push(chunk)?;
+        }
+    } else {
+        let mut reply = request_over_quic(shared, node, channel, request, STREAMS).await?;
+        while let Some(bytes) = reply.next().await? {
+            let mut chunk = allocate(bytes.len());
+            chunk.as_mut().copy_from_slice(&bytes);
+            push(chunk)?;
+        }
+    }
+    Ok(chunks)
 }
 
 /// A stream, opened with a first chunk.

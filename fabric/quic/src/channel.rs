@@ -3,6 +3,8 @@
 //! A channel is a constant that both ends share. Its number goes over the wire and never changes its meaning; 0 is the
 //! endpoint's own.
 
+use crate::chunks::Bounds;
+
 /// The number of the endpoint's own channel.
 pub(crate) const CONTROL: u8 = 0;
 
@@ -127,5 +129,30 @@ impl Streams {
     pub const fn concurrent(mut self, streams: usize) -> Self {
         self.concurrent = streams;
         self
+    }
+}
+
+/// A channel of [`Calls`] or [`Streams`], used for one short request and a long reply. Its requests must be safe to repeat.
+#[derive(Clone, Copy, Debug)]
+pub struct Bulk {
+    pub(crate) number: u8,
+    pub(crate) request: Bounds,
+    pub(crate) reply: Bounds,
+}
+
+impl From<&Calls> for Bulk {
+    fn from(calls: &Calls) -> Self {
+        let bounds = |max| Bounds { channel: calls.name, max };
+        Self {
+            number: calls.number,
+            request: bounds(calls.max_request_bytes),
+            reply: bounds(calls.max_reply_bytes),
+        }
+    }
+}
+
+impl From<&Streams> for Bulk {
+    fn from(streams: &Streams) -> Self {
+        Self { number: streams.number, request: streams.into(), reply: streams.into() }
     }
 }

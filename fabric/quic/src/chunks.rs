@@ -13,6 +13,7 @@ use crate::channel::Streams;
 use crate::connection::Use;
 use crate::error::{Refusal, StreamError};
 use crate::frame::{Decoder, Encoder};
+use crate::tcp::sender::TcpSender;
 
 /// Bounds of one direction of a stream.
 #[derive(Clone, Copy, Debug)]
@@ -34,26 +35,38 @@ impl From<&Streams> for Bounds {
 /// The sending half of a stream.
 #[derive(Debug)]
 pub struct ChunkSender {
-    stream: SendStream,
+    /// `None` once the stream is finished or refused.
+    transport: Option<Transport>,
     bounds: Bounds,
-    /// The channel's number, until it is said.
-    announce: Option<u8>,
-    state: State,
+    /// A write failed, or was dropped while it went on: the bytes after it would be no frames.
+    is_broken: bool,
     _hold: Hold,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Whole,
-    /// A write failed, or was dropped while it went on: the bytes after it would be no frames.
-    Broken,
-    Finished,
+#[derive(Debug)]
+enum Transport {
+    /// `announce` is the channel's number, until it is sent.
+    Quic {
+        stream: SendStream,
+        announce: Option<u8>,
+    },
+    Tcp(TcpSender),
 }
 
 impl ChunkSender {
     /// `announce` is the channel's number if this node opened the stream.
     pub(crate) fn new(stream: SendStream, announce: Option<u8>, bounds: Bounds, hold: Hold) -> Self {
-        Self { stream, bounds, announce, state: State::Whole, _hold: hold }
+        Self { transport: Some(Transport::Quic { stream, announce }), bounds, is_broken: false, _hold: hold }
+    }
+
+    pub(crate) fn over_tcp(sender: TcpSender, bounds: Bounds, hold: Hold) -> Self {
+        Self { transport: Some(Transport::Tcp(sender)), bounds, is_broken: false, _hold: hold }
+    }
+
+    /// Whether this is the reply to a [request over TCP](crate::Endpoint::request_over_tcp). The peer then sends nothing more, and a
+    /// stream that waits for it delays no other.
+    pub fn is_tcp(&self) -> bool {
+        matches!(self.transport, Some(Transport::Tcp(_)))
     }
 
     /// Sends a chunk; waits while the other end is slow. If the future is dropped before it is done, the stream is
@@ -63,17 +76,19 @@ impl ChunkSender {
     /// If the chunk is too large, which leaves the stream as it was, or the stream is no more.
     pub async fn send(&mut self, chunk: Bytes) -> Result<(), StreamError> {
         self.admits(&chunk)?;
-        let mut encoder = Encoder::default();
-        if let Some(number) = self.announce {
-            encoder.channel(number);
+        let was_broken = std::mem::replace(&mut self.is_broken, true);
+        match self.transport.as_mut().filter(|_| !was_broken).ok_or(StreamError::Broken)? {
+            Transport::Quic { stream, announce } => {
+                let mut encoder = Encoder::default();
+                if let Some(number) = announce.take() {
+                    encoder.channel(number);
+                }
+                encoder.frame(chunk);
+                stream.write_all_chunks(&mut encoder.finish()).await.map_err(StreamError::of_write)?;
+            }
+            Transport::Tcp(sender) => sender.send(chunk).await?,
         }
-        encoder.frame(chunk);
-        if std::mem::replace(&mut self.state, State::Broken) != State::Whole {
-            return Err(StreamError::Broken);
-        }
-        self.stream.write_all_chunks(&mut encoder.finish()).await.map_err(StreamError::of_write)?;
-        self.announce = None;
-        self.state = State::Whole;
+        self.is_broken = false;
         Ok(())
     }
 
@@ -82,16 +97,19 @@ impl ChunkSender {
     /// # Errors
     /// If the stream is broken.
     pub fn finish(mut self) -> Result<(), StreamError> {
-        if self.state != State::Whole {
-            return Err(StreamError::Broken);
+        match self.transport.take_if(|_| !self.is_broken).ok_or(StreamError::Broken)? {
+            Transport::Quic { mut stream, .. } => stream.finish().map_err(|_| StreamError::Broken),
+            Transport::Tcp(sender) => sender.finish(),
         }
-        self.state = State::Finished;
-        self.stream.finish().map_err(|_| StreamError::Broken)
     }
 
     /// Ends when the other end does not want more, or has all of a finished stream, or the connection is lost.
     pub async fn closed(&self) {
-        let _ = self.stream.stopped().await;
+        match &self.transport {
+            Some(Transport::Quic { stream, .. }) => _ = stream.stopped().await,
+            Some(Transport::Tcp(sender)) => sender.closed().await,
+            None => {}
+        }
     }
 
     pub(crate) fn admits(&self, chunk: &Bytes) -> Result<(), StreamError> {
@@ -100,23 +118,27 @@ impl ChunkSender {
     }
 
     pub(crate) fn refuse(mut self, refusal: Refusal) {
-        self.state = State::Finished;
-        let _ = self.stream.reset(refusal.code());
+        self.reset(refusal);
+    }
+
+    fn reset(&mut self, refusal: Refusal) {
+        if let Some(Transport::Quic { mut stream, .. }) = self.transport.take() {
+            let _ = stream.reset(refusal.code());
+        }
     }
 }
 
 impl Drop for ChunkSender {
     fn drop(&mut self) {
-        if self.state != State::Finished {
-            let _ = self.stream.reset(Refusal::Cancelled.code());
-        }
+        self.reset(Refusal::Cancelled);
     }
 }
 
 /// The receiving half of a stream.
 #[derive(Debug)]
 pub struct ChunkReceiver {
-    stream: RecvStream,
+    /// `None` for a request over TCP, which has only its opening.
+    stream: Option<RecvStream>,
     bounds: Bounds,
     decoder: Decoder,
     _hold: Hold,
@@ -124,7 +146,11 @@ pub struct ChunkReceiver {
 
 impl ChunkReceiver {
     pub(crate) fn new(stream: RecvStream, bounds: Bounds, hold: Hold) -> Self {
-        Self { stream, bounds, decoder: Decoder::new(bounds.max), _hold: hold }
+        Self { stream: Some(stream), ..Self::ended(bounds, hold) }
+    }
+
+    pub(crate) fn ended(bounds: Bounds, hold: Hold) -> Self {
+        Self { stream: None, bounds, decoder: Decoder::new(bounds.max), _hold: hold }
     }
 
     /// The next chunk; none after the last. May be dropped and called again without loss.
@@ -142,7 +168,8 @@ impl ChunkReceiver {
                     return Err(StreamError::TooLong { channel, len, max });
                 }
             }
-            match self.stream.read_chunk(usize::MAX, true).await.map_err(StreamError::of_read)? {
+            let Some(stream) = &mut self.stream else { return Ok(None) };
+            match stream.read_chunk(usize::MAX, true).await.map_err(StreamError::of_read)? {
                 Some(chunk) => self.decoder.push(chunk.bytes),
                 None if self.decoder.is_between_frames() => return Ok(None),
                 None => return Err(StreamError::CutOff),
@@ -151,6 +178,8 @@ impl ChunkReceiver {
     }
 
     pub(crate) fn refuse(&mut self, refusal: Refusal) {
-        let _ = self.stream.stop(refusal.code());
+        if let Some(stream) = &mut self.stream {
+            let _ = stream.stop(refusal.code());
+        }
     }
 }

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Connections at most, of all peers together. A peer needs one. Further ones are refused, and those asked for here
-    /// fail.
+    /// fail. The same limit applies to TCP connections, in each direction.
     pub max_connections: usize,
     /// Handshakes of others at a time; four times as many wait up to a second for their turn, and more are dropped, to be
     /// tried again. From half of it on, who begins one has to show first that its address is its own.

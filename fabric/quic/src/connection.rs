@@ -13,6 +13,7 @@ use crate::channel::CONTROL;
 use crate::chunks::Hold;
 use crate::error::{Farewell, Refusal};
 use crate::frame::{Decoder, Encoder};
+use crate::tcp::pool::Pool;
 
 /// What ends say about a connection, each on a stream of its own of channel 0: one frame, its first byte one of these.
 /// What follows is for later versions.
@@ -52,6 +53,8 @@ pub(crate) struct Connection {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// When its certificates end.
     pub(crate) expires: SystemTime,
+    /// The TCP connections that this node has opened to the peer.
+    pub(crate) tcp: Pool,
     uses: Use,
     use_seen: AtomicU64,
     used_at_ms: AtomicU64,
@@ -67,7 +70,7 @@ impl Connection {
     ) -> Self {
         let (use_seen, used_at_ms) = (AtomicU64::new(0), AtomicU64::new(0));
         let (since, uses) = (Instant::now(), Use::default());
-        Self { id, peer, quic, since, chain, expires, uses, use_seen, used_at_ms }
+        Self { id, peer, quic, since, chain, expires, tcp: Pool::new(), uses, use_seen, used_at_ms }
     }
 
     /// For a stream of it, and its place among those that are served.

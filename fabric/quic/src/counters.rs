@@ -84,6 +84,16 @@ atomic_counters! {
     refused_malformed,
     /// Streams of peers refused because they stood still within a frame.
     refused_stalled,
+    /// Bulk requests of this node that were answered over TCP.
+    bulk_over_tcp,
+    /// Bulk requests of this node that used QUIC, because TCP failed or all its connections were busy.
+    bulk_over_quic,
+    /// TCP connections that this node made.
+    tcp_connections_dialed,
+    /// TCP connections that this node could not make.
+    tcp_dials_failed,
+    /// TCP connections of others that failed their handshake, or exceeded a limit.
+    tcp_connections_refused,
 }
 
 pub(crate) fn add(counter: &AtomicU64, count: u64) {

@@ -1,5 +1,6 @@
 //! The endpoint, as its users see it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
@@ -7,11 +8,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use naming::NodeId;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::accept;
 use crate::ask;
-use crate::channel::{Calls, Messages, Streams};
+use crate::channel::{Bulk, Calls, Messages, Streams};
 use crate::chunks::{Bounds, ChunkReceiver, ChunkSender};
 use crate::config::Config;
 use crate::counters::{Counters, one};
@@ -26,6 +27,8 @@ use crate::peer::MAX_ADDRESSES;
 use crate::serve::{BothWays, Served, Service};
 use crate::shared::{MAX_PEERS, Shared, guard};
 use crate::socket::Socket;
+use crate::tcp::reply::TcpReply;
+use crate::tcp::server::TcpServer;
 use crate::transport;
 
 /// The endpoint cannot be made.
@@ -49,12 +52,13 @@ pub struct Builder {
     identity: Identity,
     config: Config,
     served: Served,
+    tcp: Option<oneshot::Sender<Arc<Shared>>>,
 }
 
 impl Builder {
     /// For this node.
     pub fn new(identity: Identity, config: Config) -> Self {
-        Self { identity, config, served: Served::new() }
+        Self { identity, config, served: Served::new(), tcp: None }
     }
 
     /// Serves messages: they wait in the inbox.
@@ -97,6 +101,13 @@ impl Builder {
         receiver
     }
 
+    /// Returns the server that answers calls and streams over TCP too.
+    pub fn tcp_server(&mut self) -> TcpServer {
+        let (sender, receiver) = oneshot::channel();
+        self.tcp = Some(sender);
+        TcpServer(receiver)
+    }
+
     fn serve(&mut self, number: u8, name: &'static str, service: Service) {
         let before = self.served.insert(number, service);
         assert!(before.is_none(), "channel {number} ({name}) is served twice");
@@ -107,7 +118,7 @@ impl Builder {
     /// # Errors
     /// [`BindError`], if the address does not do.
     pub fn bind(self, address: SocketAddr) -> Result<Endpoint, BindError> {
-        let Self { identity, config, served } = self;
+        let Self { identity, config, served, tcp } = self;
         let failed = |source| BindError::Socket { address, source };
         let socket = transport::socket(address).map_err(failed)?;
         let transport = transport::transport(&config);
@@ -122,6 +133,9 @@ impl Builder {
         shared.runtime.spawn(accept::accept(Arc::clone(&shared)));
         shared.runtime.spawn(housekeeping::keep(Arc::clone(&shared)));
         shared.runtime.spawn(herald::run(Arc::clone(&shared)));
+        if let Some(server) = tcp {
+            _ = server.send(Arc::clone(&shared));
+        }
         Ok(Endpoint { handle: Arc::new(LastOne(shared)), local })
     }
 }
@@ -251,6 +265,46 @@ impl Endpoint {
         opening: Bytes,
     ) -> Result<(ChunkSender, ChunkReceiver), StreamError> {
         ask::stream(self.shared(), node, channel, opening).await
+    }
+
+    /// Sends a request, and returns the few chunks of its reply, in buffers that `allocate` makes for their lengths. The reply comes
+    /// over TCP, or over QUIC if TCP does not reach the peer. Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    /// If the peer cannot be reached or refuses, or the reply breaks off.
+    pub async fn download<B: AsMut<[u8]>>(
+        &self,
+        node: NodeId,
+        channel: impl Into<Bulk>,
+        request: Bytes,
+        allocate: impl Fn(usize) -> B,
+    ) -> Result<Vec<B>, StreamError> {
+        ask::download(self.shared(), node, &channel.into(), request, allocate).await
+    }
+
+    /// Sends a request over TCP, and waits for the start of its reply. `None`: send it over QUIC. The peer may have received it already.
+    /// Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    /// If QUIC does not reach the peer either.
+    pub async fn request_over_tcp(
+        &self,
+        node: NodeId,
+        channel: impl Into<Bulk>,
+        request: &[u8],
+    ) -> Result<Option<TcpReply>, Unreachable> {
+        ask::request_over_tcp(self.shared(), node, &channel.into(), request).await
+    }
+
+    /// Returns the connected peers that TCP does not reach, each with the reason.
+    pub fn tcp_fallbacks(&self) -> BTreeMap<NodeId, String> {
+        let connections = self.shared().connections().into_iter();
+        connections.filter_map(|connection| Some((connection.peer, connection.tcp.fallback()?))).collect()
+    }
+
+    /// Returns the reason why the [`TcpServer`] cannot open its port, if it cannot.
+    pub fn tcp_error(&self) -> Option<String> {
+        guard(&self.shared().tcp_error).clone()
     }
 
     /// Takes on a new certificate, or new authorities. New connections use it at once; those with a peer that would not

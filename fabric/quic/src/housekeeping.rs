@@ -21,6 +21,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         rounds.tick().await;
         let (now, date) = (Instant::now(), SystemTime::now());
         for connection in shared.connections() {
+            connection.tcp.expire(now);
             if connection.expires + LAST <= date {
                 one(&shared.counters.connections_expired);
                 connection.close(Farewell::Expired);

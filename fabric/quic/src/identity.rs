@@ -18,10 +18,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::node_name::{self, NoNode};
+use crate::tcp;
 
 /// The protocol spoken inside TLS, with its version.
 const ALPN: &[u8] = b"smartswitch/1";
@@ -65,6 +66,8 @@ pub struct Identity {
     verifier: Arc<dyn ClientCertVerifier>,
     client: Arc<QuicClientConfig>,
     server: Arc<QuicServerConfig>,
+    tcp_client: Arc<ClientConfig>,
+    tcp_server: Arc<ServerConfig>,
     secret: hmac::Key,
     certificate: PathBuf,
 }
@@ -93,10 +96,24 @@ impl Identity {
         checked.map_err(|error| unfit(certificate, error))?;
 
         let secret = hmac::Key::new(hmac::HMAC_SHA256, secret_key.secret_der());
-        let server = server(Arc::clone(&verifier), chain.clone(), secret_key.clone_key());
-        let server = server.map_err(|error| unfit(key, error))?;
-        let client = client(roots, chain, secret_key).map_err(|error| unfit(key, error))?;
-        Ok(Self { node, expires, verifier, client, server, secret, certificate: certificate.clone() })
+        let mut tcp_server = server(Arc::clone(&verifier), chain.clone(), secret_key.clone_key())
+            .map_err(|error| unfit(key, error))?;
+        let mut tcp_client = client(roots, chain, secret_key).map_err(|error| unfit(key, error))?;
+        let server = QuicServerConfig::try_from(tcp_server.clone()).map_err(|error| unfit(key, error))?;
+        let client = QuicClientConfig::try_from(tcp_client.clone()).map_err(|error| unfit(key, error))?;
+        tcp_server.alpn_protocols = vec![tcp::wire::ALPN.to_vec()];
+        tcp_client.alpn_protocols = vec![tcp::wire::ALPN.to_vec()];
+        Ok(Self {
+            node,
+            expires,
+            verifier,
+            client: Arc::new(client),
+            server: Arc::new(server),
+            tcp_client: Arc::new(tcp_client),
+            tcp_server: Arc::new(tcp_server),
+            secret,
+            certificate: certificate.clone(),
+        })
     }
 
     /// The node that the certificate names.
@@ -137,6 +154,14 @@ impl Identity {
         Arc::clone(&self.server)
     }
 
+    pub(crate) fn tcp_client(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.tcp_client)
+    }
+
+    pub(crate) fn tcp_server(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.tcp_server)
+    }
+
     /// A key for `purpose` that is the same each time the node starts with these files.
     pub(crate) fn lasting_key(&self, purpose: &str) -> [u8; 32] {
         let mut key = [0; 32];
@@ -149,37 +174,36 @@ fn server(
     verifier: Arc<dyn ClientCertVerifier>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-) -> Result<Arc<QuicServerConfig>, String> {
+) -> Result<ServerConfig, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(|error| error.to_string())?
+        .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(|error| error.to_string())?;
+        .with_single_cert(chain, key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Arc::new(QuicServerConfig::try_from(config).map_err(|error| error.to_string())?))
+    Ok(config)
 }
 
 fn client(
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-) -> Result<Arc<QuicClientConfig>, String> {
+) -> Result<ClientConfig, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(|error| error.to_string())?
+        .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)
-        .map_err(|error| error.to_string())?;
+        .with_client_auth_cert(chain, key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
-    Ok(Arc::new(QuicClientConfig::try_from(config).map_err(|error| error.to_string())?))
+    Ok(config)
 }
 
+/// Prefers AES-128-GCM, as browsers do. It has ten rounds, and AES-256 fourteen.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring_provider::default_provider())
+    let mut provider = ring_provider::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 fn roots(path: &Path) -> Result<Arc<RootCertStore>, IdentityError> {

@@ -22,6 +22,7 @@ pub struct IncomingCall {
     from: NodeId,
     request: Bytes,
     sender: ChunkSender,
+    /// The runtime that has received the call, and sends its reply.
     runtime: Handle,
 }
 
@@ -95,7 +96,7 @@ impl Takers {
     ) -> Result<(), Unserved> {
         match self {
             Takers::Calls(queue) => {
-                let call = IncomingCall { from, request: opening, sender, runtime: shared.runtime.clone() };
+                let call = IncomingCall { from, request: opening, sender, runtime: Handle::current() };
                 queue.try_send(call).map_err(|back| Unserved(back.into_inner().sender))?;
                 one(&shared.counters.calls_taken);
             }

@@ -1,6 +1,6 @@
 //! What nodes say to one another: messages, calls and streams over one QUIC endpoint, with mutual TLS.
 //!
-//! A node has one [`Endpoint`], one UDP socket for everything between nodes. Several protocols share it, each on
+//! A node has one [`Endpoint`], with one UDP socket and one TCP listener. Several protocols share it, each on
 //! [channels](channel) of its own:
 //!
 //! | a channel of | carries | when the other end is slow |
@@ -8,6 +8,8 @@
 //! | [`Messages`] | one-way messages in order; sending never blocks | they are dropped, and counted |
 //! | [`Calls`] | a request and its reply, by a deadline | the peer refuses as busy |
 //! | [`Streams`] | chunks, both ways | the sender waits |
+//!
+//! Large replies to calls and streams are [downloaded](Endpoint::download) over [TLS on TCP](tcp) where that reaches the peer.
 //!
 //! Connections are made when they are needed, reused by all channels in both directions, and closed when nobody needs
 //! them. Each peer's [`NodeId`](naming::NodeId) is what its certificate says, and is checked on every connection.
@@ -29,6 +31,7 @@
 //! | `dial`, `accept` | making connections, and taking them |
 //! | `lane`, `herald`, `inbox` | messages on their way out and in |
 //! | `ask`, `serve`, `incoming`, `chunks` | calls and streams, of this node and of peers |
+//! | [`tcp`] | bulk replies over TLS on TCP |
 //! | `thread`, `runtime` | [`Thread`]: a runtime for endpoints, and the timers that quinn gets |
 //! | `housekeeping` | closes connections that are unused or whose certificates have ended |
 //! | `transport`, `socket`, `burst` | QUIC's settings, the UDP socket, and its joined sends |
@@ -60,10 +63,11 @@ mod runtime;
 mod serve;
 mod shared;
 mod socket;
+pub mod tcp;
 mod thread;
 mod transport;
 
-pub use channel::{Calls, Messages, Streams};
+pub use channel::{Bulk, Calls, Messages, Streams};
 pub use chunks::{ChunkReceiver, ChunkSender};
 pub use config::Config;
 pub use endpoint::{BindError, BookFull, Builder, Endpoint};
@@ -72,4 +76,6 @@ pub use identity::{Files, Identity, IdentityError};
 pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
 pub use shared::MAX_PEERS;
+pub use tcp::reply::TcpReply;
+pub use tcp::server::TcpServer;
 pub use thread::Thread;

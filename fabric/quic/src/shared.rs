@@ -9,7 +9,7 @@ use naming::NodeId;
 use quinn::TransportConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::config::Config;
 use crate::connection::{Connection, Control, tell};
@@ -43,6 +43,12 @@ pub(crate) struct Shared {
     pub(crate) connection_slots: Arc<Semaphore>,
     pub(crate) handshake_slots: Arc<Semaphore>,
     pub(crate) dial_slots: Semaphore,
+    /// Limits the TCP connections that this node opens.
+    pub(crate) tcp_slots: Arc<Semaphore>,
+    /// The reason why the TCP port is not open.
+    pub(crate) tcp_error: Mutex<Option<String>>,
+    /// Turns true when the endpoint is closed.
+    pub(crate) closing: watch::Sender<bool>,
     peers: RwLock<HashMap<NodeId, Arc<Peer>>>,
     /// All that live, retired ones too.
     connections: Mutex<HashMap<u64, Arc<Connection>>>,
@@ -79,6 +85,9 @@ impl Shared {
             connection_slots: Arc::new(Semaphore::new(config.max_connections)),
             handshake_slots: Arc::new(Semaphore::new(config.max_handshakes)),
             dial_slots: Semaphore::new(MAX_DIALS),
+            tcp_slots: Arc::new(Semaphore::new(config.max_connections)),
+            tcp_error: Mutex::default(),
+            closing: watch::Sender::default(),
             peers: RwLock::default(),
             connections: Mutex::default(),
             served: Mutex::new(Arc::new(served)),
@@ -219,6 +228,7 @@ impl Shared {
         if self.closed.swap(true, Ordering::AcqRel) {
             return;
         }
+        self.closing.send_replace(true);
         *guard(&self.served) = Arc::default();
         for peer in self.peers() {
             peer.stop();

@@ -3,12 +3,18 @@
 
 use bytes::Bytes;
 use fabric_quic::frame::{Decoder, Encoder};
+use fabric_quic::tcp::wire::Header;
 use libfuzzer_sys::fuzz_target;
 
 const MAX: usize = 4096;
 
 fuzz_target!(|data: &[u8]| {
     let Some((&size, mut stream)) = data.split_first() else { return };
+    if let Some(&bytes) = stream.first_chunk()
+        && let Ok(header) = Header::decode(bytes, MAX)
+    {
+        assert_eq!(header.encode(), bytes);
+    }
     let stream_bytes = stream;
     let mut decoder = Decoder::new(MAX);
     let mut again = Encoder::default();

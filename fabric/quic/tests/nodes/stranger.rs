@@ -13,6 +13,9 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::TLS13;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 use crate::support::{Ca, soon};
 
@@ -78,6 +81,15 @@ impl Stranger {
         let config = ClientConfig::new(Arc::new(config));
         let connecting = self.endpoint.connect_with(config, address, &node_name::dns_name(node)).unwrap();
         soon("the handshake", connecting).await
+    }
+
+    /// Connects over TCP with a made-up token, and returns the node's welcome.
+    pub(crate) async fn greet_over_tcp(&self, node: NodeId, address: SocketAddr) -> std::io::Result<u8> {
+        let (name, tcp) =
+            (node_name::dns_name(node).try_into().unwrap(), TcpStream::connect(address).await.unwrap());
+        let mut tls = TlsConnector::from(Arc::new(self.config.clone())).connect(name, tcp).await.unwrap();
+        tls.write_all(&[7; 32]).await?;
+        tls.read_u8().await
     }
 
     /// Connects, and says how the node ended that.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fabric_quic::pki::{Authority, Validity};
 use fabric_quic::{
     Builder, CallError, Calls, Config, Endpoint, Files, Identity, IncomingCall, IncomingStream, MessageInbox,
-    Messages, Streams,
+    Messages, Streams, TcpServer,
 };
 use naming::NodeId;
 use tempfile::TempDir;
@@ -118,6 +118,8 @@ pub(crate) struct Node {
     pub(crate) ask: mpsc::Receiver<IncomingCall>,
     pub(crate) one: mpsc::Receiver<IncomingCall>,
     pub(crate) flow: mpsc::Receiver<IncomingStream>,
+    /// Until it runs.
+    pub(crate) tcp: Option<TcpServer>,
 }
 
 impl Node {
@@ -125,8 +127,15 @@ impl Node {
         let mut builder = Builder::new(identity, config);
         let (news, tight) = (builder.messages(&NEWS), builder.messages(&TIGHT));
         let (ask, one, flow) = (builder.calls(&ASK), builder.calls(&ONE), builder.streams(&FLOW));
+        let tcp = Some(builder.tcp_server());
         let endpoint = builder.bind(address).unwrap();
-        Self { endpoint, news, tight, ask, one, flow }
+        Self { endpoint, news, tight, ask, one, flow, tcp }
+    }
+
+    /// Opens its TCP port.
+    pub(crate) async fn serve_tcp(&mut self) {
+        tokio::spawn(self.tcp.take().unwrap().run());
+        until("the TCP port", || std::net::TcpStream::connect(self.address()).is_ok()).await;
     }
 
     pub(crate) fn id(&self) -> NodeId {

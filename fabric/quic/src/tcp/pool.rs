@@ -1,0 +1,150 @@
+//! The TCP connections to one peer, and the fallback to QUIC.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::dial::{address, dial};
+use super::socket::Tls;
+use crate::connection::Connection;
+use crate::counters::one;
+use crate::shared::{Shared, guard};
+
+/// Connections to one peer. Further concurrent requests use QUIC.
+const MAX_CONNECTIONS: usize = 64;
+/// How long a connection without requests is kept.
+const IDLE: Duration = Duration::from_secs(60);
+/// The pause after a failed dial.
+const BACKOFF: Duration = Duration::from_secs(10);
+/// A request waits for a dial for half of QUIC's dial timeout, and for so many round trips more.
+const ROUND_TRIPS: u32 = 8;
+
+#[derive(Debug)]
+pub(crate) struct Pool {
+    state: Mutex<State>,
+    slots: Arc<Semaphore>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The connections without a request, with the time of their last one. The newest is used first, so that surplus ones expire.
+    idle: Vec<(Pooled, Instant)>,
+    fallback: Option<Fallback>,
+    /// Whether the log has reported the fallback.
+    is_logged: bool,
+}
+
+/// Requests use QUIC, until a dial in the background succeeds.
+#[derive(Debug)]
+struct Fallback {
+    reason: String,
+    dial_at: Instant,
+}
+
+/// A connection, with its slots among those to its peer and among those of the node.
+#[derive(Debug)]
+pub(super) struct Pooled {
+    pub(super) tls: Tls,
+    _slots: [OwnedSemaphorePermit; 2],
+}
+
+impl Pool {
+    pub(crate) fn new() -> Self {
+        Self { state: Mutex::default(), slots: Arc::new(Semaphore::new(MAX_CONNECTIONS)) }
+    }
+
+    /// Returns the reason why TCP does not reach the peer, if it does not.
+    pub(crate) fn fallback(&self) -> Option<String> {
+        guard(&self.state).fallback.as_ref().map(|fallback| fallback.reason.clone())
+    }
+
+    /// Closes the connections that have been idle for long.
+    pub(crate) fn expire(&self, now: Instant) {
+        guard(&self.state).idle.retain(|(_, since)| now < *since + IDLE);
+    }
+
+    pub(super) fn put(&self, pooled: Pooled) {
+        guard(&self.state).idle.push((pooled, Instant::now()));
+    }
+
+    /// Closes the idle connections. If one has failed, the others probably would too.
+    pub(super) fn clear(&self) {
+        guard(&self.state).idle.clear();
+    }
+
+    fn fall_back(&self, reason: String) {
+        guard(&self.state).fallback = Some(Fallback { reason, dial_at: Instant::now() + BACKOFF });
+    }
+}
+
+/// Returns an idle or a new connection to the peer. `None`: the request has to use QUIC.
+pub(super) async fn take(shared: &Arc<Shared>, connection: &Arc<Connection>) -> Option<Pooled> {
+    let pool = &connection.tcp;
+    let waits = {
+        let mut state = guard(&pool.state);
+        if let Some((pooled, _)) = state.idle.pop() {
+            return Some(pooled);
+        }
+        match &mut state.fallback {
+            Some(fallback) if Instant::now() < fallback.dial_at => return None,
+            Some(fallback) => {
+                fallback.dial_at = Instant::now() + BACKOFF;
+                false
+            }
+            None => true,
+        }
+    };
+    let [own, all] = [&pool.slots, &shared.tcp_slots].map(|slots| Arc::clone(slots).try_acquire_owned().ok());
+    let (waiter, dialed) = oneshot::channel();
+    tokio::spawn(add(Arc::clone(shared), Arc::clone(connection), [own?, all?], waiter));
+    waits.then_some(())?;
+    let within = Duration::from_millis(shared.config.dial_ms / 2) + ROUND_TRIPS * connection.quic.rtt();
+    let Ok(dialed) = timeout(within, dialed).await else {
+        pool.fall_back(format!("TCP to {}: no answer yet", address(connection)));
+        return None;
+    };
+    dialed.ok()
+}
+
+/// Dials, and gives the connection to the request that waits for it, or else to the pool.
+async fn add(
+    shared: Arc<Shared>,
+    connection: Arc<Connection>,
+    slots: [OwnedSemaphorePermit; 2],
+    waiter: oneshot::Sender<Pooled>,
+) {
+    let pool = &connection.tcp;
+    match dial(&shared, &connection).await {
+        Ok(tls) => {
+            one(&shared.counters.tcp_connections_dialed);
+            let mut state = guard(&pool.state);
+            state.fallback = None;
+            if std::mem::take(&mut state.is_logged) {
+                tracing::info!(node = %connection.peer, "bulk transfers use TCP again");
+            }
+            drop(state);
+            waiter.send(Pooled { tls, _slots: slots }).unwrap_or_else(|unwanted| pool.put(unwanted));
+        }
+        Err(error) => {
+            one(&shared.counters.tcp_dials_failed);
+            pool.fall_back(format!("TCP to {}: {error}", address(&connection)));
+            drop((waiter, slots));
+            log_fallback(&shared, &connection).await;
+        }
+    }
+}
+
+/// Logs a fallback once. A peer that has just died refuses TCP too, so this first waits for a keep-alive.
+async fn log_fallback(shared: &Shared, connection: &Connection) {
+    let received = || connection.quic.stats().udp_rx.datagrams;
+    let before = received();
+    sleep(Duration::from_millis(2 * shared.config.keep_alive_ms)).await;
+    let is_alive = received() > before && connection.quic.close_reason().is_none();
+    if let Some(reason) = connection.tcp.fallback().filter(|_| is_alive)
+        && !std::mem::replace(&mut guard(&connection.tcp.state).is_logged, true)
+    {
+        tracing::warn!(node = %connection.peer, "bulk transfers use QUIC, which is slower: {reason}; upgrade that node, or open its TCP port");
+    }
+}
