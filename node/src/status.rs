@@ -41,14 +41,18 @@ pub struct PartStatus {
     pub serves: Vec<String>,
     /// What the part waits for.
     pub troubles: Vec<String>,
+    /// What works worse than it could.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }
 
 impl PartStatus {
-    /// Describes the part for people: one line, and one more for each trouble.
+    /// Describes the part for people: one line, and one more for each trouble and note.
     pub fn lines(&self) -> Vec<String> {
         let state = if self.runs { self.serves.join(", ") } else { "not started".to_owned() };
         let troubles = self.troubles.iter().map(|trouble| format!("  WAITS: {trouble}"));
-        std::iter::once(format!("{:<10} {state}", self.name)).chain(troubles).collect()
+        let notes = self.notes.iter().map(|note| format!("  NOTE: {note}"));
+        std::iter::once(format!("{:<10} {state}", self.name)).chain(troubles).chain(notes).collect()
     }
 }
 
@@ -126,7 +130,8 @@ impl Registry {
         let entries = self.entries().clone();
         let describe = |Entry { name, part, troubles, .. }: Entry| {
             let serves = part.iter().flat_map(|part| part.serves()).collect();
-            PartStatus { name: name.to_owned(), runs: part.is_some(), serves, troubles }
+            let notes = part.iter().flat_map(|part| part.notes()).collect();
+            PartStatus { name: name.to_owned(), runs: part.is_some(), serves, troubles, notes }
         };
         entries
             .into_iter()

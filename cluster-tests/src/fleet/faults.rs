@@ -44,6 +44,11 @@ impl Fleet {
         ip(&format!("rule add pref 10 from {} to {} blackhole", address(from), address(to))).unwrap();
     }
 
+    /// Drops TCP segments between nodes by their `dport` or `sport`. QUIC still passes.
+    pub fn block_tcp(&self, port: &str) {
+        ip(&format!("rule add pref 10 ipproto tcp {port} 6364 blackhole")).unwrap();
+    }
+
     /// Everything gets everywhere again.
     pub fn heal(&self) {
         while ip("rule del pref 10").is_ok() {}

@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `bulk` | TCP between nodes, the fallback to QUIC, and hot chunks without a copy |
 //! | `clients` | curl and wget get from a node what nginx gives them |
 //! | `crowd` | many racks read the same new file at once |
 //! | `disks` | killed nodes, flipped bits and full disks |
@@ -9,6 +10,7 @@
 //! | `site` | nodes with content, their files and their readers |
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod bulk;
 mod clients;
 mod crowd;
 mod disks;

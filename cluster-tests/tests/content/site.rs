@@ -60,7 +60,11 @@ impl Site {
 
     /// The same, before any node runs.
     pub(crate) fn prepare(name: &str) -> Self {
-        let fleet = Fleet::prepare(name, &[DIRECTORY]);
+        Self::prepare_with_founders(name, &[DIRECTORY])
+    }
+
+    pub(crate) fn prepare_with_founders(name: &str, founders: &[u64]) -> Self {
+        let fleet = Fleet::prepare(name, founders);
         std::fs::create_dir(fleet.path("files")).unwrap();
         Self { fleet, agent: Agent::new_with_defaults() }
     }

@@ -14,7 +14,8 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use fabric_store::Buffer;
 use naming::component::ComponentType;
 use naming::{Name, NameError};
 
@@ -80,29 +81,21 @@ pub fn len_of(length: u64, index: u64) -> usize {
     left.min(CHUNK_LEN) as usize
 }
 
-/// Makes a chunk with room for `len` bytes of data, all zero. Fill [`room`], and append `appendix` bytes, if there are any.
-pub fn with_room(len: usize, appendix: usize) -> BytesMut {
-    // Not `BytesMut::zeroed`: jemalloc clears a large block by giving its pages back to the kernel, and each page then faults again.
-    let mut chunk = empty_with_appendix(len, appendix);
-    chunk.resize(HEADER + len, 0);
-    chunk
-}
-
 /// Makes a chunk to which exactly `len` bytes of data are to be appended.
-pub fn empty(len: usize) -> BytesMut {
+pub fn empty(len: usize) -> Buffer {
     empty_with_appendix(len, 0)
 }
 
 /// The same with room for `appendix` bytes behind the data.
-pub fn empty_with_appendix(len: usize, appendix: usize) -> BytesMut {
-    let mut chunk = fabric_store::buffer(HEADER + len + appendix);
+pub fn empty_with_appendix(len: usize, appendix: usize) -> Buffer {
+    let mut chunk = Buffer::with_capacity(HEADER + len + appendix);
     chunk.extend_from_slice(&(len as u32).to_le_bytes());
     chunk
 }
 
-/// The room for data in a chunk that [`with_room`] made.
-pub fn room(chunk: &mut BytesMut) -> &mut [u8] {
-    &mut chunk[HEADER..]
+/// Returns the data that was appended to an [`empty`] chunk so far.
+pub fn filled(chunk: &Buffer) -> &[u8] {
+    &chunk[HEADER..]
 }
 
 /// Returns the data of a chunk, without copying it. `None` if the bytes are no chunk.
@@ -142,8 +135,8 @@ mod tests {
 
     #[test]
     fn a_chunk_reads_back() {
-        let mut chunk = with_room(3, 3);
-        room(&mut chunk).copy_from_slice(b"abc");
+        let mut chunk = empty_with_appendix(3, 3);
+        chunk.extend_from_slice(b"abc");
         chunk.extend_from_slice(b"sum");
         let chunk = chunk.freeze();
         assert_eq!(data(&chunk).unwrap(), "abc");

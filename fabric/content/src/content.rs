@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::chunk::{self, CHUNK_LEN};
+use crate::chunk::{self, CHUNK_LEN, Object};
 use crate::claim::{Demand, Source};
 use crate::outside::{Fabric, OnMiss, OriginAt, OriginError, OriginObject, PeerChunk, Store};
 use crate::route::{Route, Routes};
@@ -236,6 +236,16 @@ impl Content {
             tokio::spawn(async move { fetch.await.ok().map(|fetched| fetched.from) })
         });
         Ahead { content: self.clone(), name, index, origin: Arc::clone(origin), from }
+    }
+
+    /// Returns the further chunks that a reader should fetch ahead, because they are in flight from distant peers.
+    pub fn chunks_in_flight(&self, object: &Object) -> u64 {
+        let route = self.routes().and_then(|routes| routes.find(object.name.as_name()));
+        match route.map_or(0, |route| route.chunks_in_flight()) {
+            0 => 0,
+            // The other half is for other readers.
+            chunks => chunks.min(self.0.store.room_ahead() / CHUNK_LEN / 2),
+        }
     }
 
     /// Returns the fetch of a chunk, and whether it is a new one.

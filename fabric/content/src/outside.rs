@@ -27,6 +27,10 @@ pub trait Store: Send + Sync {
     fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>>;
     /// Stores a chunk if there is room. Does not wait for the disk.
     fn put(&self, name: Name, chunk: Chunk, keep: Keep);
+    /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted.
+    fn room_ahead(&self) -> u64 {
+        u64::MAX
+    }
     /// Removes a chunk.
     fn remove(&self, name: NameRef<'_>);
     /// Waits for chunks on disk that are not published yet, and returns at most `limit`.
@@ -40,6 +44,10 @@ pub trait Store: Send + Sync {
 }
 
 impl Store for fabric_store::Store {
+    fn room_ahead(&self) -> u64 {
+        Self::room_ahead(self)
+    }
+
     fn is_in_memory(&self, name: NameRef<'_>) -> bool {
         Self::is_in_memory(self, name)
     }

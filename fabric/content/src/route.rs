@@ -245,6 +245,19 @@ impl Route {
         self.uses(Some(node), &[stripe]).then_some(turn)
     }
 
+    /// Returns twice the bandwidth-delay product of the sources, in chunks. A window that is too small so doubles until it is not.
+    pub(crate) fn chunks_in_flight(&self) -> u64 {
+        let bytes = |stripe| {
+            let (node, speed) = {
+                let follower = self.0.follower();
+                (follower.source(stripe)?.node()?, follower.speed(stripe)?)
+            };
+            Some(speed as f64 * self.0.routes.fabric.peers.round_trip(node).as_secs_f64())
+        };
+        let bytes: f64 = Stripe::BOTH.into_iter().filter_map(bytes).sum();
+        ((2.0 * bytes) as u64 / CHUNK_LEN).min(2 * MAX_WINDOW as u64)
+    }
+
     pub(crate) fn origin(&self) -> Option<Arc<dyn OriginObject>> {
         lock(&self.0.origin).clone()
     }

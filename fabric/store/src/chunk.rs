@@ -1,6 +1,6 @@
 //! Chunks, and what the store says about them.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use naming::{Digest, Name};
@@ -13,23 +13,28 @@ pub const MAX_CHUNK: usize = 4 + (1 << 20) + (64 << 10);
 pub struct Chunk {
     /// The content.
     pub bytes: Bytes,
-    digest: OnceLock<Digest>,
+    /// Clones share it, so that a node hashes a chunk once.
+    digest: Arc<OnceLock<Digest>>,
 }
 
 impl Chunk {
     /// Makes a chunk whose digest is not known yet.
     pub fn of(bytes: impl Into<Bytes>) -> Self {
-        Self { bytes: bytes.into(), digest: OnceLock::new() }
+        Self { bytes: bytes.into(), digest: Arc::default() }
     }
 
     /// Makes a chunk of bytes that were compared with `digest`.
     pub fn checked(bytes: Bytes, digest: Digest) -> Self {
-        Self { bytes, digest: digest.into() }
+        Self { bytes, digest: Arc::new(digest.into()) }
     }
 
     /// Returns the digest of the content, and computes it the first time. Only the disk and comparisons with other copies need it.
     pub fn digest(&self) -> Digest {
         *self.digest.get_or_init(|| Digest::of(&self.bytes))
+    }
+
+    pub(crate) fn has_digest(&self) -> bool {
+        self.digest.get().is_some()
     }
 }
 

@@ -103,7 +103,6 @@ pub(crate) struct Disk {
     pub(crate) leaving: leaving::Departures,
     /// Told when there is a chunk to publish, or when the disk is used again.
     pub(crate) news: tokio::sync::Notify,
-    buffers: buffer::Pool,
     counting: Arc<Counting>,
     tuning: Tuning,
     is_new: bool,
@@ -151,7 +150,6 @@ impl Disk {
             health: health::Health::default(),
             leaving: leaving::Departures::default(),
             news: tokio::sync::Notify::new(),
-            buffers: buffer::Pool::default(),
             counting,
             tuning,
             is_new: false,

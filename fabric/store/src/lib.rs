@@ -14,7 +14,8 @@
 //! | [`space`] | allocates files |
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
-//! | `fresh` | a [`buffer`] for each new chunk |
+//! | `buffer`, `pages` | the memory of chunks: a [`Buffer`] to fill, and the [`Lender`] of its pages |
+//! | `hashing` | computes digests beside transfers |
 //! | `disk` | the chunks on disk: threads, and what they share |
 //! | `disk::file` | the file of regions, and the trait for disks |
 //! | `disk::index`, `disk::row` | which chunk is where, in RocksDB |
@@ -25,11 +26,13 @@
 //! | `disk::pins` | chunks that eviction must keep until a time |
 //! | `disk::health`, `disk::care` | bypasses a disk that fails, probes it, and looks for damage |
 
+mod buffer;
 mod chunk;
 mod disk;
-mod fresh;
+mod hashing;
 mod late;
 mod memory;
+mod pages;
 mod policy;
 mod settings;
 pub mod space;
@@ -38,9 +41,10 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+pub use buffer::Buffer;
 pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
 pub use disk::{Leaving, Pin, PinError};
-pub use fresh::buffer;
+pub use pages::Lender;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};
 pub use store::{Prefetching, Store};

@@ -10,6 +10,7 @@ use naming::{Name, NameRef};
 use tokio::sync::oneshot;
 
 use crate::disk::{Change, Device, Disk, Running, Tuning, Why};
+use crate::hashing::Hashing;
 use crate::late::Late;
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
@@ -43,6 +44,7 @@ struct Inner {
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
     late: Late,
+    hashing: Hashing,
     /// `None` without a disk, or without space on it.
     disk: Option<Running>,
     counting: Arc<Counting>,
@@ -92,7 +94,18 @@ impl Store {
         };
         let memory = Memory::new(settings.memory);
         let (prefetches, late, removals) = (Arc::default(), Late::default(), AtomicU64::new(0));
-        let store = Arc::new(Inner { settings, memory, history, prefetches, late, disk, counting, removals });
+        let hashing = Hashing::new();
+        let store = Arc::new(Inner {
+            settings,
+            memory,
+            history,
+            prefetches,
+            late,
+            hashing,
+            disk,
+            counting,
+            removals,
+        });
         if store.disk.is_some() {
             tokio::spawn(catch_up(Arc::downgrade(&store)));
         }
@@ -190,8 +203,8 @@ impl Store {
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         if keep == Keep::Disk && self.0.disk.is_some() {
-            // Hashing here keeps that work off the disk's single writer.
-            chunk.digest();
+            // The disk's single writer would otherwise do it.
+            self.0.hashing.begin(chunk.clone());
         }
         let fits = chunk.bytes.len() <= MAX_CHUNK;
         let key = Key::of(name.as_name());

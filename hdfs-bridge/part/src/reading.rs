@@ -147,7 +147,11 @@ impl Reading {
         }
         let (index, next) = self.ahead.pop_front().ok_or_else(damaged)?;
         let fetched = next.get().await?;
-        self.window.advance(fetched.from == FetchedFrom::Origin, self.loaded_at.elapsed());
+        let in_flight = match fetched.from {
+            FetchedFrom::Node(_) => self.part.content.chunks_in_flight(&self.object) as usize,
+            _ => 0,
+        };
+        self.window.advance(fetched.from == FetchedFrom::Origin, self.loaded_at.elapsed(), in_flight);
         self.loaded_at = Instant::now();
         self.loaded(index, &fetched.chunk.bytes)
     }

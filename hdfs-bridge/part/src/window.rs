@@ -12,7 +12,7 @@ const GROWTH: usize = 4;
 const SLOW: Duration = Duration::from_millis(250);
 
 pub(crate) struct Window {
-    /// Chunks that should be on their way now. Grows up to [`AHEAD`].
+    /// Chunks that should be on their way now. Grows up to [`AHEAD`], and beyond it for a distant peer.
     size: usize,
     /// Chunks in a row that came quickly from a DataNode.
     streak: usize,
@@ -34,9 +34,9 @@ impl Window {
         (self.streak / GROWTH).min(MAX_BATCH - 1)
     }
 
-    /// Notes that the reader has got a chunk, `took` after the one before.
-    pub(crate) fn advance(&mut self, is_from_data_node: bool, took: Duration) {
-        self.size = AHEAD.min(self.size + 1);
+    /// Notes that the reader has got a chunk, `took` after the one before. `in_flight` chunks fill the path from a distant peer.
+    pub(crate) fn advance(&mut self, is_from_data_node: bool, took: Duration, in_flight: usize) {
+        self.size = (AHEAD + in_flight).min(self.size + 1);
         self.streak = if is_from_data_node && took < SLOW { self.streak + 1 } else { 0 };
     }
 }
@@ -50,9 +50,9 @@ mod tests {
         let mut window = Window::new(true);
         assert_eq!((window.missing(0), window.extra()), (1, 0));
         for (is_from_data_node, took) in [(true, SLOW), (false, Duration::ZERO)] {
-            (0..100).for_each(|_| window.advance(true, Duration::ZERO));
+            (0..100).for_each(|_| window.advance(true, Duration::ZERO, 0));
             assert_eq!(window.missing(AHEAD - 1) + window.extra(), MAX_BATCH);
-            window.advance(is_from_data_node, took);
+            window.advance(is_from_data_node, took, 0);
             assert_eq!((window.missing(0), window.extra()), (AHEAD, 0));
         }
     }

@@ -15,6 +15,7 @@ use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use ipnet::IpNet;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::{Admission, Connections};
@@ -72,9 +73,24 @@ impl Server {
         listener: TcpListener,
         tls: impl Fn() -> Option<Arc<Acceptor>>,
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
+        draining: Draining,
+    ) where
+        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
+    {
+        self.serve_over(listener, tls, |tcp| tcp, service, draining).await;
+    }
+
+    /// The same, with `plain` wrapping each connection that has no TLS.
+    pub async fn serve_over<S, Io>(
+        &self,
+        listener: TcpListener,
+        tls: impl Fn() -> Option<Arc<Acceptor>>,
+        plain: fn(TcpStream) -> Io,
+        service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         mut draining: Draining,
     ) where
         S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
+        Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(self.headers);
@@ -92,7 +108,9 @@ impl Server {
                 let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted, ends };
                 match tokio::time::timeout(patience, greet(tcp, tls)).await?? {
                     Stream::Plain(tcp) => {
-                        watcher.watch(http.serve_connection(TokioIo::new(tcp), service(peer(false)))).await?
+                        watcher
+                            .watch(http.serve_connection(TokioIo::new(plain(tcp)), service(peer(false))))
+                            .await?
                     }
                     Stream::Tls(tls) => {
                         watcher.watch(http.serve_connection(TokioIo::new(tls), service(peer(true)))).await?

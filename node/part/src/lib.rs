@@ -70,6 +70,11 @@ pub trait Part: Send + Sync {
     /// Adds the part's counters and gauges.
     fn metrics(&self, metrics: &mut Metrics);
 
+    /// Names what works, but worse than it could, each with a remedy. `status` shows the notes, and the node still counts as healthy.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Names what keeps the part from doing all of its work, such as a server that is away, each with a remedy. The node asks every few
     /// seconds, on a thread that may block, and shows the answer in its log, status and metrics.
     fn troubles(&self) -> Vec<String> {

@@ -210,6 +210,11 @@ impl Files {
         Some(name.to_name())
     }
 
+    /// Describes a file of this node's folders, if that needs no waiting.
+    pub(crate) fn find_unchanged(&self, name: NameRef<'_>) -> Option<File> {
+        self.own_origin(name)?.origin.find_unchanged(name.strip_prefix(name.prefix(2))?)
+    }
+
     /// Whether a file has lately changed while it was read.
     pub(crate) fn was_cut(&self, name: &Name) -> bool {
         self.cut.get(name).is_some_and(|at| at.elapsed() < REFUSE_RESUME)

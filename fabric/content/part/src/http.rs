@@ -6,6 +6,7 @@ mod listing;
 mod log;
 pub(crate) mod reader;
 mod reply;
+pub(crate) mod zero_copy;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +29,7 @@ use crate::files::{Files, folder_of};
 use crate::trace;
 use crate::web::sites::Target;
 use crate::web::{self, Web};
-use crate::wire::{Failure, Kind};
+use crate::wire::{Failure, Kind, Thing};
 
 /// Attempts to open a file that changes all the time.
 const ATTEMPTS: usize = 3;
@@ -138,7 +139,10 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
         return Ok(listing::listing(request, folder_of(files.origins()).into()));
     }
     for _ in 0..ATTEMPTS {
-        let thing = files.find(name.as_name()).await?;
+        let thing = match files.find_unchanged(name.as_name()) {
+            Some(file) => Arc::new(Thing { file: Some(file), entries: Vec::new() }),
+            None => Box::pin(files.find(name.as_name())).await?,
+        };
         // The directory may have told of an HTTP origin while this request waited. Only the relay may answer for it.
         if frontend.target(None, uri)?.is_some() {
             return Err(Failure::unavailable("this node has just learned of the origin; try again"));

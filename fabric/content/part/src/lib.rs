@@ -275,6 +275,10 @@ impl Part for ContentPart {
         self.files.own().values().filter_map(|own| origin::probe(&own.place).err()).collect()
     }
 
+    fn notes(&self) -> Vec<String> {
+        self.transport_notes()
+    }
+
     fn routes(self: Arc<Self>) -> Router {
         status::router(self)
     }

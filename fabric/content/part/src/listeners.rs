@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::config::{Config, Place};
 use crate::http::Frontend;
+use crate::http::zero_copy::ZeroCopy;
 
 /// The configured address. Several origins may ask for a free port, so port 0 has the origin's name beside it.
 type Key = (SocketAddr, Option<Arc<str>>);
@@ -143,5 +144,5 @@ async fn serve(
             }
         })
     };
-    server.serve_with(socket, || settings.borrow().tls.clone(), service, closed).await;
+    server.serve_over(socket, || settings.borrow().tls.clone(), ZeroCopy::new, service, closed).await;
 }

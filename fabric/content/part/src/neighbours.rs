@@ -11,8 +11,10 @@ use fabric_content::outside::{DirectoryError, OnMiss, PeerChunk, PeerError};
 use fabric_content::topology::closeness;
 use fabric_content::{Directory, Fabric, Peers};
 use fabric_dataplane::packet::MacAddr;
-use fabric_quic::{CallFailure, Calls, ChunkReceiver, ChunkSender, Endpoint, Refusal, StreamError, Streams};
-use fabric_store::Stored;
+use fabric_quic::{
+    CallFailure, Calls, ChunkReceiver, ChunkSender, Endpoint, Refusal, StreamError, Streams, TcpReply,
+};
+use fabric_store::{Buffer, Stored};
 use futures_util::future::{BoxFuture, try_join_all};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef, NodeId, Rack};
@@ -101,7 +103,7 @@ impl Neighbours {
         }
     }
 
-    fn endpoint(&self) -> Result<&Endpoint, PeerError> {
+    pub(crate) fn endpoint(&self) -> Result<&Endpoint, PeerError> {
         let endpoint = self.directory.as_ref().and_then(|directory| directory.endpoint());
         endpoint.ok_or_else(|| PeerError::Unreachable("this node has no [fabric]".to_owned()))
     }
@@ -132,6 +134,33 @@ impl Neighbours {
                 _ => PeerError::Unreachable(error.to_string()),
             }
         })
+    }
+
+    /// The same as [`call`](Self::call), for a reply that is a chunk.
+    pub(crate) async fn download<M: Message>(
+        &self,
+        node: NodeId,
+        channel: &Calls,
+        request: impl FnOnce(Vec<u8>) -> M,
+        within: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let context = trace::question(node);
+        let request = request(trace::place(&context)).encode_to_vec().into();
+        let download = self.endpoint()?.download(node, channel, request, Buffer::with_len);
+        let chunks = timeout(within, download).with_context(context).await;
+        let chunks = chunks.map_err(|_| PeerError::Unreachable(format!("no reply within {within:?}")))?;
+        let chunk = chunks.and_then(|mut chunks| chunks.pop().ok_or(StreamError::CutOff));
+        chunk.map(Buffer::freeze).map_err(|error| PeerError::Unreachable(error.to_string()))
+    }
+
+    /// Sends a request over TCP. `None`: [open](Self::open) a stream in its place.
+    pub(crate) async fn request_over_tcp(
+        &self,
+        node: NodeId,
+        channel: &Streams,
+        request: &impl Message,
+    ) -> Result<Option<TcpReply>, BoxError> {
+        Ok(self.endpoint()?.request_over_tcp(node, channel, &request.encode_to_vec()).await?)
     }
 
     /// Opens a stream to a node.
@@ -172,13 +201,12 @@ impl Neighbours {
         node: NodeId,
         wanted: &Wanted,
     ) -> Result<Option<PeerChunk>, StreamError> {
-        let (_sender, mut receiver) =
-            endpoint.open(node, &CHECKED_CHUNKS, wanted.encode_to_vec().into()).await?;
-        let Some(digest) = receiver.next().await? else { return Ok(None) };
-        let digest = Digest::from_bytes(digest.as_ref().try_into().or(Err(StreamError::CutOff))?);
-        let bytes = receiver.next().await?.ok_or(StreamError::CutOff)?;
-        // A stream that is dropped before its end costs a further packet.
-        _ = receiver.next().await;
+        let request = wanted.encode_to_vec().into();
+        let mut reply =
+            endpoint.download(node, &CHECKED_CHUNKS, request, Buffer::with_len).await?.into_iter();
+        let Some(digest) = reply.next() else { return Ok(None) };
+        let digest = Digest::from_bytes(digest[..].try_into().or(Err(StreamError::CutOff))?);
+        let bytes = reply.next().ok_or(StreamError::CutOff)?.freeze();
         Ok(Some(PeerChunk { bytes, digest: Some(digest) }))
     }
 

@@ -25,6 +25,10 @@ pub(crate) use remote::Remote;
 pub(crate) trait Origin: Send + Sync {
     /// Describes a file, or lists a folder.
     fn find<'a>(&'a self, path: NameRef<'a>) -> BoxFuture<'a, Result<Thing, Failure>>;
+    /// Describes a file if that needs no waiting.
+    fn find_unchanged(&self, _path: NameRef<'_>) -> Option<File> {
+        None
+    }
     /// Reads a chunk of a version of a file.
     fn read<'a>(
         &'a self,

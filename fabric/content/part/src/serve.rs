@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fabric_content::Content;
 use fabric_content::outside::OnMiss;
-use fabric_quic::{IncomingCall, IncomingStream};
+use fabric_quic::{IncomingCall, IncomingStream, TcpServer};
 use fabric_store::Chunk;
 use naming::NameRef;
 use naming_directory_part::Serve;
@@ -39,6 +39,7 @@ enum Served {
     Census(mpsc::Receiver<IncomingCall>),
     Orders(mpsc::Receiver<IncomingStream>),
     Web(mpsc::Receiver<IncomingStream>),
+    Tcp(TcpServer),
 }
 
 impl Calls {
@@ -56,6 +57,7 @@ impl Calls {
             _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
             _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
             _ = sender.send(Served::Web(builder.streams(&tunnel::WEB)));
+            _ = sender.send(Served::Tcp(builder.tcp_server()));
         };
         (Self { receiver }, Box::new(serve))
     }
@@ -78,6 +80,7 @@ impl Calls {
                 Served::Fetchers(calls) => {
                     tokio::spawn(claims::serve_fetchers(calls, Arc::clone(&part.neighbours)))
                 }
+                Served::Tcp(server) => tokio::spawn(server.run()),
                 Served::Census(calls) => tokio::spawn(census::serve(calls, Arc::clone(&part))),
                 Served::Orders(streams) => tokio::spawn(orders::serve(streams, Arc::clone(&part))),
             };

@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::{get, post};
 use fabric_content::{Counters, Object};
+use fabric_quic::Endpoint;
 use naming::{Name, NameRef};
 use node_part::metrics::Metrics;
 use percent_encoding::percent_encode;
@@ -31,6 +32,10 @@ struct ContentStatus {
     counters: Counters,
     /// Bytes that HTTP origins sent, headers included.
     received_bytes: u64,
+    /// The peers whose bytes come over QUIC, each with the reason why TCP does not reach it.
+    quic_fallbacks: BTreeMap<String, String>,
+    /// The reason why the node does not listen for its peers over TCP.
+    tcp_error: Option<String>,
     store: fabric_store::Status,
     /// Interests on the packet path.
     interests: BTreeMap<String, u64>,
@@ -101,6 +106,8 @@ impl ContentPart {
             origins: self.files.own().into_keys().collect(),
             counters: self.content.counters(),
             received_bytes: self.web.sites.received(),
+            quic_fallbacks: self.quic_fallbacks(),
+            tcp_error: self.tcp_error(),
             store: self.store.status(),
             interests: self
                 .interests
@@ -108,6 +115,28 @@ impl ContentPart {
                 .map(|interests| interests.counters().totals())
                 .unwrap_or_default(),
         }
+    }
+
+    fn quic_fallbacks(&self) -> BTreeMap<String, String> {
+        let fallbacks = self.neighbours.endpoint().map(Endpoint::tcp_fallbacks).unwrap_or_default();
+        fallbacks.into_iter().map(|(node, reason)| (node.to_string(), reason)).collect()
+    }
+
+    fn tcp_error(&self) -> Option<String> {
+        self.neighbours.endpoint().ok()?.tcp_error()
+    }
+
+    /// Says which bulk transfers use QUIC in place of TCP.
+    pub(crate) fn transport_notes(&self) -> Vec<String> {
+        let own = self
+            .tcp_error()
+            .map(|error| format!("bulk transfers to other nodes use QUIC, which is slower: {error}"));
+        let fallbacks = self.quic_fallbacks();
+        let peers = fallbacks.first_key_value().map(|(node, reason)| {
+            let others = if fallbacks.len() > 1 { format!(" and {} more", fallbacks.len() - 1) } else { String::new() };
+            format!("bulk transfers from node {node}{others} use QUIC, which is slower: {reason}; upgrade it, or open its TCP port")
+        });
+        own.into_iter().chain(peers).collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {

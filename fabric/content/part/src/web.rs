@@ -15,11 +15,12 @@
 //! | `reader`, `transfer`, `source` | sends cached bytes to a client, and fetches the missing ones |
 //! | `cache` | the state that all requests share |
 //! | `upstream` | sends a request to the peer that its route names, or to the origin |
-//! | `tunnel`, `pipe` | requests and responses between nodes |
+//! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
 //! | `request`, `sites` | a client's request, and the origin that it is for |
 //! | `exchange` | a request to the origin: redirects, digests and links |
 //! | `permits`, `health`, `metrics` | each origin's recent permissions, timeouts and counters |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
+//! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
 //! | `client`, `connector` | connections to origins, also through a proxy |
 //! | `response`, `error` | builds responses, and names failures |
 
@@ -28,10 +29,12 @@ mod cache;
 mod client;
 mod commands;
 mod connector;
+mod digest;
 mod download;
 mod earlier;
 mod error;
 mod exchange;
+mod feed;
 mod gate;
 mod get;
 mod health;

@@ -2,11 +2,13 @@
 
 use std::io;
 
+use bytes::Bytes;
 use naming::{Name, NameRef};
 
 use super::buffer::BLOCK;
 use super::row::Row;
 use super::{Disk, file};
+use crate::pages::{self, Pages};
 use crate::{Chunk, MAX_CHUNK};
 
 impl Disk {
@@ -29,12 +31,16 @@ impl Disk {
         let skipped = start % BLOCK;
         let read = (skipped + length).next_multiple_of(BLOCK);
         if length <= MAX_CHUNK && (start - skipped + read) as u64 <= self.tuning.region {
-            let mut buffer = self.buffers.take();
+            let mut buffer = Pages::take()?;
             let from = self.offset(row.region.slot, (start - skipped) as u64);
-            let result = self.device.read_at(&mut buffer.as_mut_slice()[..read], from);
+            let result = self.device.read_at(&mut buffer.as_mut()[..read], from);
             let range = skipped..skipped + length;
             if result.is_ok() && row.digest.matches(&buffer.as_ref()[range.clone()]) {
-                return Ok(Some(Chunk::checked(buffer.into_chunk(range), row.digest)));
+                let bytes = match pages::LENGTHS.contains(&length) {
+                    true => buffer.freeze(range),
+                    false => Bytes::copy_from_slice(&buffer.as_ref()[range]),
+                };
+                return Ok(Some(Chunk::checked(bytes, row.digest)));
             }
             if let Err(problem) = result {
                 self.remove_damaged(name, row)?;

@@ -1,11 +1,12 @@
 //! A DataNode's reply to a read: checks its packets, and cuts them into chunks. A packet may belong to two chunks.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use fabric_content::chunk;
+use fabric_store::Buffer;
 use hdfs_bridge::checksums::{Checksums, Format};
 use hdfs_bridge::proto::{PacketHeader, ReadStatus, Status};
 use hdfs_bridge::transfer::{PACKET_PREFIX, PacketLengths};
@@ -48,7 +49,9 @@ impl Transfer {
             }
             values.extend_from_slice(&sums);
         }
-        Checksums { format, values: values.into() }.append_to(&mut chunk);
+        let mut appendix = BytesMut::with_capacity(format.appendix_len(len));
+        Checksums { format, values: values.into() }.append_to(&mut appendix);
+        chunk.extend_from_slice(&appendix);
         Ok(Some(chunk.freeze()))
     }
 
@@ -63,17 +66,13 @@ impl Transfer {
     }
 
     /// Appends at most `most` bytes of one packet to a chunk, and returns their checksums.
-    async fn append(&mut self, chunk: &mut BytesMut, most: usize) -> io::Result<Bytes> {
+    async fn append(&mut self, chunk: &mut Buffer, most: usize) -> io::Result<Bytes> {
         if self.unread == 0 && self.begin_packet().await?.length == 0 {
             return Err(invalid("it ended the block early"));
         }
         let len = self.unread.min(most);
-        let mut room = chunk.limit(len);
-        while room.has_remaining_mut() {
-            if self.stream.read_buf(&mut room).await? == 0 {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-        }
+        self.stream.read_exact(&mut chunk.spare()[..len]).await?;
+        chunk.advance(len);
         self.unread -= len;
         self.left.start += len as u64;
         Ok(self.sums.split_to(self.format.len_for(len)))

@@ -38,6 +38,8 @@ struct Reading {
     first: Option<Fetched>,
     /// Chunks that are fetched ahead.
     ahead: VecDeque<Ahead>,
+    /// The chunks to fetch ahead. A distant peer needs more than [`READ_AHEAD`].
+    window: u64,
     /// The next chunk to fetch ahead, and the end of the range in chunks.
     next: u64,
     end: u64,
@@ -50,6 +52,7 @@ impl Reader {
     pub(crate) fn body(self, range: Range<u64>, first: Fetched) -> Body {
         let begin = range.start / chunk::CHUNK_LEN;
         let reading = Reading {
+            window: READ_AHEAD,
             next: begin + 1,
             end: range.end.div_ceil(chunk::CHUNK_LEN),
             pieces: Box::new(self.object.pieces(range)),
@@ -70,7 +73,7 @@ impl Reading {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, OriginError> {
         let Some(piece) = self.pieces.next() else { return Ok(None) };
         let reader = &self.reader;
-        while self.next < self.end.min(piece.chunk + 1 + READ_AHEAD) {
+        while self.next < self.end.min(piece.chunk + 1 + self.window) {
             if let Ok(name) = reader.object.chunk(self.next) {
                 self.ahead.push_back(reader.content.fetch_ahead(name, self.next, &reader.origin));
             }
@@ -83,6 +86,9 @@ impl Reading {
                 (reader.on_cut)(error);
             })?,
         };
+        if let FetchedFrom::Node(_) = fetched.from {
+            self.window = READ_AHEAD + reader.content.chunks_in_flight(&reader.object);
+        }
         let data = chunk::data(&fetched.chunk.bytes).filter(|data| data.len() >= piece.range.end);
         let data = data
             .ok_or_else(|| OriginError::Unavailable("a chunk is too short".to_owned()))?

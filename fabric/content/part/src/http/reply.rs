@@ -34,7 +34,7 @@ pub(super) async fn reply(
 ) -> Result<Response, Failure> {
     let headers = &request.headers;
     let (tag, modified) = validators(found.file);
-    let mut reply = HeaderMap::new();
+    let mut reply = HeaderMap::with_capacity(8);
     reply.typed_insert(tag.clone());
     modified.into_iter().for_each(|modified| reply.typed_insert(modified));
     reply.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
@@ -75,8 +75,17 @@ pub(super) async fn reply(
         return Ok((status, reply, Body::empty()).into_response());
     }
     let first = files.fetch(&found, range.start / chunk::CHUNK_LEN).await?;
-    let (from, reader) = (first.from, files.reader(found, with_sources));
-    Ok(from_copy((status, reply, reader.body(range, first)).into_response(), from))
+    let (from, offset) = (first.from, range.start % chunk::CHUNK_LEN);
+    let within_chunk = offset as usize..(offset + range.end - range.start) as usize;
+    let body = match chunk::data(&first.chunk.bytes)
+        .filter(|data| within_chunk.end <= data.len() && !with_sources)
+    {
+        Some(data) => data.slice(within_chunk).into(),
+        None => files.reader(found, with_sources).body(range, first),
+    };
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, reply);
+    Ok(from_copy(response, from))
 }
 
 /// Returns the part of a file that a request asks for.

@@ -4,6 +4,7 @@
 //! refused, also if it is made while the path is resolved.
 
 mod reading;
+mod unchanged;
 mod version;
 
 use std::ffi::CStr;
@@ -26,6 +27,7 @@ use nix::sys::stat::{SFlag, fstat, fstatat};
 
 use super::{Numbering, Origin};
 use reading::Reading;
+use unchanged::Unchanged;
 use version::{Version, describe};
 
 use crate::wire::{Entry, Failure, File, Thing};
@@ -42,12 +44,15 @@ pub(super) struct Folder {
     path: Arc<Path>,
     reading: Arc<Reading>,
     numbering: Arc<Numbering>,
+    unchanged: Arc<Unchanged>,
 }
 
 impl Folder {
     /// The folder need not be there yet.
     pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.into(), reading: Arc::default(), numbering: Arc::default() }
+        let path = Arc::<Path>::from(path);
+        let unchanged = Arc::new(Unchanged::new(Arc::clone(&path)));
+        Self { path, reading: Arc::default(), numbering: Arc::default(), unchanged }
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, String> {
@@ -126,6 +131,9 @@ impl Folder {
         // Kept from now on, because a reader may get its first chunks from copies. A file of one chunk is read before the reply
         // begins: if it changes, the reader begins anew.
         let may_grow = version::age(&metadata).is_none_or(|age| age < RECENT);
+        if !may_grow {
+            self.unchanged.insert(path, &opened, file);
+        }
         if (file.length > chunk::CHUNK_LEN || may_grow)
             && self.reading.find(path, file.version).is_none()
             && let Ok(version) = Version::new(opened, metadata)
@@ -211,6 +219,12 @@ impl Origin for Folder {
         Box::pin(async move {
             self.blocking(move |folder| folder.find_now(path.as_name())).await.map_err(Failure::from)
         })
+    }
+
+    fn find_unchanged(&self, path: NameRef<'_>) -> Option<File> {
+        let is_ready =
+            |file: &File| file.length <= chunk::CHUNK_LEN || self.reading.find(path, file.version).is_some();
+        self.unchanged.find(path).filter(is_ready)
     }
 
     fn read<'a>(

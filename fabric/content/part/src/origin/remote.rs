@@ -39,7 +39,11 @@ impl Remote {
         for (index, holder) in self.nodes.iter().enumerate() {
             let is_last = index + 1 == self.nodes.len();
             let patience = if is_last { TIMEOUT } else { PATIENCE };
-            match self.neighbours.call(holder.node, &ORIGINS, question, patience).await {
+            let answer = match read {
+                Some(_) => self.neighbours.download(holder.node, &ORIGINS, question, patience).await,
+                None => self.neighbours.call(holder.node, &ORIGINS, question, patience).await,
+            };
+            match answer {
                 Ok(answer) => match read_answer(answer) {
                     Err(why) if why.kind() == Kind::Unavailable => failure = why,
                     answer => return answer,

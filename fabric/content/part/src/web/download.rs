@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use fabric_content::Stripe;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_web::sha256::Check;
 use naming::Name;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 
+use super::digest::DigestCheck;
 use super::objects::Segment;
 
 /// Bytes of a whole-object download that a reader waits for, rather than to request a range of its own.
@@ -43,7 +43,7 @@ impl Downloads {
                 arrived: Notify::new(),
                 moved: Notify::new(),
                 requests: Mutex::default(),
-                check: AsyncMutex::default(),
+                check: DigestCheck::default(),
             });
             downloads.insert(object.clone(), Arc::downgrade(&download));
             download
@@ -67,8 +67,7 @@ pub(super) struct Download {
     moved: Notify,
     /// The locks of the requests for gaps, by their first byte.
     requests: Mutex<HashMap<u64, Weak<AsyncMutex<()>>>>,
-    /// The check of the object's digest, once it has begun.
-    pub(super) check: AsyncMutex<Option<Check>>,
+    pub(super) check: DigestCheck,
 }
 
 #[derive(Default)]

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use fabric_content::Stripe;
 use fabric_quic::IncomingStream;
 use fabric_web::{Sha256, fields};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use naming::NodeId;
 use node_part::BoxError;
 use node_part::http::Peer;
@@ -18,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Web;
 use super::client::before_reading;
-use super::pipe::{Pipe, Side};
+use super::pipe::{Pipe, Side, send_over_tcp};
 use super::request::{Request, Role};
 use super::sites::Target;
 use super::tunnel::{RequestHeader, ResponseHeader};
@@ -35,26 +36,18 @@ pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, 
 async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError> {
     let mut header = RequestHeader::decode(stream.opening)?;
     header.hops.push(stream.from.get());
+    if stream.sender.is_tcp() {
+        return send_over_tcp(
+            stream.sender,
+            stream::once(respond(web, header, Body::empty())).flatten().boxed(),
+        )
+        .await;
+    }
     let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
     let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
     let body =
         if header.has_body { before_reading(body, async move { _ = reads.send(()) }) } else { Body::empty() };
-    let mut response = Box::pin(async move {
-        // With status 502 the asking node would serve what it has cached of the former origin.
-        let unknown = || {
-            (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
-                .into_response()
-        };
-        let (head, body) = answer(&web, header, body).await.unwrap_or_else(unknown).into_parts();
-        let body = web.peer_limiter.limit(body);
-        let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
-        stream::iter([Ok(ResponseHeader::encoded(
-            head.status,
-            &head.headers,
-            head.extensions.get::<Stripe>().is_some(),
-        ))])
-        .chain(body)
-    });
+    let mut response = Box::pin(respond(web, header, body));
     let with_interim = async move {
         tokio::select! {
             biased;
@@ -66,6 +59,24 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError
         }
     };
     pipe.run(stream::once(with_interim).flatten().boxed(), Side::Replies).await
+}
+
+/// Returns the header of the response, and then its body.
+async fn respond(
+    web: Arc<Web>,
+    header: RequestHeader,
+    body: Body,
+) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+    // With status 502 the asking node would serve what it has cached of the former origin.
+    let unknown = || {
+        (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
+            .into_response()
+    };
+    let (head, body) = answer(&web, header, body).await.unwrap_or_else(unknown).into_parts();
+    let body = web.peer_limiter.limit(body);
+    let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
+    let is_striped = head.extensions.get::<Stripe>().is_some();
+    stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, is_striped))]).chain(body)
 }
 
 /// Answers the request of another node. `None` if it is not for an origin that this node knows.

@@ -1,4 +1,4 @@
-//! Two bodies on one stream of the fabric, one in each direction.
+//! Two bodies on one QUIC stream, one in each direction.
 //!
 //! A body is read as slowly as its client likes. Streams that stand still would use up the window of their QUIC connection, and stop the
 //! directory's messages. So the receiver always empties the stream, and the sender waits for credit instead.
@@ -104,6 +104,25 @@ impl Pipe {
     async fn signal(&mut self, signal: &'static [u8]) -> Result<(), StreamError> {
         self.sender.send(Bytes::new()).await?;
         self.sender.send(Bytes::from_static(signal)).await
+    }
+}
+
+/// Sends a body over TCP, where the kernel does the flow control. Ends early if the peer leaves.
+pub(super) async fn send_over_tcp(
+    mut sender: ChunkSender,
+    body: impl Stream<Item = Result<Bytes, axum::Error>>,
+) -> Result<(), BoxError> {
+    let mut body = pin!(body.flat_map(|data| stream::iter(cut(data))));
+    loop {
+        let data = tokio::select! {
+            biased;
+            data = body.next() => data,
+            () = sender.closed() => return Ok(()),
+        };
+        match data {
+            Some(data) => sender.send(data?).await?,
+            None => return Ok(sender.finish()?),
+        }
     }
 }
 

@@ -5,14 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::BodyDataStream;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Fault, FetchedFrom, Object, Stripe};
 use fabric_web::decision::Selection;
-use fabric_web::sha256::Check;
 use fabric_web::sparse::chunk_around;
 use fabric_web::{Part, fields};
 use headers::HeaderMapExt as _;
@@ -21,6 +18,7 @@ use tokio::time::sleep;
 use super::cache::Cache;
 use super::download::Download;
 use super::error::UpstreamError;
+use super::feed::Feed;
 use super::objects::Segment;
 use super::request::Request;
 use super::upstream::{Routed, Wanted};
@@ -57,7 +55,7 @@ pub(super) struct Source {
 
 /// The body of a response with bytes of the object.
 pub(super) struct Incoming {
-    pub(super) body: BodyDataStream,
+    pub(super) body: Feed,
     pub(super) from: FetchedFrom,
     /// The only stripe that the body has.
     pub(super) stripe: Option<Stripe>,
@@ -65,8 +63,6 @@ pub(super) struct Incoming {
     pub(super) position: u64,
     /// Bytes that come next and are not wanted, because they are cached. Also, an origin without ranges begins anew, and so does a signed range.
     pub(super) skip: u64,
-    /// Bytes that have come, and are in no segment yet.
-    pub(super) rest: Bytes,
     /// Whether a further request can begin at any byte.
     pub(super) can_seek: bool,
     pub(super) routed: Option<Routed>,
@@ -139,8 +135,7 @@ impl Source {
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let can_seek = has_ranges && !self.request.http.fixes_range();
         let (stripe, routed) = (response.extensions().get().copied(), response.extensions().get().copied());
-        let body = response.into_body().into_data_stream();
-        Incoming { body, from, stripe, position, skip: 0, rest: Bytes::new(), can_seek, routed }
+        Incoming { body: Feed::of(response), from, stripe, position, skip: 0, can_seek, routed }
     }
 
     /// Feeds a segment to the check of the body's digest, if it is a whole chunk. The last chunk passes only if the digest is right.
@@ -149,24 +144,27 @@ impl Source {
         let (record, cache) = (&self.selection.record, &self.cache);
         let is_chunk = || segment.range() == chunk_around(&record.object, segment.start);
         let Some(digest) = record.body.digest().filter(|_| is_chunk()) else { return Ok(()) };
-        let mut check = self.download.check.lock().await;
-        let check = check.get_or_insert_with(|| Check::new(digest, record.object.chunks()));
-        let is_last = check.feed(segment.start / CHUNK_LEN, &segment.data);
-        if check.has_failed() {
-            if is_last {
+        let (index, chunks) = (segment.start / CHUNK_LEN, record.object.chunks());
+        let Some(verdict) = self.download.check.feed(digest, index, chunks, &segment.data).await else {
+            return Ok(());
+        };
+        if verdict.is_wrong {
+            if verdict.is_new {
                 cache.store.remove_below(record.object.name.as_name()).await;
                 cache.downloads.abandon(&record.object.name);
             }
             return Err(ReadError::WrongDigest);
         }
-        if is_last && let Some(name) = self.request.site.digest_name(Some(digest)) {
+        if verdict.is_new
+            && let Some(name) = self.request.site.digest_name(Some(digest))
+        {
             cache.records.replace(&name, Some(record), |_| true).await;
         }
         Ok(())
     }
 
     pub(super) async fn ensure_digest(&self) -> Result<(), ReadError> {
-        match self.download.check.lock().await.as_ref().is_some_and(Check::has_failed) {
+        match self.download.check.has_failed().await {
             true => Err(ReadError::WrongDigest),
             false => Ok(()),
         }

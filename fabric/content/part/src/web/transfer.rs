@@ -8,20 +8,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::response::Response;
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_content::{Fault, FetchedFrom, Route, Stripe, claim};
+use fabric_store::Buffer;
 use fabric_web::body::Validator;
 use fabric_web::sparse::chunk_around;
-use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::STALL;
 use super::download::{MAX_AHEAD, Progress};
+use super::feed::Feed;
 use super::objects::Segment;
 use super::source::{ATTEMPTS, Incoming, ReadError, Source};
 use super::upstream::Routed;
@@ -176,7 +176,7 @@ impl Transfer {
                 () = progress.abandoned(), if !outlives_readers => {
                     let from = incoming.from;
                     drop(incoming);
-                    self.store_start(position, chunk::room(&mut buffer), from).await?;
+                    self.store_start(position, chunk::filled(&buffer), from).await?;
                     return Err(Stop::Unwanted);
                 }
             }
@@ -205,7 +205,7 @@ impl Transfer {
 
     /// Closes a response, and requests the bytes that it has not brought.
     async fn replace(&self, incoming: &mut Incoming) -> Result<(), Stop> {
-        incoming.body = Body::empty().into_data_stream();
+        incoming.body = Feed::Closed;
         *incoming = self.request(incoming.position).await?;
         Ok(())
     }
@@ -277,7 +277,7 @@ impl Transfer {
         &self,
         incoming: &mut Incoming,
         range: &Range<u64>,
-        buffer: &mut BytesMut,
+        buffer: &mut Buffer,
     ) -> Result<(), Stop> {
         let stripe = [Stripe::at(range.start)];
         let _waiting = self
@@ -330,37 +330,24 @@ impl Transfer {
     }
 
     /// Appends the body's bytes up to the end of `range` to `buffer`, and shows them to the readers. Returns `false` if the body breaks off.
-    async fn copy(&self, incoming: &mut Incoming, range: &Range<u64>, buffer: &mut BytesMut) -> bool {
+    async fn copy(&self, incoming: &mut Incoming, range: &Range<u64>, buffer: &mut Buffer) -> bool {
         // A segment that ends the range is wanted whole.
         let is_probing = self.source.selection.is_range
             && range.start - self.range.start < CHUNK_LEN
             && range.end < self.range.end;
         let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
         let (mut shown, mut show_at) = (range.start, Instant::now() + pause);
-        loop {
-            let skipped = incoming.skip.min(incoming.rest.len() as u64) as usize;
-            if skipped > 0 {
-                self.source.cache.content.count_fetched(incoming.from, skipped);
-                incoming.rest.advance(skipped);
-                incoming.skip -= skipped as u64;
-            }
-            let taken =
-                incoming.rest.split_to(incoming.rest.len().min((range.end - incoming.position) as usize));
-            buffer.extend_from_slice(&taken);
-            if let Some(route) = self.route().filter(|_| skipped + taken.len() > 0) {
-                route.received(incoming.position, skipped + taken.len(), self.source.object().length);
-            }
-            incoming.position += taken.len() as u64;
-            if incoming.position == range.end {
-                return true;
-            }
+        while incoming.position < range.end {
             let has_news = shown < incoming.position;
-            match timeout_at(if has_news { show_at } else { Instant::now() + STALL }, incoming.body.next())
-                .await
+            match timeout_at(
+                if has_news { show_at } else { Instant::now() + STALL },
+                self.read(incoming, buffer),
+            )
+            .await
             {
-                Ok(Some(Ok(data))) => incoming.rest = data,
+                Ok(Some(())) => {}
                 Err(_) if has_news => {
-                    let data = Bytes::copy_from_slice(chunk::room(buffer));
+                    let data = Bytes::copy_from_slice(chunk::filled(buffer));
                     self.progress.show(Segment { from: incoming.from, start: range.start, data });
                     pause = PARTIAL.min(2 * pause);
                     (shown, show_at) = (incoming.position, Instant::now() + pause);
@@ -368,5 +355,24 @@ impl Transfer {
                 _ => return false,
             }
         }
+        true
+    }
+
+    /// Skips the body's next bytes, or appends them to `buffer`. `None` if the body breaks off. Cancel safe.
+    async fn read(&self, incoming: &mut Incoming, buffer: &mut Buffer) -> Option<()> {
+        let position = incoming.position;
+        let len = if incoming.skip > 0 {
+            let len = incoming.body.skip(incoming.skip).await?;
+            self.source.cache.content.count_fetched(incoming.from, len);
+            incoming.skip -= len as u64;
+            len
+        } else {
+            let len = incoming.body.read(buffer.spare()).await?;
+            buffer.advance(len);
+            incoming.position += len as u64;
+            len
+        };
+        self.route().inspect(|route| route.received(position, len, self.source.object().length));
+        Some(())
     }
 }

@@ -1,5 +1,7 @@
 //! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
 //!
+//! A request without a body that is safe to repeat uses TCP. All others, and those for a peer that TCP does not reach, use a [`Pipe`] on QUIC.
+//!
 //! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. So the node with the copy
 //! asks the origin itself, and need not believe the other node.
 
@@ -8,7 +10,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::Stripe;
-use fabric_quic::Streams;
+use fabric_quic::{Streams, TcpReply};
 use fabric_web::Sha256;
 use fabric_web::fields::{self, Field};
 use fabric_web::record::FORMAT;
@@ -19,6 +21,7 @@ use prost::Message;
 
 use super::client::after_continue;
 use super::error::UpstreamError;
+use super::feed;
 use super::pipe::{Pipe, Side};
 use super::request::{Request, Role};
 use super::response::respond;
@@ -90,6 +93,16 @@ impl ResponseHeader {
             .encode_to_vec()
             .into()
     }
+
+    /// Returns a response without a body, and the format of the peer's records. `stripe` is the one that was requested.
+    fn into_response(self, stripe: Option<Stripe>) -> Result<(Response, u32), BoxError> {
+        let headers = fields::decode(self.fields).ok_or("its response has a damaged header")?;
+        let mut response = respond(StatusCode::from_u16(self.status.try_into()?)?, headers, Body::empty());
+        if let Some(stripe) = stripe.filter(|_| self.is_striped) {
+            response.extensions_mut().insert(stripe);
+        }
+        Ok((response, self.format))
+    }
 }
 
 /// A request for a peer.
@@ -140,26 +153,43 @@ impl<'a> Tunneled<'a> {
             hops: request.hops.iter().copied().map(NodeId::get).collect(),
         };
         let response = async {
-            let (sender, receiver) = neighbours.open(node, &WEB, &header).await?;
-            let (pipe, response) = Pipe::new(sender, receiver);
-            let (body, go_on) = after_continue(body, header.expects_continue);
-            tokio::spawn(pipe.run(body.into_data_stream(), Side::Asks));
-            let mut response = response.into_data_stream();
-            loop {
-                let header =
-                    ResponseHeader::decode(response.try_next().await?.ok_or("it sent no response")?)?;
-                let status = StatusCode::from_u16(header.status.try_into()?)?;
-                if status != StatusCode::CONTINUE {
-                    let headers = fields::decode(header.fields).ok_or("its response has a damaged header")?;
-                    let mut response = respond(status, headers, Body::from_stream(response));
-                    if let Some(stripe) = stripe.filter(|_| header.is_striped) {
-                        response.extensions_mut().insert(stripe);
-                    }
-                    return Ok::<_, BoxError>((response, header.format));
-                }
-                go_on.notify_one();
+            if method.is_safe()
+                && !header.has_body
+                && let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await?
+            {
+                return receive(reply, stripe).await;
             }
+            exchange_over_quic(neighbours, node, &header, body, stripe).await
         };
         response.await.map_err(|error| UpstreamError::Peer { node, error })
+    }
+}
+
+async fn receive(mut reply: TcpReply, stripe: Option<Stripe>) -> Result<(Response, u32), BoxError> {
+    let header = reply.next(|len| vec![0; len]).await?.ok_or("it sent no response")?;
+    let (mut response, format) = ResponseHeader::decode(Bytes::from(header))?.into_response(stripe)?;
+    feed::attach(&mut response, reply);
+    Ok((response, format))
+}
+
+async fn exchange_over_quic(
+    neighbours: &Neighbours,
+    node: NodeId,
+    header: &RequestHeader,
+    body: Body,
+    stripe: Option<Stripe>,
+) -> Result<(Response, u32), BoxError> {
+    let (sender, receiver) = neighbours.open(node, &WEB, header).await?;
+    let (pipe, incoming) = Pipe::new(sender, receiver);
+    let (body, go_on) = after_continue(body, header.expects_continue);
+    tokio::spawn(pipe.run(body.into_data_stream(), Side::Asks));
+    let mut incoming = incoming.into_data_stream();
+    loop {
+        let header = ResponseHeader::decode(incoming.try_next().await?.ok_or("it sent no response")?)?;
+        let (response, format) = header.into_response(stripe)?;
+        if response.status() != StatusCode::CONTINUE {
+            return Ok((response.map(|_| Body::from_stream(incoming)), format));
+        }
+        go_on.notify_one();
     }
 }

@@ -214,3 +214,43 @@ fn a_folder_whose_entries_are_hidden_is_not_listed_as_empty() {
     allow(&served.path("sub"), 0o755);
     assert!(matches!(listed, Err(OriginError::Refused(_))), "{listed:?}");
 }
+
+#[test]
+fn a_file_is_confirmed_without_waiting_until_anything_about_it_changes() {
+    type Change = fn(&Served) -> std::io::Result<()>;
+    let changes: [Change; 6] = [
+        |served| std::fs::write(served.path("sub/a"), "omega"),
+        |served| std::fs::rename(served.place.path().join("outside"), served.path("sub/a")),
+        |served| std::fs::remove_file(served.path("sub/a")),
+        |served| std::fs::set_permissions(served.path("sub/a"), std::fs::Permissions::from_mode(0o000)),
+        |served| std::fs::rename(served.path(""), served.place.path().join("former")),
+        |served| {
+            std::fs::rename(served.path("sub"), served.place.path().join("moved"))?;
+            symlink("../moved", served.path("sub"))
+        },
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        let served = Served::new();
+        symlink("sub", served.path("link")).unwrap();
+        let names = ["/sub/a", "/link/a"].map(|name| name.parse::<Name>().unwrap());
+        let files =
+            names.each_ref().map(|name| served.folder.find_now(name.as_name()).unwrap().file.unwrap());
+        let confirmed = || names.each_ref().map(|name| served.folder.find_unchanged(name.as_name()));
+        assert_eq!(confirmed(), [None; 2], "a new file may still grow");
+        // The kernel refuses a cached lookup while something else is renamed or mounted, or a link's access time is due.
+        let is_confirmed = |_| {
+            std::thread::sleep(TICK);
+            for (name, file) in names.iter().zip(files) {
+                served.folder.unchanged.insert(
+                    name.as_name(),
+                    &served.folder.opened(name.as_name()).unwrap(),
+                    file,
+                );
+            }
+            confirmed() == files.map(Some)
+        };
+        assert!((0..1000).any(is_confirmed));
+        change(&served).unwrap();
+        assert_eq!(confirmed(), [None; 2], "change {index}");
+    }
+}

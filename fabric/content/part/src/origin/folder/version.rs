@@ -51,8 +51,10 @@ impl Version {
         if let Some(left) = age(&self.metadata).and_then(|age| TICK.checked_sub(age)) {
             std::thread::sleep(left);
         }
-        let mut bytes = chunk::with_room(chunk::len_of(self.length(), index), 0);
-        read_at(&self.opened, chunk::room(&mut bytes), index.saturating_mul(chunk::CHUNK_LEN))?;
+        let len = chunk::len_of(self.length(), index);
+        let mut bytes = chunk::empty(len);
+        read_at(&self.opened, bytes.spare(), index.saturating_mul(chunk::CHUNK_LEN))?;
+        bytes.advance(len);
         // Compared after reading: a writer may have come in between.
         let (then, now) = (&self.metadata, self.opened.metadata().map_err(unreadable)?);
         if describe(&now)? == describe(then)? {

@@ -1,0 +1,205 @@
+//! Sends hot chunks to clients without a copy.
+//!
+//! hyper passes the slices of a body to the socket as they are. If one lies in the pages of a hot chunk, `vmsplice` puts these pages into a
+//! pipe, and `splice` moves them on to the socket. The store sees to it that [lent](Lender) pages never change.
+
+use std::cell::Cell;
+use std::io::{self, IoSlice};
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use fabric_store::Lender;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice, vmsplice};
+use nix::unistd::pipe2;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+
+/// A shorter slice is copied in less time than the further system calls take.
+const MIN_BYTES: usize = 64 << 10;
+/// The capacity of a pipe. It is the most that Linux gives to a process without privileges.
+const PIPE_BYTES: i32 = 1 << 20;
+/// Bytes that one write lends. Those that the socket does not take were put into the pipe for nothing.
+const MAX_BYTES: usize = 512 << 10;
+
+thread_local! {
+    /// An empty pipe.
+    static PIPE: Cell<Option<Pipe>> = const { Cell::new(None) };
+}
+
+struct Pipe {
+    reader: OwnedFd,
+    writer: OwnedFd,
+}
+
+impl Pipe {
+    /// Returns a pipe with the start of `bytes` in it, and the length of that start.
+    fn filled(bytes: &[u8]) -> Result<(Self, usize), Errno> {
+        let pipe = PIPE.take().map_or_else(Self::new, Ok)?;
+        let start = [IoSlice::new(&bytes[..bytes.len().min(MAX_BYTES)])];
+        let len = vmsplice(&pipe.writer, &start, SpliceFFlags::SPLICE_F_NONBLOCK)?;
+        Ok((pipe, len))
+    }
+
+    fn new() -> Result<Self, Errno> {
+        let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
+        fcntl(&writer, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES))?;
+        Ok(Self { reader, writer })
+    }
+}
+
+/// The connection of a client without TLS.
+pub(crate) struct ZeroCopy {
+    tcp: TcpStream,
+    /// Turns false if the system refuses a pipe or `vmsplice`, as some sandboxes do.
+    may_lend: bool,
+}
+
+impl ZeroCopy {
+    pub(crate) fn new(tcp: TcpStream) -> Self {
+        Self { tcp, may_lend: true }
+    }
+
+    /// Lends the start of `bytes` to the socket, and returns its length. `None`: the bytes have to be copied.
+    fn poll_lend(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<Option<usize>>> {
+        loop {
+            ready!(self.tcp.poll_write_ready(context))?;
+            let Ok((pipe, len)) = Pipe::filled(bytes) else { return Poll::Ready(Ok(None)) };
+            let mut sent = 0;
+            let result = self.tcp.try_io(Interest::WRITABLE, || {
+                while sent < len {
+                    match splice(
+                        &pipe.reader,
+                        None,
+                        &self.tcp,
+                        None,
+                        len - sent,
+                        SpliceFFlags::SPLICE_F_NONBLOCK,
+                    )? {
+                        0 => return Err(io::ErrorKind::WriteZero.into()),
+                        more => sent += more,
+                    }
+                }
+                Ok(())
+            });
+            // A pipe with bytes left in it is closed, so that they cannot reach another client.
+            match result {
+                Ok(()) => PIPE.set(Some(pipe)),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock && sent == 0 => {
+                    return Poll::Ready(Err(error));
+                }
+                Err(_) if sent == 0 => continue,
+                Err(_) => {}
+            }
+            return Poll::Ready(Ok(Some(sent)));
+        }
+    }
+
+    fn poll_chunk(
+        &mut self,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+        lender: &Lender,
+    ) -> Poll<io::Result<usize>> {
+        if self.may_lend && lender.lend() {
+            match ready!(self.poll_lend(context, bytes))? {
+                Some(sent) => return Poll::Ready(Ok(sent)),
+                None => self.may_lend = false,
+            }
+        }
+        let copied = ready!(Pin::new(&mut self.tcp).poll_write(context, bytes))?;
+        lender.count_copied(copied);
+        Poll::Ready(Ok(copied))
+    }
+}
+
+impl AsyncWrite for ZeroCopy {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut long = slices.iter().enumerate().filter(|(_, slice)| slice.len() >= MIN_BYTES);
+        let Some((index, lender)) = long.find_map(|(index, slice)| Some((index, Lender::of(slice)?))) else {
+            return Pin::new(&mut self.tcp).poll_write_vectored(context, slices);
+        };
+        match &slices[..index] {
+            before if before.iter().all(|slice| slice.is_empty()) => {
+                self.poll_chunk(context, &slices[index], &lender)
+            }
+            before => Pin::new(&mut self.tcp).poll_write_vectored(context, before),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_shutdown(context)
+    }
+}
+
+impl AsyncRead for ZeroCopy {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_read(context, buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use fabric_store::Buffer;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    const LEN: usize = 1 << 20;
+
+    fn hot_chunk(byte: u8) -> Bytes {
+        let mut buffer = Buffer::with_len(LEN);
+        buffer.as_mut().fill(byte);
+        let chunk = buffer.freeze();
+        Lender::of(&chunk).unwrap().count_copied(LEN);
+        chunk
+    }
+
+    /// Each chunk is dropped while a socket still holds its pages, and the sockets take turns at the one pipe.
+    #[tokio::test]
+    async fn slow_readers_get_the_bytes_of_chunks_that_were_evicted() {
+        let read = async |first: u8| {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let mut server = ZeroCopy::new(listener.accept().await.unwrap().0);
+            let send = async {
+                for byte in first..first + 20 {
+                    server.write_all(&hot_chunk(byte)).await.unwrap();
+                }
+                assert!(server.may_lend);
+            };
+            let receive = async {
+                let mut bytes = vec![0; LEN];
+                for byte in first..first + 20 {
+                    client.read_exact(&mut bytes).await.unwrap();
+                    assert!(bytes.iter().all(|read| *read == byte), "chunk {byte} has changed");
+                }
+            };
+            tokio::join!(send, receive);
+        };
+        tokio::join!(read(0), read(100));
+    }
+}

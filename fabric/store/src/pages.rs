@@ -1,0 +1,182 @@
+//! The pages of full chunks: a pool without page faults, and loans to sockets.
+//!
+//! Each full chunk has an anonymous mapping of its own. A new mapping costs more CPU time than receiving the chunk, so that of an evicted
+//! chunk serves the next one, and a thread prepares new ones while the cache grows.
+//!
+//! A socket can send these pages without a copy. It then refers to them until the client has read them, and the kernel does not say when
+//! that is. So pages that were [lent](Lender::lend) are never written again: they are unmapped, and the kernel frees them after the last
+//! socket.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once, PoisonError, RwLock};
+use std::thread;
+
+use bytes::Bytes;
+use memmap2::{Advice, MmapMut};
+
+use crate::MAX_CHUNK;
+
+/// The data of a full chunk.
+const FULL: usize = 1 << 20;
+/// The lengths of chunks that get pages of their own.
+pub(crate) const LENGTHS: RangeInclusive<usize> = FULL..=MAX_CHUNK;
+/// The length of a mapping. A read from disk also brings parts of the blocks at both ends of a chunk.
+const MAPPING: usize = MAX_CHUNK.next_multiple_of(4096) + 4096;
+/// A thread prepares mappings while the pool has fewer than these.
+const MIN_SPARE: usize = 4;
+/// Mappings that the pool keeps. Further ones are unmapped.
+const MAX_SPARE: usize = 24;
+
+static SPARE: Mutex<Vec<MmapMut>> = Mutex::new(Vec::new());
+static RUNS_LOW: Condvar = Condvar::new();
+/// The mappings that hold a chunk, by their address.
+static FROZEN: RwLock<BTreeMap<usize, Lender>> = RwLock::new(BTreeMap::new());
+
+/// A mapping that returns to the pool when it is dropped. It begins at a page, and its bytes are arbitrary.
+pub(crate) struct Pages(Option<MmapMut>);
+
+impl Pages {
+    /// Takes a mapping from the pool, or makes one.
+    pub(crate) fn take() -> io::Result<Self> {
+        static PREPARER: Once = Once::new();
+        // Without the thread, each caller prepares its own mapping.
+        PREPARER.call_once(|| _ = thread::Builder::new().name("store-pages".to_owned()).spawn(prepare));
+        let mut spare = spare();
+        let mapping = spare.pop();
+        if spare.len() < MIN_SPARE {
+            RUNS_LOW.notify_one();
+        }
+        drop(spare);
+        Ok(Self(Some(mapping.map_or_else(map, Ok)?)))
+    }
+
+    /// Returns `range` as the bytes of a chunk.
+    pub(crate) fn freeze(self, range: Range<usize>) -> Bytes {
+        let lender = Lender(Arc::default());
+        FROZEN.write().unwrap_or_else(PoisonError::into_inner).insert(self.address(), lender.clone());
+        Bytes::from_owner(Frozen { pages: self, lender }).slice(range)
+    }
+
+    fn address(&self) -> usize {
+        self.as_ref().as_ptr().addr()
+    }
+}
+
+impl AsRef<[u8]> for Pages {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_deref().unwrap_or_default()
+    }
+}
+
+impl AsMut<[u8]> for Pages {
+    fn as_mut(&mut self) -> &mut [u8] {
+        self.0.as_deref_mut().unwrap_or_default()
+    }
+}
+
+impl Drop for Pages {
+    fn drop(&mut self) {
+        let mut spare = spare();
+        if spare.len() < MAX_SPARE {
+            spare.extend(self.0.take());
+        }
+    }
+}
+
+/// Pages that hold a chunk.
+struct Frozen {
+    pages: Pages,
+    lender: Lender,
+}
+
+impl AsRef<[u8]> for Frozen {
+    fn as_ref(&self) -> &[u8] {
+        self.pages.as_ref()
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        FROZEN.write().unwrap_or_else(PoisonError::into_inner).remove(&self.pages.address());
+        // Each borrower has dropped its `Bytes`, which orders its store before this load.
+        if self.lender.0.is_lent.load(Ordering::Relaxed) {
+            self.pages.0 = None;
+        }
+    }
+}
+
+/// Decides whether the pages of a chunk are lent to sockets or copied.
+#[derive(Clone)]
+pub struct Lender(Arc<Loans>);
+
+#[derive(Default)]
+struct Loans {
+    copied: AtomicUsize,
+    is_lent: AtomicBool,
+}
+
+impl Lender {
+    /// Returns the lender of the chunk that `bytes` are a part of. `None` if they lie in other memory.
+    pub fn of(bytes: &[u8]) -> Option<Self> {
+        let address = bytes.as_ptr().addr();
+        let frozen = FROZEN.read().unwrap_or_else(PoisonError::into_inner);
+        let (start, lender) = frozen.range(..=address).next_back()?;
+        (address < start + MAPPING).then(|| lender.clone())
+    }
+
+    /// Returns whether a socket may refer to the pages. If so, they keep their bytes for ever. The caller must hold the chunk meanwhile.
+    ///
+    /// Replacing lent pages costs more than a copy. So a chunk is copied for its first reader, and lent from the second one on.
+    pub fn lend(&self) -> bool {
+        let is_hot = self.0.copied.load(Ordering::Relaxed) >= FULL;
+        if is_hot {
+            self.0.is_lent.store(true, Ordering::Relaxed);
+        }
+        is_hot
+    }
+
+    /// Counts bytes of the chunk that were copied to a socket.
+    pub fn count_copied(&self, bytes: usize) {
+        self.0.copied.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+fn spare() -> MutexGuard<'static, Vec<MmapMut>> {
+    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes a mapping, with the pages that each full chunk needs.
+fn map() -> io::Result<MmapMut> {
+    let mapping = MmapMut::map_anon(MAPPING)?;
+    // One call costs half as much as a fault for each page. Linux before 5.14 refuses it, and the pages then fault.
+    _ = mapping.advise_range(Advice::PopulateWrite, 0, FULL + 1);
+    Ok(mapping)
+}
+
+/// Refills the pool, until the system has no memory to map.
+fn prepare() {
+    while let Ok(mapping) = map() {
+        let mut spare = spare();
+        spare.push(mapping);
+        drop(RUNS_LOW.wait_while(spare, |spare| spare.len() >= MIN_SPARE));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_is_lent_from_its_second_reader_on() {
+        let chunk = Pages::take().unwrap().freeze(4..4 + FULL);
+        let lender = Lender::of(&chunk[FULL - 1..]).unwrap();
+        lender.count_copied(FULL - 1);
+        assert!(!lender.lend());
+        Lender::of(&chunk).unwrap().count_copied(1);
+        assert!(lender.lend());
+        assert!(Lender::of(&vec![0; FULL]).is_none());
+    }
+}
