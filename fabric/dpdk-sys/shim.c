@@ -1,5 +1,11 @@
 #include "shim.h"
 
+#include <dlfcn.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
 #include <rte_branch_prediction.h>
 #include <rte_prefetch.h>
 
@@ -74,6 +80,90 @@ void fabric_mbuf_free(struct rte_mbuf *mbuf)
 int fabric_mbuf_chain(struct rte_mbuf *head, struct rte_mbuf *tail)
 {
 	return rte_pktmbuf_chain(head, tail);
+}
+
+int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptors, unsigned int node,
+			      const struct rte_eth_rxconf *config, struct rte_mempool *pool)
+{
+	struct rte_mempool_memhdr *chunk = STAILQ_FIRST(&pool->mem_list);
+	char *start = chunk->addr, *end = start;
+	size_t object = rte_mempool_calc_obj_size(pool->elt_size, pool->flags, NULL), claimed;
+	uint32_t populated = pool->populated_size;
+	const struct rte_memseg *after;
+	int result;
+
+	/* The kernel takes only one contiguous range. */
+	STAILQ_FOREACH(chunk, &pool->mem_list, next) {
+		if (chunk->addr == end)
+			end += chunk->len;
+	}
+	claimed = (end - start) / object;
+	/* The last object is covered only by rounding up, which needs mapped memory after it. */
+	after = rte_mem_virt2memseg(end + object, NULL);
+	if (after && after->addr)
+		claimed += 1;
+	pool->populated_size = RTE_MAX((size_t)populated, claimed);
+	result = rte_eth_rx_queue_setup(port, queue, descriptors, node, config, pool);
+	pool->populated_size = populated;
+	return result;
+}
+
+struct rte_mbuf *fabric_mbuf_hold(struct rte_mempool *pool, uint64_t address)
+{
+	struct rte_mempool_memhdr *chunk = STAILQ_FIRST(&pool->mem_list);
+	/* The driver counts from the page in which the pool begins to the header of an object. */
+	uintptr_t at = RTE_ALIGN_FLOOR((uintptr_t)chunk->addr, (uintptr_t)getpagesize()) + address + pool->header_size;
+	struct rte_mbuf *mbuf = (struct rte_mbuf *)at;
+
+	STAILQ_FOREACH(chunk, &pool->mem_list, next) {
+		if (at < (uintptr_t)chunk->addr || at + pool->elt_size > (uintptr_t)chunk->addr + chunk->len)
+			continue;
+		if (at % RTE_CACHE_LINE_SIZE || mbuf->pool != pool || mbuf->buf_addr != rte_mbuf_buf_addr(mbuf, pool))
+			return NULL;
+		rte_mbuf_refcnt_set(mbuf, 2);
+		return mbuf;
+	}
+	return NULL;
+}
+
+void fabric_mbuf_release(struct rte_mbuf *mbuf)
+{
+	rte_mbuf_refcnt_set(mbuf, 1);
+	rte_pktmbuf_free(mbuf);
+}
+
+static char bpf_warnings[2048];
+
+/* Level 0 is a warning in both libraries. */
+static int collect_warning(int level, const char *format, va_list arguments)
+{
+	size_t used = strlen(bpf_warnings);
+
+	return level == 0 ? vsnprintf(bpf_warnings + used, sizeof(bpf_warnings) - used, format, arguments) : 0;
+}
+
+void fabric_bpf_collect_warnings(void)
+{
+	static const char *const setters[][2] = {
+		{"libbpf.so.0", "libbpf_set_print"},
+		{"libbpf.so.1", "libbpf_set_print"},
+		{"libxdp.so.1", "libxdp_set_print"},
+	};
+
+	bpf_warnings[0] = 0;
+	for (size_t i = 0; i < RTE_DIM(setters); i++) {
+		/* DPDK has loaded the libraries with its drivers, if they are installed. */
+		void *library = dlopen(setters[i][0], RTLD_LAZY | RTLD_NOLOAD);
+		void *(*set_print)(int (*)(int, const char *, va_list)) = library ? dlsym(library, setters[i][1]) : NULL;
+
+		if (set_print)
+			set_print(collect_warning);
+	}
+}
+
+const char *fabric_bpf_warnings(void)
+{
+	return bpf_warnings;
 }
 
 int fabric_link_get(uint16_t port, struct fabric_link *link)

@@ -56,6 +56,25 @@ int fabric_mbuf_chain(struct rte_mbuf *head, struct rte_mbuf *tail);
 /* Makes `*mbuf` one segment, or frees it, sets it to NULL and returns false. */
 bool fabric_mbuf_linearize(struct rte_mbuf **mbuf);
 
+/* Does what rte_eth_rx_queue_setup does, for a port of net_af_xdp.
+ *
+ * The driver shows the kernel as much memory as the pool's objects would take without gaps. But no object crosses a page, so
+ * without huge pages two fifths of them lie beyond that, and the kernel would drop their packets. For the time of this call,
+ * the pool claims as many objects as fit into all its memory. Only one thread may call this at a time. */
+int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptors, unsigned int node,
+			      const struct rte_eth_rxconf *config, struct rte_mempool *pool);
+
+/* Returns the mbuf that net_af_xdp calls `address`, or NULL if `pool` has none there. The mbuf gets a second reference, so
+ * that it stays out of the pool even if the driver frees it. */
+struct rte_mbuf *fabric_mbuf_hold(struct rte_mempool *pool, uint64_t address);
+/* Frees an mbuf that is held, whether the driver has freed it or not. */
+void fabric_mbuf_release(struct rte_mbuf *mbuf);
+
+/* From now on libbpf and libxdp print nothing, and their warnings are collected. Forgets the earlier ones. */
+void fabric_bpf_collect_warnings(void);
+/* The first warnings since then. */
+const char *fabric_bpf_warnings(void);
+
 struct fabric_link {
 	/* Mbit/s; UINT32_MAX if unknown. */
 	uint32_t speed;

@@ -306,7 +306,7 @@ fn prepare_switch(switch: &Host) -> Result<(), RackError> {
 }
 
 /// Wires `host` to the switch and gives it its addresses.
-fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackError> {
+pub(super) fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackError> {
     set(
         host,
         &[

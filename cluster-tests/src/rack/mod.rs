@@ -147,6 +147,22 @@ impl Rack {
         Ok(())
     }
 
+    /// Deletes the `veth` pair between a host and the switch.
+    ///
+    /// # Errors
+    /// [`RackError::Command`] if `ip` refuses.
+    pub fn remove_link(&self, host: &Host) -> Result<(), RackError> {
+        ip_batch(&self.switch.namespace, &[format!("link delete {}", host.port)])
+    }
+
+    /// Creates a host's `veth` pair anew, with an MTU of 1500.
+    ///
+    /// # Errors
+    /// [`RackError::Command`] if `ip` or `ethtool` refuses.
+    pub fn add_link(&self, host: &Host) -> Result<(), RackError> {
+        build::connect(host, &self.switch, 1500)
+    }
+
     /// The process id of the switch program, if there is one.
     pub fn switch_process_id(&self) -> Option<u32> {
         self.process().as_ref().map(Process::id)

@@ -8,6 +8,7 @@ mod host_path;
 mod hostile;
 mod hot_keys;
 mod interests;
+mod interfaces;
 mod linearizable;
 mod memcached_over_udp;
 mod other_traffic;

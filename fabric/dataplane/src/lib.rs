@@ -6,7 +6,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | [`packet`] | header views and checksums: Ethernet, 802.1Q, ARP, IPv4, IPv6, UDP, TCP |
+//! | [`packet`] | header views and checksums: Ethernet, 802.1Q, ARP, IPv4, IPv6, UDP, TCP; segmentation and checksums that a kernel has offloaded |
 //! | [`fragments`] | IPv4 fragments held until their datagram is whole |
 //! | [`io`] | the seam to the shell: owned packets, ports, bursts |
 //! | [`function`] | the seam to the functions: verdicts and what a function may do |

@@ -1,16 +1,18 @@
 //! One opened device: attached, configured and started; stopped, closed and detached when dropped.
 
 use crate::errno::Errno;
-use crate::events::packet_files;
+use crate::events::{is_unbound, packet_files};
 use crate::guest::{self, Guest};
 use crate::interface::Interface;
 use crate::mempool::Mempool;
-use crate::port::{PortInfo, PortProblem};
+use crate::port::{PortInfo, PortProblem, PortStatistics};
 use crate::ports::PortsConfig;
+use crate::rings::Leftovers;
 use crate::spec::{Bus, PortSpec};
 use fabric_dpdk_sys as sys;
 use std::collections::BTreeSet;
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
+use std::io::{self, Write as _};
 use std::mem;
 use std::os::fd::RawFd;
 use std::path::Path;
@@ -55,6 +57,12 @@ pub(crate) struct Device {
     files: Vec<Vec<RawFd>>,
     /// The other end of a `net_vhost` port.
     pub(crate) guest: Option<&'static Guest>,
+    /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
+    interface: Option<Interface>,
+    /// The pool of a port of `net_af_xdp`.
+    xdp_pool: Option<Mempool>,
+    /// Whether packets may arrive with unfinished checksums, or cut off.
+    pub(crate) is_unfinished: bool,
     /// DPDK wants one control call on a port at a time.
     control: Mutex<()>,
 }
@@ -62,28 +70,52 @@ pub(crate) struct Device {
 impl Device {
     /// Attaches, configures and starts the device.
     pub(crate) fn open(spec: &PortSpec, config: &PortsConfig) -> Result<Self, PortProblem> {
-        if config.workers == 0 {
-            return Err(PortProblem::NoWorkers);
-        }
         probe(spec, config.workers)?;
         let mut open = open_ports();
+        // These libraries warn of much that does no harm. Their warnings are shown only if the port cannot be opened.
+        // SAFETY: `OPEN` is locked, and the libraries run only while a device is opened or closed.
+        unsafe { sys::fabric_bpf_collect_warnings() };
+        let interface = kernel_interface(spec).and_then(|name| Interface::find(name).ok());
+        let is_xdp = spec.vdev_driver() == Some("net_af_xdp");
         let earlier = packet_files(spec);
         let port = attach(spec, &open)?;
         open.insert(port);
-        let info = PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() };
         // From here on, dropping it undoes what was done.
-        let files = vec![Vec::new(); usize::from(config.workers)];
-        let mut device = Self { port, bus: spec.bus(), info, files, guest: None, control: Mutex::new(()) };
+        let mut device = Self {
+            port,
+            bus: spec.bus(),
+            info: PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() },
+            files: vec![Vec::new(); usize::from(config.workers)],
+            guest: None,
+            is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
+            interface,
+            xdp_pool: is_xdp.then_some(config.pool),
+            control: Mutex::new(()),
+        };
         // `net_af_packet` opens the sockets of all queues at once, in their order.
         for (index, file) in packet_files(spec).difference(&earlier).enumerate() {
             device.files[index % usize::from(config.workers)].push(*file);
         }
+        let result = device.set_up(spec, config);
+        if result.is_err() {
+            // SAFETY: a C string, which nobody writes while `OPEN` is locked.
+            _ = io::stderr().write_all(unsafe { CStr::from_ptr(sys::fabric_bpf_warnings()) }.to_bytes());
+        }
+        // Dropping the device takes this lock.
         drop(open);
-        device.set_up(spec, config)?;
-        Ok(device)
+        result.map(|()| device)
+    }
+
+    /// Returns whether the device's interface is gone, or another interface has its name now.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.interface.as_ref().is_some_and(|own| {
+            Interface::find(&own.name).is_ok_and(|found| found.index != own.index)
+                || self.files.iter().flatten().copied().any(is_unbound)
+        })
     }
 
     /// DPDK's number of the port.
+    #[inline]
     pub(crate) fn number(&self) -> u16 {
         self.port
     }
@@ -102,17 +134,27 @@ impl Device {
         let mut link = sys::fabric_link { speed: u32::MAX, up: false };
         // SAFETY: the port is open, and `link` is ours to write.
         let returned = unsafe { sys::fabric_link_get(self.port, &mut link) };
-        returned == 0 && link.up
+        returned == 0 && link.up && self.interface.as_ref().is_none_or(Interface::is_up)
     }
 
     /// What DPDK counts; zeros if the driver does not.
-    pub(crate) fn statistics(&self) -> sys::rte_eth_stats {
+    pub(crate) fn statistics(&self) -> PortStatistics {
         let _control = self.control();
-        let mut statistics = sys::rte_eth_stats::default();
-        // SAFETY: the port is open, and `statistics` is ours to write.
-        match unsafe { sys::rte_eth_stats_get(self.port, &mut statistics) } {
-            0 => statistics,
-            _ => sys::rte_eth_stats::default(),
+        let mut counted = sys::rte_eth_stats::default();
+        // SAFETY: the port is open, and `counted` is ours to write.
+        if unsafe { sys::rte_eth_stats_get(self.port, &mut counted) } != 0 {
+            return PortStatistics::default();
+        }
+        PortStatistics {
+            rx_packets: counted.ipackets,
+            rx_bytes: counted.ibytes,
+            rx_missed: counted.imissed,
+            rx_errors: counted.ierrors,
+            rx_no_mbuf: counted.rx_nombuf,
+            tx_packets: counted.opackets,
+            tx_bytes: counted.obytes,
+            tx_errors: counted.oerrors,
+            ..PortStatistics::default()
         }
     }
 
@@ -203,12 +245,16 @@ impl Device {
         let mut tx = device.default_txconf;
         tx.offloads = ethernet.txmode.offloads;
         let pool: Mempool = config.pool;
+        let set_up_rx = if self.xdp_pool.is_some() {
+            sys::fabric_xdp_rx_queue_setup
+        } else {
+            sys::rte_eth_rx_queue_setup
+        };
         for queue in 0..config.workers {
             let earlier = packet_files(spec);
             // SAFETY: the port is ours and stopped, the queue is one of those configured, and the pool is never freed.
-            let returned = unsafe {
-                sys::rte_eth_rx_queue_setup(self.port, queue, rx_descriptors, node, &rx, pool.as_ptr())
-            };
+            // `OPEN` is locked.
+            let returned = unsafe { set_up_rx(self.port, queue, rx_descriptors, node, &rx, pool.as_ptr()) };
             step("set up a receive queue", returned)?;
             self.files[usize::from(queue)].extend(packet_files(spec).difference(&earlier));
             // SAFETY: as above.
@@ -244,6 +290,9 @@ impl Drop for Device {
     fn drop(&mut self) {
         let mut open = open_ports();
         let description = self.describe();
+        let sockets = self.files.iter().flatten().copied();
+        // SAFETY: the port is still open, and nobody can poll it.
+        let leftovers = self.xdp_pool.map(|pool| unsafe { Leftovers::find(pool, sockets) });
         // SAFETY: the port is ours, and nobody can poll its queues any more: whoever can, keeps the device from being dropped.
         // Stopping a port that was not started does nothing. Errors leave nothing to do.
         unsafe {
@@ -254,12 +303,13 @@ impl Drop for Device {
             // SAFETY: the device was there before its port was closed, and only this removes it.
             unsafe { sys::rte_dev_remove(description.device) };
         }
+        drop(leftovers);
         open.remove(&self.port);
     }
 }
 
 /// The MTU of a device that is told none.
-const DEFAULT_MTU: u16 = 1500;
+pub(crate) const DEFAULT_MTU: u16 = 1500;
 
 /// What DPDK adds to an MTU to get a frame's length.
 const HEADER_AND_FCS_BYTES: u32 = 18;
@@ -267,6 +317,11 @@ const HEADER_AND_FCS_BYTES: u32 = 18;
 fn queue_hint(spec: &PortSpec) -> &'static str {
     let hint = QUEUE_HINTS.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
     hint.map_or("run fewer workers", |(_, hint)| hint)
+}
+
+/// Returns the name of the existing kernel interface that a device uses.
+pub(crate) fn kernel_interface(spec: &PortSpec) -> Option<&str> {
+    spec.interface().filter(|_| ON_INTERFACES.iter().any(|(driver, _)| spec.vdev_driver() == Some(driver)))
 }
 
 /// Finds the problems of a port that show without DPDK. Opens nothing: a running node may have the device.

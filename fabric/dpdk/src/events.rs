@@ -4,10 +4,10 @@
 //! DPDK does not show the sockets. So they are found among the open files of the process, as those that came while a port was opened.
 
 use std::collections::BTreeSet;
-use std::os::fd::{BorrowedFd, RawFd};
+use std::os::fd::{AsRawFd as _, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
+use std::{fs, io, mem};
 
 use nix::libc;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -39,12 +39,34 @@ pub(crate) fn packet_files(device: &PortSpec) -> BTreeSet<RawFd> {
 
 /// Returns the protocol family of a socket. `None` if the file is none.
 fn family(fd: RawFd) -> Option<i32> {
-    let (mut family, mut len) = (0_i32, size_of::<i32>() as libc::socklen_t);
-    // SAFETY: the kernel checks the number of the file, and writes at most `len` bytes to `family`.
-    let returned = unsafe {
-        libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_DOMAIN, (&raw mut family).cast(), &mut len)
-    };
-    (returned == 0).then_some(family)
+    // SAFETY: any bytes are an integer.
+    unsafe { option(fd, libc::SOL_SOCKET, libc::SO_DOMAIN) }
+}
+
+/// Returns whether the kernel has taken a socket from its interface, which was deleted or moved. An XDP socket says so only once.
+pub(crate) fn is_unbound(fd: RawFd) -> bool {
+    if family(fd) != Some(libc::AF_PACKET) {
+        // SAFETY: any bytes are an integer.
+        return unsafe { option(fd, libc::SOL_SOCKET, libc::SO_ERROR) } == Some(libc::ENETDOWN);
+    }
+    // SAFETY: the struct has only integers, and the kernel writes at most `len` bytes to it.
+    unsafe {
+        let (mut address, mut len) =
+            (mem::zeroed::<libc::sockaddr_ll>(), size_of::<libc::sockaddr_ll>() as _);
+        libc::getsockname(fd, (&raw mut address).cast(), &mut len) == 0 && address.sll_ifindex < 0
+    }
+}
+
+/// Returns an option of a socket.
+///
+/// # Safety
+/// Any bytes are a valid `T`.
+pub(crate) unsafe fn option<T>(fd: RawFd, level: i32, name: i32) -> Option<T> {
+    // SAFETY: the caller's promise. The kernel checks the number of the file, and writes at most `len` bytes to `value`.
+    unsafe {
+        let (mut value, mut len) = (mem::zeroed::<T>(), size_of::<T>() as libc::socklen_t);
+        (libc::getsockopt(fd, level, name, (&raw mut value).cast(), &mut len) == 0).then_some(value)
+    }
 }
 
 /// Wakes a worker that sleeps.
@@ -67,18 +89,21 @@ pub struct Events {
 }
 
 impl Events {
-    /// Waits for these files. The caller keeps them open.
-    pub(crate) fn new(files: impl IntoIterator<Item = RawFd>) -> io::Result<Self> {
+    /// Waits for the doorbell only, until files are added.
+    pub(crate) fn new() -> io::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let doorbell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+        let events = Self { epoll, doorbell: Doorbell(Arc::new(doorbell)) };
+        events.add(events.doorbell.0.as_raw_fd())?;
+        Ok(events)
+    }
+
+    /// Waits for an open file too, until it is closed.
+    pub(crate) fn add(&self, fd: RawFd) -> io::Result<()> {
         // Each packet is one event, whether the worker has taken out the earlier ones or not.
         let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, 0);
-        epoll.add(&doorbell, event)?;
-        for fd in files {
-            // SAFETY: the file is open: the caller keeps the device.
-            epoll.add(unsafe { BorrowedFd::borrow_raw(fd) }, event)?;
-        }
-        Ok(Self { epoll, doorbell: Doorbell(Arc::new(doorbell)) })
+        // SAFETY: the file is open: the caller keeps the device.
+        Ok(self.epoll.add(unsafe { BorrowedFd::borrow_raw(fd) }, event)?)
     }
 
     /// Returns a handle with which other threads wake the worker.

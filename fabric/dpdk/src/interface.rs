@@ -1,7 +1,9 @@
 //! What the kernel says about a network interface.
 
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::{io, iter};
+use std::{io, iter, mem};
 
 use neli::consts::nl::NlmF;
 use neli::consts::socket::NlFamily;
@@ -10,6 +12,7 @@ use neli::nl::NlPayload;
 use neli::router::synchronous::NlRouter;
 use neli::types::GenlBuffer;
 use neli::utils::Groups;
+use nix::libc;
 use nix::net::if_::if_nametoindex;
 
 /// A network interface of this host.
@@ -24,6 +27,28 @@ impl Interface {
         Ok(Self { name: name.to_owned(), index: if_nametoindex(name)? })
     }
 
+    /// Returns whether the interface is set up. It may have no carrier.
+    pub(crate) fn is_up(&self) -> bool {
+        let mut request = Request::new(&self.name);
+        // SAFETY: this call follows no pointer in the request, and writes the flags.
+        unsafe {
+            request.ask(libc::SIOCGIFFLAGS as _)
+                && i32::from(request.0.ifr_ifru.ifru_flags) & libc::IFF_UP != 0
+        }
+    }
+
+    /// Returns whether packets come from another kernel's memory and not from a wire. Their checksums may be unfinished.
+    pub(crate) fn is_virtual(&self) -> bool {
+        let mut info = [0_u8; DRIVER_INFO_BYTES];
+        info[..4].copy_from_slice(&GET_DRIVER_INFO.to_ne_bytes());
+        let mut request = Request::new(&self.name);
+        request.0.ifr_ifru.ifru_data = info.as_mut_ptr().cast();
+        // SAFETY: the request points to as many bytes as this command writes.
+        let is_known = unsafe { request.ask(libc::SIOCETHTOOL as _) };
+        let driver = info[4..].split(|byte| *byte == 0).next().unwrap_or_default();
+        !is_known || VIRTUAL_DRIVERS.iter().any(|name| name.as_bytes() == driver)
+    }
+
     /// Returns whether the interface sends frames that an XDP program redirects to it. The kernel drops them silently if not: for instance on a
     /// virtual interface whose other end has neither GRO nor an XDP program.
     pub(crate) fn takes_redirected_frames(&self, features: Option<&Features>) -> bool {
@@ -34,6 +59,36 @@ impl Interface {
     fn is_known_card(&self) -> bool {
         let driver = Path::new("/sys/class/net").join(&self.name).join("device/driver").read_link();
         driver.is_ok_and(|driver| CARDS.iter().any(|known| driver.ends_with(known)))
+    }
+}
+
+/// The argument of an `ioctl` about an interface.
+pub(crate) struct Request(pub(crate) libc::ifreq);
+
+impl Request {
+    pub(crate) fn new(name: &str) -> Self {
+        // SAFETY: the struct has only integers and raw pointers.
+        let mut request: libc::ifreq = unsafe { mem::zeroed() };
+        let letters = request.ifr_name[..libc::IFNAMSIZ - 1].iter_mut().zip(name.bytes());
+        letters.for_each(|(letter, byte)| *letter = byte as libc::c_char);
+        Self(request)
+    }
+
+    /// # Safety
+    /// `call` takes an `ifreq`. If it follows a pointer in the request, that pointer is valid for it.
+    pub(crate) unsafe fn send(&mut self, file: impl AsFd, call: libc::Ioctl) -> io::Result<()> {
+        // SAFETY: the caller's promise.
+        let returned = unsafe { libc::ioctl(file.as_fd().as_raw_fd(), call, &raw mut self.0) };
+        if returned < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    }
+
+    /// Sends the request through any socket. Returns whether it succeeded.
+    ///
+    /// # Safety
+    /// As for [`send`](Self::send).
+    unsafe fn ask(&mut self, call: libc::Ioctl) -> bool {
+        // SAFETY: the caller's promise.
+        UnixDatagram::unbound().and_then(|socket| unsafe { self.send(socket, call) }).is_ok()
     }
 }
 
@@ -73,6 +128,13 @@ impl Features {
 
 /// Drivers of network cards that can send redirected frames. They are listed because Linux before 6.3 does not tell.
 const CARDS: [&str; 4] = ["i40e", "ice", "ixgbe", "mlx5_core"];
+
+const VIRTUAL_DRIVERS: [&str; 8] =
+    ["veth", "tun", "virtio_net", "vif", "bridge", "macvlan", "ipvlan", "netkit"];
+
+// `ETHTOOL_GDRVINFO` and the size of `struct ethtool_drvinfo`, in which the driver's name follows the command.
+const GET_DRIVER_INFO: u32 = 3;
+const DRIVER_INFO_BYTES: usize = 196;
 
 // Of `linux/netdev.h`.
 const GET_DEVICE: u8 = 1;

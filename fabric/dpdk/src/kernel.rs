@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{io, slice};
 
 use aya::maps::{HashMap, Map, MapError, XskMap};
+use aya::programs::xdp::XdpLinkId;
 use aya::programs::{ProgramError, Xdp, XdpMode};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use fabric_dataplane::io::PortId;
@@ -100,7 +101,6 @@ impl TrafficCounters {
 /// A program that is loaded. It runs until this is dropped.
 pub struct KernelProgram {
     ebpf: Ebpf,
-    sockets: u32,
     ports: Vec<RunsOn>,
     features: Option<Features>,
 }
@@ -112,6 +112,7 @@ struct RunsOn {
     first_socket: u32,
     sockets: u32,
     takes_frames: bool,
+    link: Option<XdpLinkId>,
 }
 
 impl KernelProgram {
@@ -129,7 +130,7 @@ impl KernelProgram {
         loader.map_max_entries("traffic", (processors() * MAX_PORTS) as u32);
         let mut ebpf = loader.load(&object)?;
         program(&mut ebpf)?.load()?;
-        Ok(Self { ebpf, sockets: 0, ports: Vec::new(), features: Features::ask() })
+        Ok(Self { ebpf, ports: Vec::new(), features: Features::ask() })
     }
 
     /// Returns an array of the program as memory. It stays for the life of the process.
@@ -191,7 +192,10 @@ impl KernelProgram {
             reason: error.to_string(),
         };
         let interface = Interface::find(name).map_err(failed)?;
-        let (index, first_socket) = (interface.index, self.sockets);
+        // All ports have as many sockets, so a port that is attached again gets the entries of one that was detached.
+        let is_free = |first: &u32| self.ports.iter().all(|port| port.first_socket != *first);
+        let (index, first_socket) =
+            (interface.index, (0..).step_by(sockets.len()).find(is_free).unwrap_or(0));
         let map = self.ebpf.map_mut("sockets").ok_or(KernelError::Missing("sockets"))?;
         let mut map = XskMap::try_from(map)?;
         for (number, socket) in (first_socket..).zip(&sockets) {
@@ -199,8 +203,7 @@ impl KernelProgram {
         }
         let (takes_frames, sockets) =
             (interface.takes_redirected_frames(self.features.as_ref()), sockets.len() as u32);
-        self.sockets += sockets;
-        self.ports.push(RunsOn { id: port, interface, first_socket, sockets, takes_frames });
+        self.ports.push(RunsOn { id: port, interface, first_socket, sockets, takes_frames, link: None });
         self.describe(self.ports.len() - 1)?;
         // The kernel refuses to put a program that ends with its process in the place of another one.
         let off =
@@ -209,8 +212,26 @@ impl KernelProgram {
             let reason = String::from_utf8_lossy(&off.stderr).trim().to_owned();
             return Err(KernelError::Attached { interface: name.to_owned(), reason });
         }
-        program(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default())?;
+        let link = program(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default())?;
+        if let Some(port) = self.ports.last_mut() {
+            port.link = Some(link);
+        }
         Ok(true)
+    }
+
+    /// Takes the program from a port, if it runs there, and has it forget the stations behind the port.
+    ///
+    /// # Errors
+    /// If the program cannot be told.
+    pub fn detach(&mut self, port: PortId) -> Result<(), KernelError> {
+        let Some(index) = self.ports.iter().position(|known| known.id == port) else { return Ok(()) };
+        let RunsOn { interface, link, .. } = self.ports.remove(index);
+        if let Some(link) = link {
+            program(&mut self.ebpf)?.detach(link)?;
+        }
+        let map = self.ebpf.map_mut("ports").ok_or(KernelError::Missing("ports"))?;
+        HashMap::<_, [u8; 4], [u8; 16]>::try_from(map)?.remove(&interface.index.to_ne_bytes())?;
+        self.forget_stations()
     }
 
     /// Tells the program that a station is behind one port only. The node itself is behind none.

@@ -30,7 +30,7 @@ pub struct PortStatistics {
     pub rx_errors: u64,
     /// Packets lost because the pool was empty.
     pub rx_no_mbuf: u64,
-    /// Packets dropped because they came in several buffers and fit in none; see
+    /// Packets dropped because they were longer than a buffer, or `net_af_packet` has cut them off; see
     /// [`PoolConfig::data_room_bytes`](crate::PoolConfig::data_room_bytes).
     pub rx_too_long: u64,
     /// Packets sent.
@@ -43,6 +43,26 @@ pub struct PortStatistics {
     pub tx_refused: u64,
     /// Packets dropped because they were of another pool than the port's.
     pub tx_foreign: u64,
+}
+
+impl std::ops::Add for PortStatistics {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            rx_packets: self.rx_packets + other.rx_packets,
+            rx_bytes: self.rx_bytes + other.rx_bytes,
+            rx_missed: self.rx_missed + other.rx_missed,
+            rx_errors: self.rx_errors + other.rx_errors,
+            rx_no_mbuf: self.rx_no_mbuf + other.rx_no_mbuf,
+            rx_too_long: self.rx_too_long + other.rx_too_long,
+            tx_packets: self.tx_packets + other.tx_packets,
+            tx_bytes: self.tx_bytes + other.tx_bytes,
+            tx_errors: self.tx_errors + other.tx_errors,
+            tx_refused: self.tx_refused + other.tx_refused,
+            tx_foreign: self.tx_foreign + other.tx_foreign,
+        }
+    }
 }
 
 /// A port could not be opened.
@@ -74,6 +94,20 @@ pub enum PortProblem {
     /// The kernel does not know the interface of a virtual device.
     #[error("this machine has no interface {0}; name one that `ip link` lists")]
     NoInterface(String),
+    /// The interface of a port that is opened again is not back yet.
+    #[error("it opens again when there is an interface {0}")]
+    InterfaceGone(String),
+    /// The interface of a port that is opened again is down.
+    #[error("its new interface is down; run `ip link set {0} up`")]
+    InterfaceDown(String),
+    /// The pool has too few free buffers to open a port again.
+    #[error("too few packet buffers are free; raise `packet_buffers`, and restart the node")]
+    NoBuffers,
+    /// The TAP interface cannot be created.
+    #[error(
+        "cannot create the TAP interface: {0}; the node needs /dev/net/tun and CAP_NET_ADMIN, and a name that no interface has"
+    )]
+    NoTap(String),
     /// No card has the PCI address.
     #[error("this machine has no card at this address; name one that `lspci -D` lists")]
     NoCard,

@@ -1,14 +1,22 @@
 //! All ports of a node, and their queues dealt out to the workers.
 
-use crate::device::Device;
+use crate::device::{Device, kernel_interface};
 use crate::eal::Eal;
+use crate::interface::Interface;
 use crate::mempool::Mempool;
-use crate::port::{PortError, PortInfo, PortStatistics};
+use crate::port::{PortError, PortInfo, PortProblem, PortStatistics};
 use crate::spec::PortSpec;
-use crate::worker_io::{Drops, Lane, WorkerIo};
+use crate::tap::{Tap, TapQueue};
+use crate::worker_io::{Drops, Lane, Queue, WorkerIo};
 use fabric_dataplane::io::PortId;
 use std::os::fd::RawFd;
-use std::sync::Arc;
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+/// Free buffers that a queue of `net_af_xdp` needs to open: 2048 for its ring, and some that stay for the other ports.
+const BUFFERS_TO_REOPEN: u32 = 2048 + 512;
 
 /// Which ports to open, and how.
 #[derive(Clone, Debug)]
@@ -36,9 +44,68 @@ pub struct Ports(Arc<Opened>);
 
 #[derive(Debug)]
 struct Opened {
-    devices: Arc<[Device]>,
-    /// For each port what each worker dropped there.
-    drops: Vec<Vec<Arc<Drops>>>,
+    config: PortsConfig,
+    ports: Vec<Port>,
+    /// By worker: takes the queues of ports that were closed or opened again.
+    workers: Vec<Sender<(PortId, Queue)>>,
+}
+
+#[derive(Debug)]
+struct Port {
+    /// What each worker dropped.
+    drops: Vec<Arc<Drops>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` while the port is closed.
+    driver: Option<Driver>,
+    /// What the port counted before it was last closed.
+    earlier: PortStatistics,
+    /// The index of the interface on which the port could not be opened again, and the reason.
+    failure: Option<(u32, PortProblem)>,
+}
+
+/// An open device. It closes when all clones and all its queues are dropped.
+#[derive(Clone, Debug)]
+enum Driver {
+    Dpdk(Arc<Device>),
+    Host(Arc<Tap>),
+}
+
+impl Driver {
+    fn open(spec: &PortSpec, config: &PortsConfig) -> Result<Self, PortProblem> {
+        if config.workers == 0 {
+            return Err(PortProblem::NoWorkers);
+        }
+        if spec.is_host() {
+            return Ok(Self::Host(Arc::new(Tap::open(spec, config)?)));
+        }
+        Ok(Self::Dpdk(Arc::new(Device::open(spec, config)?)))
+    }
+
+    /// Called once for each number, so that a queue has one worker.
+    fn queue(&self, number: u16) -> Queue {
+        match self {
+            Self::Dpdk(device) => Queue::Dpdk(Arc::clone(device)),
+            Self::Host(tap) => Queue::Host(TapQueue::new(Arc::clone(tap), number)),
+        }
+    }
+
+    fn is_shared(&self) -> bool {
+        match self {
+            Self::Dpdk(device) => Arc::strong_count(device) > 1,
+            Self::Host(tap) => Arc::strong_count(tap) > 1,
+        }
+    }
+
+    fn statistics(&self) -> PortStatistics {
+        match self {
+            Self::Dpdk(device) => device.statistics(),
+            Self::Host(tap) => tap.statistics(),
+        }
+    }
 }
 
 impl Ports {
@@ -48,44 +115,99 @@ impl Ports {
     /// [`PortError`] of the first port that cannot be opened; the others are closed again.
     pub fn open(_eal: Eal, config: &PortsConfig) -> Result<(Self, Vec<WorkerIo>), PortError> {
         let open = |spec: &PortSpec| {
-            let opened = Device::open(spec, config);
-            opened.map_err(|problem| PortError { device: spec.to_string(), problem })
+            Driver::open(spec, config).map_err(|problem| PortError { device: spec.to_string(), problem })
         };
-        let devices: Arc<[Device]> = config.specs.iter().map(open).collect::<Result<_, _>>()?;
-        let drops_of_port = |_: &Device| (0..config.workers).map(|_| Arc::default()).collect();
-        let drops: Vec<Vec<Arc<Drops>>> = devices.iter().map(drops_of_port).collect();
-        let worker_io = |queue: u16| {
-            let lane = |(device, drops): (&Device, &Vec<Arc<Drops>>)| Lane {
-                device: device.number(),
-                guest: device.guest,
-                drops: Arc::clone(&drops[usize::from(queue)]),
+        let drivers: Vec<Driver> = config.specs.iter().map(open).collect::<Result<_, _>>()?;
+        let port = |driver: &Driver| Port {
+            drops: (0..config.workers).map(|_| Arc::default()).collect(),
+            state: Mutex::new(State { driver: Some(driver.clone()), ..State::default() }),
+        };
+        let ports: Vec<Port> = drivers.iter().map(port).collect();
+        let worker = |number: u16| {
+            let lane = |(driver, port): (&Driver, &Port)| Lane {
+                queue: driver.queue(number),
+                drops: Arc::clone(&port.drops[usize::from(number)]),
             };
-            let lanes = devices.iter().zip(&drops).map(lane).collect();
-            WorkerIo::new(Arc::clone(&devices), lanes, queue, config.pool)
+            let (sender, changes) = mpsc::channel();
+            (
+                sender,
+                WorkerIo::new(drivers.iter().zip(&ports).map(lane).collect(), changes, number, config.pool),
+            )
         };
-        let workers = (0..config.workers).map(worker_io).collect();
-        Ok((Self(Arc::new(Opened { devices, drops })), workers))
+        let (workers, ios) = (0..config.workers).map(worker).unzip();
+        Ok((Self(Arc::new(Opened { config: config.clone(), ports, workers })), ios))
     }
 
     /// The ids of all ports.
     pub fn ids(&self) -> impl Iterator<Item = PortId> + use<> {
         // DPDK has far fewer ports than 65536.
-        (0..self.0.devices.len() as u16).map(PortId)
+        (0..self.0.ports.len() as u16).map(PortId)
     }
 
-    /// What a port is and can do; `None` if there is no such port.
-    pub fn info(&self, port: PortId) -> Option<&PortInfo> {
-        self.0.devices.get(usize::from(port.0)).map(Device::info)
+    /// What a port is and can do; `None` if there is no such port, or it is closed.
+    pub fn info(&self, port: PortId) -> Option<PortInfo> {
+        Some(match self.driver(port)? {
+            Driver::Dpdk(device) => device.info().clone(),
+            Driver::Host(tap) => tap.info.clone(),
+        })
     }
 
     /// Returns whether there is such a port, and its link is up.
     pub fn is_up(&self, port: PortId) -> bool {
-        self.0.devices.get(usize::from(port.0)).is_some_and(Device::is_up)
+        self.driver(port).is_some_and(|driver| match driver {
+            Driver::Dpdk(device) => device.is_up(),
+            Driver::Host(_) => true,
+        })
+    }
+
+    /// Returns whether a port's kernel interface was deleted or replaced. The port then has to be [closed](Self::close): a second call
+    /// may not say so again.
+    pub fn is_lost(&self, port: PortId) -> bool {
+        self.driver(port).is_some_and(|driver| match driver {
+            Driver::Dpdk(device) => device.is_lost(),
+            Driver::Host(tap) => tap.is_lost(),
+        })
+    }
+
+    /// Closes one port, while the others go on. Blocks until each worker has [given up its queue](WorkerIo::follow_ports) or has ended.
+    pub fn close(&self, port: PortId) {
+        let Some(driver) = self.driver(port) else { return };
+        self.0.workers.iter().for_each(|worker| _ = worker.send((port, Queue::Closed)));
+        if let Some(mut state) = self.state(port) {
+            (state.driver, state.earlier) = (None, state.earlier + driver.statistics());
+        }
+        while driver.is_shared() {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Opens a port that was [closed](Self::close), and hands its queues to the workers.
+    ///
+    /// # Errors
+    /// If the port's interface is missing or down, or the driver fails. A driver that fails may lose buffers, so it gets one attempt
+    /// for each new interface.
+    pub fn reopen(&self, port: PortId) -> Result<(), PortProblem> {
+        let (config, mut state) = (&self.0.config, self.state(port).ok_or(PortProblem::NoCard)?);
+        let (spec, failure) = (&config.specs[usize::from(port.0)], state.failure.take());
+        let index = kernel_interface(spec).map(index_if_up).transpose()?;
+        if let Some((index, problem)) = failure.filter(|(failed, _)| Some(*failed) == index) {
+            state.failure = Some((index, problem.clone()));
+            return Err(problem);
+        }
+        let is_xdp = spec.vdev_driver() == Some("net_af_xdp");
+        if is_xdp && config.pool.available() < u32::from(config.workers) * BUFFERS_TO_REOPEN {
+            return Err(PortProblem::NoBuffers);
+        }
+        let driver = Driver::open(spec, config)
+            .inspect_err(|problem| state.failure = index.zip(Some(problem.clone())))?;
+        (0..).zip(&self.0.workers).for_each(|(number, worker)| _ = worker.send((port, driver.queue(number))));
+        state.driver = Some(driver);
+        Ok(())
     }
 
     /// The open files that tell of packets at a port, by worker. Empty if it has none, or several for a worker.
     pub(crate) fn sockets(&self, port: PortId) -> Vec<RawFd> {
-        let Some(device) = self.0.devices.get(usize::from(port.0)) else { return Vec::new() };
+        let Some(Driver::Dpdk(device)) = self.driver(port) else { return Vec::new() };
         let sockets = (0..device.info().queues).map(|queue| match device.files(queue) {
             [socket] => Some(*socket),
             _ => None,
@@ -95,23 +217,27 @@ impl Ports {
 
     /// What a port and its workers counted; `None` if there is no such port.
     pub fn statistics(&self, port: PortId) -> Option<PortStatistics> {
-        let device = self.0.devices.get(usize::from(port.0))?.statistics();
-        let mut statistics = PortStatistics {
-            rx_packets: device.ipackets,
-            rx_bytes: device.ibytes,
-            rx_missed: device.imissed,
-            rx_errors: device.ierrors,
-            rx_no_mbuf: device.rx_nombuf,
-            tx_packets: device.opackets,
-            tx_bytes: device.obytes,
-            tx_errors: device.oerrors,
-            ..PortStatistics::default()
-        };
-        for drops in self.0.drops.get(usize::from(port.0))? {
+        let state = self.state(port)?;
+        let mut statistics =
+            state.earlier + state.driver.as_ref().map(Driver::statistics).unwrap_or_default();
+        for drops in &self.0.ports[usize::from(port.0)].drops {
             statistics.rx_too_long += drops.too_long.read();
             statistics.tx_refused += drops.refused.read();
             statistics.tx_foreign += drops.foreign.read();
         }
         Some(statistics)
     }
+
+    fn state(&self, port: PortId) -> Option<MutexGuard<'_, State>> {
+        Some(self.0.ports.get(usize::from(port.0))?.state.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn driver(&self, port: PortId) -> Option<Driver> {
+        self.state(port)?.driver.clone()
+    }
+}
+
+fn index_if_up(name: &str) -> Result<u32, PortProblem> {
+    let interface = Interface::find(name).map_err(|_| PortProblem::InterfaceGone(name.to_owned()))?;
+    interface.is_up().then_some(interface.index).ok_or(PortProblem::InterfaceDown(interface.name))
 }

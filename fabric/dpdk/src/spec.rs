@@ -8,8 +8,13 @@ use std::str::FromStr;
 const NAME_BYTES: usize = sys::RTE_ETH_NAME_MAX_LEN as usize - 1;
 
 /// Arguments without which a driver is of no use.
-const NEEDED: &[(&str, &str)] =
-    &[("net_af_packet", "iface"), ("net_af_xdp", "iface"), ("net_vhost", "iface")];
+const NEEDED: &[(&str, &str)] = &[
+    ("net_af_packet", "iface"),
+    ("net_af_xdp", "iface"),
+    ("net_vhost", "iface"),
+    ("net_host", "iface"),
+    ("net_host", "mac"),
+];
 
 /// The arguments of `net_vhost` in DPDK 22.11. It refuses others without naming them.
 const VHOST_ARGUMENTS: [&str; 9] = [
@@ -80,6 +85,11 @@ impl PortSpec {
     /// Whether the device shares memory with a guest by vhost-user.
     pub fn is_vhost(&self) -> bool {
         self.name().starts_with("net_vhost")
+    }
+
+    /// Whether the device is this crate's port to the host's kernel: `net_host0,iface=NAME,mac=ADDRESS`.
+    pub fn is_host(&self) -> bool {
+        self.vdev_driver() == Some("net_host")
     }
 
     /// The socket that a vhost-user device makes, unless its guest makes it.

@@ -82,8 +82,8 @@ fn root_af_packet() {
     let pair = Pair::new("p");
     let devices = pair.devices("net_af_packet");
     let (ports, mut io) = bench.open_one(&devices.each_ref().map(String::as_str));
-    check_info(ports.info(NEAR).unwrap(), "net_af_packet0");
-    check_info(ports.info(FAR).unwrap(), "net_af_packet1");
+    check_info(&ports.info(NEAR).unwrap(), "net_af_packet0");
+    check_info(&ports.info(FAR).unwrap(), "net_af_packet1");
     assert!(ports.is_up(NEAR));
     frames_cross_the_pair(&bench, &mut io);
     assert!(ports.statistics(FAR).unwrap().rx_packets >= 50);
@@ -110,6 +110,6 @@ fn root_af_xdp() {
     let config = bench.config(&devices.each_ref().map(String::as_str), 1);
     let opened = Ports::open(bench.eal, &config);
     let (ports, mut workers) = opened.expect("AF_XDP sockets: the kernel needs CONFIG_XDP_SOCKETS");
-    check_info(ports.info(NEAR).unwrap(), "net_af_xdp0");
+    check_info(&ports.info(NEAR).unwrap(), "net_af_xdp0");
     frames_cross_the_pair(&bench, &mut workers[0]);
 }

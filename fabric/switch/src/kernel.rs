@@ -1,7 +1,6 @@
 //! The program that the kernel runs on ports of `net_af_xdp`.
 
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, Instant};
 
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
@@ -11,9 +10,6 @@ use crate::config::{Config, KernelPath};
 use crate::external;
 use crate::path::StartError;
 
-/// Time between two checks of what the interfaces can do.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The program on its ports. It is to be dropped after the workers have stopped: without it they get no packets.
 pub(crate) struct Kernel {
     program: KernelProgram,
@@ -22,7 +18,8 @@ pub(crate) struct Kernel {
     pub(crate) rules: &'static [AtomicU64],
     /// Interfaces that took no redirected frames when they were last checked.
     refused: Vec<String>,
-    checked_at: Instant,
+    /// The stations that are always at one port, with their VLANs.
+    pins: Vec<(u16, MacAddr, PortId)>,
 }
 
 /// Runs `program` on the ports that can run it. If this fails, ports may get no packets until they are opened again.
@@ -38,7 +35,7 @@ pub(crate) fn attach(
     external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
     let mut runs_on = Vec::new();
     for (id, (name, device)) in ports.ids().zip(names) {
-        let is_local = device.vdev_driver() == Some("net_tap") || device.is_vhost();
+        let is_local = device.vdev_driver() == Some("net_tap") || device.is_host() || device.is_vhost();
         match program.attach(ports, id, device)? {
             true => runs_on.push(name.as_str()),
             false if config.kernel_path == KernelPath::Require && !is_local => {
@@ -47,11 +44,8 @@ pub(crate) fn attach(
             false => {}
         }
     }
-    for (vlan, mac, port) in pins {
-        let device = names.get(usize::from(port.0)).map(|(_, device)| device);
-        program.pin(*vlan, *mac, device)?;
-    }
-    let mut kernel = Kernel { program, traffic, rules, refused: Vec::new(), checked_at: Instant::now() };
+    let mut kernel = Kernel { program, traffic, rules, refused: Vec::new(), pins: pins.to_vec() };
+    kernel.pin_stations(names)?;
     kernel.check_interfaces()?;
     if !runs_on.is_empty() {
         tracing::info!(ports = runs_on.join(" "), "the kernel handles gets itself");
@@ -60,12 +54,32 @@ pub(crate) fn attach(
 }
 
 impl Kernel {
-    /// Checks the interfaces once a second.
-    pub(crate) fn maintain(&mut self) {
-        if self.checked_at.elapsed() < CHECK_INTERVAL {
-            return;
+    /// Runs the program on a port that was opened again. If this fails, the port may get no packets until it is opened once more.
+    pub(crate) fn attach(
+        &mut self,
+        ports: &Ports,
+        port: PortId,
+        names: &[(String, PortSpec)],
+    ) -> Result<(), KernelError> {
+        self.program.attach(ports, port, &names[usize::from(port.0)].1)?;
+        self.pin_stations(names)
+    }
+
+    /// Takes the program from a port that is about to be closed.
+    pub(crate) fn detach(&mut self, port: PortId) {
+        if let Err(error) = self.program.detach(port) {
+            tracing::warn!(%error, "the program in the kernel cannot be told that a port is gone");
         }
-        self.checked_at = Instant::now();
+    }
+
+    fn pin_stations(&mut self, names: &[(String, PortSpec)]) -> Result<(), KernelError> {
+        self.pins.iter().try_for_each(|(vlan, mac, port)| {
+            self.program.pin(*vlan, *mac, names.get(usize::from(port.0)).map(|(_, device)| device))
+        })
+    }
+
+    /// Tells the program which interfaces take its frames now.
+    pub(crate) fn maintain(&mut self) {
         if let Err(error) = self.check_interfaces() {
             tracing::warn!(%error, "the program in the kernel cannot be told about its ports");
         }

@@ -51,6 +51,18 @@ impl Kind for PacketPath {
         Box::new(Config::read(document))
     }
 
+    fn notes(&self, document: &Document<'_>) -> Vec<String> {
+        let ports = Config::read(document).into_iter().flat_map(|config| config.ports);
+        let ports = ports.filter(|port| port.device.trim_start().starts_with("net_af_packet"));
+        let names: Vec<String> = ports.map(|port| port.name).collect();
+        let note = format!(
+            "ports of net_af_packet ({}) cut off TCP packets that are longer than the MTU; {}",
+            names.join(", "),
+            crate::OFFLOAD_REMEDY
+        );
+        if names.is_empty() { Vec::new() } else { vec![note] }
+    }
+
     /// DPDK starts only once in a process, and before the runtime, whose threads must not inherit the cores of the workers.
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(config) = Config::read(document) else { return Ok(()) };

@@ -10,6 +10,7 @@
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | `socket` | the sockets of virtual machines and external functions |
+//! | `supervisor` | opens ports again whose interfaces were created anew, and names the ports' troubles (feature `dpdk`) |
 //! | [`status`] | workers, ports and functions for the status |
 //! | `path`, `worker`, `kernel`, `host` | ports, workers, the program in the kernel, the interface to the host's kernel (feature `dpdk`) |
 
@@ -25,6 +26,8 @@ pub mod kind;
 mod path;
 mod socket;
 pub mod status;
+#[cfg(feature = "dpdk")]
+mod supervisor;
 #[cfg(feature = "dpdk")]
 mod worker;
 
@@ -42,6 +45,10 @@ pub use config::Config;
 pub use fabric_dpdk::kernel::{KernelError, KernelProgram, processors};
 #[cfg(feature = "dpdk")]
 pub use path::{StartError, Switch};
+
+/// How to keep packets from a port of `net_af_packet` that are longer than the MTU.
+const OFFLOAD_REMEDY: &str = "use net_af_xdp, or turn off segmentation and checksum offload at the other end of a veth \
+                              (`ethtool -K PEER tx off`), and GRO on the interface (`ethtool -K INTERFACE gro off lro off`)";
 
 /// The packets of this build.
 #[cfg(feature = "dpdk")]

@@ -1,7 +1,7 @@
 //! The running packet path: DPDK ports, and one worker for each core.
 //!
 //! ```text
-//! start: DPDK ─► packet buffers ─► ports ─► pinned stations ─► workers ─► maintenance thread
+//! start: DPDK ─► packet buffers ─► ports ─► pinned stations ─► workers ─► maintenance thread ─► supervisor
 //! ```
 
 use std::hash::{BuildHasher, RandomState};
@@ -27,6 +27,7 @@ use fabric_dpdk::{
 
 use crate::config::KernelPath;
 use crate::host::{Host, HostError};
+use crate::supervisor::Supervisor;
 use crate::worker::{self, Activity, Sleep, Wake};
 use crate::{Clock, Config, Functions, Packet, external, kernel, socket};
 
@@ -79,11 +80,12 @@ pub struct Switch {
     chain: Option<Arc<Chain<Packet>>>,
     kernel_rules: &'static [AtomicU64],
     pool: Mempool,
-    _host: Option<Host>,
     /// Wakes the first worker, if it sleeps until a packet comes.
     doorbell: Option<Doorbell>,
     stop: Arc<AtomicBool>,
     maintenance: Option<JoinHandle<()>>,
+    /// Dropped after the workers have stopped: it has the program in the kernel, without which they get no packets.
+    pub(crate) supervisor: Option<Supervisor>,
 }
 
 pub(crate) struct RunningWorker {
@@ -160,21 +162,20 @@ impl Switch {
             chain,
             kernel_rules: kernel.as_ref().map_or(&[], |kernel| kernel.rules),
             pool,
-            _host: host,
             doorbell: None,
             stop: Arc::default(),
             maintenance: None,
+            supervisor: None,
         };
         switch.start_workers(eal, ios, &config, &functions)?;
         let stop = Arc::clone(&switch.stop);
         switch.maintenance = Some(thread::spawn(move || {
-            let mut kernel = kernel;
             while !stop.load(Ordering::Acquire) {
                 functions.iter().for_each(|functions| functions.maintain(clock.now()));
-                kernel.iter_mut().for_each(|kernel| kernel.maintain());
                 thread::sleep(MAINTENANCE);
             }
         }));
+        switch.supervisor = Some(Supervisor::start(switch.ports.clone(), switch.names.clone(), kernel, host));
         Ok(switch)
     }
 
@@ -271,7 +272,7 @@ fn how_to_sleep(io: &WorkerIo, idle: Idle) -> io::Result<Sleep> {
 fn port_names(config: &Config) -> Result<Vec<(String, PortSpec)>, SpecError> {
     let ports = config.ports.iter().map(|port| (port.name.clone(), port.device.clone()));
     let host = config.host_interface.as_ref().filter(|_| config.address.is_some());
-    let host = host.map(|name| (name.clone(), format!("net_tap0,iface={name},mac={}", config.mac)));
+    let host = host.map(|name| (name.clone(), format!("net_host0,iface={name},mac={}", config.mac)));
     let functions = config.functions.iter().enumerate().filter_map(|(index, function)| {
         let device = socket::device("function", index, function.socket.as_ref()?, config.cores.len());
         Some((format!("function/{}", function.name), device))

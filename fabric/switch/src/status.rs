@@ -63,6 +63,7 @@ mod of_switch {
     use super::{PortStatus, WorkerStatus};
     use crate::Switch;
     use crate::path::RunningWorker;
+    use crate::supervisor::Supervisor;
 
     /// Counters of a worker that count no drops.
     const NO_DROPS: [&str; 12] = [
@@ -117,6 +118,7 @@ mod of_switch {
                         "the node may not connect to {socket}; let a group of the node's user write to it"
                     )
                 })
+                .chain(self.supervisor.iter().flat_map(Supervisor::troubles))
                 .collect()
         }
 

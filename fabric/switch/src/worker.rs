@@ -69,6 +69,15 @@ pub(crate) enum Sleep {
     Timed(Idle),
 }
 
+impl Sleep {
+    fn events(&self) -> Option<&Events> {
+        match self {
+            Self::UntilPacket(events) => Some(events),
+            Self::Timed(_) => None,
+        }
+    }
+}
+
 /// Wakes workers that have got packets from another one.
 pub(crate) struct Wake<P> {
     pub(crate) mailboxes: Mailboxes<P>,
@@ -104,7 +113,9 @@ pub(crate) fn run(
     let mut load = Load { period_began: now, busy: Duration::ZERO };
     let mut guests_notify = false;
     while !stop.load(Ordering::Acquire) {
+        worker.io().follow_ports(sleep.events());
         for _ in 0..ROUNDS {
+            worker.io().set_time(now);
             let worked = worker.step(now).found_any();
             let ended = clock.now();
             load.count(worked, now, ended, activity);
@@ -127,6 +138,7 @@ pub(crate) fn run(
                         wake.mailboxes.wakes_up(id);
                         now = clock.now();
                         if is_woken {
+                            worker.io().expect_packets();
                             patience.poll_on(now);
                         }
                     }

@@ -6,6 +6,7 @@
 
 mod crowd;
 mod ground;
+mod host_port;
 mod image;
 mod interests;
 mod large;
@@ -76,6 +77,8 @@ enum Case {
     Far,
     /// 50 clients in three racks pull an image.
     Image,
+    /// A file from a node that is a switch.
+    HostPort,
 }
 
 #[derive(Debug, Subcommand)]
@@ -119,6 +122,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Small => small::hot(files.path(), rounds, &mut report)?,
             Case::Far => small::far(files.path(), rounds, &mut report)?,
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,
+            Case::HostPort => host_port::measure(files.path(), mib, rounds, &mut report)?,
         }
         bar.inc(1);
     }

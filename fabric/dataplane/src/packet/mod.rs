@@ -13,6 +13,7 @@ mod headers;
 pub mod ipv4;
 pub mod ipv6;
 mod malformed;
+pub mod offload;
 pub mod tcp;
 pub mod udp;
 pub mod udp4;

@@ -601,6 +601,9 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 	}
 	if (!pool)
 		return to_worker(ctx, source);
+	// A sender on a virtual interface may leave the checksum unfinished: it is then the sum of the pseudo header. The worker finishes it.
+	if (udp->check == fold((__u64)ip->saddr + ip->daddr + bpf_htons(IPPROTO_UDP) + udp->len))
+		return to_worker(ctx, source);
 	if (rule_at(0) && must_visit(bpf_ntohl(ip->saddr), bpf_ntohl(ip->daddr), bpf_ntohs(udp->source), bpf_ntohs(udp->dest)))
 		return to_worker(ctx, source);
 

@@ -1,0 +1,162 @@
+//! Kernel interfaces as users have them: with their default offloads, and deleted and created anew.
+
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::thread;
+
+use cluster_tests::rack::{Driver, Host, LINK, NODE_ADDRESS, Rack};
+use cluster_tests::random::Random;
+use cluster_tests::wait;
+
+use crate::support::{IN_TIME, get, ping, pool_client, set, smart};
+
+fn rack(driver: Driver) -> Rack {
+    let rack = smart(driver, 1).configure(|config| {
+        config.dataplane.host_interface = Some("ss0".to_owned());
+        config.pool[0].cache = "0".to_owned();
+    });
+    rack.build().unwrap()
+}
+
+/// Gives the hosts' links the offloads that a new `veth` has, or turns these off.
+fn set_offloads(rack: &Rack, state: &str) {
+    rack.stop_switch().unwrap();
+    for host in rack.clients().iter().chain([&rack.server(0).host]) {
+        host.exec("ethtool", &["-K", LINK, "tx", state, "rx", state, "tso", state, "gso", state]).unwrap();
+    }
+    rack.start_switch().unwrap();
+}
+
+/// Returns both ends of a TCP connection.
+fn connect(from: &Host, to: &Host, address: impl Into<IpAddr>) -> (TcpStream, TcpStream) {
+    let address = address.into();
+    let listener = to.run(|| TcpListener::bind((address, 0))).unwrap();
+    let near = from.run(|| TcpStream::connect_timeout(&listener.local_addr()?, IN_TIME)).unwrap();
+    (near, listener.accept().unwrap().0)
+}
+
+/// Sends some megabytes each way, and compares them.
+fn exchange((near, far): (TcpStream, TcpStream)) {
+    let sent = Random::new(1).bytes(3_000_001);
+    for (mut writer, mut reader) in [(&near, &far), (&far, &near)] {
+        let mut received = vec![0; sent.len()];
+        writer.set_write_timeout(Some(IN_TIME)).unwrap();
+        reader.set_read_timeout(Some(IN_TIME)).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| writer.write_all(&sent).unwrap());
+            reader.read_exact(&mut received).unwrap();
+        });
+        assert!(received == sent);
+    }
+}
+
+fn troubles(rack: &Rack) -> String {
+    let status = rack.admin().status().unwrap();
+    let part = status["parts"].as_array().unwrap().iter().find(|part| part["name"] == "dataplane").unwrap();
+    part["troubles"].to_string()
+}
+
+/// Waits until the status and the log name a trouble.
+fn wait_trouble(rack: &Rack, text: &str) {
+    wait::until_true(text, 4 * IN_TIME, || troubles(rack).contains(text) && rack.switch_log().contains(text))
+        .unwrap();
+}
+
+fn wait_ping(host: &Host, address: impl ToString) {
+    let arguments = ["-c", "1", "-W", "0.2", &address.to_string()];
+    wait::until("an answer to a ping", 4 * IN_TIME, || host.exec("ping", &arguments).ok()).unwrap();
+}
+
+/// Gets a key often enough for the kernel's program to redirect most of the gets.
+fn use_pool(rack: &Rack) {
+    rack.client(0).run(|| {
+        let mut udp = pool_client(rack);
+        set(&mut udp, "key", b"value");
+        (0..200).for_each(|_| assert_eq!(get(&mut udp, "key").as_deref(), Some(&b"value"[..])));
+    });
+}
+
+#[test]
+fn a_healthy_start_prints_only_the_nodes_own_log() {
+    let log = rack(Driver::AfXdp).switch_log();
+    assert!(!["libbpf", "libxdp", "tap_", "qdisc"].iter().any(|word| log.contains(word)), "{log}");
+}
+
+#[test]
+fn tcp_and_udp_pass_with_default_offloads() {
+    let rack = rack(Driver::AfXdp);
+    set_offloads(&rack, "on");
+    let (first, second) = (rack.client(0), rack.client(1));
+    exchange(connect(first, second, second.address));
+    exchange(connect(first, second, second.address6));
+    exchange(connect(first, rack.switch_host(), NODE_ADDRESS));
+    use_pool(&rack);
+}
+
+#[test]
+fn the_host_port_cuts_large_packets_into_valid_frames() {
+    for driver in [Driver::AfXdp, Driver::AfPacket] {
+        let rack = rack(driver);
+        let (host, client) = (rack.switch_host(), rack.client(0));
+        host.run(|| std::fs::write("/proc/sys/net/ipv6/conf/ss0/disable_ipv6", "0")).unwrap();
+        host.exec("ip", &["address", "add", "fd77::fe/64", "dev", "ss0", "nodad"]).unwrap();
+        exchange(connect(host, client, client.address));
+        exchange(connect(host, client, client.address6));
+        let link = host.exec("ip", &["-s", "-j", "link", "show", "ss0"]).unwrap();
+        let sent = &serde_json::from_str::<serde_json::Value>(&link).unwrap()[0]["stats64"]["tx"];
+        let frames = rack.admin().status().unwrap()["ports"][3]["rx_packets"].as_u64().unwrap();
+        assert!(frames > sent["packets"].as_u64().unwrap() + 1000, "{frames} frames of {sent}");
+    }
+}
+
+#[test]
+fn a_port_that_cuts_off_packets_names_the_cause() {
+    let rack = rack(Driver::AfPacket);
+    set_offloads(&rack, "on");
+    use_pool(&rack);
+    let (mut near, _far) = connect(rack.client(0), rack.client(1), rack.client(1).address);
+    near.write_all(&[1; 10_000]).unwrap();
+    wait_trouble(&rack, "port `sw1` drops TCP packets that are longer than the MTU");
+}
+
+#[test]
+fn a_port_works_again_when_its_interface_is_created_anew() {
+    // Each port of `net_af_xdp` has a tenth of the packet buffers, so a leak would show. So would buffers that the kernel cannot reach.
+    for (driver, times) in [(Driver::AfXdp, 10), (Driver::AfPacket, 1)] {
+        let rack = rack(driver);
+        let (client, server) = (rack.client(0), &rack.server(0).host);
+        rack.remove_link(client).unwrap();
+        wait_trouble(&rack, "port `sw1` lost its interface");
+        ping(rack.client(1), &server.address.to_string());
+        rack.add_link(client).unwrap();
+        for _ in 0..times {
+            rack.remove_link(server).unwrap();
+            rack.add_link(server).unwrap();
+            wait_ping(server, client.address);
+        }
+        wait::until_true("the end of the trouble", 4 * IN_TIME, || troubles(&rack) == "[]").unwrap();
+        exchange(connect(client, server, server.address));
+        let in_kernel = || {
+            let metrics = rack.admin().get("/metrics").unwrap();
+            let is_redirect =
+                |line: &&str| line.contains("pool_redirected_total") && line.contains("\"kernel\"");
+            metrics.lines().find(is_redirect).map(str::to_owned)
+        };
+        // The server's probes have failed meanwhile.
+        wait::until_true("a live server", 4 * IN_TIME, || {
+            rack.admin().metrics().unwrap().sum("server_alive") > 0.0
+        })
+        .unwrap();
+        let before = in_kernel();
+        use_pool(&rack);
+        assert!(driver == Driver::AfPacket || before.is_none() || in_kernel() != before, "{before:?}");
+    }
+}
+
+#[test]
+fn a_deleted_host_interface_comes_back() {
+    let rack = rack(Driver::AfXdp);
+    rack.switch_host().exec("ip", &["link", "delete", "ss0"]).unwrap();
+    wait_ping(rack.client(0), NODE_ADDRESS);
+    exchange(connect(rack.client(0), rack.switch_host(), NODE_ADDRESS));
+}
