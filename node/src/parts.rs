@@ -6,6 +6,7 @@ use node_part::kind::Kind;
 /// functions it runs.
 pub(crate) fn all() -> Vec<Box<dyn Kind>> {
     vec![
+        fabric_switch::intercept::kind::new(),
         memcached_part::kind::new(),
         naming_directory_part::kind::new(),
         stream_part::filters::kind::new(),

@@ -15,6 +15,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("memccapable", "libmemcached-tools"),
     ("setpriv", "util-linux"),
     ("nutcracker", "nutcracker"),
+    ("nft", "nftables"),
     ("nginx", "nginx-light"),
     ("fio", "fio"),
     ("iperf3", "iperf3"),

@@ -7,6 +7,7 @@ mod guests;
 mod host_path;
 mod hostile;
 mod hot_keys;
+mod intercept;
 mod interests;
 mod interfaces;
 mod linearizable;

@@ -11,6 +11,7 @@
 //! | [`io`] | the seam to the shell: owned packets, ports, bursts |
 //! | [`function`] | the seam to the functions: verdicts and what a function may do |
 //! | [`visit`] | visits of packets to functions in other programs |
+//! | [`intercept`] | which packets go to the node's own kernel in place of their server |
 //! | [`allowlist`] | the clients that a function serves |
 //! | [`stations`] | the learning switch's table of stations, shared by the workers |
 //! | [`worker`] | receive, decide, deliver, transmit; idle back-off |
@@ -22,6 +23,7 @@ pub mod allowlist;
 pub mod counters;
 pub mod fragments;
 pub mod function;
+pub mod intercept;
 pub mod io;
 pub mod memory;
 pub mod packet;

@@ -9,6 +9,7 @@
 //! | [`config`] | `[dataplane]`, and `address`, `mac` and `gateway` of `[node]` |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
+//! | [`intercept`] | hands connections to real servers to the node's own parts, also on a Linux bridge or router |
 //! | `socket` | the sockets of virtual machines and external functions |
 //! | `supervisor` | opens ports again whose interfaces were created anew, and names the ports' troubles (feature `dpdk`) |
 //! | [`status`] | workers, ports and functions for the status |
@@ -19,6 +20,7 @@ pub mod config;
 pub mod external;
 #[cfg(feature = "dpdk")]
 mod host;
+pub mod intercept;
 #[cfg(feature = "dpdk")]
 mod kernel;
 pub mod kind;

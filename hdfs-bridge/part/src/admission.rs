@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use node_part::Draining;
 use node_part::limits::Connections;
-use node_part::{Draining, listen};
-use tokio::net::{TcpListener, TcpStream};
+use node_part::listen::Listener;
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::HdfsPart;
@@ -23,14 +24,14 @@ type Served = BoxFuture<'static, io::Result<()>>;
 /// Calls `serve` for each connection until the node drains, and then waits for those that are open.
 pub(crate) async fn accept(
     part: Arc<HdfsPart>,
-    listener: TcpListener,
+    listener: Listener,
     mut draining: Draining,
     serve: impl Fn(Arc<HdfsPart>, TcpStream, SocketAddr, Draining) -> Served,
 ) {
     let mut connections = JoinSet::new();
     loop {
         let (stream, client) = tokio::select! {
-            accepted = listen::accept(&listener) => accepted,
+            accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
             _ = draining.wait_for(|draining| *draining) => break,
         };

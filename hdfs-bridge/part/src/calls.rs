@@ -38,11 +38,22 @@ const MAX_CALLS: usize = 1024;
 /// once more fails over without reading why the connection ended.
 const LINGER: Duration = Duration::from_millis(250);
 
+/// The way by which a client has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// By the node's address for the NameNode with this index.
+    Listener(usize),
+    /// By a NameNode's own address.
+    Intercepted,
+}
+
 /// A client's connection.
 struct Connection {
     part: Arc<HdfsPart>,
     /// The address of the client's host, as the NameNode would see it.
     client: IpAddr,
+    /// Whether the active NameNode is presented as an observer. An intercepted client must see the NameNode as it is.
+    as_observer: bool,
     /// Calls whose replies are to be read, by their id.
     calls: Mutex<HashMap<u32, Call>>,
     /// Calls without a reply so far.
@@ -51,17 +62,22 @@ struct Connection {
     is_plain: AtomicBool,
 }
 
-/// Serves a connection for the NameNode with this index, until one side ends it or the node drains.
+/// Serves a connection until one side ends it or the node drains.
 pub(crate) async fn proxy(
     part: Arc<HdfsPart>,
-    namenode: usize,
+    entry: Entry,
     mut client: TcpStream,
     address: SocketAddr,
     draining: Draining,
 ) -> io::Result<()> {
     let mut preamble = [0; 7];
     timeout(PREAMBLE, client.read_exact(&mut preamble)).await??;
-    let mut server = part.connect(namenode).await.inspect_err(|_| {
+    let server = match entry {
+        Entry::Listener(namenode) => part.connect(namenode).await,
+        // DataNodes call at the same port, and the NameNode registers them by the address that it sees.
+        Entry::Intercepted => part.interceptor.connect(address, client.local_addr()?).await,
+    };
+    let mut server = server.inspect_err(|_| {
         part.counts.lost_namenodes.fetch_add(1, Ordering::Relaxed);
     })?;
     server.set_nodelay(true)?;
@@ -73,8 +89,15 @@ pub(crate) async fn proxy(
     let host = address.ip().to_canonical();
     let host = if host.is_loopback() { server.local_addr()?.ip() } else { host };
     let is_plain = AtomicBool::new(preamble == *rpc::PREAMBLE);
-    let connection =
-        Connection { part, client: host, calls: Mutex::default(), open: AtomicI64::new(0), is_plain };
+    let as_observer = part.config.as_observer && entry != Entry::Intercepted;
+    let connection = Connection {
+        part,
+        client: host,
+        as_observer,
+        calls: Mutex::default(),
+        open: AtomicI64::new(0),
+        is_plain,
+    };
     let ((from_client, mut to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
     let mut from_client = BufReader::new(from_client);
     tokio::select! {
@@ -114,7 +137,7 @@ impl Connection {
                         frame.change(self.favor_writer(frame.content()));
                     }
                     Some(Method::Locate(_) | Method::EncryptionKey | Method::Write(_)) => self.remember(call),
-                    Some(Method::State) if self.part.config.as_observer => self.remember(call),
+                    Some(Method::State) if self.as_observer => self.remember(call),
                     _ => {}
                 }
                 frame.replace(rpc::with_client(frame.content(), self.client));

@@ -5,6 +5,7 @@ mod paths;
 
 use std::net::SocketAddr;
 
+use fabric_switch::intercept;
 use ipnet::IpNet;
 use node_part::config::values::{listen, loopback, networks, size};
 use node_part::config::{Document, Located, Reader, Span};
@@ -34,6 +35,8 @@ pub struct Config {
     pub as_observer: bool,
     /// Address for WebHDFS.
     pub web: Option<SocketAddr>,
+    /// Whether the switch hands the connections of `clients` to the NameNodes to the bridge.
+    pub intercept: bool,
 }
 
 /// A NameNode behind the bridge.
@@ -82,6 +85,7 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
     // A third NameNode may be a real observer. Its readers must not be drawn to the active one.
     let has_few = namenodes.as_ref().is_some_and(|namenodes| namenodes.len() <= 2);
     let as_observer = table.boolean("as_observer").map_or(has_few, |flag| flag.value);
+    let intercept = intercept::config::read(&mut table);
     table.finish();
     if let Some(web) = &web {
         document.listens("[hdfs] for WebHDFS", web.value, &web.span);
@@ -92,9 +96,26 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
         let message = format!("clients on other machines reach `listen`, but not the blocks on {data}");
         document.warn(&data_span, message, "set `data` to the address of this node that clients reach");
     }
-    let (cluster, web) = (cluster?.value, web.map(|web| web.value));
-    let config =
-        Config { cluster, namenodes: namenodes?, data, clients, read_ahead, paths, as_observer, web };
+    if let Some(span) = &intercept {
+        let servers = namenodes.iter().flatten().map(|namenode| namenode.address.as_str());
+        intercept::config::check(document, span, "`intercept` in [hdfs]", servers, &clients);
+        if data.ip().is_loopback() {
+            let message = format!("intercepted clients cannot reach the blocks on {data}");
+            document.error(&data_span, message, "set `data` to the address of this node that clients reach");
+        }
+    }
+    let (cluster, web, intercept) = (cluster?.value, web.map(|web| web.value), intercept.is_some());
+    let config = Config {
+        cluster,
+        namenodes: namenodes?,
+        data,
+        clients,
+        read_ahead,
+        paths,
+        as_observer,
+        web,
+        intercept,
+    };
     for namenode in &config.namenodes {
         document.listens(format!("[hdfs] for {}", namenode.address), namenode.listen, &calls_span);
     }

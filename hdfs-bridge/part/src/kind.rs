@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use fabric_switch::intercept::kind::interceptor;
 use node_part::config::Document;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
@@ -38,10 +39,16 @@ impl Kind for Hdfs {
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document) else { return Ok(None) };
+        let interceptor = interceptor(wiring);
         let content = content_part::kind::content(wiring)
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
-        Ok(Some(Arc::new(HdfsPart::new(Opened::open(config)?, content.content(), content.store()))))
+        Ok(Some(Arc::new(HdfsPart::new(
+            Opened::open(config)?,
+            content.content(),
+            content.store(),
+            interceptor,
+        ))))
     }
 }
 

@@ -60,12 +60,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::Router;
 use fabric_content::Content;
 use fabric_store::Store;
+use fabric_switch::intercept::{Interceptor, Service};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hdfs_bridge::placement::Placement;
 use node_part::http::Server;
 use node_part::limits::Admission;
-use node_part::listen::{self, ListenError};
+use node_part::listen::{self, ListenError, Listener};
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
@@ -78,6 +79,7 @@ pub use config::Config;
 use admission::{CONNECTIONS, accept};
 use ahead::ReadAhead;
 use blocks::Blocks;
+use calls::Entry;
 use demand::Demand;
 use faults::Faults;
 use origin::DataNodes;
@@ -127,6 +129,7 @@ pub struct HdfsPart {
     config: Config,
     content: Content,
     store: Store,
+    interceptor: Interceptor,
     admission: Admission,
     web: Arc<Server>,
     faults: Faults,
@@ -144,7 +147,7 @@ pub struct HdfsPart {
 
 impl HdfsPart {
     /// A bridge that serves blocks from `content`, which keeps them in `store`.
-    pub fn new(opened: Opened, content: Content, store: Store) -> Self {
+    pub fn new(opened: Opened, content: Content, store: Store, interceptor: Interceptor) -> Self {
         let Opened { config, listeners } = opened;
         Self {
             admission: Admission::new(config.clients.clone(), CONNECTIONS),
@@ -157,6 +160,7 @@ impl HdfsPart {
             config,
             content,
             store,
+            interceptor,
             blocks: Blocks::default(),
             data_nodes: Arc::default(),
             counts: Counts::default(),
@@ -164,19 +168,31 @@ impl HdfsPart {
         }
     }
 
+    fn intercept(&self, namenode: usize) -> Listener {
+        let (server, clients) =
+            (self.config.namenodes[namenode].address.clone(), self.config.clients.clone());
+        let service = Service { owner: "hdfs".to_owned(), server, clients, ..Service::default() };
+        Listener::Intercepted(self.interceptor.listen(service))
+    }
+
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let begins = self.begins.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(Listeners { calls, reads, web }) = begins else { return Ok(()) };
         let (mut listeners, mut probes) = (JoinSet::new(), JoinSet::new());
+        let mut entries = Vec::new();
         for (namenode, listener) in calls.into_iter().enumerate() {
-            let proxy = move |part, client, address, draining| {
-                calls::proxy(part, namenode, client, address, draining).boxed()
-            };
-            listeners.spawn(accept(Arc::clone(&self), listener, draining.clone(), proxy));
+            entries.push((Entry::Listener(namenode), listener.into()));
+            entries.extend(self.config.intercept.then(|| (Entry::Intercepted, self.intercept(namenode))));
             probes.spawn(Arc::clone(&self).probe(namenode));
         }
+        for (entry, listener) in entries {
+            let proxy = move |part, client, address, draining| {
+                calls::proxy(part, entry, client, address, draining).boxed()
+            };
+            listeners.spawn(accept(Arc::clone(&self), listener, draining.clone(), proxy));
+        }
         let serve = |part, client, _, draining| reads::serve(part, client, draining).boxed();
-        listeners.spawn(accept(Arc::clone(&self), reads, draining.clone(), serve));
+        listeners.spawn(accept(Arc::clone(&self), reads.into(), draining.clone(), serve));
         if let Some(listener) = web {
             listeners.spawn(web::serve(Arc::clone(&self), listener, draining.clone()));
         }

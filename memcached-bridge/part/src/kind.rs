@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use fabric_switch::intercept::kind::interceptor;
 use fabric_switch::kind::{add_functions, clock};
 use naming_directory_part::kind::{declare, watch_directory};
 use node_part::BoxError;
@@ -72,10 +73,10 @@ impl Kind for Memcached {
                 (config, store, None)
             }
         };
-        let (clock, sampling) = (clock(wiring), wiring.sampling);
+        let (switch, sampling) = ((clock(wiring), &interceptor(wiring)), wiring.sampling);
         let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys));
         let opening =
-            crate::Memcached::open(config, store, pools, clock, spans.as_ref(), sampling, &wiring.draining);
+            crate::Memcached::open(config, store, pools, switch, spans.as_ref(), sampling, &wiring.draining);
         let part = Arc::new(Handle::current().block_on(opening)?);
 
         let (joining, channels, mut directory) =

@@ -35,6 +35,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use fabric_switch::Clock;
+use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use memcached_kernel::KernelPath;
@@ -80,7 +81,7 @@ impl Memcached {
         config: Config,
         embedded: Option<Backing>,
         path: Option<Arc<PathPools>>,
-        clock: Clock,
+        (clock, interceptor): (Clock, &Interceptor),
         spans: Option<&Spans>,
         sampling: Sampling,
         draining: &Draining,
@@ -88,7 +89,13 @@ impl Memcached {
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
         let neighbours = Arc::new(Neighbours::new(clock));
         let kernel = KernelPath::new();
-        let shared = Shared { clock, kernel: &kernel, tracking: &tracking, returned: &neighbours.returned() };
+        let shared = Shared {
+            clock,
+            kernel: &kernel,
+            interceptor,
+            tracking: &tracking,
+            returned: &neighbours.returned(),
+        };
         let opened = match config.embedded.clone().zip(embedded) {
             Some((embedded, backing)) => {
                 Some(Opened::open(embedded, backing, clock, sampling, Arc::clone(&kernel)).await?)

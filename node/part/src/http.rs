@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
@@ -70,7 +70,7 @@ impl Server {
     /// with TLS while `tls` returns an acceptor.
     pub async fn serve_with<S>(
         &self,
-        listener: TcpListener,
+        listener: impl Into<listen::Listener>,
         tls: impl Fn() -> Option<Arc<Acceptor>>,
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         draining: Draining,
@@ -83,7 +83,7 @@ impl Server {
     /// The same, with `plain` wrapping each connection that has no TLS.
     pub async fn serve_over<S, Io>(
         &self,
-        listener: TcpListener,
+        listener: impl Into<listen::Listener>,
         tls: impl Fn() -> Option<Arc<Acceptor>>,
         plain: fn(TcpStream) -> Io,
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
@@ -92,12 +92,13 @@ impl Server {
         S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
         Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let listener = listener.into();
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(self.headers);
         let connections = GracefulShutdown::new();
         loop {
             let (tcp, client) = tokio::select! {
-                accepted = listen::accept(&listener) => accepted,
+                accepted = listener.accept() => accepted,
                 _ = draining.wait_for(|draining| *draining) => break,
             };
             let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };

@@ -2,13 +2,14 @@
 //! process has a port.
 
 mod address;
+mod backlog;
 mod ports;
 mod unix;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 pub use address::{Address, AddressError, unix_path};
-pub use ports::{is_own_port, local_user};
+pub use backlog::{Accepted, Backlog};
+pub(crate) use ports::wildcard_owner;
+pub use ports::{has_unacknowledged, is_own_address, is_own_port, local_user};
 pub use unix::{SocketFile, connect as connect_unix};
 
 use crate::systemd;
@@ -104,13 +107,21 @@ impl ListenError {
     }
 }
 
-/// A listener of either kind.
+/// A listener of any kind.
 #[derive(Debug)]
 pub enum Listener {
     /// Over TCP.
     Tcp(TcpListener),
     /// Over a Unix socket.
     Unix(UnixListener),
+    /// At the address of a server, whose connections the switch intercepts.
+    Intercepted(Arc<Backlog>),
+}
+
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Self {
+        Self::Tcp(listener)
+    }
 }
 
 /// The address that clients over a Unix socket have: they are on this machine.
@@ -121,6 +132,7 @@ impl Listener {
     pub async fn accept(&self) -> (TcpStream, SocketAddr) {
         match self {
             Listener::Tcp(listener) => accept(listener).await,
+            Listener::Intercepted(backlog) => accept_by(|| backlog.accept()).await,
             Listener::Unix(listener) => {
                 accept_by(|| async { Ok((unix::as_tcp(listener.accept().await?.0)?, LOCAL)) }).await
             }

@@ -2,6 +2,7 @@ mod complete;
 mod documentation;
 mod embedded_pools;
 mod guests;
+mod intercept;
 mod servers;
 mod typed;
 

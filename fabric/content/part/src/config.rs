@@ -79,12 +79,12 @@ impl Config {
             if let Some(origin) = origins.first() {
                 document.error(&origin.span, "[[origin]] serves nothing without [content]", "add [content]");
             }
-            origins.into_iter().for_each(|table| _ = origin(table, document, &mut BTreeMap::new()));
+            origins.into_iter().for_each(|table| _ = origin(table, document, &mut Self::default()));
             return None;
         };
         let mut config = Self::default();
         content(table, document, &mut config);
-        origins.into_iter().for_each(|table| _ = origin(table, document, &mut config.origins));
+        origins.into_iter().for_each(|table| _ = origin(table, document, &mut config));
         Some(config)
     }
 }
@@ -114,12 +114,12 @@ fn bandwidth(table: &mut Reader<'_, '_>, key: &'static str) -> Option<u64> {
 fn origin(
     mut table: Reader<'_, '_>,
     document: &Document<'_>,
-    origins: &mut BTreeMap<String, Place>,
+    Config { origins, clients, .. }: &mut Config,
 ) -> Option<()> {
     let name = name(&mut table);
     let name = table.required("name", "\"models\"", name);
     let path = absolute(&mut table, "path");
-    let place = match (path, WebOrigin::read(&mut table, document)) {
+    let place = match (path, WebOrigin::read(&mut table, document, clients)) {
         (Some(path), None) => Some(Place::Folder(path)),
         (None, Some(web)) => Some(Place::Web(Box::new(web))),
         (None, None) if table.has("path") || table.has("url") => None,

@@ -67,8 +67,11 @@ impl Frontend {
     }
 
     async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
-        let (request, body) = request.into_parts();
-        let target = match self.target(origin, &request.uri) {
+        let (mut request, body) = request.into_parts();
+        // An intercepted request has its target already.
+        let given = request.extensions.remove::<Target>();
+        let target = match given.map_or_else(|| self.target(origin, &request.uri), |target| Ok(Some(target)))
+        {
             Ok(None) if self.files.is_cut_off() => {
                 Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
             }

@@ -5,6 +5,7 @@ mod interests;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use fabric_switch::intercept::kind::interceptor;
 use fabric_switch::kind::add_functions;
 use naming_directory_part::kind::{declare, directory};
 use node_part::BoxError;
@@ -81,9 +82,16 @@ impl Kind for Content {
                 return Err(error);
             }
         };
-        let (directory, sampling) = (directory(wiring), wiring.sampling);
-        let part =
-            ContentPart::new(opened, &wiring.node, directory, channels, self.interests.take(), sampling);
+        let (directory, sampling, interceptor) = (directory(wiring), wiring.sampling, interceptor(wiring));
+        let part = ContentPart::new(
+            opened,
+            &wiring.node,
+            directory,
+            channels,
+            self.interests.take(),
+            sampling,
+            interceptor,
+        );
         let part = Arc::new(part.inspect_err(|error| self.failure = error.to_string())?);
         *content(wiring) = Some(Arc::clone(&part));
         Ok(Some(part))

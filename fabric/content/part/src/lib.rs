@@ -11,6 +11,7 @@
 //! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[content]` and `[[origin]]` |
 //! | `listeners` | the addresses for clients |
+//! | `intercept` | requests that clients have sent to an origin's own server |
 //! | `http` | the HTTP server: ranges, conditions, listings |
 //! | `files` | which origin has a file, and its current version |
 //! | `origin` | folders, HTTP servers, and origins of other nodes |
@@ -35,6 +36,7 @@ pub mod config;
 mod describe;
 mod files;
 mod http;
+mod intercept;
 pub mod interests;
 pub mod kind;
 mod listeners;
@@ -54,6 +56,7 @@ use std::time::Duration;
 use axum::Router;
 use fabric_content::Content;
 use fabric_store::{Settings, Store};
+use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use naming::{NodeId, Rack};
@@ -72,6 +75,7 @@ pub use config::Config;
 use config::Place;
 use files::{Files, OwnOrigins, open_origins};
 use http::Frontend;
+use intercept::Intercepted;
 use interests::Interests;
 use listeners::{Bound, Listeners};
 use neighbours::Neighbours;
@@ -132,6 +136,7 @@ pub struct ContentPart {
     neighbours: Arc<Neighbours>,
     frontend: Arc<Frontend>,
     listeners: Mutex<Listeners>,
+    intercepted: Mutex<Intercepted>,
     node: NodeId,
     rack: Rack,
     directory: Option<Arc<Directory>>,
@@ -154,6 +159,7 @@ impl ContentPart {
         channels: Channels,
         interests: Option<Arc<Interests>>,
         sampling: Sampling,
+        interceptor: Interceptor,
     ) -> Result<Self, BoxError> {
         let Opened { config, bound, own, store } = opened;
         let neighbours = Neighbours::new(directory.clone(), identity.rack.clone());
@@ -177,6 +183,7 @@ impl ContentPart {
             neighbours,
             frontend: Arc::new(frontend),
             listeners: Mutex::default(),
+            intercepted: Mutex::new(Intercepted::new(interceptor)),
             node: identity.id,
             rack: identity.rack.clone(),
             directory,
@@ -197,6 +204,11 @@ impl ContentPart {
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
         self.listeners().serve(bound, &self.server, &self.frontend);
+        self.intercepted().serve(config, &self.server, &self.frontend);
+    }
+
+    fn intercepted(&self) -> MutexGuard<'_, Intercepted> {
+        self.intercepted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn listeners(&self) -> MutexGuard<'_, Listeners> {
@@ -226,8 +238,9 @@ impl ContentPart {
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
         _ = draining.wait_for(|draining| *draining).await;
-        let answering = self.listeners().close();
+        let (answering, intercepted) = (self.listeners().close(), self.intercepted().close());
         answering.join_all().await;
+        intercepted.join_all().await;
         tasks.shutdown().await;
         self.store.close().await;
         Ok(())
@@ -255,7 +268,7 @@ impl Part for ContentPart {
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         let Some(config) = Config::read(new) else { return Ok(()) };
-        let config = Config { listen: self.config.listen, ..config };
+        let config = Config { listen: self.config.listen, clients: self.config.clients.clone(), ..config };
         let own = open_origins(&config.origins, &self.files.own())?;
         let bound = self.listeners().bind(&config)?;
         self.apply(&config, own, bound);

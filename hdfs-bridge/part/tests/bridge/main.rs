@@ -56,11 +56,17 @@ impl Bridge {
             paths: Paths::default(),
             as_observer: true,
             web: None,
+            intercept: false,
         };
         change(&mut config);
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
         let content = Content::new(Arc::new(store.clone()), None);
-        let part = Arc::new(HdfsPart::new(Opened::open(config).unwrap(), content, store.clone()));
+        let part = Arc::new(HdfsPart::new(
+            Opened::open(config).unwrap(),
+            content,
+            store.clone(),
+            Default::default(),
+        ));
         let (drain, draining) = watch::channel(false);
         tokio::spawn(Arc::clone(&part).run(draining));
         let status = status(&part);

@@ -12,7 +12,7 @@ use super::listener::unix_socket;
 use super::pool::PoolPlaces;
 use super::routes::{DestinationPlaces, RoutePlaces};
 use super::types::{Config, Destination, Pool, Route};
-use super::{Places, embedded_pool, routes};
+use super::{Places, embedded_pool, intercept, routes};
 
 /// A longer lease holds writes back for longer than clients wait.
 const LONG_LEASE: Duration = Duration::from_secs(5);
@@ -76,7 +76,9 @@ fn packet_path(
     };
     let Some((pool, _)) = first else {
         let has_machines = switch.ports.iter().any(|port| port.device.starts_with("net_vhost"));
-        if !document.has("filter") && switch.functions.is_empty() && !has_machines {
+        let is_used = ["filter", "origin", "hdfs"].iter().any(|section| document.has(section))
+            || config.pools.iter().any(Pool::is_intercepted);
+        if !is_used && switch.functions.is_empty() && !has_machines {
             let remedy = "add [[pool]] with `vip`, if it is to know memcached, too";
             document.warn(&switch.places.section, "[dataplane] without a [[pool]] is a plain switch", remedy);
         }
@@ -130,7 +132,9 @@ fn pool(
         }
     }
     let listener = pool.tcp.as_ref().and_then(|tcp| tcp.frontend.as_ref());
-    if let (Some(listener), Some(place)) = (listener, &spans.listen) {
+    if let Some(place) = spans.listen.as_ref().filter(|_| pool.is_intercepted()) {
+        intercept::check(pool, place, document);
+    } else if let (Some(listener), Some(place)) = (listener, &spans.listen) {
         document.listens(format!("pool `{}`", pool.name), listener.listen.clone(), place);
         if pool.vip.is_none() {
             unix_socket(listener, &pool.clients, place, document);
@@ -209,6 +213,10 @@ fn destination(config: &Config, to: &Destination, places: &DestinationPlaces, do
 /// Checks that a route can lead to the pool `name`.
 fn leads_to(config: &Config, name: &str, place: &Span, document: &Document<'_>) {
     match config.pools.iter().find(|pool| pool.name == name) {
+        Some(pool) if pool.is_intercepted() => {
+            let message = format!("pool `{name}` is intercepted: no route leads there");
+            document.error(place, message, "remove `intercept` from the pool, or name another one");
+        }
         Some(pool) if pool.tcp.is_some() => {}
         Some(_) => {
             let message = format!("pool `{name}` is on the packet path alone: no route leads there");

@@ -26,9 +26,16 @@ const STALL_SECONDS: RangeInclusive<u64> = 1..=86_400;
 /// Keys that the packet path cannot honour: a pool with one of them must not be on it.
 const NOT_ON_PATH: [&str; 2] = ["password_file", "tls"];
 
-/// Reads the address for clients and its limits; `None` without `listen`. `owner` is `pool.` or `route.`.
-pub(super) fn frontend(table: &mut Reader<'_, '_>, owner: &'static str) -> Option<Located<Frontend>> {
+/// Reads the address for clients and its limits; `None` without `listen` or `intercept`. `owner` is `pool.` or `route.`.
+pub(super) fn frontend(
+    table: &mut Reader<'_, '_>,
+    owner: &'static str,
+    intercept: Option<Span>,
+) -> Option<Located<Frontend>> {
     let listen = table.parsed::<Address>("listen", "an address and a port, such as \"127.0.0.1:11211\"");
+    // `Pool::by_server` fills the servers in.
+    let listen =
+        listen.or(intercept.map(|span| Located { value: Address::Intercepted(String::new()), span }));
     let socket_mode = socket_mode(table, listen.as_ref());
     let max_connections = integer(table, "max_connections", CONNECTIONS, 10_000) as usize;
     let connections = table.integer("max_connections_per_client", CONNECTIONS);
@@ -63,7 +70,9 @@ pub(super) fn frontend(table: &mut Reader<'_, '_>, owner: &'static str) -> Optio
 /// Reads the permissions of a Unix socket. Also refuses limits for each client there: all clients have the address of this machine.
 fn socket_mode(table: &mut Reader<'_, '_>, listen: Option<&Located<Address>>) -> u32 {
     let mode = table.text("socket_mode");
-    if let (Some(mode), Some(Address::Tcp(_)) | None) = (&mode, listen.map(|listen| &listen.value)) {
+    if let (Some(mode), Some(Address::Tcp(_) | Address::Intercepted(_)) | None) =
+        (&mode, listen.map(|listen| &listen.value))
+    {
         let remedy = "add `listen = \"unix:/run/smartswitch/web.sock\"`, or remove `socket_mode`";
         table.error(&mode.span, "`socket_mode` is for a Unix socket", remedy);
     }
@@ -104,7 +113,7 @@ pub(super) fn is_nowhere_open(
             table.error(&vip.span, message, "serve the pool over TCP alone, or remove the other");
         }
     }
-    let listens = table.has("listen");
+    let listens = table.has("listen") || tcp.is_some_and(|tcp| tcp.frontend.is_some());
     let needs = |key: &&&str| match **key {
         "server_tls" | "server_password_file" => tcp.is_none() && !listens,
         _ => !listens,
@@ -136,9 +145,6 @@ const OF_A_DOOR: [&str; 10] = [
 
 /// Refuses limits for clients in a pool that clients reach only by a route.
 pub(super) fn says_nothing_without_frontend(table: &Reader<'_, '_>) {
-    if table.has("listen") || table.has("vip") {
-        return;
-    }
     for key in OF_A_DOOR.iter().filter(|key| table.has(key)) {
         let message = format!("`{key}` in [[pool]] is for clients of an address of its own");
         let remedy =

@@ -7,12 +7,14 @@
 //! | `server` | `[[pool.server]]` |
 //! | `source` | the place of a pool's list of servers |
 //! | `embedded_pool` | `[[pool]]` with `store = "embedded"` |
+//! | `intercept` | `[[pool]]` with `intercept` |
 //! | `routes` | `[[route]]` |
 //! | `listener` | addresses for clients: limits, passwords, TLS |
 //! | `check` | what shows only when several sections are compared |
 
 mod check;
 mod embedded_pool;
+mod intercept;
 mod listener;
 mod pool;
 mod routes;
@@ -92,6 +94,7 @@ impl Config {
         if is_good {
             check::check(&config, switch, &places, document);
         }
+        config.pools = config.pools.into_iter().flat_map(Pool::by_server).collect();
         config
     }
 }

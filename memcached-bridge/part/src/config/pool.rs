@@ -10,7 +10,7 @@ use node_part::config::{ByteSize, Reader, Span};
 
 use super::server::ServerPlaces;
 use super::types::{Pool, PoolTcp};
-use super::{listener, server, source};
+use super::{intercept, listener, server, source};
 
 /// Whether nodes that serve the same pool agree on what they cache.
 const COHERENCE: [(&str, bool); 2] = [("fabric", true), ("node", false)];
@@ -35,10 +35,13 @@ pub(super) fn read(
     let name = name(&mut table);
     let name = table.required("name", "\"web\"", name);
     let vip = table.parsed::<Ipv4Addr>("vip", "an IPv4 address such as \"10.0.0.100\"");
-    let (tcp, listen) = pool_tcp(&mut table);
+    let intercept = fabric_switch::intercept::config::read(&mut table);
+    let (tcp, listen) = pool_tcp(&mut table, intercept.clone());
     listener::is_nowhere_open(&table, vip.as_ref(), tcp.as_ref());
-    listener::says_nothing_without_frontend(&table);
-    let has_address = table.has("vip") || table.has("listen");
+    let has_address = table.has("vip") || table.has("listen") || intercept.is_some();
+    if !has_address {
+        listener::says_nothing_without_frontend(&table);
+    }
     let clients = networks(&mut table, "clients").map(|clients| clients.value);
     let clients = match vip {
         Some(_) => table.required("clients", "[\"10.0.0.0/24\"]", clients),
@@ -81,6 +84,7 @@ pub(super) fn read(
     }
     pool.source = source::read(&mut table);
     source::name_certificates(&mut pool);
+    intercept.inspect(|span| intercept::exclude_keys(&table, span));
     table.finish_with(|table| {
         let (name, clients) = (name?, clients?);
         if let Some(source) = &pool.source {
@@ -102,13 +106,13 @@ pub(super) fn read(
     })
 }
 
-/// Reads how the pool is served over TCP; `None` if it is on the packet path alone. Also returns where `listen` stands.
-fn pool_tcp(table: &mut Reader<'_, '_>) -> (Option<PoolTcp>, Option<Span>) {
+/// Reads how the pool is served over TCP; `None` if it is on the packet path alone. Also returns where `listen` or `intercept` stands.
+fn pool_tcp(table: &mut Reader<'_, '_>, intercept: Option<Span>) -> (Option<PoolTcp>, Option<Span>) {
     let millis = |table: &mut Reader<'_, '_>, key, default| {
         Duration::from_millis(integer(table, key, 1..=600_000, default))
     };
     let (frontend, listen) =
-        listener::frontend(table, "pool.").map(|frontend| (frontend.value, frontend.span)).unzip();
+        listener::frontend(table, "pool.", intercept).map(|frontend| (frontend.value, frontend.span)).unzip();
     let tcp = PoolTcp {
         frontend,
         connections: integer(table, "connections", 1..=MAX_LANES.into(), 1) as u8,

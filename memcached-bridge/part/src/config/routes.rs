@@ -40,7 +40,7 @@ pub(super) fn route(
 ) -> Option<(Route, RoutePlaces)> {
     let name = name(&mut table);
     let name = table.required("name", "\"front\"", name);
-    let frontend = listener::frontend(&mut table, "route.");
+    let frontend = listener::frontend(&mut table, "route.", None);
     let frontend = table.required("listen", "\"127.0.0.1:11211\"", frontend);
     let clients = networks(&mut table, "clients").map_or_else(loopback, |clients| clients.value);
     let default = destination(&mut table, named);

@@ -44,7 +44,7 @@ pub(super) fn next(
     now: Nanos,
 ) -> Result<(Arc<Serving>, Vec<Generation>), StartError> {
     let mut listeners: Vec<Vec<Listener>> = (0..threads).map(|_| Vec::new()).collect();
-    let mut serving = Serving::nothing(before.generation + 1, &before.kernel);
+    let mut serving = Serving::nothing(before.generation + 1, &before.kernel, &before.interceptor);
     for pool in &config.pools {
         let Some(tcp) = &pool.tcp else { continue };
         let id = FrontendId::Pool(serving.pools.len() as u16);
@@ -69,6 +69,7 @@ pub(super) fn next(
         let opened = open_route(route, &serving.pools, before, threads, now)?;
         serving.routes.push(opened);
     }
+    listeners::intercept(&serving, &mut listeners);
     let successors: Vec<Option<u16>> =
         before.frontends.iter().map(|old| successor(old, &serving.frontends)).collect();
     let serving = Arc::new(serving);

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use node_part::listen::{self, Address, ListenError, SocketFile, is_own_port, open_shared};
+use fabric_switch::intercept::Service;
+use memcached_proxy::FrontendId;
+use node_part::listen::{self, Address, Backlog, ListenError, SocketFile, is_own_port, open_shared};
 
 use super::Serving;
 use crate::config::Frontend;
@@ -18,6 +20,8 @@ pub(super) enum Listener {
     Tcp(TcpListener),
     /// At a Unix socket. All threads wait there, and the first one gets the client.
     Unix(UnixListener),
+    /// At the address of a server. The threads take turns.
+    Intercepted(Arc<Backlog>),
     /// Where it accepted those of the frontend at this index in the generation before.
     Kept(usize),
 }
@@ -38,7 +42,8 @@ pub(super) fn open(
     before: &Serving,
     listeners: &mut [Vec<Listener>],
 ) -> Result<Place, ListenError> {
-    if let Some(index) = before.frontends.iter().position(|old| old.config.listen == frontend.listen) {
+    let kept = before.frontends.iter().position(|old| old.config.listen == frontend.listen);
+    if let Some(index) = kept.filter(|_| frontend.intercepts().is_none()) {
         let place = before.frontends[index].place.clone();
         if let Some(file) = &place.file {
             file.allow(frontend.socket_mode).map_err(|error| unix_error(file.path(), key, error))?;
@@ -49,6 +54,8 @@ pub(super) fn open(
     let mut address = match &frontend.listen {
         Address::Tcp(address) => *address,
         Address::Unix(path) => return open_unix(path, frontend.socket_mode, key, listeners),
+        // `intercept` adds its listeners.
+        Address::Intercepted(_) => return Ok(Place { address: frontend.listen.clone(), file: None }),
     };
     for (thread, listeners) in listeners.iter_mut().enumerate() {
         let failed = |source| ListenError::new("a pool", address, "tcp", key, source);
@@ -59,6 +66,26 @@ pub(super) fn open(
         listeners.push(Listener::Tcp(listener));
     }
     Ok(Place { address: address.into(), file: None })
+}
+
+/// Adds the listeners of the intercepted frontends. This takes effect at once, so it follows all steps that can fail.
+pub(super) fn intercept(serving: &Serving, listeners: &mut [Vec<Listener>]) {
+    for (index, frontend) in serving.frontends.iter().enumerate() {
+        let (Some(server), FrontendId::Pool(pool)) = (frontend.config.intercepts(), frontend.id) else {
+            continue;
+        };
+        let pool = Arc::clone(&serving.pools[usize::from(pool)].shared);
+        let backlog = serving.interceptor.listen(Service {
+            owner: format!("pool {}", frontend.name.split('@').next().unwrap_or_default()),
+            server: server.to_owned(),
+            clients: frontend.allowed.clone(),
+            why_down: Some(Arc::new(move || pool.health().why_down(0).map(|why| why.to_string()))),
+            understands: None,
+        });
+        listeners
+            .iter_mut()
+            .for_each(|listeners| listeners.insert(index, Listener::Intercepted(Arc::clone(&backlog))));
+    }
 }
 
 fn open_unix(
@@ -85,6 +112,7 @@ impl Listener {
         let listener = match self {
             Listener::Tcp(listener) => listen::Listener::Tcp(tokio::net::TcpListener::from_std(listener)?),
             Listener::Unix(listener) => listen::Listener::Unix(tokio::net::UnixListener::from_std(listener)?),
+            Listener::Intercepted(backlog) => listen::Listener::Intercepted(backlog),
             Listener::Kept(index) => return Ok(Rc::clone(&before[index])),
         };
         Ok(Rc::new(listener))

@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
 use std::thread::JoinHandle;
 
 use fabric_switch::Clock;
+use fabric_switch::intercept::Interceptor;
 use ipnet::IpNet;
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
@@ -74,6 +75,7 @@ struct Serving {
     /// Grows with each reload.
     generation: u32,
     kernel: Arc<KernelPath>,
+    interceptor: Interceptor,
     /// As a proxy's pools: in this order.
     pools: Vec<Arc<OpenPool>>,
     /// As a proxy's routes: in this order.
@@ -129,10 +131,11 @@ impl OpenFrontend {
 struct Served(RwLock<Arc<Serving>>);
 
 impl Serving {
-    fn nothing(generation: u32, kernel: &Arc<KernelPath>) -> Self {
+    fn nothing(generation: u32, kernel: &Arc<KernelPath>, interceptor: &Interceptor) -> Self {
         Self {
             generation,
             kernel: Arc::clone(kernel),
+            interceptor: interceptor.clone(),
             pools: Vec::new(),
             routes: Vec::new(),
             frontends: Vec::new(),
@@ -163,6 +166,8 @@ pub struct Shared<'a> {
     pub clock: Clock,
     /// The kernel's part in serving clients.
     pub kernel: &'a Arc<KernelPath>,
+    /// The source of the connections to intercepted servers.
+    pub interceptor: &'a Interceptor,
     /// By name of the pool: the writes that either sees.
     pub tracking: &'a HashMap<String, Tracking>,
     /// Changes when other nodes have given keys up.
@@ -190,9 +195,14 @@ impl Proxies {
         draining: &watch::Receiver<bool>,
     ) -> Result<Option<Self>, StartError> {
         let config::Proxy { threads, coalesce, .. } = config.proxy;
-        let Shared { clock, kernel, tracking, returned } = shared;
-        let (serving, generations) =
-            generation::next(config, &Serving::nothing(0, kernel), tracking, threads, clock.now())?;
+        let Shared { clock, kernel, interceptor, tracking, returned } = shared;
+        let (serving, generations) = generation::next(
+            config,
+            &Serving::nothing(0, kernel, interceptor),
+            tracking,
+            threads,
+            clock.now(),
+        )?;
         if serving.frontends.is_empty() {
             return Ok(None);
         }

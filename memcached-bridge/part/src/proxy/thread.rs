@@ -254,7 +254,10 @@ impl Shell {
     }
 
     pub(super) fn client_socket(&self, frontend: u16, stream: Stream) -> Socket {
-        let shortcut = Shortcut::new(&self.serving.kernel, matches!(stream, Stream::Tls(_)));
+        // The kernel's programs know nothing of the end of an interception, so they leave such connections alone.
+        let is_intercepted = self.frontend(frontend).config.intercepts().is_some();
+        let shortcut =
+            Shortcut::new(&self.serving.kernel, is_intercepted || matches!(stream, Stream::Tls(_)));
         Socket::of_client(stream, shortcut, Scope::of_frontend(self.serving.generation, frontend))
     }
 

@@ -11,6 +11,7 @@ use nix::unistd::{AccessFlags, eaccess};
 
 use super::Span;
 use super::problem::Problems;
+use crate::listen;
 
 /// A file, and the key that names it.
 #[derive(Clone, Debug, PartialEq)]
@@ -93,4 +94,17 @@ pub fn own_address(mut address: SocketAddr) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
+}
+
+/// Tries whether a listener could have the address of `server`, which is `HOST:PORT`. Resolves no names.
+pub(super) fn foreign_address(server: &str) -> Result<(), String> {
+    if server.parse().is_ok_and(|address: SocketAddr| listen::is_own_address(address.ip())) {
+        return Err(format!("{server} is on this machine; only other machines can be intercepted"));
+    }
+    let owner = server.rsplit_once(':').and_then(|(_, port)| listen::wildcard_owner(port.parse().ok()?));
+    owner.map_or(Ok(()), |owner| {
+        Err(format!(
+            "{owner} listens at the port of {server} on all addresses; bind it to one address of this machine"
+        ))
+    })
 }

@@ -121,6 +121,7 @@ impl<'t> Document<'t> {
             let run = Box::new(move || match probed {
                 Address::Tcp(address) => machine::own_address(address),
                 Address::Unix(path) => machine::socket_folder(&path),
+                Address::Intercepted(server) => machine::foreign_address(&server),
             });
             self.problems.borrow_mut().probes.push(Probe { span: span.clone(), table: 0..0, run });
         }
@@ -128,8 +129,15 @@ impl<'t> Document<'t> {
             let is_all = address.tcp().is_some_and(|address| address.ip().is_unspecified());
             let shared = if is_all { &other.address } else { &address };
             let message = format!("{} and {owner} both listen on {shared}", other.owner);
-            let remedy = if address.tcp().is_some() { "port" } else { "path" };
-            self.error(&span, message, format!("give one of them another {remedy}"));
+            let remedy = match (&address, &other.address) {
+                (Address::Intercepted(_), Address::Intercepted(_)) => "intercept each server only once",
+                (Address::Intercepted(_), _) | (_, Address::Intercepted(_)) => {
+                    "listen at one address of the node in place of all, or at another port"
+                }
+                (Address::Tcp(_), _) => "give one of them another port",
+                (Address::Unix(_), _) => "give one of them another path",
+            };
+            self.error(&span, message, remedy);
         }
         listeners.push(Listener { owner, address, span });
     }

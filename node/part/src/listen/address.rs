@@ -1,4 +1,4 @@
-//! Addresses to listen on or to connect to: TCP, or a Unix socket.
+//! Addresses to listen on or to connect to: TCP, a Unix socket, or an intercepted server.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,6 +17,8 @@ pub enum Address {
     Tcp(SocketAddr),
     /// The file of a Unix socket.
     Unix(PathBuf),
+    /// The `HOST:PORT` of a server whose connections the switch intercepts.
+    Intercepted(String),
 }
 
 /// Why a text is no address.
@@ -47,6 +49,11 @@ pub fn unix_path(text: &str) -> Result<Option<&Path>, AddressError> {
 impl Address {
     /// Returns whether listeners at both addresses would be in each other's way. `[::]` takes the addresses of IPv4, too.
     pub fn overlaps(&self, other: &Self) -> bool {
+        if let (Self::Intercepted(server), Self::Tcp(own)) | (Self::Tcp(own), Self::Intercepted(server)) =
+            (self, other)
+        {
+            return own.ip().is_unspecified() && server.ends_with(&format!(":{}", own.port()));
+        }
         let (Some(one), Some(other)) = (self.tcp(), other.tcp()) else { return self == other };
         let covers =
             |all: SocketAddr, one: SocketAddr| all.ip().is_unspecified() && (all.is_ipv6() || one.is_ipv4());
@@ -55,11 +62,11 @@ impl Address {
             && (one == other || covers(one, other) || covers(other, one))
     }
 
-    /// Returns the IP address and port. `None` for a Unix socket.
+    /// Returns the IP address and port. `None` for a Unix socket or an intercepted server.
     pub fn tcp(&self) -> Option<SocketAddr> {
         match self {
             Address::Tcp(address) => Some(*address),
-            Address::Unix(_) => None,
+            Address::Unix(_) | Address::Intercepted(_) => None,
         }
     }
 }
@@ -85,6 +92,7 @@ impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Address::Tcp(address) => address.fmt(f),
+            Address::Intercepted(server) => server.fmt(f),
             Address::Unix(path) => write!(f, "{UNIX}{}", path.display()),
         }
     }

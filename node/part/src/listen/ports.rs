@@ -1,7 +1,7 @@
 //! The processes that have a port of this machine, as `/proc` shows them.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
 /// The process that listens at `port`, such as `memcached (process 812)`. `None` if it is another user's: only root sees the
@@ -21,6 +21,35 @@ pub(super) fn owner(protocol: &str, port: u16) -> Option<String> {
 pub fn is_own_port(port: u16) -> bool {
     let (sockets, own) = (sockets("tcp", port), files("self"));
     !sockets.is_empty() && sockets.iter().all(|socket| own.contains(socket))
+}
+
+/// Returns who listens at `port` of all IPv4 addresses over TCP, if anybody does.
+pub(crate) fn wildcard_owner(port: u16) -> Option<String> {
+    // State 0A is "listen".
+    let ([table, _], listener) = (tables("tcp"), format!(" 00000000:{port:04X} 00000000:0000 0A "));
+    table
+        .contains(&listener)
+        .then(|| owner("tcp", port).unwrap_or_else(|| "another user's process".to_owned()))
+}
+
+/// Returns whether an interface of this machine has `address`.
+pub fn is_own_address(address: IpAddr) -> bool {
+    let own = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let mut own = own.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
+    address.is_loopback() || address.is_unspecified() || own.any(|own| own == address)
+}
+
+/// Returns whether a TCP connection at one of these local addresses has bytes that its peer has not acknowledged. Connections that
+/// this process has closed count, too.
+pub fn has_unacknowledged(addresses: &[SocketAddrV4]) -> bool {
+    let addresses: Vec<String> = addresses.iter().flat_map(|address| spellings((*address).into())).collect();
+    let waits = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        // Number, local address, remote address, state, and the bytes to send and to read.
+        let [_, local, _, state, queues, ..] = fields[..] else { return false };
+        state != "0A" && !queues.starts_with("00000000:") && addresses.iter().any(|address| address == local)
+    };
+    tables("tcp")[0].lines().any(waits)
 }
 
 /// Returns the user whose TCP connection goes from `client` to `server`. `None` if the client is not on this machine, or has closed.

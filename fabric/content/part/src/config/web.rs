@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use axum::http::HeaderName;
 use axum::http::uri::Authority;
+use fabric_switch::intercept;
 use fabric_web::rules::{DIGEST, KINDS};
 use fabric_web::{Place, Rules};
+use ipnet::IpNet;
 use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
 use node_part::config::{Document, Reader};
@@ -20,7 +22,8 @@ const MAX_REMEMBER_S: u64 = 10;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 22] = [
+const KEYS: [&str; 23] = [
+    "intercept",
     "rack",
     "bandwidth",
     "listen",
@@ -56,6 +59,8 @@ pub struct WebOrigin {
     pub listen: Option<SocketAddr>,
     /// TLS at that address.
     pub tls: Option<Tls>,
+    /// The `HOST:PORT` of the server, if the switch hands its connections to the node.
+    pub intercept: Option<String>,
     /// Origins of one group share bodies with equal digests.
     pub group: Option<String>,
     /// How long a permission of the server holds.
@@ -102,12 +107,17 @@ impl WebOrigin {
         Digest::of(format!("url {}", self.url).as_bytes())
     }
 
-    /// Returns `None` without a valid `url`.
-    pub(super) fn read(table: &mut Reader<'_, '_>, document: &Document<'_>) -> Option<Self> {
+    /// Returns `None` without a valid `url`. `clients` are those of `[content]`.
+    pub(super) fn read(
+        table: &mut Reader<'_, '_>,
+        document: &Document<'_>,
+        clients: &[IpNet],
+    ) -> Option<Self> {
         let url = url(table);
         let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"0.0.0.0:5000\"");
         let listen = listen.inspect(|listen| document.listens("[[origin]]", listen.value, &listen.span));
         let tls = tls(table, "origin.");
+        let intercept = intercepted_server(table, document, url.as_ref(), clients);
         let group = table.text("group").map(|group| group.value);
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
@@ -134,6 +144,7 @@ impl WebOrigin {
             place,
             listen: listen.map(|listen| listen.value),
             tls,
+            intercept,
             group,
             remember,
             kind: kind.map(|(name, _)| name),
@@ -161,6 +172,24 @@ fn url(table: &mut Reader<'_, '_>) -> Option<(Url, Place)> {
         url.set_path(&format!("{}/", url.path()));
     }
     Some((url, place))
+}
+
+/// Reads `intercept`, and returns the `HOST:PORT` in `url` if it is true.
+fn intercepted_server(
+    table: &mut Reader<'_, '_>,
+    document: &Document<'_>,
+    url: Option<&(Url, Place)>,
+    clients: &[IpNet],
+) -> Option<String> {
+    let (span, (url, place)) = intercept::config::read(table).zip(url)?;
+    if url.scheme() != "http" || place.has_credentials() {
+        let remedy = "remove `intercept`, and give clients the node's address";
+        table.error(&span, "`intercept` needs a `url` with `http://` and without credentials", remedy);
+        return None;
+    }
+    let server = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
+    intercept::config::check(document, &span, "[[origin]]", [server.as_str()], clients);
+    Some(server)
 }
 
 fn proxy(table: &mut Reader<'_, '_>) -> Proxy {

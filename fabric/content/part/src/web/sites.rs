@@ -54,6 +54,7 @@ pub(super) struct State {
 }
 
 /// The origin that a request is for.
+#[derive(Clone)]
 pub(crate) struct Target {
     pub(super) site: Arc<Site>,
     /// The path in front of the origin's paths at this node.
@@ -211,6 +212,16 @@ impl Sites {
     /// Finds the target of a request to an origin's own address.
     pub(crate) fn alone(&self, name: &str, uri: &Uri) -> Option<Target> {
         Some(Target::new(Arc::clone(self.own().get(name)?), String::new(), uri.path(), uri))
+    }
+
+    /// Finds the target of a request that was sent to the server of the origin `name`. `None`: it is for another host or path there.
+    pub(crate) fn at_server(&self, name: &str, host: &str, uri: &Uri) -> Option<Target> {
+        let site = Arc::clone(self.own().get(name).filter(|_| uri.authority().is_none())?);
+        let place = &site.server.as_ref()?.place;
+        let path = place.below(if site.rules.host_of_client { place.host() } else { host }, uri.path())?;
+        let front = place.path().to_owned();
+        (!path.is_empty() && place.url(path, None).is_ok())
+            .then(|| Target::new(Arc::clone(&site), front, path, uri))
     }
 
     /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.

@@ -9,6 +9,10 @@
     allow_downgrade: true
     # The first start waits for the configuration.
     policy_rc_d: 101
+- name: Install nftables for interception
+  ansible.builtin.apt:
+    name: nftables
+  when: smartswitch_sections | to_json is search('"intercept". true')
 - name: Make the folder for certificates
   ansible.builtin.file:
     path: /etc/smartswitch/pki

@@ -1,0 +1,171 @@
+//! Requests that clients have sent to an origin's own server, and that the switch has intercepted.
+//!
+//! The address of the connection selects the origin, and no header does (CVE-2009-0801). The server may have more than that origin:
+//! other hosts and paths, WebSockets, other protocols. All of that goes to the same address, from the client's address, uncached.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use fabric_switch::intercept::{Interceptor, Service};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use node_part::BoxError;
+use node_part::http::{Peer, Server};
+use node_part::listen::Listener;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+
+use crate::config::{Config, Place};
+use crate::http::Frontend;
+use crate::http::zero_copy::ZeroCopy;
+
+/// The intercepted origins.
+pub(crate) struct Intercepted {
+    interceptor: Interceptor,
+    /// By name and server. Dropping a sender ends the interception. Requests under way are answered.
+    open: BTreeMap<(String, String), watch::Sender<bool>>,
+    tasks: JoinSet<()>,
+}
+
+impl Intercepted {
+    pub(crate) fn new(interceptor: Interceptor) -> Self {
+        Self { interceptor, open: BTreeMap::new(), tasks: JoinSet::new() }
+    }
+
+    /// Intercepts the origins of `config` that ask for it, and no others.
+    pub(crate) fn serve(&mut self, config: &Config, server: &Arc<Server>, frontend: &Arc<Frontend>) {
+        let mut before = std::mem::take(&mut self.open);
+        for (name, place) in &config.origins {
+            let Place::Web(web) = place else { continue };
+            let Some(key) = web.intercept.clone().map(|address| (name.clone(), address)) else { continue };
+            let open = before.remove(&key).unwrap_or_else(|| {
+                let backlog = self.interceptor.listen(Service {
+                    owner: format!("origin {name}"),
+                    server: key.1.clone(),
+                    clients: config.clients.clone(),
+                    understands: Some(is_plain_http),
+                    ..Service::default()
+                });
+                let (origin, interceptor) = (name.clone(), self.interceptor.clone());
+                let (server, frontend, (open, closed)) =
+                    (Arc::clone(server), Arc::clone(frontend), watch::channel(false));
+                let service = move |peer| {
+                    let connection = Arc::new(Connection {
+                        origin,
+                        peer,
+                        frontend,
+                        interceptor,
+                        to_server: Mutex::default(),
+                    });
+                    service_fn(move |request| Arc::clone(&connection).answer(request))
+                };
+                let listener = Listener::Intercepted(backlog);
+                self.tasks.spawn(async move {
+                    server.serve_over(listener, || None, ZeroCopy::new, service, closed).await
+                });
+                open
+            });
+            self.open.insert(key, open);
+        }
+    }
+
+    /// Accepts no more connections. The returned tasks end when their requests are answered.
+    pub(crate) fn close(&mut self) -> JoinSet<()> {
+        self.open.clear();
+        std::mem::take(&mut self.tasks)
+    }
+}
+
+/// A client's connection.
+struct Connection {
+    origin: String,
+    peer: Peer,
+    frontend: Arc<Frontend>,
+    interceptor: Interceptor,
+    /// The connection for requests that are not for the origin.
+    to_server: Mutex<Option<SendRequest<Incoming>>>,
+}
+
+impl Connection {
+    async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let Some(target) =
+            host.and_then(|host| self.frontend.web.sites.at_server(&self.origin, host, request.uri()))
+        else {
+            let failed = |error| {
+                (StatusCode::BAD_GATEWAY, format!("the server does not answer: {error}\n")).into_response()
+            };
+            return Ok(Box::pin(self.relay(request)).await.unwrap_or_else(failed));
+        };
+        request.extensions_mut().insert(target);
+        Ok(self.frontend.answer(Some(&self.origin), self.peer, request.map(Body::new)).await)
+    }
+
+    /// Sends a request to the address that the client has connected to, as it is.
+    async fn relay(&self, request: Request<Incoming>) -> Result<Response, BoxError> {
+        let mut slot = self.to_server.lock().await;
+        let mut sender = slot.take();
+        if let Some(open) = &mut sender
+            && open.ready().await.is_err()
+        {
+            sender = None;
+        }
+        let sender = slot.insert(match sender {
+            Some(sender) => sender,
+            None => self.connect(self.peer.ends.ok_or("the connection has no address")?).await?,
+        });
+        Ok(sender.send_request(request).await?.map(Body::new))
+    }
+
+    async fn connect(
+        &self,
+        (client, server): (SocketAddr, SocketAddr),
+    ) -> Result<SendRequest<Incoming>, BoxError> {
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(self.interceptor.connect(client, server).await?)).await?;
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+}
+
+/// Returns whether the first bytes of a connection begin HTTP/1 that stays HTTP/1. A server may ignore the wish for `h2c`.
+fn is_plain_http(first: &[u8]) -> bool {
+    let method = first.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
+    let head = first.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).take_while(|line| !line.is_empty());
+    let upgrades = |line: &[u8]| {
+        let (name, value) = line.split_at_checked("upgrade:".len()).unwrap_or_default();
+        name.eq_ignore_ascii_case(b"upgrade:") && value.trim_ascii() != b"h2c"
+    };
+    method > 0 && first[method..].starts_with(b" /") && !head.into_iter().any(upgrades)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_http_is_understood() {
+        for (first, expected) in [
+            (&b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"[..], true),
+            (b"PUT /a HTTP/1.1\r\n\r\nUpgrade: body", true),
+            (b"GET / HTTP/1.1\r\nUpgrade: h2c\r\n\r\n", true),
+            (b"GET / HTTP/1.1\r\nupGrade: websocket\r\n\r\n", false),
+            (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", false),
+            (b"CONNECT a:443 HTTP/1.1\r\n\r\n", false),
+            (b"GET http://a/ HTTP/1.1\r\n\r\n", false),
+            (b"\x16\x03\x01\x02\x00\x01", false),
+            (b" /", false),
+        ] {
+            assert_eq!(is_plain_http(first), expected, "{}", first.escape_ascii());
+            (0..first.len()).for_each(|len| _ = is_plain_http(&first[..len]));
+        }
+    }
+}

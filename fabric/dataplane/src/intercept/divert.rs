@@ -1,0 +1,247 @@
+//! Interception on the packet path: a diverted packet gets the node's MAC address, and nothing else changes.
+
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use crossbeam_queue::ArrayQueue;
+use foldhash::fast::FixedState;
+use ipnet::Ipv4Net;
+
+use super::{RELAY_PORTS, Rules};
+use crate::allowlist::Allowlist;
+use crate::counters::Published;
+use crate::function::{Burst, Context, NetworkFunction, Verdict};
+use crate::io::PacketBuf;
+use crate::packet::{EtherType, MacAddr, ethernet, ipv4, tcp};
+
+const ICMP: u8 = 1;
+/// Type and code of "fragmentation needed" (RFC 1191).
+const TOO_BIG: [u8; 2] = [3, 4];
+/// Bytes of an ICMP message in front of the packet that it quotes.
+const ICMP_HEADER_LEN: usize = 8;
+
+crate::counters! {
+    /// Counters of interception on one worker.
+    pub struct DivertCounters {
+        /// Packets that went to the host in place of their receiver.
+        packets,
+    }
+}
+
+/// The clients of each server, by its [`key`].
+type Table = HashMap<u64, Allowlist, FixedState>;
+
+fn key(server: SocketAddrV4) -> u64 {
+    u64::from(server.ip().to_bits()) << 16 | u64::from(server.port())
+}
+
+/// Carries new rules to one worker, without a lock. Newer rules replace those that the worker has not taken yet.
+#[derive(Clone)]
+pub struct Inbox(Arc<ArrayQueue<Table>>);
+
+impl Default for Inbox {
+    fn default() -> Self {
+        Self(Arc::new(ArrayQueue::new(1)))
+    }
+}
+
+impl Inbox {
+    /// Sends rules, which the worker applies from its next tick on.
+    pub fn send(&self, rules: &Rules) {
+        self.0.force_push(
+            rules.0.iter().map(|(server, clients)| (key(*server), Allowlist::new(clients))).collect(),
+        );
+    }
+}
+
+/// The function of one worker.
+pub struct Divert {
+    mac: MacAddr,
+    address: Ipv4Addr,
+    table: Table,
+    inbox: Inbox,
+    counters: DivertCounters,
+    published: Arc<Published>,
+}
+
+impl Divert {
+    /// Returns a function without rules, for a node whose host has `mac` and `address`.
+    pub fn new(mac: MacAddr, address: Ipv4Net, inbox: Inbox, published: Arc<Published>) -> Self {
+        let (table, counters) = Default::default();
+        Self { mac, address: address.addr(), table, inbox, counters, published }
+    }
+
+    /// Applies the rules that have come since the last call.
+    pub fn adopt(&mut self) {
+        if let Some(table) = self.inbox.0.pop() {
+            self.table = table;
+        }
+    }
+
+    /// Returns whether `frame` goes to the host. Frames with a VLAN tag, and those of the host itself, never do.
+    #[inline]
+    pub fn diverts(&self, frame: &[u8]) -> bool {
+        let Some((link, packet)) = frame.split_first_chunk::<{ ethernet::HEADER_LEN }>() else {
+            return false;
+        };
+        if link[12..] != EtherType::IPV4.0.to_be_bytes() || link[6..12] == self.mac.0 {
+            return false;
+        }
+        let Some((from, to)) = flow(packet) else { return false };
+        let is_client = |client: SocketAddrV4, server| {
+            self.table.get(&key(server)).is_some_and(|clients| clients.allows(client.ip().to_bits()))
+                && *client.ip() != self.address
+        };
+        is_client(from, to) || (RELAY_PORTS.contains(&to.port()) && is_client(to, from))
+    }
+}
+
+/// Returns sender and receiver of a TCP segment. "Fragmentation needed" counts as a reply to the segment that it quotes.
+#[inline]
+fn flow(packet: &[u8]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+    match split(packet)? {
+        (tcp::PROTOCOL, ..) => ends(packet),
+        (ICMP, message) if message.starts_with(&TOO_BIG) => {
+            ends(message.get(ICMP_HEADER_LEN..)?).map(|(from, to)| (to, from))
+        }
+        _ => None,
+    }
+}
+
+/// Returns sender and receiver of a TCP segment, of which only the beginning needs to be there.
+#[inline]
+fn ends(packet: &[u8]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+    let (tcp::PROTOCOL, &[a, b, c, d, ..]) = split(packet)? else { return None };
+    let end = |at: usize, port| {
+        Some(SocketAddrV4::new((*packet.get(at..)?.first_chunk::<4>()?).into(), u16::from_be_bytes(port)))
+    };
+    end(12, [a, b]).zip(end(16, [c, d]))
+}
+
+/// Returns protocol and payload of an IPv4 packet. `None` for a later fragment, which has no ports.
+#[inline]
+fn split(packet: &[u8]) -> Option<(u8, &[u8])> {
+    let header = packet.first_chunk::<{ ipv4::HEADER_LEN }>()?;
+    let is_first = u16::from_be_bytes([header[6], header[7]]) & 0x1fff == 0;
+    let payload = packet.get(usize::from(header[0] & 0xf) * 4..)?;
+    ((0x45..=0x4f).contains(&header[0]) && is_first).then_some((header[9], payload))
+}
+
+impl<P: PacketBuf> NetworkFunction<P> for Divert {
+    fn process(&mut self, burst: &mut Burst<P>, _: &mut dyn Context<P>) {
+        if self.table.is_empty() {
+            return;
+        }
+        for slot in 0..burst.len() {
+            let Some(packet) = burst.undecided(slot).filter(|packet| self.diverts(packet.bytes())) else {
+                continue;
+            };
+            packet.bytes_mut()[..6].copy_from_slice(&self.mac.0);
+            self.counters.packets += 1;
+            burst.decide(slot, Verdict::Deliver);
+        }
+    }
+
+    fn tick(&mut self, _: &mut dyn Context<P>) {
+        self.adopt();
+    }
+
+    fn publish(&mut self) {
+        self.published.publish(&self.counters);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NODE: MacAddr = MacAddr([2, 0, 0, 0, 0, 0xfe]);
+    const SERVER: &str = "10.0.9.1:80";
+
+    fn function() -> Divert {
+        let (inbox, address) = (Inbox::default(), "10.0.1.254/24".parse().unwrap());
+        let rules = Rules([(SERVER.parse().unwrap(), vec!["10.0.0.0/8".parse().unwrap()])].into());
+        inbox.send(&Rules::default());
+        inbox.send(&rules.within(address));
+        let mut function = Divert::new(NODE, address, inbox, Published::new::<DivertCounters>());
+        function.adopt();
+        function
+    }
+
+    fn packet(protocol: u8, from: &str, to: &str) -> Vec<u8> {
+        let [from, to] = [from, to].map(|end| end.parse::<SocketAddrV4>().unwrap());
+        let header = [0x45, 0, 0, 28, 0, 0, 0x40, 0, 64, protocol, 0, 0];
+        let ports = [from.port().to_be_bytes(), to.port().to_be_bytes(), [0; 2], [0; 2]].concat();
+        [&header[..], &from.ip().octets(), &to.ip().octets(), &ports].concat()
+    }
+
+    fn frame(packet: &[u8]) -> Vec<u8> {
+        [&[2, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 2, 8, 0], packet].concat()
+    }
+
+    fn icmp(kind: [u8; 2], quoted: &[u8]) -> Vec<u8> {
+        let mut message = packet(ICMP, "10.0.5.5:0", "10.0.1.1:0");
+        message[20..22].copy_from_slice(&kind);
+        frame(&[&message, quoted].concat())
+    }
+
+    #[test]
+    fn only_the_two_flows_are_diverted() {
+        let function = function();
+        for (from, to, expected) in [
+            ("10.0.1.1:40000", SERVER, true),
+            (SERVER, "10.0.1.1:1024", true),
+            (SERVER, "10.0.1.1:32768", false),
+            ("10.0.1.1:40000", "10.0.9.1:443", false),
+            ("10.0.1.1:40000", "10.0.9.2:80", false),
+            ("10.0.2.1:40000", SERVER, false),
+            (SERVER, "10.0.2.1:1024", false),
+            ("10.0.1.254:40000", SERVER, false),
+        ] {
+            assert_eq!(function.diverts(&frame(&packet(6, from, to))), expected, "{from} to {to}");
+            assert_eq!(
+                function.diverts(&icmp(TOO_BIG, &packet(6, to, from))),
+                expected,
+                "about {to} to {from}"
+            );
+            assert!(!function.diverts(&icmp([3, 3], &packet(6, to, from))));
+            assert!(!function.diverts(&frame(&packet(17, from, to))));
+        }
+    }
+
+    #[test]
+    fn own_frames_tags_and_later_fragments_pass() {
+        let request = frame(&packet(6, "10.0.1.1:40000", SERVER));
+        for (at, bytes) in [(6, &NODE.0[..]), (12, &[0x81, 0]), (20, &[0, 1]), (14, &[0x65]), (14, &[0x44])] {
+            let mut changed = request.clone();
+            changed[at..at + bytes.len()].copy_from_slice(bytes);
+            assert!(!function().diverts(&changed), "{at}");
+        }
+        let mut with_options = request;
+        with_options[14] = 0x46;
+        with_options.splice(34..34, [1; 4]);
+        assert!(function().diverts(&with_options));
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_frame_is_diverted_only_if_it_names_the_server(
+            is_icmp: bool,
+            edits in prop::collection::vec((0..70_usize, any::<u8>()), 0..4),
+            len in 0..90_usize,
+        ) {
+            let mut bytes = match is_icmp {
+                true => icmp(TOO_BIG, &packet(6, SERVER, "10.0.1.1:40000")),
+                false => frame(&packet(6, "10.0.1.1:40000", SERVER)),
+            };
+            for (at, value) in edits {
+                bytes.get_mut(at).into_iter().for_each(|byte| *byte = value);
+            }
+            bytes.truncate(len);
+            prop_assert!(!function().diverts(&bytes) || bytes.windows(4).any(|four| four == [10, 0, 9, 1]));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The kernel's half of interception: rules of nftables, the route for marked packets, and the machine's bridges.
+
+use std::fs;
+use std::io::{self, BufRead as _, BufReader, PipeReader, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use fabric_dataplane::intercept::Rules;
+use fabric_dataplane::intercept::nftables::{self, Bridge, MARK};
+use fabric_dataplane::packet::MacAddr;
+use ipnet::Ipv4Net;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+
+/// The routing table that delivers all packets to the host's sockets.
+const TABLE: u32 = 21_335;
+/// A command that changes nothing, and the beginning of its answer. It tells that `nft` has finished the command before it.
+const FENCE: (&str, &str) = ("describe meta mark", "meta expression");
+
+/// The node's rules in the kernel. They belong to a child process, `nft --interactive`, which ends when its input closes. So they
+/// end with the node, also after `kill -9`.
+pub(super) struct Netfilter {
+    nft: Child,
+    output: BufReader<PipeReader>,
+    /// The rules that the kernel has. Empty until the route is there.
+    ruleset: String,
+}
+
+impl Netfilter {
+    pub(super) fn open() -> io::Result<Self> {
+        let (output, writer) = io::pipe()?;
+        let mut command = program("nft");
+        // Ctrl-C must reach only the node, which drains first.
+        command.arg("--interactive").process_group(0).stdin(Stdio::piped());
+        let nft = command.stdout(writer.try_clone()?).stderr(writer).spawn().map_err(missing_nft)?;
+        Ok(Self { nft, output: BufReader::new(output), ruleset: String::new() })
+    }
+
+    /// Puts the rules in force for some seconds.
+    pub(super) fn apply(&mut self, rules: &Rules, bridges: &[Bridge]) -> io::Result<()> {
+        let ruleset = nftables::ruleset(rules, bridges);
+        if ruleset != self.ruleset {
+            // This fails if another node has the tables. Its route must then stay.
+            self.run(&ruleset)?;
+            if std::mem::replace(&mut self.ruleset, ruleset).is_empty() {
+                // A node that was killed has left its routing rules.
+                remove_routing();
+                routing("add").iter().try_for_each(|line| ip(line))?;
+            }
+        }
+        self.run(&nftables::renewal())
+    }
+
+    fn run(&mut self, line: &str) -> io::Result<()> {
+        let input = self.nft.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+        input.write_all(format!("{line}\n{}\n", FENCE.0).as_bytes())?;
+        let mut error = None;
+        for line in (&mut self.output).lines() {
+            match line? {
+                line if line.starts_with(FENCE.1) => return error.map_or(Ok(()), Err),
+                line if line.contains("Error: ") => {
+                    _ = error.get_or_insert(io::Error::other(format!("nft: {line}")))
+                }
+                _ => {}
+            }
+        }
+        Err(error.unwrap_or_else(|| io::Error::other("nft has ended")))
+    }
+}
+
+impl Drop for Netfilter {
+    fn drop(&mut self) {
+        _ = self.nft.kill();
+        _ = self.nft.wait();
+        if !self.ruleset.is_empty() {
+            remove_routing();
+        }
+    }
+}
+
+/// Returns the arguments of `ip` for the route and its rules.
+///
+/// The first rule is for the host's own packets, which have the mark with `tcp_fwmark_accept`, and for the reverse path filter with
+/// `src_valid_mark`. systemd-networkd removes the rules and routes of other programs, unless they have the protocol `kernel`.
+fn routing(verb: &str) -> [String; 3] {
+    [
+        format!("route {verb} local default dev lo table {TABLE}"),
+        format!("rule {verb} priority {} fwmark {MARK} iif lo lookup main", MARK - 1),
+        format!("rule {verb} priority {MARK} fwmark {MARK} lookup {TABLE}"),
+    ]
+    .map(|line| format!("-4 {line} protocol kernel"))
+}
+
+fn remove_routing() {
+    routing("delete").iter().rev().for_each(|line| _ = ip(line));
+}
+
+fn ip(arguments: &str) -> io::Result<()> {
+    let failed = |reason: &str| io::Error::other(format!("`ip {arguments}` failed: {}", reason.trim()));
+    let output =
+        program("ip").args(arguments.split(' ')).output().map_err(|error| failed(&error.to_string()))?;
+    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
+}
+
+/// Returns a command that also finds programs in `sbin`. It has no home, where `nft` would write its history.
+fn program(name: &str) -> Command {
+    let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
+    path.push(":/usr/sbin:/sbin");
+    let mut command = Command::new(name);
+    command.env_clear().env("PATH", path).env("HOME", "/nonexistent");
+    command
+}
+
+/// Tries whether `nft` is installed.
+pub(super) fn find_nft() -> io::Result<()> {
+    program("nft").arg("--version").output().map(drop).map_err(missing_nft)
+}
+
+fn missing_nft(error: io::Error) -> io::Error {
+    io::Error::other(format!("`nft` cannot be started: {error}; install the package nftables"))
+}
+
+/// Returns the IPv4 addresses of the machine's Linux bridges.
+pub(super) fn bridges() -> Vec<Bridge> {
+    let folder = Path::new("/sys/class/net");
+    let bridge = |interface: InterfaceAddress| {
+        let [address, mask] =
+            [interface.address?, interface.netmask?].map(|one| Some(one.as_sockaddr_in()?.ip()));
+        // An address may have a label, such as `br0:1`.
+        let own = folder.join(interface.interface_name.split(':').next()?);
+        let index = |port: fs::DirEntry| read(&folder.join(port.file_name()).join("ifindex"));
+        let mut ports: Vec<u32> = fs::read_dir(own.join("brif")).ok()?.flatten().filter_map(index).collect();
+        ports.sort_unstable();
+        let (address, mac) =
+            (Ipv4Net::with_netmask(address?, mask?).ok()?, read::<MacAddr>(&own.join("address"))?);
+        (!ports.is_empty()).then_some(Bridge { address, mac, ports })
+    };
+    getifaddrs().into_iter().flatten().filter_map(bridge).collect()
+}
+
+/// Returns whether the machine is a router.
+pub(super) fn forwards() -> bool {
+    read(Path::new("/proc/sys/net/ipv4/ip_forward")) == Some(1)
+}
+
+fn read<T: std::str::FromStr>(file: &Path) -> Option<T> {
+    fs::read_to_string(file).ok()?.trim().parse().ok()
+}

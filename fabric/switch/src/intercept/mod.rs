@@ -1,0 +1,107 @@
+//! Interception: clients keep the addresses of their servers, and the node's own parts answer.
+//!
+//! ```text
+//!  client ─► switch or Linux bridge ─► nftables marks ─► local route ─► transparent listener ─► backlog ─► part
+//!            sets the node's MAC                                        at the server's address
+//! ```
+//!
+//! A part describes a [`Service`], and accepts from the backlog that [`Interceptor::listen`] returns. Connections are diverted while
+//! it holds that backlog and the real server answers. `fabric_dataplane::intercept` decides about each packet.
+//!
+//! | module | what it has |
+//! |---|---|
+//! | [`kind`] | how the program makes this part |
+//! | [`config`] | the key `intercept` |
+//! | `server` | one intercepted server: its addresses, listeners and probes |
+//! | `steering` | gives the rules to the kernel and to the workers |
+//! | `linux` | `nft`, `ip`, and the machine's bridges |
+//! | `sockets` | sockets with addresses of other machines |
+//! | `status` | what is intercepted, and why not |
+
+pub mod config;
+pub mod kind;
+mod linux;
+mod server;
+mod sockets;
+mod status;
+mod steering;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use ipnet::{IpNet, Ipv4Net};
+use node_part::listen::Backlog;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+use server::Server;
+use steering::{Outcomes, Workers};
+
+/// A server whose connections a part wants.
+#[derive(Clone, Default)]
+pub struct Service {
+    /// The section that asks for it, such as `pool web`.
+    pub owner: String,
+    /// The real server, as `HOST:PORT`.
+    pub server: String,
+    /// The networks whose connections are intercepted.
+    pub clients: Vec<IpNet>,
+    /// Returns why the server is down, if the part probes it itself. Otherwise the server is up while it accepts connections.
+    pub why_down: Option<Arc<dyn Fn() -> Option<String> + Send + Sync>>,
+    /// Tells from its first bytes whether the part understands a connection. Other connections are relayed to the server.
+    pub understands: Option<fn(&[u8]) -> bool>,
+}
+
+impl Service {
+    /// Returns the clients that can be intercepted: those with IPv4.
+    fn networks(&self) -> Vec<Ipv4Net> {
+        let ipv4 = |network: &IpNet| if let IpNet::V4(network) = network { Some(*network) } else { None };
+        self.clients.iter().filter_map(ipv4).collect()
+    }
+}
+
+/// The interception of a node. Clones share it.
+#[derive(Clone, Default)]
+pub struct Interceptor(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    servers: Mutex<Vec<Arc<Server>>>,
+    /// Told when the rules have to change.
+    changed: Notify,
+    /// The packet path, if the host is one of its ports.
+    workers: OnceLock<Arc<Workers>>,
+    outcomes: Mutex<Outcomes>,
+}
+
+impl Interceptor {
+    /// Intercepts a server until the returned backlog is dropped, and for some seconds more while the part drains.
+    /// Must be called inside the runtime.
+    ///
+    /// This cannot fail: the status tells why a server is not intercepted. A second call for the same server replaces the settings
+    /// and returns the same backlog, so a reload resets no connection.
+    pub fn listen(&self, service: Service) -> Arc<Backlog> {
+        let mut servers = lock(&self.0.servers);
+        self.0.changed.notify_one();
+        if let Some(backlog) = servers.iter().find_map(|server| server.update(&service)) {
+            return backlog;
+        }
+        let (server, backlog) = Server::new(service);
+        servers.push(Arc::clone(&server));
+        tokio::spawn(server.run(self.clone()));
+        backlog
+    }
+
+    /// Connects to the server of an intercepted connection, from its client's address. So the server sees the real client.
+    ///
+    /// # Errors
+    /// If the server does not accept the connection within some seconds.
+    pub async fn connect(&self, client: SocketAddr, server: SocketAddr) -> io::Result<TcpStream> {
+        sockets::connect(client, server, self.0.workers.get().map(|workers| workers.interface.as_str())).await
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

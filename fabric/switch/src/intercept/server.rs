@@ -1,0 +1,229 @@
+//! One intercepted server: finds its addresses, listens at each, and probes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use node_part::GRACE;
+use node_part::listen::{self, Accepted, Backlog};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::status::Why;
+use super::{Interceptor, Service, lock, sockets};
+
+/// Time between two lookups of a server's name.
+const RESOLVE: Duration = Duration::from_secs(10);
+/// Addresses of one name that are intercepted, at most. Clients reach the others directly.
+const MAX_ADDRESSES: usize = 64;
+/// Time between two probes.
+const PROBE: Duration = Duration::from_secs(1);
+/// How long a probe may take. This allows for a lost SYN.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between two questions to a part that probes the server itself.
+const ASK: Duration = Duration::from_millis(50);
+/// The pause after a failure. Each change resets connections, so the interception must not flap.
+const HOLD_DOWN: Duration = Duration::from_secs(2);
+/// How long a client may take for its first bytes. A silent connection is left to the part.
+const FIRST_BYTES: Duration = Duration::from_secs(10);
+/// Bytes of a connection that [`Service::understands`] sees, at most.
+const PEEK_BYTES: usize = 4096;
+/// Connections of one server that are relayed or wait for their first bytes. Further ones go to the part unseen.
+const MAX_PENDING: usize = 4096;
+
+pub(super) struct Server {
+    service: Mutex<Arc<Service>>,
+    queue: mpsc::Sender<Accepted>,
+    backlog: Weak<Backlog>,
+    /// Whether each address could be intercepted. The key `None` stands for a name without addresses.
+    states: Mutex<BTreeMap<Option<SocketAddrV4>, Result<(), Why>>>,
+    pending: Arc<Semaphore>,
+    /// Connections that went to the part.
+    pub(super) served: AtomicU64,
+    /// Connections that went on to the server.
+    pub(super) relayed: AtomicU64,
+}
+
+impl Server {
+    pub(super) fn new(service: Service) -> (Arc<Self>, Arc<Backlog>) {
+        let (queue, backlog) = Backlog::new();
+        let server = Self {
+            service: Mutex::new(Arc::new(service)),
+            queue,
+            backlog: Arc::downgrade(&backlog),
+            states: Mutex::new([(None, Err(Why::Starting))].into()),
+            pending: Arc::new(Semaphore::new(MAX_PENDING)),
+            served: AtomicU64::new(0),
+            relayed: AtomicU64::new(0),
+        };
+        (Arc::new(server), backlog)
+    }
+
+    pub(super) fn service(&self) -> Arc<Service> {
+        Arc::clone(&lock(&self.service))
+    }
+
+    pub(super) fn states(&self) -> BTreeMap<Option<SocketAddrV4>, Result<(), Why>> {
+        lock(&self.states).clone()
+    }
+
+    /// Whether the part still accepts connections.
+    pub(super) fn is_open(&self) -> bool {
+        !self.queue.is_closed()
+    }
+
+    /// Applies new settings and returns the backlog, if they are for this server and it is still open.
+    pub(super) fn update(&self, new: &Service) -> Option<Arc<Backlog>> {
+        let mut service = lock(&self.service);
+        let backlog = self.backlog.upgrade().filter(|_| service.server == new.server)?;
+        *service = Arc::new(new.clone());
+        Some(backlog)
+    }
+
+    /// Runs until the part has dropped the backlog, and has had time to finish its requests.
+    pub(super) async fn run(self: Arc<Self>, interceptor: Interceptor) {
+        let drained = async {
+            self.queue.closed().await;
+            sleep(GRACE).await;
+        };
+        tokio::select! {
+            () = self.follow_name(&interceptor) => {}
+            () = drained => {}
+        }
+        lock(&interceptor.0.servers).retain(|other| !Arc::ptr_eq(other, &self));
+        interceptor.0.changed.notify_one();
+    }
+
+    /// Keeps a task for each address of the server. The addresses stay while the name cannot be resolved.
+    async fn follow_name(self: &Arc<Self>, interceptor: &Interceptor) {
+        // Dropping a set ends its task.
+        let mut tasks: BTreeMap<SocketAddrV4, JoinSet<()>> = BTreeMap::new();
+        loop {
+            match resolve(&self.service().server).await {
+                Ok(addresses) => {
+                    tasks.retain(|address, _| addresses.contains(address));
+                    let mut states = lock(&self.states);
+                    states.retain(|address, _| address.is_some_and(|address| addresses.contains(&address)));
+                    for address in addresses {
+                        states.entry(Some(address)).or_insert(Err(Why::Starting));
+                        let task = || Arc::clone(self).serve(address, interceptor.clone());
+                        tasks.entry(address).or_insert_with(|| JoinSet::from_iter([task()]));
+                    }
+                    interceptor.0.changed.notify_one();
+                }
+                Err(error) if tasks.is_empty() => {
+                    self.note(None, Err(Why::Unresolved(error.to_string())), interceptor)
+                }
+                Err(error) => tracing::debug!(%error, "the name of an intercepted server is not resolved"),
+            }
+            sleep(RESOLVE).await;
+        }
+    }
+
+    async fn serve(self: Arc<Self>, address: SocketAddrV4, interceptor: Interceptor) {
+        let listener = loop {
+            match open(address) {
+                Ok(listener) => break listener,
+                Err(why) => self.note(Some(address), Err(why), &interceptor),
+            }
+            sleep(HOLD_DOWN).await;
+        };
+        tokio::join!(self.accept(listener, &interceptor), self.probe(address, &interceptor));
+    }
+
+    async fn probe(&self, address: SocketAddrV4, interceptor: &Interceptor) {
+        let mut is_up = false;
+        loop {
+            let why_down = self.service().why_down.clone();
+            let failure = match why_down.as_ref().and_then(|why_down| why_down()) {
+                None if is_up && why_down.is_some() => None,
+                // A part takes its servers for up until its first probes have failed.
+                None => connect(address).await.err().map(|error| error.to_string()),
+                failure => failure,
+            };
+            is_up = failure.is_none();
+            self.note(Some(address), failure.map_or(Ok(()), |failure| Err(Why::Down(failure))), interceptor);
+            sleep(if is_up { why_down.map_or(PROBE, |_| ASK) } else { HOLD_DOWN }).await;
+        }
+    }
+
+    fn note(&self, address: Option<SocketAddrV4>, state: Result<(), Why>, interceptor: &Interceptor) {
+        if let Some(known) = lock(&self.states).get_mut(&address).filter(|known| **known != state) {
+            *known = state;
+            interceptor.0.changed.notify_one();
+        }
+    }
+
+    async fn accept(self: &Arc<Self>, listener: TcpListener, interceptor: &Interceptor) {
+        loop {
+            let (stream, client) = listen::accept(&listener).await;
+            let Ok(permit) = Arc::clone(&self.pending).try_acquire_owned() else {
+                _ = self.hand_over(stream, client).await;
+                continue;
+            };
+            let (server, interceptor) = (Arc::clone(self), interceptor.clone());
+            tokio::spawn(async move {
+                if let Err(error) = server.dispatch(stream, client, &interceptor).await {
+                    tracing::debug!(%client, %error, "an intercepted connection ends");
+                }
+                drop(permit);
+            });
+        }
+    }
+
+    /// Gives a connection to the part. Relays it to the server if the part does not understand it, or drains.
+    async fn dispatch(
+        &self,
+        mut stream: TcpStream,
+        client: SocketAddr,
+        interceptor: &Interceptor,
+    ) -> io::Result<()> {
+        let mut is_understood = true;
+        if let Some(understands) = self.service().understands {
+            let mut first = vec![0; PEEK_BYTES];
+            let len = timeout(FIRST_BYTES, stream.peek(&mut first)).await.unwrap_or(Ok(0))?;
+            is_understood = len == 0 || understands(&first[..len]);
+        }
+        if is_understood && self.is_open() {
+            return self.hand_over(stream, client).await;
+        }
+        self.relayed.fetch_add(1, Ordering::Relaxed);
+        let mut server = interceptor.connect(client, stream.local_addr()?).await?;
+        copy_bidirectional(&mut stream, &mut server).await.map(drop)
+    }
+
+    async fn hand_over(&self, stream: TcpStream, client: SocketAddr) -> io::Result<()> {
+        self.served.fetch_add(1, Ordering::Relaxed);
+        self.queue.send((stream.into_std()?, client)).await.map_err(|_| ErrorKind::ConnectionAborted.into())
+    }
+}
+
+async fn resolve(server: &str) -> io::Result<BTreeSet<SocketAddrV4>> {
+    let ipv4 = |address| if let SocketAddr::V4(address) = address { Some(address) } else { None };
+    let addresses: BTreeSet<_> = lookup_host(server).await?.filter_map(ipv4).collect();
+    if addresses.is_empty() {
+        return Err(io::Error::other("it has no IPv4 address"));
+    }
+    Ok(addresses.into_iter().take(MAX_ADDRESSES).collect())
+}
+
+fn open(address: SocketAddrV4) -> Result<TcpListener, Why> {
+    // The listener would take the port from the server, and answer the probes.
+    if listen::is_own_address((*address.ip()).into()) {
+        return Err(Why::Local);
+    }
+    sockets::listen(address).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => Why::Rights,
+        _ => Why::Port(error.to_string()),
+    })
+}
+
+async fn connect(address: SocketAddrV4) -> io::Result<TcpStream> {
+    timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await?
+}

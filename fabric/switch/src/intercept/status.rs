@@ -1,0 +1,147 @@
+//! What is intercepted, and why not: for the status, the metrics and the log.
+
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use node_part::metrics::Metrics;
+use node_part::status::Status;
+use node_part::{BoxError, Draining, Part};
+use serde_json::{Value, json};
+
+use super::server::Server;
+use super::{Interceptor, lock};
+
+/// Why clients reach a server directly.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Why {
+    #[error("its first probe is under way")]
+    Starting,
+    #[error("its name is not resolved: {0}; check the name, and /etc/resolv.conf")]
+    Unresolved(String),
+    #[error("it is an address of this machine; only other machines can be intercepted")]
+    Local,
+    #[error(
+        "the node lacks a capability; give it CAP_NET_ADMIN, and CAP_NET_BIND_SERVICE for a port below 1024"
+    )]
+    Rights,
+    #[error(
+        "the node cannot listen there: {0}; nothing else may listen at that address, or at that port of all addresses"
+    )]
+    Port(String),
+    #[error("the server does not answer: {0}; clients see that themselves until it is back")]
+    Down(String),
+    #[error(
+        "no packets of `clients` pass this machine; it must be their switch, their router, or a Linux bridge with an address in their network"
+    )]
+    NoPath,
+    #[error("the kernel has no rules for it: {0}")]
+    Kernel(String),
+}
+
+/// The value of `state` in the status and in metrics.
+fn label(state: &Result<(), Why>) -> &'static str {
+    match state {
+        Ok(()) => "intercepted",
+        Err(Why::Starting) => "starting",
+        Err(Why::Unresolved(_)) => "unresolved",
+        Err(Why::Local) => "local",
+        Err(Why::Rights) => "no_rights",
+        Err(Why::Port(_)) => "port_taken",
+        Err(Why::Down(_)) => "server_down",
+        Err(Why::NoPath) => "no_path",
+        Err(Why::Kernel(_)) => "kernel_refuses",
+    }
+}
+
+/// One address of a server.
+struct Row {
+    owner: String,
+    server: String,
+    address: Option<SocketAddrV4>,
+    state: Result<(), Why>,
+}
+
+impl Row {
+    fn name(&self) -> String {
+        let address =
+            self.address.map(|address| address.to_string()).filter(|address| *address != self.server);
+        let address = address.map(|address| format!(" at {address}")).unwrap_or_default();
+        format!("{}{address} ({})", self.server, self.owner)
+    }
+}
+
+impl Interceptor {
+    fn open_servers(&self) -> Vec<Arc<Server>> {
+        lock(&self.0.servers).iter().filter(|server| server.is_open()).cloned().collect()
+    }
+
+    fn rows(&self) -> Vec<Row> {
+        let (outcomes, mut rows) = (lock(&self.0.outcomes).clone(), Vec::new());
+        for server in self.open_servers() {
+            let service = server.service();
+            rows.extend(server.states().into_iter().map(|(address, state)| {
+                let outcome = address.and_then(|address| outcomes.get(&address)).cloned();
+                let state = state.and(outcome.unwrap_or(Err(Why::Starting)));
+                Row { owner: service.owner.clone(), server: service.server.clone(), address, state }
+            }));
+        }
+        rows
+    }
+}
+
+impl Part for Interceptor {
+    fn serves(&self) -> Vec<String> {
+        self.rows().iter().filter(|row| row.state.is_ok()).map(Row::name).collect()
+    }
+
+    fn status(&self, status: &mut Status) {
+        let describe = |Row { owner, server, address, state }: Row| {
+            let why = state.as_ref().err().map(ToString::to_string);
+            json!({ "owner": owner, "server": server, "address": address, "state": label(&state), "why": why })
+        };
+        status.set("intercept", &self.rows().into_iter().map(describe).collect::<Vec<Value>>());
+    }
+
+    fn metrics(&self, metrics: &mut Metrics) {
+        for Row { owner, server, address, state } in self.rows() {
+            let address = address.map(|address| address.to_string()).unwrap_or_default();
+            let labels =
+                [("owner", &*owner), ("server", &server), ("address", &address), ("state", label(&state))];
+            let help = "1 if connections to the address are intercepted. Otherwise `state` says why not.";
+            metrics.gauge("smartswitch_intercept_active", help, &labels, f64::from(state.is_ok()));
+        }
+        for server in self.open_servers() {
+            let service = server.service();
+            for (outcome, count) in [("served", &server.served), ("relayed", &server.relayed)] {
+                let labels = [("owner", &*service.owner), ("server", &service.server), ("outcome", outcome)];
+                let help = "Intercepted connections: served by the node, or relayed to the server unread.";
+                metrics.counter(
+                    "smartswitch_intercept_connections_total",
+                    help,
+                    &labels,
+                    count.load(Ordering::Relaxed),
+                );
+            }
+        }
+    }
+
+    fn troubles(&self) -> Vec<String> {
+        let trouble = |row: &Row| {
+            let why = row.state.as_ref().err().filter(|why| **why != Why::Starting)?;
+            Some(format!("{} is not intercepted: {why}", row.name()))
+        };
+        self.rows().iter().filter_map(trouble).collect()
+    }
+
+    /// Ending the interception resets its connections, so the other parts drain first.
+    fn outlives_others(&self) -> bool {
+        true
+    }
+
+    fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
+        Self::clone(&self).steer(draining).boxed()
+    }
+}

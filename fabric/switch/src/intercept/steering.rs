@@ -1,0 +1,125 @@
+//! Gives the rules for the servers that are up to the kernel and to the workers.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use fabric_dataplane::counters::CounterSet;
+use fabric_dataplane::function::{NetworkFunction, WorkerId};
+use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox, Rules, intersect};
+use fabric_dataplane::packet::MacAddr;
+use ipnet::Ipv4Net;
+use node_part::{BoxError, Draining, GRACE, listen};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::linux::{self, Netfilter};
+use super::status::Why;
+use super::{Interceptor, lock};
+use crate::{Config, Functions, Packet};
+
+/// Time between two renewals of the kernel's rules. Each finds the bridges and their ports anew.
+const RENEW: Duration = Duration::from_secs(1);
+/// Time between two looks at the sockets of a node that stops.
+const FLUSH: Duration = Duration::from_millis(50);
+
+/// Whether the connections to each server that is up are diverted.
+pub(super) type Outcomes = BTreeMap<SocketAddrV4, Result<(), Why>>;
+
+/// The workers of the packet path.
+pub(super) struct Workers {
+    pub(super) interface: String,
+    address: Ipv4Net,
+    mac: MacAddr,
+    inboxes: Vec<Inbox>,
+    counters: CounterSet,
+}
+
+impl Workers {
+    /// Returns `None` if the host is no port of the switch.
+    pub(super) fn new(config: &Config) -> Option<Self> {
+        Some(Self {
+            interface: config.host_interface.clone()?,
+            address: config.address?,
+            mac: config.mac,
+            inboxes: config.cores.iter().map(|_| Inbox::default()).collect(),
+            counters: CounterSet::new::<DivertCounters>("intercept", None, config.cores.len()),
+        })
+    }
+}
+
+impl Functions for Workers {
+    fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
+        let inbox = self.inboxes[usize::from(worker.0)].clone();
+        vec![Box::new(Divert::new(self.mac, self.address, inbox, self.counters.of_worker(worker)))]
+    }
+
+    fn counters(&self) -> Vec<CounterSet> {
+        vec![self.counters.clone()]
+    }
+}
+
+impl Interceptor {
+    /// Keeps the rules up to date until the other parts have stopped, and their clients have got their last bytes.
+    pub(super) async fn steer(self, mut draining: Draining) -> Result<(), BoxError> {
+        let mut netfilter = None;
+        loop {
+            let is_used = !lock(&self.0.servers).is_empty() || netfilter.is_some();
+            tokio::select! {
+                () = self.0.changed.notified() => {}
+                () = sleep(RENEW), if is_used => {}
+                _ = draining.wait_for(|draining| *draining) => break,
+            }
+            let this = self.clone();
+            netfilter = spawn_blocking(move || this.apply(netfilter)).await?;
+        }
+        let (servers, deadline) =
+            (Vec::from_iter(lock(&self.0.outcomes).keys().copied()), Instant::now() + GRACE);
+        while netfilter.is_some() && Instant::now() < deadline && listen::has_unacknowledged(&servers) {
+            sleep(FLUSH).await;
+        }
+        self.send_to_workers(&Rules::default());
+        Ok(spawn_blocking(move || drop(netfilter)).await?)
+    }
+
+    /// Applies the rules that hold now. After an error nothing is diverted, and the next call begins anew.
+    fn apply(&self, netfilter: Option<Netfilter>) -> Option<Netfilter> {
+        let (bridges, is_router) = (linux::bridges(), linux::forwards());
+        let switch = self.0.workers.get().map(|workers| workers.address);
+        let networks: Vec<Ipv4Net> = bridges.iter().map(|bridge| bridge.address).chain(switch).collect();
+        let (mut rules, mut outcomes) = (Rules::default(), Outcomes::new());
+        for server in lock(&self.0.servers).iter() {
+            let clients = server.service().networks();
+            let passes =
+                is_router || networks.iter().any(|network| !intersect(&clients, *network).is_empty());
+            for address in server.states().into_iter().filter_map(|(address, state)| state.ok().and(address))
+            {
+                outcomes.insert(address, if passes { Ok(()) } else { Err(Why::NoPath) });
+                rules.0.extend((passes && !clients.is_empty()).then(|| (address, clients.clone())));
+            }
+        }
+        let applied = (!rules.0.is_empty()).then(|| {
+            let mut netfilter = netfilter.map_or_else(Netfilter::open, Ok)?;
+            netfilter.apply(&rules, &bridges).map(|()| netfilter)
+        });
+        if let Some(Err(error)) = &applied {
+            outcomes.extend(
+                std::mem::take(&mut rules.0).into_keys().map(|at| (at, Err(Why::Kernel(error.to_string())))),
+            );
+        }
+        let mut known = lock(&self.0.outcomes);
+        for server in rules.0.keys().filter(|server| known.get(server) != Some(&Ok(()))) {
+            tracing::info!(%server, "connections to a server are intercepted");
+        }
+        self.send_to_workers(&rules);
+        *known = outcomes;
+        applied?.ok()
+    }
+
+    fn send_to_workers(&self, rules: &Rules) {
+        if let Some(workers) = self.0.workers.get() {
+            let rules = rules.within(workers.address);
+            workers.inboxes.iter().for_each(|inbox| inbox.send(&rules));
+        }
+    }
+}

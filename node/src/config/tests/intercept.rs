@@ -1,0 +1,56 @@
+//! `intercept` in pools, origins and `[hdfs]`.
+
+use node_part::config::Document;
+
+use super::problems;
+
+const CLIENTS: &str = "clients = [\"10.0.1.0/24\"]\n";
+const POOL: &str = "[[pool]]\nname = \"web\"\nintercept = true\nclients = [\"10.0.1.0/24\"]\n\
+    server = [{ name = \"10.0.9.1:11211\" }, { name = \"b\", address = \"mc2:11211\" }]\n";
+const ORIGIN: &str = "[content]\nclients = [\"10.0.1.0/24\"]\n[[origin]]\nname = \"a\"\nintercept = true\nurl = \"http://files/a/\"\n";
+const HDFS: &str = "[content]\n[hdfs]\ncluster = \"c\"\nnamenodes = [\"nn1:8020\"]\nintercept = true\n\
+    clients = [\"10.0.1.0/24\"]\ndata = \"10.0.1.254:9866\"\n";
+
+#[test]
+fn each_server_is_a_pool_with_a_share_of_the_cache() {
+    let config = memcached_part::config::Config::read(&Document::parse("f", POOL), None);
+    let pools = config
+        .pools
+        .iter()
+        .map(|pool| (&*pool.name, pool.servers.len(), pool.cache.map(|cache| cache.0 >> 20)));
+    assert_eq!(Vec::from_iter(pools), [("web@10.0.9.1:11211", 1, Some(8)), ("web@mc2:11211", 1, Some(8))]);
+}
+
+#[test]
+fn what_cannot_be_intercepted_is_reported() {
+    for text in [POOL, ORIGIN, HDFS] {
+        assert_eq!(problems(text), [""; 0]);
+    }
+    let switch = "[dataplane]\ncores = [0]\nport = [{ name = \"a\", device = \"net_null0\" }]\n";
+    for (text, expected) in [
+        (POOL.replace(CLIENTS, ""), "intercepts nobody"),
+        (ORIGIN.replace(CLIENTS, ""), "intercepts nobody"),
+        (POOL.replace(CLIENTS, "").replace("true", "false"), "has no address for clients"),
+        (format!("{POOL}listen = \"127.0.0.1:1\"\n"), "`intercept` and `listen` exclude one another"),
+        (
+            format!("{POOL}[[route]]\nname = \"r\"\nlisten = \"127.0.0.1:1\"\npool = \"web\"\n"),
+            "no route leads there",
+        ),
+        (POOL.replace("mc2:11211", "unix:/run/a"), "cannot be intercepted"),
+        (POOL.replace("mc2:11211", "[fd00::1]:11211"), "cannot be intercepted"),
+        (POOL.replace("mc2", "10.0.9.1"), "twice"),
+        (format!("{POOL}{switch}"), "needs the host as a port"),
+        (ORIGIN.replace("http:", "https:"), "with `http://`"),
+        (ORIGIN.replace("//", "//user:secret@"), "without credentials"),
+        (ORIGIN.replace("url = \"http://files/a/\"", "path = \"/srv\""), "for HTTP servers only"),
+        (
+            format!("{ORIGIN}[[origin]]\nname = \"b\"\nintercept = true\nurl = \"http://Files:80/b/\"\n"),
+            "each server only once",
+        ),
+        (format!("{HDFS}listen = \"0.0.0.0:8020\"\n"), "in place of all"),
+        (HDFS.replace("10.0.1.254", "127.0.0.1"), "cannot reach the blocks"),
+    ] {
+        let found = problems(&text);
+        assert!(matches!(&found[..], [one] if one.contains(expected)), "{expected}: {found:#?}");
+    }
+}
