@@ -46,9 +46,7 @@ impl Nginx {
 
     /// The process ids of its workers.
     pub fn workers(&self) -> Vec<u32> {
-        let master = self.process.id();
-        let children = fs::read_to_string(format!("/proc/{master}/task/{master}/children"));
-        children.unwrap_or_default().split_whitespace().filter_map(|id| id.parse().ok()).collect()
+        self.process.children()
     }
 
     /// Returns the requests that were answered, a line for each: `GET /file 206 bytes=0-9`.

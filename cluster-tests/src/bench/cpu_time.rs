@@ -1,19 +1,35 @@
 //! Processor time of a process.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-/// How long the threads that `process` has now have been on a processor since they started, all together.
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+
+/// Returns the CPU time of a process since its start, with that of threads that have ended.
 ///
-/// It is what the kernel charges to the process (`/proc/<pid>/task/*/schedstat`), the network stack's work on its
-/// behalf included, and whatever interrupts it happens to be charged for.
+/// It is what the kernel charges to the process: also the network stack's work on its behalf, and interrupts that happen to hit it.
 pub fn of(process: u32) -> Option<Duration> {
-    let tasks = fs::read_dir(format!("/proc/{process}/task")).ok()?;
-    let on_processor = |task: fs::DirEntry| {
+    let process = Pid::from_raw(process.try_into().ok().filter(|process| *process > 0)?);
+    clock_getcpuclockid(process).ok()?.now().ok().map(Duration::from)
+}
+
+/// Returns the CPU time of each thread that a process has now, by the thread's id.
+pub fn of_threads(process: u32) -> BTreeMap<u32, Duration> {
+    let of_thread = |task: fs::DirEntry| {
         let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
-        text.split_whitespace().next()?.parse::<u64>().ok()
+        Some((
+            task.file_name().to_str()?.parse().ok()?,
+            Duration::from_nanos(text.split_whitespace().next()?.parse().ok()?),
+        ))
     };
-    Some(Duration::from_nanos(tasks.flatten().filter_map(on_processor).sum()))
+    fs::read_dir(format!("/proc/{process}/task"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(of_thread)
+        .collect()
 }
 
 #[cfg(test)]

@@ -44,6 +44,12 @@ impl Process {
         self.child.id()
     }
 
+    /// The process ids of its children.
+    pub fn children(&self) -> Vec<u32> {
+        let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.id()));
+        children.unwrap_or_default().split_whitespace().filter_map(|id| id.parse().ok()).collect()
+    }
+
     /// Everything it printed on its standard output so far.
     pub fn output(&self) -> String {
         std::fs::read_to_string(&self.out).unwrap_or_default()

@@ -36,7 +36,7 @@ pub(crate) struct Ground {
 /// A node or an nginx that runs.
 pub(crate) struct Cache {
     pub(crate) address: SocketAddr,
-    processes: Vec<u32>,
+    pub(crate) processes: Vec<u32>,
 }
 
 impl Cache {
@@ -62,7 +62,9 @@ impl Ground {
         // Only nginx reads `X-Accel-Expires`. With a time in the past it keeps a file, and revalidates it for each request.
         let serve = format!(
             "root {files:?}; access_log off; keepalive_requests 1000000; add_header X-Accel-Expires @1;
+             location /files/ {{ alias \"{}/\"; }}
              location /{LOGGED}/ {{ default_type application/octet-stream; access_log {:?} bytes; }}",
+            files.display(),
             fleet.path("sent"),
         );
         let origin = Nginx::start(&fleet.path("origin"), upstream, "log_format bytes $bytes_sent;", &serve)?;
@@ -93,6 +95,52 @@ impl Ground {
         Cache { address, processes: vec![self.fleet.process_id(node)] }
     }
 
+    /// Starts a node without a disk. It has the HTTP origin, or else reads from the first node.
+    pub(crate) fn node_in_memory(&mut self, node: u64, memory_mib: u64, has_origin: bool) -> Cache {
+        let origin = format!("[[origin]]\nname = \"files\"\nurl = \"http://{}/\"\n", self.upstream);
+        self.node_with(node, memory_mib, if has_origin { &origin } else { "" })
+    }
+
+    /// Starts a node without a disk. It has these `origins`, and knows one that is called `files`.
+    pub(crate) fn node_with(&mut self, node: u64, memory_mib: u64, origins: &str) -> Cache {
+        if node != FIRST {
+            self.fleet.configure(node, &[FIRST], "");
+        }
+        let address = SocketAddr::from((address(node), 9340));
+        let content = format!(
+            "[content]\nlisten = \"{address}\"\nclients = [\"10.64.0.0/24\"]\nmemory = \"{memory_mib}MiB\"\n{origins}"
+        );
+        self.fleet.add_sections(node, &content);
+        self.fleet.start(node);
+        self.fleet.wait("a first file", |_| reader::read(address, &["/files/probe-1".to_owned()]).ok());
+        Cache { address, processes: vec![self.fleet.process_id(node)] }
+    }
+
+    /// Returns the bytes that a node has fetched from its origins.
+    pub(crate) fn origin_bytes(&self, node: u64) -> u64 {
+        self.fleet
+            .wait("a status", |fleet| fleet.admin(node).status().ok()?["content"]["origin_bytes"].as_u64())
+    }
+
+    /// Starts an nginx with these directives in `rack`.
+    pub(crate) fn start_nginx(
+        &self,
+        rack: u64,
+        http: &str,
+        server: &str,
+    ) -> Result<(Cache, Nginx), Box<dyn Error>> {
+        let address = (address(rack), NGINX_PORT).into();
+        let nginx = Nginx::start(&self.fleet.path(&format!("proxy-{rack}")), address, http, server)?;
+        // A cache also has a manager and a loader. The loader is the last, and ends after a minute.
+        let (workers, has_cache) =
+            (std::thread::available_parallelism()?.get(), http.contains("proxy_cache_path"));
+        let all = workers + if has_cache { 2 } else { 0 };
+        let mut processes =
+            self.fleet.wait("nginx's workers", |_| Some(nginx.workers()).filter(|found| found.len() >= all));
+        processes.truncate(workers + 1);
+        Ok((Cache { address, processes }, nginx))
+    }
+
     /// Starts nginx as a caching proxy. Its slices are as long as a node's chunks.
     pub(crate) fn nginx(&mut self, revalidation: Revalidation) -> Result<Cache, Box<dyn Error>> {
         self.nginx_with(revalidation, "tcp_nopush on;")
@@ -105,8 +153,7 @@ impl Ground {
         tcp: &str,
     ) -> Result<Cache, Box<dyn Error>> {
         let rack = self.proxies.len() as u64 + 1;
-        let (address, folder) =
-            ((address(rack), NGINX_PORT).into(), self.fleet.path(&format!("proxy-{rack}")));
+        let folder = self.fleet.path(&format!("proxy-{rack}"));
         let http = format!(
             "proxy_cache_path {:?} keys_zone=bench:10m use_temp_path=off;
              upstream origin {{ server {}; keepalive 64; keepalive_requests 1000000; }}",
@@ -127,16 +174,10 @@ impl Ground {
                proxy_cache bench; proxy_cache_key $uri$slice_range; proxy_cache_lock on; {validity}
              }}"
         );
-        let proxy = Nginx::start(&folder, address, &http, &server)?;
-        reader::read(address, &[format!("/probe-{rack}")])?;
-        // A worker for each core, and the cache's manager and loader. The loader is the last, and ends after a minute.
-        let workers = std::thread::available_parallelism()?.get();
-        let mut processes = self
-            .fleet
-            .wait("nginx's workers", |_| Some(proxy.workers()).filter(|all| all.len() >= workers + 2));
-        processes.pop();
+        let (cache, proxy) = self.start_nginx(rack, &http, &server)?;
+        reader::read(cache.address, &[format!("/probe-{rack}")])?;
         self.proxies.push(proxy);
-        Ok(Cache { address, processes })
+        Ok(cache)
     }
 
     /// Returns the number of chunks that a node has written to its disk and published.

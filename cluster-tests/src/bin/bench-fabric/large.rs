@@ -44,7 +44,7 @@ pub(crate) fn measure(
             }
         }
         ground.wait_published(LARGE, published[0] + mib);
-        report.add("from the neighbour", NODE, read(&small, round, 1)?);
+        report.add("from the neighbour", NODE, read_through(&[&small, &caches[0].1], round, 1)?);
         report.add("from the neighbour", "iperf3", iperf(&ground)?);
         // Chunks that came faster than the disk writes, and have left the memory, are kept at a later read.
         ground.fleet.wait("the file on disk", |_| {
@@ -57,7 +57,14 @@ pub(crate) fn measure(
 }
 
 fn read(cache: &Cache, round: usize, readers: usize) -> io::Result<Sample> {
-    let read = reader::measure([cache], readers, |_| reader::read(cache.address, &[format!("/{round}")]))?;
+    read_through(&[cache], round, readers)
+}
+
+/// Reads from the first of these caches, and counts the CPU time of all.
+fn read_through(caches: &[&Cache], round: usize, readers: usize) -> io::Result<Sample> {
+    let read = reader::measure(caches.iter().copied(), readers, |_| {
+        reader::read(caches[0].address, &[format!("/{round}")])
+    })?;
     let gigabytes = read.bytes as f64 / 1e9;
     Ok(Sample { gb_per_s: gigabytes / read.seconds, cpu_s_per_gb: Some(read.cpu_s / gigabytes) })
 }

@@ -1,9 +1,10 @@
 //! `bench-fabric`: large files, ranges, small files and an image through nodes, beside nginx as a caching proxy in front of the same
-//! server; files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; a crowd
+//! server; their CPU time, beside nginx with TLS and Varnish; files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; a crowd
 //! of racks, beside libtorrent; and the bytes between racks for several ways to choose and to keep copies.
 //!
 //! All of it runs on this machine.
 
+mod costs;
 mod crowd;
 mod ground;
 mod host_port;
@@ -67,12 +68,16 @@ enum Case {
     Segments,
     /// Many racks read the same new file at once.
     Crowd,
+    /// CPU time with a full cache: through two nodes, hot, and first.
+    Costs,
     /// A large file: first, hot, from the neighbour and from disk.
     Large,
     /// Unaligned ranges of a large file, then other ranges inside them.
     Ranges,
     /// Hot files of 4 KB.
     Small,
+    /// Hot files of 4 KB in a folder.
+    Folder,
     /// Files of 4 KB with 20 ms to the origin.
     Far,
     /// 50 clients in three racks pull an image.
@@ -117,9 +122,11 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
             Case::Segments => report.segments = Some(segments::measure(rounds)?),
             Case::Crowd => report.crowd = Some(crowd::measure(&racks, uplink_mbit)?),
+            Case::Costs => report.costs = Some(costs::measure(files.path(), rounds)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
             Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,
             Case::Small => small::hot(files.path(), rounds, &mut report)?,
+            Case::Folder => small::folder(files.path(), rounds, &mut report)?,
             Case::Far => small::far(files.path(), rounds, &mut report)?,
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,
             Case::HostPort => host_port::measure(files.path(), mib, rounds, &mut report)?,

@@ -28,11 +28,11 @@ pub(crate) struct Measured {
 
 /// Runs so many readers at once. `read` gets the reader's number, and returns the bytes read.
 pub(crate) fn measure<'a>(
-    caches: impl IntoIterator<Item = &'a Cache> + Copy,
+    caches: impl IntoIterator<Item = &'a Cache> + Clone,
     readers: usize,
     read: impl Fn(usize) -> io::Result<u64> + Sync,
 ) -> io::Result<Measured> {
-    let cpu_s = || caches.into_iter().map(Cache::cpu_s).sum::<f64>();
+    let cpu_s = || caches.clone().into_iter().map(Cache::cpu_s).sum::<f64>();
     let (before, begun, read) = (cpu_s(), Instant::now(), &read);
     let bytes = thread::scope(|scope| {
         let start = |reader: usize| scope.spawn(move || read(reader));

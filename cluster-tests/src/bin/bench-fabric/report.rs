@@ -9,6 +9,7 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
+use crate::costs::Costs;
 use crate::crowd::Crowds;
 use crate::interests::Capacity;
 use crate::reader::Measured;
@@ -42,6 +43,8 @@ pub(crate) struct Report {
     pub(crate) segments: Option<Capacity>,
     /// Many racks that read the same new file.
     pub(crate) crowd: Option<Crowds>,
+    /// CPU time with a full cache.
+    pub(crate) costs: Option<Costs>,
     /// The large file.
     rows: Vec<Row>,
     /// Ranges of the large file, by pass and program.
@@ -117,10 +120,22 @@ struct Row {
 impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
-        let (ratio_to_nginx, ablation, capacity, segments, crowd, rows, ranges, small_files, image) =
+        let (ratio_to_nginx, ablation, capacity, segments, crowd, costs, rows, ranges, small_files, image) =
             Default::default();
         let run = Run::begin(rounds);
-        Self { run, ratio_to_nginx, ablation, capacity, segments, crowd, rows, ranges, small_files, image }
+        Self {
+            run,
+            ratio_to_nginx,
+            ablation,
+            capacity,
+            segments,
+            crowd,
+            costs,
+            rows,
+            ranges,
+            small_files,
+            image,
+        }
     }
 
     /// Adds a round with the large file.
@@ -262,8 +277,15 @@ impl Report {
     }
 
     fn image_table(&self) -> Table {
-        let heads =
-            ["origin", "program", "seconds", "CPU seconds", "MiB from the origin", "speed relative to nginx"];
+        let heads = [
+            "origin",
+            "program",
+            "seconds",
+            "CPU seconds",
+            "MiB from the origin",
+            "speed relative to nginx",
+            "CPU time relative to nginx",
+        ];
         let mut table = Table::new("50 clients in three racks pull an image", &heads);
         for (&origin, programs) in &self.image {
             for (&program, Pulls { seconds, cpu_s, origin_bytes }) in programs {
@@ -275,6 +297,9 @@ impl Report {
                     show(cpu_s, 1),
                     show_mib(origin_bytes, 0),
                     ratio,
+                    show_ratio(
+                        Spread::of_ratios(cpu_s, &programs[NGINX].cpu_s).filter(|_| program == NODE).as_ref(),
+                    ),
                 ]);
             }
         }
@@ -282,7 +307,7 @@ impl Report {
     }
 }
 
-fn show(rounds: &[f64], digits: usize) -> String {
+pub(crate) fn show(rounds: &[f64], digits: usize) -> String {
     Spread::of(rounds.iter().copied()).map_or_else(String::new, |spread| spread.show(digits))
 }
 
@@ -330,7 +355,14 @@ impl report::Report for Report {
         let tables = [speeds, self.ranges_table(), self.small_table(), self.image_table(), capacity, spine];
         let crowd = self.crowd.as_ref().map(Crowds::table);
         let segments = self.segments.as_ref().map(crate::segments::table);
-        tables.into_iter().chain(segments).chain(crowd).filter(|table| !table.is_empty()).collect()
+        self.costs
+            .iter()
+            .flat_map(Costs::tables)
+            .chain(tables)
+            .chain(segments)
+            .chain(crowd)
+            .filter(|table| !table.is_empty())
+            .collect()
     }
 
     fn failures(&self) -> Vec<&str> {

@@ -3,9 +3,10 @@
 use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, in_turn, random_file};
+use crate::reader::Measured;
 use crate::report::{NGINX, NODE, Report};
 use crate::{line, reader};
 
@@ -13,6 +14,8 @@ pub(crate) const FILE_BYTES: u64 = 4096;
 const HOT_FILES: usize = 100;
 const HOT_READERS: usize = 32;
 const HOT_TIME: Duration = Duration::from_secs(1);
+/// A node takes the slow path for a file that has changed within two seconds, because it may still grow.
+const SETTLED: Duration = Duration::from_secs(2);
 const FAR_FILES: usize = 25;
 
 /// A cache with the names of its setting and of its program.
@@ -24,17 +27,44 @@ pub(crate) fn hot(files: &Path, rounds: usize, report: &mut Report) -> Result<()
     let arms = start(&mut ground)?;
     for round in 0..rounds {
         for (setting, program, cache) in in_turn(&arms, round) {
-            let paths = new_files(files, HOT_FILES)?;
-            reader::read(cache.address, &paths)?;
-            let begun = Instant::now();
-            let measured = reader::measure([cache], HOT_READERS, |reader| {
-                let paths = paths.iter().cycle().skip(reader * HOT_FILES / HOT_READERS);
-                reader::read(cache.address, paths.take_while(|_| begun.elapsed() < HOT_TIME))
-            })?;
+            let measured = read_hot(cache, &new_files(files, HOT_FILES)?)?;
             report.add_small(&format!("hot, {setting}"), program, measured);
         }
     }
     Ok(())
+}
+
+/// Measures many readers of files in a folder, which a node and nginx serve themselves.
+pub(crate) fn folder(files: &Path, rounds: usize, report: &mut Report) -> Result<(), Box<dyn Error>> {
+    let mut ground = Ground::new(files)?;
+    let paths: Vec<String> =
+        new_files(files, HOT_FILES)?.iter().map(|path| format!("/files{path}")).collect();
+    let node = ground.node_with(
+        FIRST,
+        LEAST_MEMORY_BYTES >> 20,
+        &format!("[[origin]]\nname = \"files\"\npath = {files:?}\n"),
+    );
+    let server = format!(
+        "access_log off; keepalive_requests 1000000; location /files/ {{ alias \"{}/\"; }}",
+        files.display()
+    );
+    let (nginx, _running) = ground.start_nginx(FIRST, "", &server)?;
+    thread::sleep(SETTLED);
+    for round in 0..rounds {
+        for &(program, cache) in in_turn(&[(NODE, &node), (NGINX, &nginx)], round) {
+            report.add_small("hot, folder", program, read_hot(cache, &paths)?);
+        }
+    }
+    Ok(())
+}
+
+fn read_hot(cache: &Cache, paths: &[String]) -> io::Result<Measured> {
+    reader::read(cache.address, paths)?;
+    let begun = Instant::now();
+    reader::measure([cache], HOT_READERS, |reader| {
+        let paths = paths.iter().cycle().skip(reader * HOT_FILES / HOT_READERS);
+        reader::read(cache.address, paths.take_while(|_| begun.elapsed() < HOT_TIME))
+    })
 }
 
 /// Measures one reader who reads new files twice, with a long line between the caches and the origin.

@@ -173,8 +173,14 @@ impl report::Report for Report {
     }
 
     fn tables(&self) -> Vec<Table> {
-        let heads =
-            ["case", "server", "a second", "CPU seconds of the server for each", "relative to the DataNode"];
+        let heads = [
+            "case",
+            "server",
+            "a second",
+            "CPU seconds of the server for each",
+            "speed relative to the DataNode",
+            "CPU time relative to it",
+        ];
         let mut reads = Table::new("Reads by a Hadoop client", &heads);
         for row in &self.rows {
             let (unit, count) = row.case.unit();
@@ -182,12 +188,18 @@ impl report::Report for Report {
                 Server::Node => ("node", self.ratio(row.case).map(|ratio| ratio.show(2))),
                 Server::DataNode => ("DataNode", None),
             };
+            let data_node =
+                self.rows.iter().find(|other| other.case == row.case && other.server != row.server);
+            let cpu_ratio = data_node
+                .filter(|_| row.server == Server::Node)
+                .and_then(|other| Spread::of_ratios(&row.cpu_s, &other.cpu_s));
             reads.row([
                 row.case.name().to_owned(),
                 server.to_owned(),
                 format!("{} {unit}", show(&row.per_s, 1.0 / count)),
                 show(&row.cpu_s, count),
                 ratio.unwrap_or_default(),
+                cpu_ratio.map(|ratio| ratio.show(2)).unwrap_or_default(),
             ]);
         }
         let mut jobs = Table::new(
