@@ -56,6 +56,8 @@ pub(crate) struct Files {
     seen: Cache<Name, Arc<Mutex<Seen>>>,
     /// The time at which a change of a file last cut a download.
     cut: Cache<Name, Instant>,
+    /// The versions that NDN clients know, by file and number, with the time of their last use. They stay readable when a file is replaced.
+    pub(crate) versions: Cache<(Name, u64), (File, Instant)>,
 }
 
 /// The origins of this node, by their name.
@@ -111,6 +113,7 @@ impl Files {
             started: Instant::now(),
             seen: Cache::new(MAX_SEEN),
             cut: Cache::new(MAX_SEEN),
+            versions: Cache::new(MAX_SEEN),
         })
     }
 
@@ -127,6 +130,7 @@ impl Files {
     /// Forgets the descriptions of the files below a name.
     pub(crate) fn forget(&self, prefix: NameRef<'_>) {
         self.seen.retain(|name, _| !name.as_name().starts_with(prefix));
+        self.versions.retain(|(name, _), _| !name.as_name().starts_with(prefix));
     }
 
     /// The prefix of all files.

@@ -9,8 +9,7 @@ use fabric_dataplane::packet::MacAddr;
 use fabric_interests::Wanted;
 use fabric_interests::packet::MAX_DATA;
 use fabric_interests::request::Form;
-use naming::{Name, NameRef};
-use quick_cache::sync::Cache;
+use naming::NameRef;
 use tokio::time::Instant;
 
 use super::Station;
@@ -18,11 +17,9 @@ use super::host::Read;
 use crate::files::Files;
 use crate::neighbours::Neighbours;
 use crate::origin::NUMBER_BITS;
-use crate::wire::File;
+use crate::wire::{File, Kind};
 
-/// Versions that stay readable after their files are replaced. Those that are used least are forgotten first.
-const VERSIONS: usize = 100_000;
-/// How long such a version stays readable after its last use. A folder keeps a replaced file open for as long.
+/// How long a replaced version stays readable after its last use. A folder keeps a replaced file open for as long.
 const VERSION_LIFETIME: Duration = Duration::from_secs(600);
 /// Attempts to read a file that changes all the time.
 const ATTEMPTS: usize = 3;
@@ -32,13 +29,11 @@ pub(super) struct Folders {
     neighbours: Arc<Neighbours>,
     /// This node.
     station: Station,
-    /// The versions that clients know, by file and number, with the time of their last use.
-    versions: Cache<(Name, u64), (File, Instant)>,
 }
 
 impl Folders {
     pub(super) fn new(files: Arc<Files>, neighbours: Arc<Neighbours>, station: Station) -> Self {
-        Self { files, neighbours, station, versions: Cache::new(VERSIONS) }
+        Self { files, neighbours, station }
     }
 
     /// Reads the wanted chunk. `None` if neither the origin nor a copy has it.
@@ -54,16 +49,22 @@ impl Folders {
                 data => data.ok()?,
             };
             let version = wanted.version.unwrap_or(number(file));
-            self.versions.insert((wanted.file.to_name(), version), (file, Instant::now()));
+            self.files.versions.insert((wanted.file.to_name(), version), (file, Instant::now()));
             return Some(Read { version, file_length: file.length, data, is_reusable: true });
         }
         None
     }
 
     async fn find_version(&self, name: NameRef<'_>, version: u64) -> Option<File> {
-        let known = self.versions.get(&(name.to_name(), version));
+        let known = self.files.versions.get(&(name.to_name(), version));
         if let Some((file, _)) = known.filter(|(_, used)| used.elapsed() < VERSION_LIFETIME) {
-            return Some(file);
+            // A file that is deleted or closed to the node takes all its versions with it.
+            let is_withdrawn = self
+                .files
+                .find(name)
+                .await
+                .is_err_and(|failure| matches!(failure.kind(), Kind::Gone | Kind::Refused));
+            return (!is_withdrawn).then_some(file);
         }
         // Earlier releases named a file of one packet by its hash.
         let is_it = |file: &File| number(*file) == version || file.version == version && fits_packet(*file);

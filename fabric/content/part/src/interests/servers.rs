@@ -62,22 +62,30 @@ impl Servers {
         if matches!(outcome, Outcome::Bypass(_)) && is_personal(headers) {
             return None;
         }
-        let (identity, file_length, data, has_validator) = match Part::of(status, headers) {
+        let modified = Duration::from_secs(describe(headers, 0).modified);
+        let number_of = |identity: Digest| {
+            Some(self.numbering.assign(
+                wanted.file,
+                u64::from_le_bytes(*identity.as_bytes().first_chunk()?),
+                modified,
+            ))
+        };
+        let (number, file_length, data, has_validator) = match Part::of(status, headers) {
             Ok(Part { body: whole, range }) if range.contains(&start) => {
+                // Before the body, which may end after that of a newer version.
+                let number = number_of(Digest::of(&whole.identity()))?;
                 let data =
                     slice(body, start - range.start, chunk::len_of(whole.length, wanted.chunk)).await?;
-                (Digest::of(&whole.identity()), whole.length, data, true)
+                (number, whole.length, data, true)
             }
             // Nothing would show that two responses have the same body, so it has to fit one packet.
             Err(Reason::NoValidator | Reason::NoLength) if start == 0 => {
                 let data = whole_body(status, headers, body).await?;
-                (Digest::of(&data), data.len() as u64, data, false)
+                (number_of(Digest::of(&data))?, data.len() as u64, data, false)
             }
             _ => return None,
         };
-        let (hash, file) =
-            (u64::from_le_bytes(*identity.as_bytes().first_chunk()?), describe(headers, file_length));
-        let number = self.numbering.assign(wanted.file, hash, Duration::from_secs(file.modified));
+        let file = describe(headers, file_length);
         let version = wanted.version.unwrap_or(number);
         // Earlier releases named a file of one packet by the hash of its headers.
         let is_current = version == number

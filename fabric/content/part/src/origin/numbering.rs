@@ -3,10 +3,11 @@
 //! A number is the time of the file's change in microseconds since 1970, so it outlasts a restart, and fits the 53 bits that JavaScript
 //! reads. Its last digits come from a hash of the version, because files can have the same time.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use naming::{Name, NameRef};
-use quick_cache::sync::Cache;
+use quick_cache::unsync::Cache;
 
 /// Bits of a number.
 pub(crate) const NUMBER_BITS: u32 = 53;
@@ -14,18 +15,19 @@ pub(crate) const NUMBER_BITS: u32 = 53;
 const FILES: usize = 100_000;
 
 /// The hash and the number of each file's last version.
-pub(crate) struct Numbering(Cache<Name, (u64, u64)>);
+pub(crate) struct Numbering(Mutex<Cache<Name, (u64, u64)>>);
 
 impl Default for Numbering {
     fn default() -> Self {
-        Self(Cache::new(FILES))
+        Self(Mutex::new(Cache::new(FILES)))
     }
 }
 
 impl Numbering {
     /// Returns the number of a file's current version. `changed` is its time since 1970, or zero if that is unknown.
     pub(crate) fn assign(&self, file: NameRef<'_>, hash: u64, changed: Duration) -> u64 {
-        let last = match self.0.get(file.as_bytes()) {
+        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = match files.get(file.as_bytes()).copied() {
             Some((last_hash, number)) if last_hash == hash => return number,
             last => last.map_or(0, |(_, number)| number),
         };
@@ -33,7 +35,7 @@ impl Numbering {
         // An older file has replaced a newer one, for example by a symbolic link.
         let number = number_at(changed, hash).filter(|number| *number > last).or_else(now);
         let number = number.unwrap_or(0).max(last + 1);
-        self.0.insert(file.to_name(), (hash, number));
+        files.insert(file.to_name(), (hash, number));
         number
     }
 }
