@@ -10,7 +10,7 @@ use crate::site::{DIRECTORY, FAR, MIB, NEAR, ORIGIN, Site, assert_same, take};
 
 /// Returns a counter of a node's endpoint.
 fn count(site: &Site, node: u64, name: &str) -> u64 {
-    site.metric(node, &format!("smartswitch_fabric_{name}_total")) as u64
+    site.metric(node, &format!("fabric_{name}")) as u64
 }
 
 /// Reads a new file from the folder's node, from a node with a copy, and from the HTTP origin's node.

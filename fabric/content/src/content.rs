@@ -196,7 +196,8 @@ impl Content {
         }
         add(&self.0.counts.shared, 1);
         match fetched {
-            Err(_) if !origin.is_shared() => self.0.fetch(name, index, origin).await,
+            // Boxed, because a hit would otherwise move this large future around.
+            Err(_) if !origin.is_shared() => Box::pin(self.0.fetch(name, index, origin)).await,
             fetched => fetched,
         }
     }

@@ -56,6 +56,8 @@ pub(crate) struct Connection {
     /// The TCP connections that this node has opened to the peer.
     pub(crate) tcp: Pool,
     uses: Use,
+    /// Streams so far. Those over TCP leave no trace in the statistics of QUIC.
+    streams: AtomicU64,
     use_seen: AtomicU64,
     used_at_ms: AtomicU64,
 }
@@ -70,11 +72,24 @@ impl Connection {
     ) -> Self {
         let (use_seen, used_at_ms) = (AtomicU64::new(0), AtomicU64::new(0));
         let (since, uses) = (Instant::now(), Use::default());
-        Self { id, peer, quic, since, chain, expires, tcp: Pool::new(), uses, use_seen, used_at_ms }
+        Self {
+            id,
+            peer,
+            quic,
+            since,
+            chain,
+            expires,
+            tcp: Pool::new(),
+            uses,
+            streams: AtomicU64::new(0),
+            use_seen,
+            used_at_ms,
+        }
     }
 
     /// For a stream of it, and its place among those that are served.
     pub(crate) fn hold(&self, place: Option<OwnedSemaphorePermit>) -> Hold {
+        self.streams.fetch_add(1, Ordering::Relaxed);
         Arc::new((self.uses.clone(), place))
     }
 
@@ -82,7 +97,7 @@ impl Connection {
     /// far as earlier calls have seen.
     pub(crate) fn unused_ms(&self, now: Instant) -> u64 {
         let stats = self.quic.stats();
-        let used = stats.frame_tx.stream + stats.frame_rx.stream;
+        let used = stats.frame_tx.stream + stats.frame_rx.stream + self.streams.load(Ordering::Relaxed);
         let age = u64::try_from(now.saturating_duration_since(self.since).as_millis()).unwrap_or(u64::MAX);
         let held = Arc::strong_count(&self.uses.0) > 1;
         if self.use_seen.swap(used, Ordering::Relaxed) != used || held {

@@ -44,6 +44,7 @@ mod tests;
 pub use buffer::Buffer;
 pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
 pub use disk::{Leaving, Pin, PinError};
+pub use hashing::hash_beside;
 pub use pages::Lender;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};

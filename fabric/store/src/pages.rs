@@ -127,15 +127,14 @@ impl Lender {
         (address < start + MAPPING).then(|| lender.clone())
     }
 
-    /// Returns whether a socket may refer to the pages. If so, they keep their bytes for ever. The caller must hold the chunk meanwhile.
-    ///
-    /// Replacing lent pages costs more than a copy. So a chunk is copied for its first reader, and lent from the second one on.
-    pub fn lend(&self) -> bool {
-        let is_hot = self.0.copied.load(Ordering::Relaxed) >= FULL;
-        if is_hot {
-            self.0.is_lent.store(true, Ordering::Relaxed);
-        }
-        is_hot
+    /// Whether the chunk is worth lending. Replacing lent pages costs more than a copy, so its first reader gets a copy.
+    pub fn is_hot(&self) -> bool {
+        self.0.copied.load(Ordering::Relaxed) >= FULL
+    }
+
+    /// Notes that a socket may refer to the pages, which then keep their bytes for ever. The caller must still hold the chunk.
+    pub fn lend(&self) {
+        self.0.is_lent.store(true, Ordering::Relaxed);
     }
 
     /// Counts bytes of the chunk that were copied to a socket.
@@ -156,12 +155,18 @@ fn map() -> io::Result<MmapMut> {
     Ok(mapping)
 }
 
-/// Refills the pool, until the system has no memory to map.
+/// Refills the pool. If the system has no memory to map, it tries again when a mapping is next taken.
 fn prepare() {
-    while let Ok(mapping) = map() {
+    loop {
+        let mapping = map();
         let mut spare = spare();
-        spare.push(mapping);
-        drop(RUNS_LOW.wait_while(spare, |spare| spare.len() >= MIN_SPARE));
+        match mapping {
+            Ok(mapping) => {
+                spare.push(mapping);
+                drop(RUNS_LOW.wait_while(spare, |spare| spare.len() >= MIN_SPARE));
+            }
+            Err(_) => drop(RUNS_LOW.wait(spare)),
+        }
     }
 }
 
@@ -174,9 +179,9 @@ mod tests {
         let chunk = Pages::take().unwrap().freeze(4..4 + FULL);
         let lender = Lender::of(&chunk[FULL - 1..]).unwrap();
         lender.count_copied(FULL - 1);
-        assert!(!lender.lend());
+        assert!(!lender.is_hot());
         Lender::of(&chunk).unwrap().count_copied(1);
-        assert!(lender.lend());
+        assert!(lender.is_hot());
         assert!(Lender::of(&vec![0; FULL]).is_none());
     }
 }

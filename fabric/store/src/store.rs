@@ -10,7 +10,7 @@ use naming::{Name, NameRef};
 use tokio::sync::oneshot;
 
 use crate::disk::{Change, Device, Disk, Running, Tuning, Why};
-use crate::hashing::Hashing;
+use crate::hashing::hash_beside;
 use crate::late::Late;
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
@@ -44,7 +44,6 @@ struct Inner {
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
     late: Late,
-    hashing: Hashing,
     /// `None` without a disk, or without space on it.
     disk: Option<Running>,
     counting: Arc<Counting>,
@@ -94,18 +93,7 @@ impl Store {
         };
         let memory = Memory::new(settings.memory);
         let (prefetches, late, removals) = (Arc::default(), Late::default(), AtomicU64::new(0));
-        let hashing = Hashing::new();
-        let store = Arc::new(Inner {
-            settings,
-            memory,
-            history,
-            prefetches,
-            late,
-            hashing,
-            disk,
-            counting,
-            removals,
-        });
+        let store = Arc::new(Inner { settings, memory, history, prefetches, late, disk, counting, removals });
         if store.disk.is_some() {
             tokio::spawn(catch_up(Arc::downgrade(&store)));
         }
@@ -202,9 +190,10 @@ impl Store {
     /// Keeps a chunk. Never waits. If the disk is behind or bypassed, the chunk is counted, and in memory only until the disk has
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
-        if keep == Keep::Disk && self.0.disk.is_some() {
+        if keep == Keep::Disk && self.0.disk.is_some() && !chunk.has_digest() {
             // The disk's single writer would otherwise do it.
-            self.0.hashing.begin(chunk.clone());
+            let chunk = chunk.clone();
+            hash_beside(chunk.bytes.len(), move || _ = chunk.digest());
         }
         let fits = chunk.bytes.len() <= MAX_CHUNK;
         let key = Key::of(name.as_name());

@@ -8,6 +8,7 @@ pub(crate) mod reader;
 mod reply;
 pub(crate) mod zero_copy;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -185,7 +186,7 @@ fn resumes_blindly(headers: &HeaderMap) -> bool {
 /// Returns the name of what a path of a URL stands for.
 pub(crate) fn name(path: &str) -> Result<Name, NameError> {
     let parts = path.split('/').filter(|part| !part.is_empty());
-    let parts: Vec<Vec<u8>> = parts.map(|part| percent_decode_str(part).collect()).collect();
+    let parts: Vec<Cow<'_, [u8]>> = parts.map(|part| percent_decode_str(part).into()).collect();
     Name::of(
         [Component::generic(b"files")].into_iter().chain(parts.iter().map(|part| Component::generic(part))),
     )

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::socket::{self, Tls};
-use super::wire::{self, WELCOME};
+use super::wire::{self, PADDING, WELCOME};
 use crate::connection::Connection;
 use crate::node_name;
 use crate::shared::Shared;
@@ -51,7 +51,9 @@ async fn handshake(shared: &Shared, connection: &Connection) -> io::Result<Tls> 
     identity.verify(tls.get_ref().1.peer_certificates().unwrap_or_default()).map_err(io::Error::other)?;
     tls.write_all(&token).await?;
     tls.flush().await?;
-    match tls.read_u8().await? {
+    let mut welcome = vec![0; 1 + PADDING];
+    tls.read_exact(&mut welcome).await?;
+    match welcome[0] {
         WELCOME => Ok(Box::new(tls.into())),
         _ => Err(io::Error::other("the peer speaks another protocol")),
     }

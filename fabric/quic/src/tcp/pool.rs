@@ -41,6 +41,8 @@ struct State {
 struct Fallback {
     reason: String,
     dial_at: Instant,
+    /// Whether an earlier connection has carried a reply since. Only further connections fail then.
+    is_partial: bool,
 }
 
 /// A connection, with its slots among those to its peer and among those of the node.
@@ -57,7 +59,11 @@ impl Pool {
 
     /// Returns the reason why TCP does not reach the peer, if it does not.
     pub(crate) fn fallback(&self) -> Option<String> {
-        guard(&self.state).fallback.as_ref().map(|fallback| fallback.reason.clone())
+        guard(&self.state)
+            .fallback
+            .as_ref()
+            .filter(|fallback| !fallback.is_partial)
+            .map(|fallback| fallback.reason.clone())
     }
 
     /// Closes the connections that have been idle for long.
@@ -66,7 +72,9 @@ impl Pool {
     }
 
     pub(super) fn put(&self, pooled: Pooled) {
-        guard(&self.state).idle.push((pooled, Instant::now()));
+        let mut state = guard(&self.state);
+        state.idle.push((pooled, Instant::now()));
+        state.fallback.iter_mut().for_each(|fallback| fallback.is_partial = true);
     }
 
     /// Closes the idle connections. If one has failed, the others probably would too.
@@ -75,7 +83,8 @@ impl Pool {
     }
 
     fn fall_back(&self, reason: String) {
-        guard(&self.state).fallback = Some(Fallback { reason, dial_at: Instant::now() + BACKOFF });
+        guard(&self.state).fallback =
+            Some(Fallback { reason, dial_at: Instant::now() + BACKOFF, is_partial: false });
     }
 }
 

@@ -62,9 +62,14 @@ pub(crate) async fn request(
     let pooled = while_connected(&connection.quic, send).await.ok().map(|()| pooled);
     let mut reply =
         TcpReply { pooled, connection, bounds: channel.reply, state: BETWEEN_CHUNKS, drains: false, hold };
-    if reply.remaining().await.is_err() {
-        reply.connection.tcp.clear();
-        return None;
+    match reply.remaining().await {
+        Ok(_) => {}
+        // The peer has refused this request.
+        Err(StreamError::CutOff) => return None,
+        Err(_) => {
+            reply.connection.tcp.clear();
+            return None;
+        }
     }
     reply.drains = true;
     Some(reply)

@@ -25,6 +25,9 @@ impl TcpSender {
 
     pub(crate) async fn send(&mut self, chunk: Bytes) -> Result<(), StreamError> {
         let Self { tls, quic, .. } = self;
+        if let Some(error) = quic.close_reason() {
+            return Err(StreamError::lost(&error));
+        }
         let header = Header::Chunk(chunk.len()).encode();
         let write = async {
             tls.write_all_buf(&mut (&header[..]).chain(chunk)).await?;

@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::sender::TcpSender;
 use super::socket::{self, Tls, WRITE_BYTES, while_connected};
-use super::wire::{self, HEADER_LEN, Header, Token, WELCOME};
+use super::wire::{self, HEADER_LEN, Header, PADDING, Token, WELCOME};
 use crate::chunks::{ChunkReceiver, ChunkSender};
 use crate::connection::Connection;
 use crate::counters::one;
@@ -112,7 +112,7 @@ async fn admit(
     };
     let connection = shared.connections().into_iter().find(is_named);
     let connection = connection.ok_or_else(|| io::Error::other("it names no QUIC connection of its node"))?;
-    tls.write_u8(WELCOME).await?;
+    tls.write_all(&[&[WELCOME][..], &[0; PADDING]].concat()).await?;
     tls.flush().await?;
     Ok((Box::new(tls.into()), connection))
 }

@@ -28,6 +28,8 @@ const READ_BYTES: usize = 128 << 10;
 pub(super) const WRITE_BYTES: usize = 272 << 10;
 /// `TC_PRIO_BULK`: queueing disciplines with bands send other packets first.
 const PRIORITY: u32 = 2;
+/// The pause between unanswered keep-alives. Several must fit into the timeout, because one may be lost.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const BACKLOG: u32 = 1024;
 
 pub(super) type Tls = Box<TlsStream<BufReader<TcpStream>>>;
@@ -84,7 +86,7 @@ fn new(address: SocketAddr) -> io::Result<TcpSocket> {
 /// Keep-alives find a path on which only TCP is blocked, as soon as QUIC would find a dead peer.
 fn configure(socket: &SockRef<'_>, config: &Config) -> io::Result<()> {
     let pause = Duration::from_secs((config.idle_timeout_ms / 2000).clamp(1, 3600));
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(pause))?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(KEEP_ALIVE_INTERVAL))?;
     socket.set_tcp_nodelay(true)
 }
 

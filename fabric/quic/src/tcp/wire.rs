@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! dialer    token of the QUIC connection, 32 B
-//! acceptor  welcome, 1 B
+//! acceptor  welcome, 1 B │ padding, 10 KiB
 //!           then any number of times:
 //! dialer    channel, 1 B │ header, 4 B │ request
 //! acceptor  header, 4 B │ chunk │ header │ chunk │ ... │ header that ends the reply
@@ -14,6 +14,8 @@ use crate::frame::TooLong;
 pub(crate) const ALPN: &[u8] = b"smartswitch-bulk/1";
 /// The acceptor trusts the dialer. In TLS 1.3 the dialer's handshake ends before that is known.
 pub(crate) const WELCOME: u8 = 1;
+/// Follows the welcome, and is longer than a jumbo frame. So a dial fails on a path that drops full segments, where QUIC still works.
+pub(crate) const PADDING: usize = 10 << 10;
 /// Bytes of a [`Header`].
 pub const HEADER_LEN: usize = 4;
 const END: u32 = u32::MAX;

@@ -31,7 +31,8 @@ impl Disk {
         let skipped = start % BLOCK;
         let read = (skipped + length).next_multiple_of(BLOCK);
         if length <= MAX_CHUNK && (start - skipped + read) as u64 <= self.tuning.region {
-            let mut buffer = Pages::take()?;
+            // A lack of memory is no fault of the disk.
+            let Ok(mut buffer) = Pages::take() else { return Ok(None) };
             let from = self.offset(row.region.slot, (start - skipped) as u64);
             let result = self.device.read_at(&mut buffer.as_mut()[..read], from);
             let range = skipped..skipped + length;

@@ -18,9 +18,9 @@ use tokio::net::TcpStream;
 
 /// A shorter slice is copied in less time than the further system calls take.
 const MIN_BYTES: usize = 64 << 10;
-/// The capacity of a pipe. It is the most that Linux gives to a process without privileges.
+/// The capacity of a pipe. Linux gives a user without privileges 64 such pipes.
 const PIPE_BYTES: i32 = 1 << 20;
-/// Bytes that one write lends. Those that the socket does not take were put into the pipe for nothing.
+/// Bytes that one write lends: half a chunk. Those that the socket does not take were put into the pipe for nothing.
 const MAX_BYTES: usize = 512 << 10;
 
 thread_local! {
@@ -62,10 +62,16 @@ impl ZeroCopy {
     }
 
     /// Lends the start of `bytes` to the socket, and returns its length. `None`: the bytes have to be copied.
-    fn poll_lend(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<Option<usize>>> {
+    fn poll_lend(
+        &self,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+        lender: &Lender,
+    ) -> Poll<io::Result<Option<usize>>> {
         loop {
             ready!(self.tcp.poll_write_ready(context))?;
             let Ok((pipe, len)) = Pipe::filled(bytes) else { return Poll::Ready(Ok(None)) };
+            lender.lend();
             let mut sent = 0;
             let result = self.tcp.try_io(Interest::WRITABLE, || {
                 while sent < len {
@@ -102,8 +108,8 @@ impl ZeroCopy {
         bytes: &[u8],
         lender: &Lender,
     ) -> Poll<io::Result<usize>> {
-        if self.may_lend && lender.lend() {
-            match ready!(self.poll_lend(context, bytes))? {
+        if self.may_lend && lender.is_hot() {
+            match ready!(self.poll_lend(context, bytes, lender))? {
                 Some(sent) => return Poll::Ready(Ok(sent)),
                 None => self.may_lend = false,
             }

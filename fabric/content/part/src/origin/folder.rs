@@ -132,7 +132,7 @@ impl Folder {
         // begins: if it changes, the reader begins anew.
         let may_grow = version::age(&metadata).is_none_or(|age| age < RECENT);
         if !may_grow {
-            self.unchanged.insert(path, &opened, file);
+            self.unchanged.insert(path, &opened, &metadata, file);
         }
         if (file.length > chunk::CHUNK_LEN || may_grow)
             && self.reading.find(path, file.version).is_none()

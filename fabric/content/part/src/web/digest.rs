@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use fabric_store::hash_beside;
 use fabric_web::Sha256;
 use fabric_web::sha256::Check;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -45,7 +46,7 @@ impl DigestCheck {
         if is_next() {
             self.next.store(index + 1, Ordering::Relaxed);
             let data = data.clone();
-            tokio::task::spawn_blocking(move || lock.as_mut().map(|check| check.feed(index, &data)));
+            hash_beside(data.len(), move || _ = lock.as_mut().map(|check| check.feed(index, &data)));
         }
         None
     }

@@ -241,11 +241,8 @@ fn a_file_is_confirmed_without_waiting_until_anything_about_it_changes() {
         let is_confirmed = |_| {
             std::thread::sleep(TICK);
             for (name, file) in names.iter().zip(files) {
-                served.folder.unchanged.insert(
-                    name.as_name(),
-                    &served.folder.opened(name.as_name()).unwrap(),
-                    file,
-                );
+                let opened = served.folder.opened(name.as_name()).unwrap();
+                served.folder.unchanged.insert(name.as_name(), &opened, &opened.metadata().unwrap(), file);
             }
             confirmed() == files.map(Some)
         };

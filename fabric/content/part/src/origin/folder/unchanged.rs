@@ -3,7 +3,7 @@
 //! The path is resolved anew for each request, but only in the kernel's cache of names (`RESOLVE_CACHED`). If that does not lead to the
 //! version that was described, the folder describes the file again on a thread that may block.
 
-use std::fs::File as Opened;
+use std::fs::{File as Opened, Metadata};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use nix::sys::statfs::{self, FsType, fstatfs};
 use quick_cache::sync::Cache;
 
 use super::relative;
-use super::version::describe;
+use super::version::identity;
 use crate::wire::File;
 
 /// Files of one folder whose descriptions are kept.
@@ -42,6 +42,7 @@ pub(super) struct Unchanged {
 
 struct Described {
     file: File,
+    identity: [u64; 7],
     /// The path below the folder, and the same with the folder in front.
     relative: PathBuf,
     whole: PathBuf,
@@ -53,23 +54,23 @@ impl Unchanged {
     }
 
     /// Notes the description of a file that is open for reading, if it lies on a local file system.
-    pub(super) fn insert(&self, path: NameRef<'_>, opened: &Opened, file: File) {
+    pub(super) fn insert(&self, path: NameRef<'_>, opened: &Opened, metadata: &Metadata, file: File) {
         if fstatfs(opened).is_ok_and(|found| LOCAL.contains(&found.filesystem_type()))
             && let Some(relative) = relative(path)
         {
             let whole = self.folder.join(&relative).components().collect();
-            self.files.insert(path.to_name(), Arc::new(Described { file, relative, whole }));
+            self.files.insert(
+                path.to_name(),
+                Arc::new(Described { file, identity: identity(metadata), relative, whole }),
+            );
         }
     }
 
     /// Returns the description of a file if it still holds. New permissions change the version too.
     pub(super) fn find(&self, path: NameRef<'_>) -> Option<File> {
         let described = self.files.get(path.as_bytes())?;
-        let now = self
-            .locate(&described)
-            .ok()
-            .and_then(|found| describe(&Opened::from(found).metadata().ok()?).ok());
-        if now.is_none_or(|now| now.version != described.file.version) {
+        let now = self.locate(&described).ok().and_then(|found| Opened::from(found).metadata().ok());
+        if now.is_none_or(|now| identity(&now) != described.identity) {
             self.files.remove(path.as_bytes());
             return None;
         }

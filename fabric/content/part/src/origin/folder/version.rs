@@ -106,15 +106,21 @@ pub(super) fn changed(metadata: &Metadata) -> Duration {
     Duration::new(metadata.ctime().max(0) as u64, metadata.ctime_nsec() as u32)
 }
 
-/// The version is made of what changes when a file is replaced or written. The change time is a part of it, because programs such as
-/// `tar` set the time of the last write.
+/// Returns what changes when a file is replaced or written. The change time is a part of it, because programs such as `tar` set the time
+/// of the last write.
+pub(super) fn identity(metadata: &Metadata) -> [u64; 7] {
+    let [mtime, mtime_ns, ctime, ctime_ns] =
+        [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()]
+            .map(i64::cast_unsigned);
+    [metadata.dev(), metadata.ino(), metadata.size(), mtime, mtime_ns, ctime, ctime_ns]
+}
+
+/// The version is a hash of the file's [`identity`].
 pub(super) fn describe(metadata: &Metadata) -> Result<File, OriginError> {
     if !metadata.is_file() {
         return Err(OriginError::Refused("only files and folders are served".to_owned()));
     }
-    let identity = [metadata.dev(), metadata.ino(), metadata.size()].map(u64::to_le_bytes);
-    let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
-    let digest = Digest::of([identity.concat(), times.map(i64::to_le_bytes).concat()].concat().as_slice());
+    let digest = Digest::of(identity(metadata).map(u64::to_le_bytes).as_flattened());
     let version = digest.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
     Ok(File { version, length: metadata.size(), modified: metadata.mtime().max(0) as u64, number: 0 })
 }
