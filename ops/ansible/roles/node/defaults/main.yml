@@ -8,6 +8,8 @@ smartswitch_pki: "{{ inventory_dir }}/pki"
 smartswitch_renew_days: 60
 # Address of a node for other nodes.
 smartswitch_address: "{{ ansible_host }}:6364"
+# Whether its port is opened for UDP and TCP in firewalld or ufw.
+smartswitch_open_port: true
 # Router of the rack, for a node that is a switch with `host_interface`: `gateway` in [node]. Empty for none.
 smartswitch_gateway: ""
 # Sections of node.toml, for all nodes, for a rack, and for one host. Lists are joined.

@@ -3,6 +3,9 @@
   ansible.builtin.include_tasks: certificates.yml
 - name: Install and configure the node
   ansible.builtin.include_tasks: install.yml
+- name: Open the port for other nodes
+  ansible.builtin.include_tasks: firewall.yml
+  when: smartswitch_open_port
 - name: Prepare the packet path
   ansible.builtin.include_role:
     name: packet_path
