@@ -4,7 +4,6 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
-#include <unistd.h>
 
 #include <rte_branch_prediction.h>
 #include <rte_prefetch.h>
@@ -106,30 +105,6 @@ int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptor
 	result = rte_eth_rx_queue_setup(port, queue, descriptors, node, config, pool);
 	pool->populated_size = populated;
 	return result;
-}
-
-struct rte_mbuf *fabric_mbuf_hold(struct rte_mempool *pool, uint64_t address)
-{
-	struct rte_mempool_memhdr *chunk = STAILQ_FIRST(&pool->mem_list);
-	/* The driver counts from the page in which the pool begins to the header of an object. */
-	uintptr_t at = RTE_ALIGN_FLOOR((uintptr_t)chunk->addr, (uintptr_t)getpagesize()) + address + pool->header_size;
-	struct rte_mbuf *mbuf = (struct rte_mbuf *)at;
-
-	STAILQ_FOREACH(chunk, &pool->mem_list, next) {
-		if (at < (uintptr_t)chunk->addr || at + pool->elt_size > (uintptr_t)chunk->addr + chunk->len)
-			continue;
-		if (at % RTE_CACHE_LINE_SIZE || mbuf->pool != pool || mbuf->buf_addr != rte_mbuf_buf_addr(mbuf, pool))
-			return NULL;
-		rte_mbuf_refcnt_set(mbuf, 2);
-		return mbuf;
-	}
-	return NULL;
-}
-
-void fabric_mbuf_release(struct rte_mbuf *mbuf)
-{
-	rte_mbuf_refcnt_set(mbuf, 1);
-	rte_pktmbuf_free(mbuf);
 }
 
 static char bpf_warnings[2048];

@@ -64,12 +64,6 @@ bool fabric_mbuf_linearize(struct rte_mbuf **mbuf);
 int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptors, unsigned int node,
 			      const struct rte_eth_rxconf *config, struct rte_mempool *pool);
 
-/* Returns the mbuf that net_af_xdp calls `address`, or NULL if `pool` has none there. The mbuf gets a second reference, so
- * that it stays out of the pool even if the driver frees it. */
-struct rte_mbuf *fabric_mbuf_hold(struct rte_mempool *pool, uint64_t address);
-/* Frees an mbuf that is held, whether the driver has freed it or not. */
-void fabric_mbuf_release(struct rte_mbuf *mbuf);
-
 /* From now on libbpf and libxdp print nothing, and their warnings are collected. Forgets the earlier ones. */
 void fabric_bpf_collect_warnings(void);
 /* The first warnings since then. */

@@ -1,7 +1,7 @@
 //! Kernel interfaces as users have them: with their default offloads, and deleted and created anew.
 
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 
 use cluster_tests::rack::{Driver, Host, LINK, NODE_ADDRESS, Rack};
@@ -121,19 +121,16 @@ fn a_port_that_cuts_off_packets_names_the_cause() {
 
 #[test]
 fn a_port_works_again_when_its_interface_is_created_anew() {
-    // Each port of `net_af_xdp` has a tenth of the packet buffers, so a leak would show. So would buffers that the kernel cannot reach.
-    for (driver, times) in [(Driver::AfXdp, 10), (Driver::AfPacket, 1)] {
+    for driver in [Driver::AfXdp, Driver::AfPacket] {
         let rack = rack(driver);
         let (client, server) = (rack.client(0), &rack.server(0).host);
         rack.remove_link(client).unwrap();
         wait_trouble(&rack, "port `sw1` lost its interface");
         ping(rack.client(1), &server.address.to_string());
         rack.add_link(client).unwrap();
-        for _ in 0..times {
-            rack.remove_link(server).unwrap();
-            rack.add_link(server).unwrap();
-            wait_ping(server, client.address);
-        }
+        rack.remove_link(server).unwrap();
+        rack.add_link(server).unwrap();
+        wait_ping(server, client.address);
         wait::until_true("the end of the trouble", 4 * IN_TIME, || troubles(&rack) == "[]").unwrap();
         exchange(connect(client, server, server.address));
         let in_kernel = || {
@@ -151,6 +148,46 @@ fn a_port_works_again_when_its_interface_is_created_anew() {
         use_pool(&rack);
         assert!(driver == Driver::AfPacket || before.is_none() || in_kernel() != before, "{before:?}");
     }
+}
+
+#[test]
+fn a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on() {
+    let rack = rack(Driver::AfXdp);
+    let (client, server) = (rack.client(0), &rack.server(0).host);
+    let is_final = || troubles(&rack).contains("restart the node");
+    let reopens = |_: &u32| {
+        // The interface is deleted while the port sends.
+        let flood = rack.client(1).run(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+        thread::scope(|scope| {
+            let removal = scope.spawn(|| rack.remove_link(client).unwrap());
+            while !removal.is_finished() {
+                _ = flood.send_to(&[0; 100], (client.address, 9));
+            }
+        });
+        wait_trouble(&rack, "port `sw1` lost its interface");
+        rack.add_link(client).unwrap();
+        wait::until_true("an attempt to open", 4 * IN_TIME, || is_final() || troubles(&rack) == "[]")
+            .unwrap();
+        !is_final()
+    };
+    ping(rack.client(1), &client.address.to_string());
+    let times = (0..10).take_while(reopens).count();
+    assert!((1..10).contains(&times), "{times}");
+    exchange(connect(rack.client(1), server, server.address));
+}
+
+#[test]
+fn a_port_that_does_not_open_again_says_what_to_do() {
+    let rack = rack(Driver::AfXdp);
+    let client = rack.client(0);
+    rack.remove_link(client).unwrap();
+    // XDP takes no `veth` with such an MTU.
+    let add = "link add sw1 up mtu 60000 type veth peer name far mtu 60000";
+    rack.switch_host().exec("ip", &add.split(' ').collect::<Vec<_>>()).unwrap();
+    wait_trouble(&rack, "To try again, create sw1 anew");
+    rack.remove_link(client).unwrap();
+    rack.add_link(client).unwrap();
+    wait_ping(client, rack.client(1).address);
 }
 
 #[test]

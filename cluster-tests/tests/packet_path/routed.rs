@@ -1,6 +1,6 @@
 //! Nodes that are the switches of routed racks reach each other, their origins and their clients through `gateway`.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 
 use cluster_tests::fleet::PATIENCE;
 use cluster_tests::hadoop::{DATANODE, Hadoop, NAMENODE, client_settings, server_settings};
@@ -10,7 +10,7 @@ use cluster_tests::routed::{NETWORK, RACKS, RoutedRacks, Switching};
 use cluster_tests::wait;
 use nix::sys::signal::Signal;
 
-use crate::support::ping;
+use crate::support::{IN_TIME, ping};
 
 const FILE_BYTES: usize = 9_000_123;
 
@@ -53,7 +53,7 @@ fn a_file_comes_from_another_rack_once() {
 }
 
 #[test]
-fn a_default_route_of_another_interface_stays() {
+fn replies_use_the_gateway_while_a_default_route_of_another_interface_stays() {
     let mut racks = RoutedRacks::build(Switching::Dpdk(Driver::AfXdp));
     let switch = racks.switch(2).clone();
     let ip = |line: &str| switch.exec("ip", &line.split(' ').collect::<Vec<_>>()).unwrap();
@@ -62,9 +62,26 @@ fn a_default_route_of_another_interface_stays() {
     ip("route add default via 10.79.0.1 metric 1024");
     let before = (ip("-4 route"), ip("rule"));
     racks.start(1, "");
-    racks.start(2, "");
-    assert!(ip("route get 10.80.0.1").contains("dev management"));
-    ping(racks.host(1, 1), &switch.address.to_string());
+    let vip: SocketAddr = "10.78.2.100:11211".parse().unwrap();
+    let pool = format!(
+        "[embedded]\nlisten = \"{vip}\"\nmemory = \"64MiB\"\nclients = [\"{NETWORK}\"]\n\
+         [[pool]]\nname = \"web\"\nvip = \"{}\"\nstore = \"embedded\"\nclients = [\"{NETWORK}\"]\n",
+        vip.ip()
+    );
+    racks.start(2, &pool);
+    let assert_routes = || {
+        assert!(ip("route get 10.80.0.1").contains("dev management"));
+        ping(racks.host(1, 1), &switch.address.to_string());
+        racks.host(1, 1).run(|| TcpStream::connect_timeout(&vip, IN_TIME)).unwrap();
+    };
+    assert_routes();
+
+    ip("link set ss0 down");
+    let status = || racks.admin(2).status().unwrap().to_string();
+    wait::until_true("a trouble", PATIENCE, || status().contains("ip link set ss0 up")).unwrap();
+    ip("link set ss0 up");
+    wait::until_true("the routes", PATIENCE, || ip("-4 route show default").contains("ss0")).unwrap();
+    assert_routes();
     assert!(racks.stop(2, Signal::SIGTERM).success());
     assert_eq!((ip("-4 route"), ip("rule")), before);
 }

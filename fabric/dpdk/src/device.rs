@@ -7,7 +7,6 @@ use crate::interface::Interface;
 use crate::mempool::Mempool;
 use crate::port::{PortInfo, PortProblem, PortStatistics};
 use crate::ports::PortsConfig;
-use crate::rings::Leftovers;
 use crate::spec::{Bus, PortSpec};
 use fabric_dpdk_sys as sys;
 use std::collections::BTreeSet;
@@ -59,8 +58,6 @@ pub(crate) struct Device {
     pub(crate) guest: Option<&'static Guest>,
     /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
     interface: Option<Interface>,
-    /// The pool of a port of `net_af_xdp`.
-    xdp_pool: Option<Mempool>,
     /// Whether packets may arrive with unfinished checksums, or cut off.
     pub(crate) is_unfinished: bool,
     /// DPDK wants one control call on a port at a time.
@@ -89,7 +86,6 @@ impl Device {
             guest: None,
             is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
             interface,
-            xdp_pool: is_xdp.then_some(config.pool),
             control: Mutex::new(()),
         };
         // `net_af_packet` opens the sockets of all queues at once, in their order.
@@ -245,7 +241,7 @@ impl Device {
         let mut tx = device.default_txconf;
         tx.offloads = ethernet.txmode.offloads;
         let pool: Mempool = config.pool;
-        let set_up_rx = if self.xdp_pool.is_some() {
+        let set_up_rx = if spec.vdev_driver() == Some("net_af_xdp") {
             sys::fabric_xdp_rx_queue_setup
         } else {
             sys::rte_eth_rx_queue_setup
@@ -287,12 +283,10 @@ impl Device {
 }
 
 impl Drop for Device {
+    /// The buffers in the rings of `net_af_xdp` never return to the pool. DPDK 22.11 leaves the sockets open, so the kernel may still use them.
     fn drop(&mut self) {
         let mut open = open_ports();
         let description = self.describe();
-        let sockets = self.files.iter().flatten().copied();
-        // SAFETY: the port is still open, and nobody can poll it.
-        let leftovers = self.xdp_pool.map(|pool| unsafe { Leftovers::find(pool, sockets) });
         // SAFETY: the port is ours, and nobody can poll its queues any more: whoever can, keeps the device from being dropped.
         // Stopping a port that was not started does nothing. Errors leave nothing to do.
         unsafe {
@@ -303,7 +297,6 @@ impl Drop for Device {
             // SAFETY: the device was there before its port was closed, and only this removes it.
             unsafe { sys::rte_dev_remove(description.device) };
         }
-        drop(leftovers);
         open.remove(&self.port);
     }
 }

@@ -52,6 +52,10 @@ pub enum KernelError {
     Missing(&'static str),
     #[error("interface {interface} keeps its program: {reason}")]
     Attached { interface: String, reason: String },
+    #[error(
+        "interface {interface} gets no packets, because it does not take the program: {reason}; set `kernel_path = \"never\"`, and restart the node"
+    )]
+    NoProgram { interface: String, reason: String },
 }
 
 impl From<ProgramError> for KernelError {
@@ -176,7 +180,7 @@ impl KernelProgram {
     /// of `net_af_xdp`, without a program of its own.
     ///
     /// # Errors
-    /// If the kernel refuses. The port may get no packets then, until it is opened again.
+    /// If the kernel refuses. Workers still get the port's packets then, except after [`KernelError::NoProgram`].
     pub fn attach(&mut self, ports: &Ports, port: PortId, device: &PortSpec) -> Result<bool, KernelError> {
         let sockets = ports.sockets(port);
         let interface = device.interface().filter(|_| device.vdev_driver() == Some("net_af_xdp"));
@@ -212,7 +216,11 @@ impl KernelProgram {
             let reason = String::from_utf8_lossy(&off.stderr).trim().to_owned();
             return Err(KernelError::Attached { interface: name.to_owned(), reason });
         }
-        let link = program(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default())?;
+        let link = program(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default());
+        let link = link.map_err(|error| KernelError::NoProgram {
+            interface: name.to_owned(),
+            reason: error.to_string(),
+        })?;
         if let Some(port) = self.ports.last_mut() {
             port.link = Some(link);
         }

@@ -31,7 +31,6 @@
 //! | [`ports`] | all devices of a node, and each worker's way to them |
 //! | [`worker_io`] | [`fabric_dataplane::io::PacketIo`] over one worker's queues |
 //! | `tap` | the port to the host's kernel |
-//! | `rings` | the buffers that a closing port of `net_af_xdp` leaves behind |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
 //! | [`lcore`] | worker threads that DPDK knows, on a core of their own |
@@ -56,7 +55,6 @@ pub mod mbuf;
 pub mod mempool;
 pub mod port;
 pub mod ports;
-mod rings;
 pub mod spec;
 mod tap;
 pub mod worker_io;

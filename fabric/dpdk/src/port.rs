@@ -101,8 +101,18 @@ pub enum PortProblem {
     #[error("its new interface is down; run `ip link set {0} up`")]
     InterfaceDown(String),
     /// The pool has too few free buffers to open a port again.
-    #[error("too few packet buffers are free; raise `packet_buffers`, and restart the node")]
+    #[error(
+        "too few packet buffers are free, because each closed port of net_af_xdp loses some; restart the node (more `packet_buffers` last longer)"
+    )]
     NoBuffers,
+    /// The driver has refused the new interface of a port.
+    #[error("{problem}. To try again, create {interface} anew, or restart the node")]
+    NotReopened {
+        /// The name of the interface.
+        interface: String,
+        /// The driver's reason.
+        problem: Box<PortProblem>,
+    },
     /// The TAP interface cannot be created.
     #[error(
         "cannot create the TAP interface: {0}; the node needs /dev/net/tun and CAP_NET_ADMIN, and a name that no interface has"

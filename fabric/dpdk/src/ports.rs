@@ -15,8 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Free buffers that a queue of `net_af_xdp` needs to open: 2048 for its ring, and some that stay for the other ports.
-const BUFFERS_TO_REOPEN: u32 = 2048 + 512;
+/// Buffers that a queue of `net_af_xdp` can have in its receive and transmit rings.
+const RING_BUFFERS: u32 = 2 * 2048;
+/// Sent buffers that a queue of `net_af_xdp` has not freed yet, on average.
+const SENT_BUFFERS: u32 = 512;
 
 /// Which ports to open, and how.
 #[derive(Clone, Debug)]
@@ -35,6 +37,12 @@ impl PortsConfig {
     /// These devices for so many workers, with queues of 1024 packets.
     pub fn new(specs: Vec<PortSpec>, workers: u16, pool: Mempool) -> Self {
         Self { specs, workers, pool, mtu: None }
+    }
+
+    /// Returns how many buffers must be free to open a port of `net_af_xdp` again without starving the others.
+    fn buffers_to_reopen(&self) -> u32 {
+        let ports = self.specs.iter().filter(|spec| is_xdp(spec)).count() as u32;
+        u32::from(self.workers) * (RING_BUFFERS + ports * SENT_BUFFERS)
     }
 }
 
@@ -156,7 +164,7 @@ impl Ports {
     pub fn is_up(&self, port: PortId) -> bool {
         self.driver(port).is_some_and(|driver| match driver {
             Driver::Dpdk(device) => device.is_up(),
-            Driver::Host(_) => true,
+            Driver::Host(tap) => tap.is_up(),
         })
     }
 
@@ -185,21 +193,25 @@ impl Ports {
     ///
     /// # Errors
     /// If the port's interface is missing or down, or the driver fails. A driver that fails may lose buffers, so it gets one attempt
-    /// for each new interface.
+    /// each time the interface comes up. Each closed port of `net_af_xdp` has lost some too, so such ports open only while enough are free.
     pub fn reopen(&self, port: PortId) -> Result<(), PortProblem> {
         let (config, mut state) = (&self.0.config, self.state(port).ok_or(PortProblem::NoCard)?);
         let (spec, failure) = (&config.specs[usize::from(port.0)], state.failure.take());
-        let index = kernel_interface(spec).map(index_if_up).transpose()?;
-        if let Some((index, problem)) = failure.filter(|(failed, _)| Some(*failed) == index) {
-            state.failure = Some((index, problem.clone()));
-            return Err(problem);
-        }
-        let is_xdp = spec.vdev_driver() == Some("net_af_xdp");
-        if is_xdp && config.pool.available() < u32::from(config.workers) * BUFFERS_TO_REOPEN {
+        if is_xdp(spec) && config.pool.available() < config.buffers_to_reopen() {
+            state.failure = failure;
             return Err(PortProblem::NoBuffers);
         }
-        let driver = Driver::open(spec, config)
-            .inspect_err(|problem| state.failure = index.zip(Some(problem.clone())))?;
+        let interface = kernel_interface(spec).map(find_if_up).transpose()?;
+        let driver = match (interface, failure) {
+            (None, _) => Driver::open(spec, config)?,
+            (Some(interface), Some((index, problem))) if index == interface.index => {
+                state.failure = Some((index, problem.clone()));
+                return Err(problem);
+            }
+            (Some(Interface { name, index }), _) => Driver::open(spec, config)
+                .map_err(|problem| PortProblem::NotReopened { interface: name, problem: Box::new(problem) })
+                .inspect_err(|problem| state.failure = Some((index, problem.clone())))?,
+        };
         (0..).zip(&self.0.workers).for_each(|(number, worker)| _ = worker.send((port, driver.queue(number))));
         state.driver = Some(driver);
         Ok(())
@@ -237,7 +249,11 @@ impl Ports {
     }
 }
 
-fn index_if_up(name: &str) -> Result<u32, PortProblem> {
+fn is_xdp(spec: &PortSpec) -> bool {
+    spec.vdev_driver() == Some("net_af_xdp")
+}
+
+fn find_if_up(name: &str) -> Result<Interface, PortProblem> {
     let interface = Interface::find(name).map_err(|_| PortProblem::InterfaceGone(name.to_owned()))?;
-    interface.is_up().then_some(interface.index).ok_or(PortProblem::InterfaceDown(interface.name))
+    if interface.is_up() { Ok(interface) } else { Err(PortProblem::InterfaceDown(interface.name)) }
 }

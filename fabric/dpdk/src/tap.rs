@@ -17,7 +17,7 @@ use fabric_dataplane::packet::offload::{HEADER_LEN, Offloaded};
 use fabric_dataplane::time::Nanos;
 use nix::libc;
 
-use crate::interface::Request;
+use crate::interface::{Interface, Request};
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 use crate::port::{PortInfo, PortProblem, PortStatistics};
@@ -36,6 +36,7 @@ const SILENCE_PER_PAUSE: u64 = 8;
 #[derive(Debug)]
 pub(crate) struct Tap {
     pub(crate) info: PortInfo,
+    interface: Interface,
     queues: Vec<(File, Counters)>,
 }
 
@@ -62,11 +63,17 @@ impl Tap {
         let mac = mac.map_err(|error| PortProblem::NoTap(error.to_string()))?;
         let queues = (0..config.workers).map(|_| Ok((open_queue(name, mac)?, Counters::default())));
         let queues = queues.collect::<io::Result<_>>().map_err(failed)?;
+        let interface = Interface::find(name).map_err(failed)?;
         let (name, mtu) = (spec.name().to_owned(), config.mtu.unwrap_or(crate::device::DEFAULT_MTU));
         Ok(Self {
             info: PortInfo { name, mac: mac.0, mtu, queues: config.workers, promiscuous: true },
+            interface,
             queues,
         })
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.interface.is_up()
     }
 
     /// Returns whether somebody has deleted the interface.

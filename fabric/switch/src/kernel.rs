@@ -16,56 +16,85 @@ pub(crate) struct Kernel {
     pub(crate) traffic: TrafficCounters,
     /// The rules of external functions.
     pub(crate) rules: &'static [AtomicU64],
+    /// Whether `kernel_path` is `require`.
+    is_required: bool,
     /// Interfaces that took no redirected frames when they were last checked.
     refused: Vec<String>,
     /// The stations that are always at one port, with their VLANs.
     pins: Vec<(u16, MacAddr, PortId)>,
 }
 
-/// Runs `program` on the ports that can run it. If this fails, ports may get no packets until they are opened again.
+/// Runs `program` on the ports that can run it. Returns `None` if it fails, and workers can do its work.
 pub(crate) fn attach(
-    mut program: KernelProgram,
+    program: KernelProgram,
     ports: &Ports,
     names: &[(String, PortSpec)],
     pins: &[(u16, MacAddr, PortId)],
     config: &Config,
-) -> Result<Kernel, StartError> {
-    let traffic = program.traffic()?;
-    let rules = program.memory("rules")?;
-    external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
+) -> Result<Option<Kernel>, StartError> {
+    let mut kernel = match Kernel::new(program, names, pins, config) {
+        Err(error) if config.kernel_path != KernelPath::Require => {
+            tracing::warn!(%error, "workers handle all packets: the kernel does not run the program for them");
+            return Ok(None);
+        }
+        kernel => kernel?,
+    };
     let mut runs_on = Vec::new();
-    for (id, (name, device)) in ports.ids().zip(names) {
-        let is_local = device.vdev_driver() == Some("net_tap") || device.is_host() || device.is_vhost();
-        match program.attach(ports, id, device)? {
-            true => runs_on.push(name.as_str()),
-            false if config.kernel_path == KernelPath::Require && !is_local => {
-                return Err(StartError::NotInKernel(name.clone()));
-            }
-            false => {}
+    for (id, (name, _)) in ports.ids().zip(names) {
+        if kernel.attach(ports, id, names)? {
+            runs_on.push(name.as_str());
         }
     }
-    let mut kernel = Kernel { program, traffic, rules, refused: Vec::new(), pins: pins.to_vec() };
-    kernel.pin_stations(names)?;
-    kernel.check_interfaces()?;
+    kernel.maintain();
     if !runs_on.is_empty() {
         tracing::info!(ports = runs_on.join(" "), "the kernel handles gets itself");
     }
-    Ok(kernel)
+    Ok(Some(kernel))
 }
 
 impl Kernel {
-    /// Runs the program on a port that was opened again. If this fails, the port may get no packets until it is opened once more.
+    fn new(
+        program: KernelProgram,
+        names: &[(String, PortSpec)],
+        pins: &[(u16, MacAddr, PortId)],
+        config: &Config,
+    ) -> Result<Self, KernelError> {
+        let (traffic, rules) = (program.traffic()?, program.memory("rules")?);
+        external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
+        let is_required = config.kernel_path == KernelPath::Require;
+        let mut kernel =
+            Self { program, traffic, rules, is_required, refused: Vec::new(), pins: pins.to_vec() };
+        // If the map is too small, this fails while all ports still have the program of DPDK.
+        kernel.pin_stations(names)?;
+        Ok(kernel)
+    }
+
+    /// Runs the program on a port that was just opened, and returns whether it runs. Fails if the program is required, or if workers
+    /// cannot take its place. Opening the port once more would not help: the old sockets of `net_af_xdp` stay bound to the interface.
     pub(crate) fn attach(
         &mut self,
         ports: &Ports,
         port: PortId,
         names: &[(String, PortSpec)],
-    ) -> Result<(), KernelError> {
-        self.program.attach(ports, port, &names[usize::from(port.0)].1)?;
-        self.pin_stations(names)
+    ) -> Result<bool, StartError> {
+        let (name, device) = &names[usize::from(port.0)];
+        let is_local = device.vdev_driver() == Some("net_tap") || device.is_host() || device.is_vhost();
+        match self.program.attach(ports, port, device) {
+            Ok(true) => Ok(self.pin_stations(names).map(|()| true)?),
+            Ok(false) if self.is_required && !is_local => Err(StartError::NotInKernel(name.clone())),
+            Ok(false) => Ok(false),
+            Err(error) => {
+                self.detach(port);
+                if self.is_required || matches!(error, KernelError::NoProgram { .. }) {
+                    return Err(error.into());
+                }
+                tracing::warn!(%error, port = name, "workers handle all packets of a port: the kernel does not run the program for it");
+                Ok(false)
+            }
+        }
     }
 
-    /// Takes the program from a port that is about to be closed.
+    /// Takes the program from a port.
     pub(crate) fn detach(&mut self, port: PortId) {
         if let Err(error) = self.program.detach(port) {
             tracing::warn!(%error, "the program in the kernel cannot be told that a port is gone");

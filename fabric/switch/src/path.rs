@@ -25,7 +25,6 @@ use fabric_dpdk::{
     PoolError, PortError, PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore,
 };
 
-use crate::config::KernelPath;
 use crate::host::{Host, HostError};
 use crate::supervisor::Supervisor;
 use crate::worker::{self, Activity, Sleep, Wake};
@@ -120,20 +119,11 @@ impl Switch {
         let clock = fabric_dpdk::Clock::start();
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
         opening.mtu = Some(config.mtu);
-        let (mut ports, mut ios) = Ports::open(eal, &opening)?;
+        let (ports, ios) = Ports::open(eal, &opening)?;
         let pins = pins(&config, &functions);
         let program = functions.iter().find_map(|functions| functions.kernel_program());
         let kernel = program.map(|program| kernel::attach(program, &ports, &names, &pins, &config));
-        let kernel = match kernel.transpose() {
-            Err(error) if config.kernel_path != KernelPath::Require => {
-                tracing::warn!(%error, "workers handle all packets: the kernel does not run the program for them");
-                // A port without any program gets no packets. Opening it attaches that of DPDK.
-                drop((ios, ports));
-                (ports, ios) = Ports::open(eal, &opening)?;
-                None
-            }
-            kernel => kernel?,
-        };
+        let kernel = kernel.transpose()?.flatten();
         let host =
             Host::new(&config, functions.iter().flat_map(|functions| functions.host_addresses()).collect());
         host.iter().try_for_each(Host::configure)?;

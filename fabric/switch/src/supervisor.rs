@@ -36,7 +36,14 @@ impl Supervisor {
     ) -> Self {
         let ((stop, stopped), troubles) = (mpsc::channel(), Arc::<Mutex<Vec<String>>>::default());
         let published = Arc::clone(&troubles);
-        let mut watched = Watched { kernel, host, cut_off: vec![(0, None); names.len()], ports, names };
+        let mut watched = Watched {
+            kernel,
+            host,
+            without_program: vec![None; names.len()],
+            cut_off: vec![(0, None); names.len()],
+            ports,
+            names,
+        };
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let found = watched.check();
@@ -64,6 +71,8 @@ struct Watched {
     host: Option<Host>,
     ports: Ports,
     names: Vec<(String, PortSpec)>,
+    /// By port: why it was opened again without the kernel's program, if it needs that.
+    without_program: Vec<Option<String>>,
     /// By port: the number of packets that were too long, and when it last grew.
     cut_off: Vec<(u64, Option<Instant>)>,
 }
@@ -88,9 +97,25 @@ impl Watched {
             }
             tracing::info!(port = name, "the port is open again");
         }
+        if self.names[usize::from(port.0)].1.is_host() {
+            return self.check_host(port, &name);
+        }
+        if let Some(error) = &self.without_program[usize::from(port.0)] {
+            return Some(format!(
+                "port `{name}` is open again, but without the program in the kernel: {error}"
+            ));
+        }
         self.cuts_off_packets(port).then(|| {
             format!("port `{name}` drops TCP packets that are longer than the MTU; {OFFLOAD_REMEDY}")
         })
+    }
+
+    fn check_host(&self, port: PortId, name: &str) -> Option<String> {
+        if !self.ports.is_up(port) {
+            return Some(format!("the host interface is down; run `ip link set {name} up`"));
+        }
+        let error = self.host.as_ref()?.restore_routes().err()?;
+        Some(format!("the host interface has lost its routes: {error}"))
     }
 
     fn close(&mut self, port: PortId) {
@@ -107,14 +132,9 @@ impl Watched {
                 .try_for_each(Host::configure)
                 .inspect_err(|_| self.ports.close(port))?);
         }
-        if let Some(Err(error)) =
-            self.kernel.as_mut().map(|kernel| kernel.attach(&self.ports, port, &self.names))
-        {
-            tracing::warn!(%error, "workers handle all packets of a port: the kernel does not run the program for it");
-            // A port without any program gets no packets. Opening it attaches that of DPDK.
-            self.close(port);
-            self.ports.reopen(port)?;
-        }
+        let error =
+            self.kernel.as_mut().and_then(|kernel| kernel.attach(&self.ports, port, &self.names).err());
+        self.without_program[usize::from(port.0)] = error.map(|error| error.to_string());
         Ok(())
     }
 
