@@ -10,7 +10,7 @@ use cluster_tests::hadoop::{self, DATANODE, Hadoop, NAMENODE, server_settings};
 use cluster_tests::linearizability::{Route, Workload, check};
 use cluster_tests::memcached::{Encoding, TcpClient};
 use cluster_tests::nginx::Nginx;
-use cluster_tests::rack::{ADMIN, Driver, Host, Process, smartswitch_binary};
+use cluster_tests::rack::{ADMIN, Driver, Host, LINK, Process, smartswitch_binary};
 use cluster_tests::random::Random;
 use cluster_tests::routed::{NETWORK, RACKS, RoutedRacks, Switching};
 use cluster_tests::wait;
@@ -160,6 +160,40 @@ fn curl_on_a_linux_bridge() {
     http(Switching::Bridge);
 }
 
+/// The server is in another network behind the same switch. So the router sends the node's relayed packets back.
+fn hairpin(switching: Switching) {
+    let mut racks = RoutedRacks::build(switching);
+    let (router, server, root) = (racks.router(), racks.host(2, 3), racks.path("web"));
+    router.exec("ip", &["address", "add", "10.78.3.253/24", "dev", "rack2"]).unwrap();
+    for link in ["all", "rack2"] {
+        router.run(|| std::fs::write(format!("/proc/sys/net/ipv4/conf/{link}/send_redirects"), "0")).unwrap();
+    }
+    server.exec("ip", &["address", "flush", "dev", LINK]).unwrap();
+    server.exec("ip", &["address", "add", "10.78.3.1/24", "dev", LINK]).unwrap();
+    server.exec("ip", &["route", "replace", "default", "via", "10.78.3.253"]).unwrap();
+    std::fs::create_dir_all(&root).unwrap();
+    let (address, location) = ("10.78.3.1:80", "location / { return 200 '$remote_addr'; }");
+    let _web = server.run(|| Nginx::start(&root, address.parse().unwrap(), "", location)).unwrap();
+    racks.start(1, "");
+    racks.start(2, &origins(NETWORK, true).replace("10.78.1.1", "10.78.3.1"));
+    let (client, admin) = (racks.host(2, 1), racks.admin(2));
+    wait_state(&admin, address, "intercepted");
+    let is_served = || curl(client, &["http://10.78.3.1/files/who"]).ends_with(".254");
+    wait::until_true("an answer of the node", PATIENCE, is_served).unwrap();
+    assert_eq!(curl(client, &["-H", "Upgrade: websocket", "http://10.78.3.1/"]), client.address.to_string());
+    assert_eq!(admin.metrics().unwrap().sum("relayed"), 1.0);
+}
+
+#[test]
+fn a_hairpin_is_no_loop_on_the_packet_path() {
+    hairpin(DPDK);
+}
+
+#[test]
+fn a_hairpin_is_no_loop_on_a_linux_bridge() {
+    hairpin(Switching::Bridge);
+}
+
 fn memcached(switching: Switching) {
     let mut racks = RoutedRacks::build(switching);
     let servers = [1, 2].map(|number| SocketAddrV4::new(racks.host(1, number).address, 11211));
@@ -244,12 +278,15 @@ fn a_linux_bridge_fails_open() {
             .map(|(program, line)| switch.exec(program, &Vec::from_iter(line.split(' '))).unwrap())
     };
     let untouched = kernel();
+    // A new namespace inherits this from the machine.
+    switch.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "0")).unwrap();
     racks.start(1, "");
     racks.start(2, &origins(NETWORK, false));
     assert_eq!((node_answers(&client), kernel()), (Some(false), untouched.clone()));
     racks.configure(2, &sections);
     reload(&racks);
     wait_answers(&client, true);
+    assert_eq!(kernel()[0].matches(" hook ").count(), 1, "other traffic pays for each hook");
 
     let node = Pid::from_raw(racks.process(2).id() as i32);
     kill(node, Signal::SIGSTOP).unwrap();

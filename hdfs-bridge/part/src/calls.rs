@@ -38,12 +38,12 @@ const MAX_CALLS: usize = 1024;
 /// once more fails over without reading why the connection ended.
 const LINGER: Duration = Duration::from_millis(250);
 
-/// The way by which a client has come.
+/// The address to which a client has connected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// By the node's address for the NameNode with this index.
+    /// The node's address for the NameNode with this index.
     Listener(usize),
-    /// By a NameNode's own address.
+    /// A NameNode's own address.
     Intercepted,
 }
 

@@ -13,6 +13,7 @@ use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_switch::intercept::{Interceptor, Service};
+use fabric_web::protocol::is_plain_http;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::service::service_fn;
@@ -133,39 +134,5 @@ impl Connection {
             http1::handshake(TokioIo::new(self.interceptor.connect(client, server).await?)).await?;
         tokio::spawn(connection);
         Ok(sender)
-    }
-}
-
-/// Returns whether the first bytes of a connection begin HTTP/1 that stays HTTP/1. A server may ignore the wish for `h2c`.
-fn is_plain_http(first: &[u8]) -> bool {
-    let method = first.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
-    let head = first.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).take_while(|line| !line.is_empty());
-    let upgrades = |line: &[u8]| {
-        let (name, value) = line.split_at_checked("upgrade:".len()).unwrap_or_default();
-        name.eq_ignore_ascii_case(b"upgrade:") && value.trim_ascii() != b"h2c"
-    };
-    method > 0 && first[method..].starts_with(b" /") && !head.into_iter().any(upgrades)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_plain_http_is_understood() {
-        for (first, expected) in [
-            (&b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"[..], true),
-            (b"PUT /a HTTP/1.1\r\n\r\nUpgrade: body", true),
-            (b"GET / HTTP/1.1\r\nUpgrade: h2c\r\n\r\n", true),
-            (b"GET / HTTP/1.1\r\nupGrade: websocket\r\n\r\n", false),
-            (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", false),
-            (b"CONNECT a:443 HTTP/1.1\r\n\r\n", false),
-            (b"GET http://a/ HTTP/1.1\r\n\r\n", false),
-            (b"\x16\x03\x01\x02\x00\x01", false),
-            (b" /", false),
-        ] {
-            assert_eq!(is_plain_http(first), expected, "{}", first.escape_ascii());
-            (0..first.len()).for_each(|len| _ = is_plain_http(&first[..len]));
-        }
     }
 }

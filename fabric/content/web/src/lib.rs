@@ -20,6 +20,7 @@
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
 //! | [`rules`] | the settings of an origin, and those of the known kinds |
 //! | [`place`], [`links`], [`page`] | the address of a server, and the links to it in headers and pages |
+//! | [`protocol`] | whether an intercepted connection is plain HTTP |
 //! | [`name`] | cache keys: the names of URLs and digests in the fabric |
 //! | [`fields`], [`range`], [`sha256`] | headers, `Range`, and digests |
 
@@ -32,6 +33,7 @@ pub mod name;
 pub mod outcome;
 pub mod page;
 pub mod place;
+pub mod protocol;
 pub mod range;
 pub mod record;
 pub mod registry;

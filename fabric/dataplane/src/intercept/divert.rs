@@ -8,7 +8,7 @@ use crossbeam_queue::ArrayQueue;
 use foldhash::fast::FixedState;
 use ipnet::Ipv4Net;
 
-use super::{RELAY_PORTS, Rules};
+use super::{RELAY_PORTS, RELAY_TTL, Rules};
 use crate::allowlist::Allowlist;
 use crate::counters::Published;
 use crate::function::{Burst, Context, NetworkFunction, Verdict};
@@ -16,6 +16,8 @@ use crate::io::PacketBuf;
 use crate::packet::{EtherType, MacAddr, ethernet, ipv4, tcp};
 
 const ICMP: u8 = 1;
+/// The offset of the TTL in an IPv4 header.
+const TTL: usize = 8;
 /// Type and code of "fragmentation needed" (RFC 1191).
 const TOO_BIG: [u8; 2] = [3, 4];
 /// Bytes of an ICMP message in front of the packet that it quotes.
@@ -93,7 +95,8 @@ impl Divert {
             self.table.get(&key(server)).is_some_and(|clients| clients.allows(client.ip().to_bits()))
                 && *client.ip() != self.address
         };
-        is_client(from, to) || (RELAY_PORTS.contains(&to.port()) && is_client(to, from))
+        (is_client(from, to) && packet[TTL] >= RELAY_TTL)
+            || (RELAY_PORTS.contains(&to.port()) && is_client(to, from))
     }
 }
 
@@ -224,6 +227,18 @@ mod tests {
         with_options[14] = 0x46;
         with_options.splice(34..34, [1; 4]);
         assert!(function().diverts(&with_options));
+    }
+
+    #[test]
+    fn a_relayed_packet_that_a_router_sends_back_passes() {
+        let diverts = |from, to, ttl| {
+            let mut packet = packet(6, from, to);
+            packet[TTL] = ttl;
+            function().diverts(&frame(&packet))
+        };
+        assert!(diverts("10.0.1.1:1024", SERVER, RELAY_TTL));
+        assert!(!diverts("10.0.1.1:1024", SERVER, RELAY_TTL - 1));
+        assert!(diverts(SERVER, "10.0.1.1:1024", 1));
     }
 
     proptest! {

@@ -27,6 +27,12 @@ pub use divert::{Divert, DivertCounters, Inbox};
 /// when the interception begins, replies still reach a client that waits for them.
 pub const RELAY_PORTS: Range<u16> = 1024..32_768;
 
+/// The TTL of the packets that the node sends in a client's name. A switch diverts no packet to a server that has less.
+///
+/// A router may send these packets back through the same switch, and the node must not accept its own connection. Clients begin with
+/// 64 or more. A second switch in front of the router still sees this value, and intercepts the connection like any other.
+pub const RELAY_TTL: u8 = 48;
+
 /// The intercepted servers, each with the networks of its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules(pub BTreeMap<SocketAddrV4, Vec<Ipv4Net>>);

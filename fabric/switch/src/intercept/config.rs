@@ -14,7 +14,7 @@ const NET_ADMIN: u32 = 12;
 /// The user of the package's service, whose unit grants the capability. `check` becomes this user without it.
 const SERVICE_USER: &str = "smartswitch";
 
-/// Reads `intercept`, and returns its place if it is true. `check` then tries what the machine needs.
+/// Reads `intercept`, and returns its span if it is true. `check` then tries what the machine needs.
 pub fn read(table: &mut Reader<'_, '_>) -> Option<Span> {
     let key = table.boolean("intercept").filter(|key| key.value)?;
     table.probe("intercept", linux::find_nft);
@@ -22,7 +22,7 @@ pub fn read(table: &mut Reader<'_, '_>) -> Option<Span> {
     Some(key.span)
 }
 
-/// Reports why `owner` cannot intercept `servers`, each `HOST:PORT`, for `clients`. `span` is the place of the key.
+/// Reports why `owner` cannot intercept `servers`, each `HOST:PORT`, for `clients`. `span` is that of the key.
 pub fn check<'s>(
     document: &Document<'_>,
     span: &Span,

@@ -6,7 +6,6 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use fabric_dataplane::intercept::Rules;
 use fabric_dataplane::intercept::nftables::{self, Bridge, MARK};
 use fabric_dataplane::packet::MacAddr;
 use ipnet::Ipv4Net;
@@ -37,34 +36,35 @@ impl Netfilter {
     }
 
     /// Puts the rules in force for some seconds.
-    pub(super) fn apply(&mut self, rules: &Rules, bridges: &[Bridge]) -> io::Result<()> {
-        let ruleset = nftables::ruleset(rules, bridges);
-        if ruleset != self.ruleset {
-            // This fails if another node has the tables. Its route must then stay.
-            self.run(&ruleset)?;
-            if std::mem::replace(&mut self.ruleset, ruleset).is_empty() {
-                // A node that was killed has left its routing rules.
-                remove_routing();
-                routing("add").iter().try_for_each(|line| ip(line))?;
-            }
+    pub(super) fn apply(&mut self, ruleset: String) -> io::Result<()> {
+        let (renewal, fence) = (nftables::renewal(), FENCE.0);
+        if ruleset == self.ruleset {
+            // nft adds each line to its history unless it repeats the last one, so a fence of its own would leak memory.
+            // In the same line it answers before the kernel does, and the next call gets the kernel's error.
+            return self.run(&format!("{renewal}; {fence}"));
         }
-        self.run(&nftables::renewal())
+        // This fails if another node has the tables. Its route must then stay.
+        self.run(&format!("{ruleset}\n{fence}"))?;
+        if std::mem::replace(&mut self.ruleset, ruleset).is_empty() {
+            // A node that was killed has left its routing rules.
+            remove_routing();
+            routing("add").iter().try_for_each(|line| ip(line))?;
+        }
+        self.run(&format!("{renewal}\n{fence}"))
     }
 
-    fn run(&mut self, line: &str) -> io::Result<()> {
+    /// Runs commands that end with the [`FENCE`]. After an error, this object must be dropped.
+    fn run(&mut self, commands: &str) -> io::Result<()> {
         let input = self.nft.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
-        input.write_all(format!("{line}\n{}\n", FENCE.0).as_bytes())?;
-        let mut error = None;
+        input.write_all(format!("{commands}\n").as_bytes())?;
         for line in (&mut self.output).lines() {
             match line? {
-                line if line.starts_with(FENCE.1) => return error.map_or(Ok(()), Err),
-                line if line.contains("Error: ") => {
-                    _ = error.get_or_insert(io::Error::other(format!("nft: {line}")))
-                }
+                line if line.starts_with(FENCE.1) => return Ok(()),
+                line if line.contains("Error: ") => return Err(io::Error::other(format!("nft: {line}"))),
                 _ => {}
             }
         }
-        Err(error.unwrap_or_else(|| io::Error::other("nft has ended")))
+        Err(io::Error::other("nft has ended"))
     }
 }
 

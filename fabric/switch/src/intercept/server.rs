@@ -26,8 +26,8 @@ const MAX_ADDRESSES: usize = 64;
 const PROBE: Duration = Duration::from_secs(1);
 /// How long a probe may take. This allows for a lost SYN.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time between two questions to a part that probes the server itself.
-const ASK: Duration = Duration::from_millis(50);
+/// Time between two polls of a part that probes the server itself.
+const POLL: Duration = Duration::from_millis(50);
 /// The pause after a failure. Each change resets connections, so the interception must not flap.
 const HOLD_DOWN: Duration = Duration::from_secs(2);
 /// How long a client may take for its first bytes. A silent connection is left to the part.
@@ -149,7 +149,7 @@ impl Server {
             };
             is_up = failure.is_none();
             self.note(Some(address), failure.map_or(Ok(()), |failure| Err(Why::Down(failure))), interceptor);
-            sleep(if is_up { why_down.map_or(PROBE, |_| ASK) } else { HOLD_DOWN }).await;
+            sleep(if is_up { why_down.map_or(PROBE, |_| POLL) } else { HOLD_DOWN }).await;
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use fabric_dataplane::intercept::RELAY_PORTS;
+use fabric_dataplane::intercept::{RELAY_PORTS, RELAY_TTL};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -37,6 +37,7 @@ pub(super) async fn connect(
         let attempt = async {
             let socket = bound(SocketAddr::new(client.ip(), port))?;
             socket.bind_device(interface.map(str::as_bytes))?;
+            SockRef::from(&socket).set_ttl_v4(RELAY_TTL.into())?;
             timeout(CONNECT, socket.connect(server)).await?
         };
         match attempt.await {

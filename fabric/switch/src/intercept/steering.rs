@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
-use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox, Rules, intersect};
+use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox, Rules, intersect, nftables};
 use fabric_dataplane::packet::MacAddr;
 use ipnet::Ipv4Net;
 use node_part::{BoxError, Draining, GRACE, listen};
@@ -20,7 +20,7 @@ use crate::{Config, Functions, Packet};
 
 /// Time between two renewals of the kernel's rules. Each finds the bridges and their ports anew.
 const RENEW: Duration = Duration::from_secs(1);
-/// Time between two looks at the sockets of a node that stops.
+/// Time between two checks for unacknowledged bytes while the node stops.
 const FLUSH: Duration = Duration::from_millis(50);
 
 /// Whether the connections to each server that is up are diverted.
@@ -100,7 +100,9 @@ impl Interceptor {
         }
         let applied = (!rules.0.is_empty()).then(|| {
             let mut netfilter = netfilter.map_or_else(Netfilter::open, Ok)?;
-            netfilter.apply(&rules, &bridges).map(|()| netfilter)
+            netfilter
+                .apply(nftables::ruleset(&rules, &bridges, is_router || switch.is_some()))
+                .map(|()| netfilter)
         });
         if let Some(Err(error)) = &applied {
             outcomes.extend(

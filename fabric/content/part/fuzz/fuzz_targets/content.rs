@@ -1,4 +1,4 @@
-//! Chunks and records from other nodes, ranges from clients, and links and pages from origins: no panic, and never more than there is.
+//! Chunks and records from other nodes, ranges and first bytes from clients, and links and pages from origins: no panic, and never more than there is.
 #![no_main]
 
 use bytes::Bytes;
@@ -6,6 +6,7 @@ use fabric_content::{Object, chunk};
 use fabric_web::collection::{self, Manifest};
 use fabric_web::links::Links;
 use fabric_web::page::Page;
+use fabric_web::protocol::is_plain_http;
 use fabric_web::range::{Wanted, wanted};
 use fabric_web::registry::Challenge;
 use fabric_web::rules::KINDS;
@@ -32,6 +33,9 @@ fuzz_target!(|input: &[u8]| {
         assert!(extent.range.start < extent.range.end && extent.range.end <= object.length);
     }
     let text = String::from_utf8_lossy(input);
+    assert!(!is_plain_http(input) || (input[0].is_ascii_uppercase() && text.contains(" /")));
+    assert!(is_plain_http(&[b"PUT / HTTP/1.1\r\n\r\n", input].concat()), "a body does not count");
+    _ = is_plain_http(&[b"GET / HTTP/1.1\r\n", input].concat());
     _ = (Manifest::parse(input), collection::commit(input), collection::tree(input));
     _ = (collection::objects(input), collection::next_query(&text));
     let hub: Place = "http://h/a/".parse().expect("an address");
