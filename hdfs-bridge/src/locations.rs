@@ -96,7 +96,9 @@ fn replicas(located: &LocatedBlock) -> Option<Vec<SocketAddr>> {
         let address = node.id.address.parse().ok()?;
         Some(SocketAddr::new(address, node.id.port.try_into().ok()?))
     };
-    let replicas: Vec<SocketAddr> = located.locations.iter().filter_map(address).collect();
+    // The reply may have passed another bridge. That is no replica: it may wait for this one to fetch the block.
+    let nodes = located.locations.iter().filter(|node| node.id.uuid != UUID);
+    let replicas: Vec<SocketAddr> = nodes.filter_map(address).collect();
     let is_served = !located.corrupt && located.indices.is_none() && !replicas.is_empty();
     is_served.then_some(replicas)
 }

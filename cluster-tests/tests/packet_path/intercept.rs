@@ -160,6 +160,20 @@ fn curl_on_a_linux_bridge() {
     http(Switching::Bridge);
 }
 
+/// Hypervisors share one network. So the node in front of the server also intercepts the requests of the other nodes.
+#[test]
+fn nodes_that_intercept_each_other_do_not_hang() {
+    let mut racks = RoutedRacks::build(Switching::Bridge);
+    racks.switch(1).exec("ip", &["address", "add", "10.78.2.200/24", "dev", "br0", "noprefixroute"]).unwrap();
+    let (_web, file) = start_web(&racks);
+    RACKS.into_iter().for_each(|rack| racks.start(rack, &origins(NETWORK, true)));
+    RACKS.into_iter().for_each(|rack| wait_state(&racks.admin(rack), WEB, "intercepted"));
+    let is_relayed = || curl(racks.host(2, 1), &["http://10.78.1.1/files/who"]) == "80 10.78.2.254";
+    wait::until_true("a request of node 2 that node 1 passes on", PATIENCE, is_relayed).unwrap();
+    assert!(download(&racks, racks.host(2, 1)) == file);
+    assert!(racks.admin(1).metrics().unwrap().sum("served") > 0.0);
+}
+
 /// The server is in another network behind the same switch. So the router sends the node's relayed packets back.
 fn hairpin(switching: Switching) {
     let mut racks = RoutedRacks::build(switching);

@@ -83,6 +83,13 @@ fn the_bridge_is_the_first_location() {
 }
 
 #[test]
+fn another_bridge_is_no_replica() {
+    let (once, _) = add(&reply(&["10.0.0.1"], true));
+    let replicas: Vec<_> = served(&once).unwrap().into_iter().map(|served| served.replicas).collect();
+    assert_eq!(replicas, [["10.0.0.1:9866".parse::<SocketAddr>().unwrap()]; 2]);
+}
+
+#[test]
 fn a_block_that_is_written_stays() {
     let original = reply(&["10.0.0.1"], false);
     assert_eq!(add(&original).1, [1]);

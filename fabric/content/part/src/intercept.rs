@@ -2,6 +2,7 @@
 //!
 //! The address of the connection selects the origin, and no header does (CVE-2009-0801). The server may have more than that origin:
 //! other hosts and paths, WebSockets, other protocols. All of that goes to the same address, from the client's address, uncached.
+//! So do the requests of other nodes: one that fetches a body may be this node's source for it, and each would wait for the other.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,18 +28,20 @@ use tokio::task::JoinSet;
 use crate::config::{Config, Place};
 use crate::http::Frontend;
 use crate::http::zero_copy::ZeroCopy;
+use crate::neighbours::Neighbours;
 
 /// The intercepted origins.
 pub(crate) struct Intercepted {
     interceptor: Interceptor,
+    neighbours: Arc<Neighbours>,
     /// By name and server. Dropping a sender ends the interception. Requests under way are answered.
     open: BTreeMap<(String, String), watch::Sender<bool>>,
     tasks: JoinSet<()>,
 }
 
 impl Intercepted {
-    pub(crate) fn new(interceptor: Interceptor) -> Self {
-        Self { interceptor, open: BTreeMap::new(), tasks: JoinSet::new() }
+    pub(crate) fn new(interceptor: Interceptor, neighbours: Arc<Neighbours>) -> Self {
+        Self { interceptor, neighbours, open: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
     /// Intercepts the origins of `config` that ask for it, and no others.
@@ -58,10 +61,12 @@ impl Intercepted {
                 let (origin, interceptor) = (name.clone(), self.interceptor.clone());
                 let (server, frontend, (open, closed)) =
                     (Arc::clone(server), Arc::clone(frontend), watch::channel(false));
-                let service = move |peer| {
+                let neighbours = Arc::clone(&self.neighbours);
+                let service = move |peer: Peer| {
                     let connection = Arc::new(Connection {
                         origin,
                         peer,
+                        is_from_node: neighbours.has_address(peer.address),
                         frontend,
                         interceptor,
                         to_server: Mutex::default(),
@@ -89,6 +94,7 @@ impl Intercepted {
 struct Connection {
     origin: String,
     peer: Peer,
+    is_from_node: bool,
     frontend: Arc<Frontend>,
     interceptor: Interceptor,
     /// The connection for requests that are not for the origin.
@@ -98,6 +104,7 @@ struct Connection {
 impl Connection {
     async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = host.filter(|_| !self.is_from_node);
         let Some(target) =
             host.and_then(|host| self.frontend.web.sites.at_server(&self.origin, host, request.uri()))
         else {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,14 @@ impl Neighbours {
                 }
             }
         }
+    }
+
+    /// Returns whether a node has registered this address.
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        let Some(directory) = &self.directory else { return false };
+        let nodes = directory.nodes();
+        let nodes = nodes.borrow();
+        nodes.values().flat_map(|node| &node.addresses).any(|known| known.ip().to_canonical() == address)
     }
 
     pub(crate) fn endpoint(&self) -> Result<&Endpoint, PeerError> {
