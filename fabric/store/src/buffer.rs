@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
-use crate::pages::{self, Pages};
+use crate::pages::{self, Pages, START};
 
 /// Bytes with a fixed capacity. A full chunk gets [pages](crate::pages) of its own, and a shorter one comes from the allocator.
 pub struct Buffer {
@@ -64,7 +64,7 @@ impl Buffer {
     pub fn freeze(self) -> Bytes {
         match self.memory {
             Memory::Heap(bytes) => Bytes::from(bytes).slice(..self.len),
-            Memory::Pages(pages) => pages.freeze(0..self.len),
+            Memory::Pages(pages) => pages.freeze(START..START + self.len),
         }
     }
 }
@@ -73,7 +73,7 @@ impl AsMut<[u8]> for Memory {
     fn as_mut(&mut self) -> &mut [u8] {
         match self {
             Self::Heap(bytes) => bytes,
-            Self::Pages(pages) => pages.as_mut(),
+            Self::Pages(pages) => &mut pages.as_mut()[START..],
         }
     }
 }
@@ -90,7 +90,7 @@ impl Deref for Buffer {
     fn deref(&self) -> &[u8] {
         match &self.memory {
             Memory::Heap(bytes) => &bytes[..self.len],
-            Memory::Pages(pages) => &pages.as_ref()[..self.len],
+            Memory::Pages(pages) => &pages.as_ref()[START..][..self.len],
         }
     }
 }
@@ -112,6 +112,10 @@ mod tests {
             buffer.advance(1);
             let bytes = buffer.freeze();
             assert_eq!((&bytes[..], Lender::of(&bytes).is_some()), (&b"ab"[..], has_pages));
+            assert!(
+                !has_pages || (bytes.as_ptr().addr() + 4).is_multiple_of(4096),
+                "the data begins at a page"
+            );
         }
     }
 }

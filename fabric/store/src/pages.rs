@@ -23,6 +23,9 @@ use crate::MAX_CHUNK;
 const FULL: usize = 1 << 20;
 /// The lengths of chunks that get pages of their own.
 pub(crate) const LENGTHS: RangeInclusive<usize> = FULL..=MAX_CHUNK;
+/// The offset of a new chunk in its mapping, so that the data behind its length of 4 bytes begins at a page. On AMD processors, the
+/// kernel's copy from the page cache takes more than twice as long to an address just behind the start of a page.
+pub(crate) const START: usize = 4096 - 4;
 /// The length of a mapping. A read from disk also brings parts of the blocks at both ends of a chunk.
 const MAPPING: usize = MAX_CHUNK.next_multiple_of(4096) + 4096;
 /// A thread prepares mappings while the pool has fewer than these.
@@ -151,7 +154,7 @@ fn spare() -> MutexGuard<'static, Vec<MmapMut>> {
 fn map() -> io::Result<MmapMut> {
     let mapping = MmapMut::map_anon(MAPPING)?;
     // One call costs half as much as a fault for each page. Linux before 5.14 refuses it, and the pages then fault.
-    _ = mapping.advise_range(Advice::PopulateWrite, 0, FULL + 1);
+    _ = mapping.advise_range(Advice::PopulateWrite, 0, START + 4 + FULL);
     Ok(mapping)
 }
 

@@ -86,7 +86,8 @@ impl Reading {
                 (reader.on_cut)(error);
             })?,
         };
-        if let FetchedFrom::Node(_) = fetched.from {
+        // The origin may be the folder of a peer.
+        if let FetchedFrom::Node(_) | FetchedFrom::Origin = fetched.from {
             self.window = READ_AHEAD + reader.content.chunks_in_flight(&reader.object);
         }
         let data = chunk::data(&fetched.chunk.bytes).filter(|data| data.len() >= piece.range.end);
