@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::pages::{self, Pages, START};
 
-/// Bytes with a fixed capacity. A full chunk gets [pages](crate::pages) of its own, and a shorter one comes from the allocator.
+/// Bytes with a fixed capacity. A full chunk gets pages of its own, and a shorter one comes from the allocator.
 pub struct Buffer {
     memory: Memory,
     len: usize,
