@@ -66,7 +66,7 @@ impl Intercepted {
                     let connection = Arc::new(Connection {
                         origin,
                         peer,
-                        is_from_node: neighbours.has_address(peer.address),
+                        neighbours,
                         frontend,
                         interceptor,
                         to_server: Mutex::default(),
@@ -94,7 +94,7 @@ impl Intercepted {
 struct Connection {
     origin: String,
     peer: Peer,
-    is_from_node: bool,
+    neighbours: Arc<Neighbours>,
     frontend: Arc<Frontend>,
     interceptor: Interceptor,
     /// The connection for requests that are not for the origin.
@@ -104,7 +104,8 @@ struct Connection {
 impl Connection {
     async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-        let host = host.filter(|_| !self.is_from_node);
+        // For each request: a node that starts may connect before it is registered, and then keeps the connection.
+        let host = host.filter(|_| !self.neighbours.has_address(self.peer.address));
         let Some(target) =
             host.and_then(|host| self.frontend.web.sites.at_server(&self.origin, host, request.uri()))
         else {
