@@ -58,7 +58,7 @@ pub(crate) struct Device {
     pub(crate) guest: Option<&'static Guest>,
     /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
     interface: Option<Interface>,
-    /// Whether packets may arrive with unfinished checksums, or cut off.
+    /// Whether received packets may be truncated, or lack a checksum because their sender left it to checksum offload.
     pub(crate) is_unfinished: bool,
     /// DPDK wants one control call on a port at a time.
     control: Mutex<()>,

@@ -25,7 +25,7 @@ use crate::ports::PortsConfig;
 use crate::spec::PortSpec;
 use crate::worker_io::Counter;
 
-/// The longest packet of a TAP, with room for its headers.
+/// The size of the read buffer: a packet of 64 KiB from segmentation offload, and its headers.
 const BUFFER_BYTES: usize = 65_536 + 256;
 /// The longest time between two reads of a silent TAP. Each read is a system call, which would slow down the other ports.
 const LONGEST_PAUSE: Duration = Duration::from_micros(50);

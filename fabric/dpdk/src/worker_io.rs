@@ -118,7 +118,7 @@ impl WorkerIo {
         }
     }
 
-    /// Sets the time of the next round. With it, a silent host port is not read in every round.
+    /// Sets the current time before the ports are polled. It limits how often an idle host port is read, which takes a system call.
     #[inline]
     pub fn set_time(&mut self, now: Nanos) {
         self.now = now;

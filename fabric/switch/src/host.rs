@@ -51,7 +51,7 @@ impl Host {
         let Some(gateway) = self.gateway else { return Ok(()) };
         self.add_routes(gateway)?;
         self.sources().try_for_each(|source| {
-            // A node that was killed has left its rules.
+            // Removes the rule that a killed node may have left behind.
             _ = self.rule("delete", source);
             self.rule("add", source)
         })
@@ -97,7 +97,7 @@ impl Host {
         iter::once(self.address.addr()).chain(self.virtual_addresses.iter().copied())
     }
 
-    /// Returns the number of the routing table. It is the address, so that the nodes of one machine have different tables.
+    /// Returns the number of the routing table. It is the node's IPv4 address as a number, so nodes on one machine get different tables.
     fn table(&self) -> u32 {
         self.address.addr().to_bits()
     }

@@ -16,7 +16,7 @@ pub(crate) struct Kernel {
     pub(crate) traffic: TrafficCounters,
     /// The rules of external functions.
     pub(crate) rules: &'static [AtomicU64],
-    /// Whether `kernel_path` is `require`.
+    /// Whether the configuration requires the XDP program (`kernel_path = "require"`).
     is_required: bool,
     /// Interfaces that took no redirected frames when they were last checked.
     refused: Vec<String>,
@@ -97,7 +97,7 @@ impl Kernel {
     /// Takes the program from a port.
     pub(crate) fn detach(&mut self, port: PortId) {
         if let Err(error) = self.program.detach(port) {
-            tracing::warn!(%error, "the program in the kernel cannot be told that a port is gone");
+            tracing::warn!(%error, "the XDP program cannot be told that a port is gone");
         }
     }
 

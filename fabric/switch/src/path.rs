@@ -83,7 +83,7 @@ pub struct Switch {
     doorbell: Option<Doorbell>,
     stop: Arc<AtomicBool>,
     maintenance: Option<JoinHandle<()>>,
-    /// Dropped after the workers have stopped: it has the program in the kernel, without which they get no packets.
+    /// Dropped after the workers have stopped: it owns the XDP program, without which they get no packets.
     pub(crate) supervisor: Option<Supervisor>,
 }
 

@@ -101,9 +101,7 @@ impl Watched {
             return self.check_host(port, &name);
         }
         if let Some(error) = &self.without_program[usize::from(port.0)] {
-            return Some(format!(
-                "port `{name}` is open again, but without the program in the kernel: {error}"
-            ));
+            return Some(format!("port `{name}` is open again, but without the XDP program: {error}"));
         }
         self.cuts_off_packets(port).then(|| {
             format!("port `{name}` drops TCP packets that are longer than the MTU; {OFFLOAD_REMEDY}")

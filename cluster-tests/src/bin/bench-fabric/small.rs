@@ -14,7 +14,7 @@ pub(crate) const FILE_BYTES: u64 = 4096;
 const HOT_FILES: usize = 100;
 const HOT_READERS: usize = 32;
 const HOT_TIME: Duration = Duration::from_secs(1);
-/// A node takes the slow path for a file that has changed within two seconds, because it may still grow.
+/// The wait after writing the files. A node opens a younger file on a blocking thread for each request, because it may still grow.
 const SETTLED: Duration = Duration::from_secs(2);
 const FAR_FILES: usize = 25;
 

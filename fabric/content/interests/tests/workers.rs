@@ -153,7 +153,7 @@ fn data() -> Data {
     packet("/files/a", None, b"text")
 }
 
-/// Returns a chunk of a file of 4 MiB. Each byte is the low byte of its segment's number.
+/// Returns a chunk of a file of 4 MiB. Each segment is filled with its own number, modulo 256.
 fn chunk(index: u64) -> Chunk {
     let data = (0..CHUNK_LEN as usize / SEGMENT_LEN).map(|segment| [segment as u8; SEGMENT_LEN]);
     let data = data.collect::<Vec<_>>().into_flattened().into();

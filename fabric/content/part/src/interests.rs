@@ -38,7 +38,7 @@ use host::Host;
 
 /// The longest question with its length in front. The kernel writes as much to a pipe at once, or nothing (`PIPE_BUF`).
 const MAX_QUESTION: usize = 4096;
-/// The longest time for which a chunk stays in memory after a worker has given it back.
+/// How often the host frees the chunks that workers no longer need.
 const FREE_SPENT: Duration = Duration::from_secs(1);
 
 const _: () = assert!(fabric_interests::segment::CHUNK_LEN == fabric_content::chunk::CHUNK_LEN);

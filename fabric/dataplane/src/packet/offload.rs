@@ -165,7 +165,7 @@ impl Segmentation {
     }
 }
 
-/// What [`finish_checksum`] found.
+/// The result of [`finish_checksum`] for a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// Nothing to do. The frame is unchanged.

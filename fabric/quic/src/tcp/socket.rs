@@ -69,9 +69,9 @@ pub(super) async fn connect(
         socket.bind((local.to_canonical(), 0).into())?;
     }
     configure(&SockRef::from(&socket), config)?;
-    // Only here: the acceptor's data may rightly wait for a slow reader.
+    // Only the dialer has a timeout for unacknowledged data. At the sender of a reply, it would cut off a reader that is merely slow.
     SockRef::from(&socket).set_tcp_user_timeout(Some(Duration::from_millis(config.idle_timeout_ms)))?;
-    // A fixed size turns the kernel's tuning off, and lets a reader that has paused receive so much. So near peers get none.
+    // A fixed receive buffer turns autotuning off, and fills up completely while a reader pauses. So only distant peers get one.
     let window = (BYTES_PER_S * round_trip.as_secs_f64()) as usize;
     if window > DEFAULT_WINDOW_BYTES {
         enlarge(&socket, window.min(MAX_BUFFER_BYTES), sockopt::RcvBufForce, sockopt::RcvBuf, "rmem_max");

@@ -46,7 +46,7 @@ impl Netfilter {
         // This fails if another node has the tables. Its route must then stay.
         self.run(&format!("{ruleset}\n{fence}"))?;
         if std::mem::replace(&mut self.ruleset, ruleset).is_empty() {
-            // A node that was killed has left its routing rules.
+            // Removes the routing rules that a killed node may have left behind.
             remove_routing();
             routing("add").iter().try_for_each(|line| ip(line))?;
         }

@@ -38,10 +38,10 @@ impl Remote {
         });
         for (index, holder) in self.nodes.iter().enumerate() {
             let is_last = index + 1 == self.nodes.len();
-            let patience = if is_last { TIMEOUT } else { PATIENCE };
+            let within = if is_last { TIMEOUT } else { PATIENCE };
             let answer = match read {
-                Some(_) => self.neighbours.download(holder.node, &ORIGINS, question, patience).await,
-                None => self.neighbours.call(holder.node, &ORIGINS, question, patience).await,
+                Some(_) => self.neighbours.download(holder.node, &ORIGINS, question, within).await,
+                None => self.neighbours.call(holder.node, &ORIGINS, question, within).await,
             };
             match answer {
                 Ok(answer) => match read_answer(answer) {
