@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 use node_part::admin::say;
 use node_part::config::{File, Severity};
 
-use crate::{config, parts, service};
+use crate::{config, memory, parts, service};
 
 const EXAMPLES: &str = "\
 A configuration that serves memcached over kernel sockets:
@@ -60,7 +60,8 @@ pub struct CheckOptions {
     /// Try files and folders as this user, which needs root. Default for root: `smartswitch` if the configuration is in /etc/smartswitch.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}], "notes": [...]}.
+    /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}], "notes": [...],
+    /// "memory": {"total", "caches", "buffers", "connections", "other"}}. Memory is in bytes.
     #[arg(long)]
     pub json: bool,
 }
@@ -80,11 +81,15 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     let ok = !config::has_errors(&problems);
     let notes: Vec<String> =
         parts::all().iter().filter(|_| ok).flat_map(|kind| kind.notes(&file.document())).collect();
+    let footprint = ok.then(|| memory::footprint(&file.document()));
     if options.json {
-        say(format_args!("{}", serde_json::json!({ "ok": ok, "problems": problems, "notes": notes })));
+        let memory = footprint.map(memory::to_json);
+        let report = serde_json::json!({ "ok": ok, "problems": problems, "notes": notes, "memory": memory });
+        say(format_args!("{report}"));
     } else {
         problems.iter().for_each(|problem| say(format_args!("{problem}")));
         notes.iter().for_each(|note| say(format_args!("note: {note}")));
+        footprint.into_iter().for_each(|footprint| say(format_args!("{}", memory::describe(footprint))));
         let count = |severity| problems.iter().filter(|problem| problem.severity == severity).count();
         let file = path.display();
         match (count(Severity::Error), count(Severity::Warning)) {

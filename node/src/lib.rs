@@ -7,6 +7,7 @@
 //! | [`cli`] | the command line |
 //! | [`config`] | the configuration file |
 //! | [`check`] | `smartswitch check` |
+//! | `memory` | the most memory that a node can take |
 //! | `parts` | the list of parts |
 //! | [`run`], `starter`, `upkeep` | open the parts, try again those that wait, run and drain them |
 //! | `certificates` | when the certificates of all parts end |
@@ -29,6 +30,7 @@ pub mod config;
 pub mod generate;
 pub mod import;
 pub mod journal;
+mod memory;
 mod parts;
 pub mod pki;
 pub mod reload;

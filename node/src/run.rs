@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use memcached_part::config::default_threads;
+use node_budget::Budget;
 use node_part::config::{File, Problem};
 use node_part::kind::{Shared, Wiring};
 use node_part::{BoxError, GRACE, Part, listen, systemd, tls};
@@ -20,7 +21,7 @@ use crate::reload::{self, Reloader};
 use crate::starter::{Opened, Starter};
 use crate::status::Registry;
 use crate::telemetry::Telemetry;
-use crate::{admin, upkeep};
+use crate::{admin, memory, upkeep};
 
 /// Runs a node until it is told to stop.
 ///
@@ -35,10 +36,12 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
     let config = Config::read(&file.document());
     let tracer = telemetry.configure(&config.telemetry, &config.node.name)?;
 
-    let registry = Registry::new(config.node.name.clone(), started);
+    let budget = Budget::new(memory::footprint(&file.document()).buffers);
+    let registry = Registry::new(config.node.name.clone(), started, budget.clone());
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
     let wiring = Wiring {
         node: config.node,
+        budget,
         sampling: config.telemetry.sampling(),
         tracer,
         traced_keys: config.telemetry.keys,

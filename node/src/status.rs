@@ -6,17 +6,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use axum::Router;
+use node_budget::Budget;
 use node_part::Part;
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 use serde::{Deserialize, Serialize};
 
 use crate::certificates::Certificate;
+use crate::memory;
 
 /// The parts of the running node, for the admin server.
 pub(crate) struct Registry {
     name: String,
     started: Instant,
+    budget: Budget,
     entries: Mutex<Vec<Entry>>,
     certificates: Mutex<Vec<Certificate>>,
 }
@@ -69,8 +72,8 @@ pub struct NodeStatus {
 
 impl Registry {
     /// A registry without parts. `name` is the node's.
-    pub(crate) fn new(name: String, started: Instant) -> Self {
-        Self { name, started, entries: Mutex::default(), certificates: Mutex::default() }
+    pub(crate) fn new(name: String, started: Instant, budget: Budget) -> Self {
+        Self { name, started, budget, entries: Mutex::default(), certificates: Mutex::default() }
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
@@ -149,6 +152,7 @@ impl Registry {
             uptime_seconds: self.started.elapsed().as_secs_f64(),
         };
         status.set("node", &node);
+        status.set("buffers", &memory::status(&self.budget));
         status.set("parts", &self.describe());
         self.parts().iter().for_each(|part| part.status(&mut status));
         status
@@ -168,6 +172,7 @@ impl Registry {
             let help = "Things that the part waits for; `smartswitch status` names them.";
             metrics.gauge("smartswitch_part_troubles", help, &labels, troubles.len() as f64);
         }
+        memory::collect(&self.budget, &mut metrics);
         self.certificates().iter().for_each(|certificate| certificate.collect(&mut metrics));
         self.parts().iter().for_each(|part| part.metrics(&mut metrics));
         metrics

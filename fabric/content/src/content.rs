@@ -1,6 +1,7 @@
 //! Fetches chunks, and folds equal fetches into one.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use fabric_store::{Chunk, Keep, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use naming::component::ComponentType;
 use naming::{Name, NameRef, NodeId};
+use node_budget::{Budget, Lane, Permit, Priority};
 use opentelemetry::trace::FutureExt as _;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -31,6 +33,12 @@ const MIN_STRIPED: u64 = 4 * CHUNK_LEN;
 const STRIPE_AHEAD: u64 = 2;
 /// Reads at a time from each origin. Each holds a chunk in memory. Further ones wait.
 const MAX_FETCHES: usize = 256;
+/// Origins share so many [lanes](Lane), by a hash of their names. One that hangs then holds up few others, and only while the budget is
+/// used up.
+const LANES: usize = 8;
+const LANE_SLOTS: usize = 4;
+/// The memory of the lanes' slots. Reads of this node's disk alone have a lane of their own.
+pub const LANE_BYTES: u64 = ((LANES + 1) * LANE_SLOTS * fabric_store::MAX_CHUNK) as u64;
 /// Names that are to be withdrawn, at most. Further ones are withdrawn when they are asked for again.
 const MAX_MISSING: usize = 4096;
 
@@ -112,6 +120,10 @@ struct Inner {
     /// Limits the reads from each origin, so that an origin that hangs holds up no other. The key is the first two components of
     /// a chunk's name.
     slots: Mutex<HashMap<Name, Arc<Semaphore>>>,
+    budget: Budget,
+    /// A reader waits here for the memory of a chunk that it loads.
+    lanes: [Lane; LANES],
+    disk_lane: Lane,
     counts: Arc<Counts>,
     /// Names that other nodes asked for and that are not here.
     missing: mpsc::Sender<Name>,
@@ -126,7 +138,7 @@ pub struct Ahead {
     name: Name,
     index: u64,
     origin: Arc<dyn OriginObject>,
-    /// Where it comes from. `None` if it was in memory already.
+    /// Where it comes from. `None` if it was in memory already, or if the budget had no room for it.
     from: Option<JoinHandle<Option<FetchedFrom>>>,
 }
 
@@ -148,7 +160,7 @@ impl Ahead {
 
 impl Content {
     /// Creates the access, and starts to publish copies. A node without a `fabric` is alone. Must be called on a tokio runtime.
-    pub fn new(store: Arc<dyn Store>, fabric: Option<Fabric>) -> Self {
+    pub fn new(store: Arc<dyn Store>, fabric: Option<Fabric>, budget: Budget) -> Self {
         let (missing, to_withdraw) = mpsc::channel(MAX_MISSING);
         let is_clean = watch::Sender::new(false);
         let clean = is_clean.subscribe();
@@ -161,6 +173,9 @@ impl Content {
             routes: fabric.map(Routes::new),
             fetches: Mutex::default(),
             slots: Mutex::default(),
+            lanes: std::array::from_fn(|_| Lane::new(&budget, LANE_SLOTS)),
+            disk_lane: Lane::new(&budget, LANE_SLOTS),
+            budget,
             counts,
             missing,
             clean,
@@ -171,6 +186,11 @@ impl Content {
     /// Returns the routes of this node, for callers that move bytes themselves. `None` if the node is alone.
     pub fn routes(&self) -> Option<&Arc<Routes>> {
         self.0.routes.as_ref()
+    }
+
+    /// Returns the node's budget for buffers. A caller that holds a chunk for a client has it [counted](Budget::lend) there.
+    pub fn budget(&self) -> &Budget {
+        &self.0.budget
     }
 
     /// Fetches a chunk from the nearest copy. `origin` is asked if no node gives it.
@@ -189,7 +209,10 @@ impl Content {
         if let Some(fetched) = self.in_memory(name) {
             return Ok(fetched);
         }
-        let (fetch, is_own) = self.begin(name, index, origin);
+        let is_new = !self.0.fetches().contains_key(name);
+        // Both the fetch and this reader hold the permit, because either may end first.
+        let permit = if is_new { Some(self.0.permit(name).await?) } else { None };
+        let (fetch, is_own) = self.begin(name, index, origin, permit.clone());
         let fetched = fetch.await;
         if is_own {
             return fetched;
@@ -197,7 +220,11 @@ impl Content {
         add(&self.0.counts.shared, 1);
         match fetched {
             // Boxed, because a hit would otherwise move this large future around.
-            Err(_) if !origin.is_shared() => Box::pin(self.0.fetch(name, index, origin)).await,
+            Err(_) if !origin.is_shared() => {
+                drop(permit);
+                let _permit = self.0.permit(name).await?;
+                Box::pin(self.0.fetch(name, index, origin)).await
+            }
             fetched => fetched,
         }
     }
@@ -225,17 +252,19 @@ impl Content {
 
     /// Returns a chunk from this node's memory or disk. Asks nobody else for it.
     pub async fn local(&self, name: &Name) -> Option<Fetched> {
+        if let Some(fetched) = self.in_memory(name) {
+            return Some(fetched);
+        }
+        let _permit = self.0.disk_lane.acquire(CHUNK_LEN).await;
         let (chunk, tier) = self.0.store.get(name.as_name()).await?;
         Some(self.0.found(chunk, tier))
     }
 
     /// Begins to fetch a chunk that will be wanted soon. Until then it waits in the store, not with the reader.
     pub fn fetch_ahead(&self, name: Name, index: u64, origin: &Arc<dyn OriginObject>) -> Ahead {
-        let is_here = self.0.store.is_in_memory(name.as_name());
-        let from = (!is_here).then(|| {
-            let (fetch, _) = self.begin(&name, index, origin);
-            tokio::spawn(async move { fetch.await.ok().map(|fetched| fetched.from) })
-        });
+        let from = self
+            .begin_early(&name, index, origin)
+            .map(|fetch| tokio::spawn(async move { fetch.await.ok().map(|fetched| fetched.from) }));
         Ahead { content: self.clone(), name, index, origin: Arc::clone(origin), from }
     }
 
@@ -249,8 +278,23 @@ impl Content {
         }
     }
 
-    /// Returns the fetch of a chunk, and whether it is a new one.
-    fn begin(&self, name: &Name, index: u64, origin: &Arc<dyn OriginObject>) -> (Fetch, bool) {
+    /// Returns the fetch of a chunk that nobody waits for yet. `None` if the chunk is in memory, or if the budget has no room for it.
+    fn begin_early(&self, name: &Name, index: u64, origin: &Arc<dyn OriginObject>) -> Option<Fetch> {
+        if self.0.store.is_in_memory(name.as_name()) {
+            return None;
+        }
+        let permit = Permit::Reserved(self.0.budget.try_reserve(CHUNK_LEN, Priority::Speed)?);
+        Some(self.begin(name, index, origin, Some(Arc::new(permit))).0)
+    }
+
+    /// Returns the fetch of a chunk, and whether it is a new one. A new one holds `permit`.
+    fn begin(
+        &self,
+        name: &Name,
+        index: u64,
+        origin: &Arc<dyn OriginObject>,
+        permit: Option<Arc<Permit>>,
+    ) -> (Fetch, bool) {
         let mut fetches = self.0.fetches();
         // A fetch that has ended removes itself. If it is still here, it has panicked.
         if let Some(fetch) = fetches.get(name).filter(|fetch| fetch.peek().is_none()) {
@@ -262,6 +306,7 @@ impl Content {
             async move {
                 let fetched = inner.fetch(&name_of_task, index, &origin).await;
                 inner.fetches().remove(&name_of_task);
+                drop(permit);
                 fetched
             }
             .with_current_context(),
@@ -273,6 +318,8 @@ impl Content {
     }
 
     /// Returns a chunk for another node. If this node lacks it, and the directory says otherwise, the copy is withdrawn.
+    ///
+    /// The caller reserves its memory. A wait in the readers' lanes could deadlock two nodes that are each other's parents.
     pub async fn give(&self, name: NameRef<'_>, on_miss: OnMiss) -> Option<Chunk> {
         let index = name.components().last()?.number(ComponentType::SEGMENT);
         let route = self
@@ -305,14 +352,12 @@ impl Content {
         let (object, chunks) = (name.parent()?, origin.length().div_ceil(CHUNK_LEN));
         let chunk = match self.0.store.in_memory(name) {
             Some(chunk) => chunk,
-            None if index < chunks => self.begin(&name.to_name(), index, origin).0.await.ok()?.chunk,
+            None if index < chunks => self.begin(&name.to_name(), index, origin, None).0.await.ok()?.chunk,
             None => return None,
         };
         for next in (index..chunks).step_by(2).skip(1).take(ahead as usize) {
             let name = object.numbered(ComponentType::SEGMENT, next).ok()?;
-            if !self.0.store.is_in_memory(name.as_name()) {
-                _ = self.begin(&name, next, origin);
-            }
+            _ = self.begin_early(&name, next, origin);
         }
         Some(chunk)
     }
@@ -347,6 +392,14 @@ impl Content {
 impl Inner {
     fn fetches(&self) -> MutexGuard<'_, HashMap<Name, Fetch>> {
         self.fetches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the memory of a chunk.
+    async fn permit(&self, chunk: &Name) -> Result<Arc<Permit>, OriginError> {
+        let hash =
+            BuildHasherDefault::<DefaultHasher>::default().hash_one(chunk.as_name().prefix(2).as_bytes());
+        let permit = timeout(DEADLINE, self.lanes[hash as usize % LANES].acquire(CHUNK_LEN)).await;
+        permit.map(Arc::new).map_err(|_| late())
     }
 
     fn slots(&self, origin: NameRef<'_>) -> Arc<Semaphore> {

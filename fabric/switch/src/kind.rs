@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::footprint::Footprint;
 use node_part::kind::{About, Kind, Opening, Wiring};
 
 use crate::external::Workers;
 use crate::{Clock, Config, Functions, Switch};
+
+/// The memory of a worker beside that of DPDK: its tables, and the chunks from which it cuts segments.
+const WORKER_MIB: u64 = 128;
 
 /// Returns the object through which a node configures and starts the packet path.
 pub fn new() -> Box<dyn Kind> {
@@ -49,6 +53,11 @@ impl Kind for PacketPath {
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
         Box::new(Config::read(document))
+    }
+
+    fn footprint(&self, document: &Document<'_>) -> Footprint {
+        let mib = |config: Config| u64::from(config.memory_mib) + WORKER_MIB * config.cores.len() as u64;
+        Footprint { other: Config::read(document).map_or(0, mib) << 20, ..Footprint::default() }
     }
 
     fn notes(&self, document: &Document<'_>) -> Vec<String> {

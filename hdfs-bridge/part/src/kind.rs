@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fabric_switch::intercept::kind::interceptor;
 use node_part::config::Document;
+use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
 use crate::{Config, HdfsPart, Opened, cli};
@@ -35,6 +36,10 @@ impl Kind for Hdfs {
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
         Box::new(Config::read(document))
+    }
+
+    fn footprint(&self, document: &Document<'_>) -> Footprint {
+        Config::read(document).map(|config| crate::footprint::of(&config)).unwrap_or_default()
     }
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {

@@ -28,7 +28,7 @@
 //! | `login` | logins of clients, and at DataNodes |
 //! | `prefetch` | fetches whole files that nobody has read yet |
 //! | `namenode` | the node's own calls to NameNodes |
-//! | `room` | the limit for large replies of NameNodes in memory |
+//! | `room`, `footprint` | memory for large replies of NameNodes, and the most that the bridge can take |
 //! | `wire` | connections, and messages on them |
 //! | `status` | status and metrics |
 //! | [`cli`] | `smartswitch hdfs` |
@@ -41,6 +41,7 @@ pub mod cli;
 pub mod config;
 mod demand;
 mod faults;
+mod footprint;
 pub mod kind;
 mod login;
 mod namenode;
@@ -156,7 +157,7 @@ impl HdfsPart {
             ahead: ReadAhead::new(config.read_ahead, store.room_ahead()),
             demand: Demand::default(),
             placements: Cache::new(MAX_PLACEMENTS),
-            room: Room::default(),
+            room: Room(content.budget().clone()),
             config,
             content,
             store,

@@ -13,10 +13,10 @@ use hdfs_bridge::proto::{
     GetListingRequest, MethodHeader, ReplyHeader, RequestHeader, UserInformation,
 };
 use hdfs_bridge::rpc::{CLIENT_PROTOCOL, PREAMBLE};
+use node_budget::Reservation;
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use crate::ahead::Reader;
@@ -44,7 +44,7 @@ pub(crate) struct Reply {
     /// The encoded result.
     pub(crate) result: Bytes,
     /// The reply's share of the memory limit. Hold it as long as values that were decoded from `result`.
-    pub(crate) room: OwnedSemaphorePermit,
+    pub(crate) room: Reservation,
 }
 
 impl NameNodeClient {
@@ -169,7 +169,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_reply_is_refused_while_others_fill_the_room() {
-        let (namenode, room) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Room::default());
+        let (namenode, room) =
+            (TcpListener::bind("127.0.0.1:0").await.unwrap(), Room(node_budget::Budget::new(256 << 20)));
         let address = namenode.local_addr().unwrap().to_string();
         let mut client = NameNodeClient::open(&address, "alice", &room).await.unwrap();
         let (mut server, _) = namenode.accept().await.unwrap();

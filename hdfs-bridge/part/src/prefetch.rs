@@ -13,8 +13,8 @@ use axum::routing::post;
 use fabric_content::OriginError;
 use futures_util::{TryStreamExt as _, stream};
 use hdfs_bridge::locations::served;
+use node_budget::Reservation;
 use serde::{Deserialize, Serialize};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::HdfsPart;
 use crate::ahead::Reader;
@@ -67,7 +67,7 @@ struct Prefetch {
     /// Blocks of the file that is being fetched.
     blocks: VecDeque<Known>,
     /// The room of the reply with these blocks.
-    room: Option<OwnedSemaphorePermit>,
+    room: Option<Reservation>,
     progress: Progress,
 }
 

@@ -14,6 +14,7 @@ use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::{BlockHeader, ClientHeader};
 use naming::Name;
 use naming::space::{Version, hdfs_chunk};
+use node_budget::Budget;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -191,6 +192,10 @@ impl Reading {
         let index = offset / CHUNK_LEN;
         let fetched = self.part.content.fetch(&self.name(index)?, index, &self.shared).await?;
         self.loaded(index, &fetched.chunk.bytes)
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        self.part.content.budget()
     }
 
     fn name(&self, index: u64) -> Result<Name, OriginError> {

@@ -31,7 +31,7 @@ use crate::wire::{Stream, decode, invalid, read_encoded, read_message, stream};
 const IDLE: Duration = Duration::from_secs(10);
 /// How long a client may take for a chunk before the chunk leaves its memory. A job may compute for minutes between two reads, and
 /// there may be a thousand of them.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HOLD: Duration = Duration::from_secs(2);
 /// The longest message after a read.
 const MAX_STATUS: usize = 64;
 /// Stands in place of the version if the client logs in first.
@@ -200,24 +200,27 @@ impl Reply<'_> {
     /// Sends what the reply needs of a chunk.
     async fn send(&mut self, reading: &Reading, loaded: Loaded) -> io::Result<()> {
         let (mut out, until, packets) = self.encode(&loaded);
+        let (all, mut pin) = (out.remaining(), reading.budget().pin(&loaded.data));
         drop(loaded);
-        let all = out.remaining();
-        while !self.write(&mut out).await? {
+        // Without room in the budget, the client gets only as much as its socket takes at once.
+        while !self.write(&mut out, if pin.is_some() { HOLD } else { Duration::ZERO }).await? {
             // Only this little stays in memory while the client takes nothing.
-            let little = out.copy_to_bytes(out.remaining().min(PACKET_DATA));
+            let mut little = vec![0; out.remaining().min(PACKET_DATA)];
+            out.copy_to_slice(&mut little);
             let sent = all - out.remaining();
-            drop(out);
+            drop((out, pin));
             self.client.write_all(&little).await?;
-            out = self.encode(&reading.again(self.at).await.map_err(io::Error::other)?).0;
+            let loaded = reading.again(self.at).await.map_err(io::Error::other)?;
+            (out, pin) = (self.encode(&loaded).0, reading.budget().pin(&loaded.data));
             out.advance(sent);
         }
         (self.head, self.at, self.packets) = (Bytes::new(), until, packets);
         Ok(())
     }
 
-    /// Writes packets. Returns false if the client is too slow to take them all.
-    async fn write(&mut self, out: &mut Pieces) -> io::Result<bool> {
-        match timeout(PATIENCE, self.client.write_all_buf(out)).await {
+    /// Writes packets. Returns false if the client is too slow to take them all `within` this time.
+    async fn write(&mut self, out: &mut Pieces, within: Duration) -> io::Result<bool> {
+        match timeout(within, self.client.write_all_buf(out)).await {
             Ok(written) => written.map(|()| true),
             Err(_) => Ok(false),
         }

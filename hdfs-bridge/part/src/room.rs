@@ -1,28 +1,17 @@
-//! The limit for large replies of NameNodes that are in memory at a time. The proxy, WebHDFS and prefetches share it.
+//! Reserves memory for large replies of NameNodes. The proxy, WebHDFS and prefetches read them whole.
 
-use std::sync::Arc;
-
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use node_budget::{Budget, Priority, Reservation};
 
 /// Replies up to this size are limited only by the number of connections. Opening a file asks for ten blocks, which take some 10 KB.
 const SMALL: usize = 64 << 10;
-/// Bytes of all larger replies, as the NameNodes sent them.
-const ALL: usize = 256 << 20;
 
-/// Room for replies. Clones share it.
+/// Room for replies, in the node's budget.
 #[derive(Clone)]
-pub(crate) struct Room(Arc<Semaphore>);
-
-impl Default for Room {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(ALL)))
-    }
-}
+pub(crate) struct Room(pub(crate) Budget);
 
 impl Room {
-    /// Takes room for a reply of `len` bytes, until the permit is dropped. `None` if too little is left.
-    pub(crate) fn take(&self, len: usize) -> Option<OwnedSemaphorePermit> {
-        let counted = if len > SMALL { len.try_into().ok()? } else { 0 };
-        Arc::clone(&self.0).try_acquire_many_owned(counted).ok()
+    /// Takes room for a reply of `len` bytes, until the result is dropped. `None` if too little is left.
+    pub(crate) fn take(&self, len: usize) -> Option<Reservation> {
+        self.0.try_reserve(if len > SMALL { len as u64 } else { 0 }, Priority::Request)
     }
 }

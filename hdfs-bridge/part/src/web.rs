@@ -29,7 +29,7 @@ use crate::HdfsPart;
 use crate::admission::STALL;
 use crate::faults::CONNECT;
 
-/// Each connection may hold a chunk or two in memory.
+/// The limits of the WebHDFS server.
 pub(crate) const LIMITS: Limits =
     Limits { connections: 1024, connections_per_client: 256, headers: Duration::from_secs(60), stall: STALL };
 /// How long a NameNode may take to begin its reply.

@@ -9,6 +9,7 @@ use fabric_switch::kind::{add_functions, clock};
 use naming_directory_part::kind::{declare, watch_directory};
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::footprint::Footprint;
 use node_part::kind::{About, Kind, Opening, Unit, Wiring};
 use tokio::runtime::Handle;
 
@@ -49,6 +50,10 @@ impl Kind for Memcached {
         Box::new(config(document))
     }
 
+    fn footprint(&self, document: &Document<'_>) -> Footprint {
+        crate::footprint::of(&config(document))
+    }
+
     fn notes(&self, document: &Document<'_>) -> Vec<String> {
         config(document).kernel_settings().forecast()
     }
@@ -73,7 +78,7 @@ impl Kind for Memcached {
                 (config, store, None)
             }
         };
-        let (switch, sampling) = ((clock(wiring), &interceptor(wiring)), wiring.sampling);
+        let (switch, sampling) = ((clock(wiring), &interceptor(wiring), &wiring.budget), wiring.sampling);
         let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys));
         let opening =
             crate::Memcached::open(config, store, pools, switch, spans.as_ref(), sampling, &wiring.draining);

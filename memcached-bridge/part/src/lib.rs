@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[embedded]`, `[proxy]`, `[[pool]]`, `[[route]]` |
+//! | `footprint` | the most memory that the part can take |
 //! | [`proxy`] | pools of servers over TCP, and routes over them |
 //! | [`embedded`] | the embedded memcached over TCP and UDP |
 //! | [`path`] | pools on the packet path |
@@ -17,6 +18,7 @@ pub mod config;
 mod discovery;
 pub mod embedded;
 mod exchange;
+mod footprint;
 mod kernel;
 pub mod kind;
 mod neighbours;
@@ -41,6 +43,7 @@ use futures_util::future::BoxFuture;
 use memcached_kernel::KernelPath;
 use naming::Name;
 use naming_directory_part::Directory;
+use node_budget::Budget;
 use node_part::config::Document;
 use node_part::metrics::Metrics;
 use node_part::sampling::Sampling;
@@ -81,7 +84,7 @@ impl Memcached {
         config: Config,
         embedded: Option<Backing>,
         path: Option<Arc<PathPools>>,
-        (clock, interceptor): (Clock, &Interceptor),
+        (clock, interceptor, budget): (Clock, &Interceptor, &Budget),
         spans: Option<&Spans>,
         sampling: Sampling,
         draining: &Draining,
@@ -97,9 +100,9 @@ impl Memcached {
             returned: &neighbours.returned(),
         };
         let opened = match config.embedded.clone().zip(embedded) {
-            Some((embedded, backing)) => {
-                Some(Opened::open(embedded, backing, clock, sampling, Arc::clone(&kernel)).await?)
-            }
+            Some((embedded, backing)) => Some(
+                Opened::open(embedded, backing, clock, sampling, Arc::clone(&kernel), budget.clone()).await?,
+            ),
             None => None,
         };
         // The last step that can fail, because its threads serve at once.

@@ -25,6 +25,11 @@ use crate::{BoxError, Draining, listen};
 
 /// The first byte that a client of TLS sends.
 const HANDSHAKE: u8 = 22;
+/// A connection's buffer for each direction. It limits the headers of a request, too. A response's next frame is only polled once
+/// fewer bytes are unsent.
+const BUFFER_BYTES: usize = 64 << 10;
+/// The memory of a connection without TLS: its two buffers, a small frame, its task, and a small buffer toward an origin.
+pub const CONNECTION_BYTES: u64 = 256 << 10;
 
 /// The client of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +100,8 @@ impl Server {
         let listener = listener.into();
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(self.headers);
+        // Without vectored writes, hyper would copy each frame into a buffer that never shrinks.
+        http.max_buf_size(BUFFER_BYTES).writev(true);
         let connections = GracefulShutdown::new();
         loop {
             let (tcp, client) = tokio::select! {

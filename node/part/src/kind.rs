@@ -7,9 +7,11 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use clap::{ArgMatches, Command, Subcommand};
+use node_budget::Budget;
 use opentelemetry_sdk::trace::SdkTracer;
 
 use crate::config::Document;
+use crate::footprint::Footprint;
 use crate::node::Node;
 use crate::sampling::{Sampling, TracedKeys};
 use crate::{BoxError, Draining, Part};
@@ -25,6 +27,11 @@ pub trait Kind: Send {
     /// Returns what `smartswitch check` says about the part on this machine, beside its problems.
     fn notes(&self, _document: &Document<'_>) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns the most memory that the part can take with this configuration.
+    fn footprint(&self, _document: &Document<'_>) -> Footprint {
+        Footprint::default()
     }
 
     /// Adds what cannot be added to a running node: packet functions and channels to other nodes. Called once, before there is a
@@ -87,6 +94,8 @@ pub enum Unit {
 pub struct Wiring {
     /// Name, id, rack and data folder of the node.
     pub node: Node,
+    /// The memory for the buffers of all parts.
+    pub budget: Budget,
     /// Which requests are traced.
     pub sampling: Sampling,
     /// Makes spans, if there is a collector.

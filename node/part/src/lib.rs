@@ -13,6 +13,7 @@
 //! | [`status`] | the state of all parts as JSON |
 //! | [`metrics`] | counters and gauges for Prometheus |
 //! | [`limits`] | connections and requests for each client |
+//! | [`footprint`] | the most memory that a part can take |
 //! | [`listen`] | listeners over TCP and Unix sockets, their errors, and which process has a port |
 //! | [`http`] | HTTP servers: who may connect, how many, and for how long |
 //! | [`tls`] | TLS to clients and to servers |
@@ -23,6 +24,7 @@
 
 pub mod admin;
 pub mod config;
+pub mod footprint;
 pub mod http;
 pub mod kind;
 pub mod limits;

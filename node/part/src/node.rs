@@ -7,6 +7,9 @@ use naming::{NodeId, Rack};
 use crate::config::Document;
 use crate::config::{machine, values};
 
+/// The least memory for buffers. It is enough to cache a few downloads at a time.
+const MIN_BUFFERS: u64 = 32 << 20;
+
 /// `[node]`, without the keys `address`, `mac` and `gateway`, which the packet path reads.
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -18,11 +21,19 @@ pub struct Node {
     pub rack: Rack,
     /// Folder for data that outlives the process, if the configuration names one; see [`Node::data`].
     pub data: Option<PathBuf>,
+    /// Bytes for the buffers of all parts, if the configuration has a limit.
+    pub buffers: Option<u64>,
 }
 
 impl Default for Node {
     fn default() -> Self {
-        Self { name: "smartswitch".to_owned(), id: NodeId::FIRST, rack: Rack::default(), data: None }
+        Self {
+            name: "smartswitch".to_owned(),
+            id: NodeId::FIRST,
+            rack: Rack::default(),
+            data: None,
+            buffers: None,
+        }
     }
 }
 
@@ -38,11 +49,12 @@ impl Node {
         if let Some(data) = data.clone().filter(|_| document.has("directory")) {
             table.probe("data", move || machine::writable(&data.join("directory")));
         }
+        let buffers = values::size(&mut table, "buffers", MIN_BUFFERS..=u64::MAX).map(|size| size.value.0);
         table.leave_to_others(&["address", "mac", "gateway"]);
         table.finish();
         let id = id.map_or(default.id, |id| id.value);
         let rack = rack.map_or(default.rack, |rack| rack.value);
-        Self { name, id, rack, data }
+        Self { name, id, rack, data, buffers }
     }
 
     /// Returns the folder for data that outlives the process: the configured one, or the one that systemd gives a service,

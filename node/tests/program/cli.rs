@@ -97,7 +97,10 @@ fn check_says_what_is_wrong_and_ends_with_1() {
 fn check_takes_the_file_with_and_without_an_option() {
     let path = file("positional", "[embedded]\n");
     for arguments in [&["check", &path][..], &["check", "--config", &path], &["check", "-c", &path]] {
-        assert_eq!(run(arguments, 0).stdout, format!("{path}: no problems\n"));
+        let report = run(arguments, 0).stdout;
+        let (memory, verdict) = report.split_once('\n').unwrap();
+        assert!(memory.starts_with("memory: at most "), "{report}");
+        assert_eq!(verdict, format!("{path}: no problems\n"));
     }
     run(&["check"], 2);
     run(&["check", &path, "--config", &path], 2);

@@ -21,6 +21,7 @@ mod commands;
 mod digests;
 mod jobs;
 mod leaks;
+mod memory;
 mod outages;
 mod permissions;
 mod ranges;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use naming_directory_part::kind::{declare, directory};
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 
 use crate::filters::kind::filters;
@@ -43,6 +44,10 @@ impl Kind for Kafka {
         Box::new(Config::read(document))
     }
 
+    fn footprint(&self, document: &Document<'_>) -> Footprint {
+        Config::read(document).map(|config| crate::footprint::of(&config)).unwrap_or_default()
+    }
+
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         self.channels = Some(declare(wiring, Channels::new()));
         Ok(())
@@ -53,7 +58,7 @@ impl Kind for Kafka {
         let Some((opened, channels)) = opened.zip(self.channels.take()) else { return Ok(None) };
         let topics = filters(wiring).as_ref().map_or_else(Vec::new, |filters| filters.topics());
         let directory = directory(wiring);
-        Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, directory, channels, topics))))
+        Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, &wiring.budget, directory, channels, topics))))
     }
 }
 

@@ -37,6 +37,7 @@ mod connection;
 mod counts;
 mod fetches;
 pub mod filters;
+mod footprint;
 mod health;
 pub mod kind;
 mod neighbours;
@@ -65,6 +66,7 @@ use futures_util::future::BoxFuture;
 use kafka_protocol::messages::GroupId;
 use naming::Digest;
 use naming_directory_part::Directory;
+use node_budget::Budget;
 use node_part::config::Document;
 use node_part::limits::{Admission, Connections};
 use node_part::metrics::Metrics;
@@ -146,6 +148,7 @@ impl KafkaPart {
     pub fn new(
         opened: Opened,
         identity: &Node,
+        budget: &Budget,
         directory: Option<Arc<Directory>>,
         channels: Channels,
         datagrams: Vec<(String, Arc<Mailbox>)>,
@@ -158,10 +161,8 @@ impl KafkaPart {
         });
         ports.open_for(cluster.brokers());
         let neighbours = Neighbours::new(directory, identity.rack.clone(), registry.is_some());
-        let reads = Reads::new(
-            Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry),
-            config.memory,
-        );
+        let reads =
+            Reads::new(Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry), budget);
         reads.views.configure(views);
         let listen = Some(config.listen).filter(|listen| !listen.ip().is_unspecified());
         let peers = Peers::new(config.advertised.clone().or(listen.map(Into::into)), config.peers.clone());

@@ -7,13 +7,13 @@ mod gather;
 mod part;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
+use node_budget::{Budget, Lane, Priority};
 use stream::ranges::Amount;
 
 use self::gather::Limits;
@@ -26,6 +26,8 @@ use crate::{BoxError, codes};
 
 /// Bytes of an answer at most, unless one batch is longer. Brokers have the same default.
 const MAX_ANSWER: u64 = 55 << 20;
+/// Responses that are sent at a time while the budget is used up.
+const LANE_SLOTS: usize = 16;
 /// Predicates of other nodes that are kept.
 const MAX_PREDICATES: usize = 256;
 
@@ -34,10 +36,10 @@ pub(crate) struct Reads {
     pub(crate) views: Views,
     /// Views for other nodes, by their predicate.
     foreign: Mutex<HashMap<String, Arc<View>>>,
-    /// Bytes of answers that clients have not taken yet.
-    pub(crate) unsent: AtomicU64,
-    /// If answers take more than this, further ones have one batch. So slow clients hold up nobody.
-    most_unsent: u64,
+    /// Once responses that clients have not taken fill half of it, further ones have one batch. So slow clients hold up nobody.
+    budget: Budget,
+    /// A response waits here if the budget has no room even for that.
+    pub(crate) unsent: Lane,
 }
 
 /// The records that a consumer reads by a name: those of a topic, or those that a view shows of it.
@@ -48,9 +50,15 @@ struct Subject {
 }
 
 impl Reads {
-    pub(crate) fn new(fetches: Arc<Fetches>, memory: u64) -> Arc<Self> {
-        let (views, foreign, unsent) = Default::default();
-        Arc::new(Self { fetches, views, foreign, unsent, most_unsent: memory })
+    pub(crate) fn new(fetches: Arc<Fetches>, budget: &Budget) -> Arc<Self> {
+        let (views, foreign) = Default::default();
+        Arc::new(Self {
+            fetches,
+            views,
+            foreign,
+            budget: budget.clone(),
+            unsent: Lane::new(budget, LANE_SLOTS),
+        })
     }
 
     /// Answers a consumer. `names` has an item for each topic of the request: its name, or an error code if it may not be read.
@@ -189,6 +197,6 @@ impl Reads {
 
     /// Returns the bytes that further answers may take.
     fn free_bytes(&self) -> u64 {
-        self.most_unsent.saturating_sub(self.unsent.load(Ordering::Relaxed))
+        self.budget.available(Priority::Speed)
     }
 }

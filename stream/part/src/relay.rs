@@ -11,7 +11,6 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +20,7 @@ use kafka_protocol::messages::{
     OffsetForLeaderEpochRequest, RequestHeader,
 };
 use kafka_protocol::protocol::{Decodable, Request as Question};
+use node_budget::{PIECE_BYTES, guarded};
 use node_part::Draining;
 use stream::hosts::{Client, Operation};
 use stream::request::is_whole;
@@ -315,10 +315,28 @@ impl Requests {
 
     /// Sends an answer of the node. Like a broker, it goes on with the next request once the client has the answer.
     async fn reply(&mut self, answer: Bytes) -> Result<(), BoxError> {
-        let _unsent = Unsent::new(&self.relay.reads, answer.len() as u64);
         let (taken, is_taken) = oneshot::channel();
         self.waiting.send(Reply::Own(answer, taken)).await?;
         Ok(is_taken.await?)
+    }
+
+    /// Returns the encoded response to a read, which counts in the budget. One that finds no room is dropped, and made anew once there is.
+    async fn fetch_within_budget(&mut self, head: Head, request: FetchRequest) -> Result<Bytes, BoxError> {
+        let Head { version, correlation, .. } = head;
+        let (lane, mut permit) = (self.relay.reads.unsent.clone(), None);
+        loop {
+            let response =
+                answer(ApiKey::Fetch, version, correlation, &self.fetch(version, request.clone()).await?)?;
+            let len = response.len() as u64;
+            if response.len() <= PIECE_BYTES {
+                return Ok(response);
+            }
+            if let Some(permit) = lane.try_acquire(len).or(permit) {
+                return Ok(guarded(response, permit));
+            }
+            drop(response);
+            permit = Some(lane.acquire(len).await);
+        }
     }
 
     /// Asks the broker in the client's name.
@@ -347,10 +365,7 @@ impl Requests {
             _ if !is_whole(key, version, body) => {
                 return Err(format!("a request that is damaged, or of the unknown version {version}").into());
             }
-            ApiKey::Fetch => {
-                let response = self.fetch(version, FetchRequest::decode(body, version)?).await?;
-                answer(key, version, correlation, &response)?
-            }
+            ApiKey::Fetch => self.fetch_within_budget(head, FetchRequest::decode(body, version)?).await?,
             ApiKey::ListOffsets => {
                 let request = ListOffsetsRequest::decode(body, version)?;
                 if !self.has_views(request.topics.iter().map(|topic| &topic.name)) {
@@ -392,23 +407,4 @@ fn unknown_version(key: ApiKey, head: Head) -> Result<Bytes, BoxError> {
     let known =
         ApiVersionsResponse::default().with_error_code(UNSUPPORTED_VERSION).with_api_keys(vec![known]);
     answer(key, 0, head.correlation, &known)
-}
-
-/// Bytes of an answer that a client has not taken yet.
-struct Unsent {
-    reads: Arc<Reads>,
-    len: u64,
-}
-
-impl Unsent {
-    fn new(reads: &Arc<Reads>, len: u64) -> Self {
-        reads.unsent.fetch_add(len, Ordering::Relaxed);
-        Self { reads: Arc::clone(reads), len }
-    }
-}
-
-impl Drop for Unsent {
-    fn drop(&mut self) {
-        self.reads.unsent.fetch_sub(self.len, Ordering::Relaxed);
-    }
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use fabric_store::DiskSettings;
 use ipnet::IpNet;
-use node_part::config::values::{absolute, disk, listen, loopback, name, networks, size, tls};
+use node_part::config::values::{absolute, disk, integer, listen, loopback, name, networks, size, tls};
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
 
@@ -28,6 +28,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Networks that may read.
     pub clients: Vec<IpNet>,
+    /// Connections of clients at a time.
+    pub max_connections: usize,
     /// Bytes of memory for chunks.
     pub memory: u64,
     /// Space on disk for chunks, if there is any.
@@ -56,6 +58,7 @@ impl Default for Config {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 9340)),
             clients: loopback(),
+            max_connections: 4096,
             memory: 256 << 20,
             disk: None,
             tls: None,
@@ -94,6 +97,8 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     if let Some(clients) = networks(&mut table, "clients") {
         config.clients = clients.value;
     }
+    config.max_connections =
+        integer(&mut table, "max_connections", 1..=1 << 20, config.max_connections as u64) as usize;
     if let Some(memory) = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX) {
         config.memory = memory.value.0;
     }

@@ -13,6 +13,7 @@ use fabric_store::Store;
 use naming::{Component, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
+use node_budget::Budget;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, timeout};
@@ -131,6 +132,10 @@ impl Files {
     pub(crate) fn forget(&self, prefix: NameRef<'_>) {
         self.seen.retain(|name, _| !name.as_name().starts_with(prefix));
         self.versions.retain(|(name, _), _| !name.as_name().starts_with(prefix));
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        self.content.budget()
     }
 
     /// The prefix of all files.

@@ -10,6 +10,7 @@ use fabric_switch::kind::add_functions;
 use naming_directory_part::kind::{declare, directory};
 use node_part::BoxError;
 use node_part::config::Document;
+use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 use tokio::runtime::Handle;
 
@@ -58,6 +59,10 @@ impl Kind for Content {
         Box::new(Config::read(document))
     }
 
+    fn footprint(&self, document: &Document<'_>) -> Footprint {
+        Config::read(document).map(|config| crate::footprint::of(&config)).unwrap_or_default()
+    }
+
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(config) = Config::read(document) else { return Ok(()) };
         self.channels = Some(declare(wiring, Channels::new()));
@@ -82,16 +87,8 @@ impl Kind for Content {
                 return Err(error);
             }
         };
-        let (directory, sampling, interceptor) = (directory(wiring), wiring.sampling, interceptor(wiring));
-        let part = ContentPart::new(
-            opened,
-            &wiring.node,
-            directory,
-            channels,
-            self.interests.take(),
-            sampling,
-            interceptor,
-        );
+        let (directory, interceptor) = (directory(wiring), interceptor(wiring));
+        let part = ContentPart::new(opened, wiring, directory, channels, self.interests.take(), interceptor);
         let part = Arc::new(part.inspect_err(|error| self.failure = error.to_string())?);
         *content(wiring) = Some(Arc::clone(&part));
         Ok(Some(part))

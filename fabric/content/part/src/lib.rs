@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[content]` and `[[origin]]` |
+//! | `footprint` | the most memory that the part can take |
 //! | `listeners` | the addresses for clients |
 //! | `intercept` | requests that clients have sent to an origin's own server |
 //! | `http` | the HTTP server: ranges, conditions, listings |
@@ -35,6 +36,7 @@ pub mod cli;
 pub mod config;
 mod describe;
 mod files;
+mod footprint;
 mod http;
 mod intercept;
 pub mod interests;
@@ -63,9 +65,8 @@ use naming::{NodeId, Rack};
 use naming_directory_part::{Directory, Serve};
 use node_part::config::Document;
 use node_part::http::{Limits, Server};
+use node_part::kind::Wiring;
 use node_part::metrics::Metrics;
-use node_part::node::Node;
-use node_part::sampling::Sampling;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
@@ -84,13 +85,10 @@ use web::Web;
 
 /// Characters that stay as they are in a part of a URL: RFC 3986, "unreserved".
 const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// Limits of the HTTP server. Readers may be many and slow.
-const LIMITS: Limits = Limits {
-    connections: 4096,
-    connections_per_client: 1024,
-    headers: Duration::from_secs(60),
-    stall: Duration::from_secs(60),
-};
+/// How long a client may take for its headers, and how long it may read nothing.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Connections of one client, at most.
+const MAX_PER_CLIENT: usize = 1024;
 
 /// Calls of other nodes, which must be declared before the node's endpoint listens.
 pub struct Channels(Calls);
@@ -154,16 +152,16 @@ impl ContentPart {
     /// If the machine's certificates of authorities cannot be read.
     pub fn new(
         opened: Opened,
-        identity: &Node,
+        wiring: &Wiring,
         directory: Option<Arc<Directory>>,
         channels: Channels,
         interests: Option<Arc<Interests>>,
-        sampling: Sampling,
         interceptor: Interceptor,
     ) -> Result<Self, BoxError> {
+        let (identity, sampling) = (&wiring.node, wiring.sampling);
         let Opened { config, bound, own, store } = opened;
         let neighbours = Neighbours::new(directory.clone(), identity.rack.clone());
-        let content = Content::new(Arc::new(store.clone()), neighbours.fabric());
+        let content = Content::new(Arc::new(store.clone()), neighbours.fabric(), wiring.budget.clone());
         let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
         let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), &config)?;
         let frontend = Frontend {
@@ -173,8 +171,14 @@ impl ContentPart {
             logs_requests: AtomicBool::default(),
             port: config.listen.port(),
         };
+        let limits = Limits {
+            connections: config.max_connections,
+            connections_per_client: MAX_PER_CLIENT.min(config.max_connections.div_ceil(2)),
+            headers: CLIENT_TIMEOUT,
+            stall: CLIENT_TIMEOUT,
+        };
         let part = Self {
-            server: Server::new("content", config.clients.clone(), LIMITS),
+            server: Server::new("content", config.clients.clone(), limits),
             config,
             store,
             content,

@@ -1,17 +1,21 @@
 //! Answers other nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::Content;
+use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::outside::OnMiss;
 use fabric_quic::{IncomingCall, IncomingStream, TcpServer};
 use fabric_store::Chunk;
 use naming::NameRef;
 use naming_directory_part::Serve;
+use node_budget::{Lane, guarded};
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use crate::bandwidth::Limiter;
 use crate::files::Files;
@@ -23,6 +27,11 @@ use crate::wire::{
     answer,
 };
 use crate::{ContentPart, census, claims, orders};
+
+/// Chunks that peers get at a time while the budget is used up: so many from the cache, and so many from this node's folders.
+const LANE_SLOTS: usize = 16;
+/// How long a peer waits for the memory of a chunk before it is sent elsewhere. Two nodes may each be waiting for the other.
+const LANE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Calls of other nodes. They come once the node's endpoint listens.
 pub(crate) struct Calls {
@@ -67,14 +76,18 @@ impl Calls {
         let ContentPart { content, files, web, interests, .. } = &*part;
         let station = interests.as_ref().map(|interests| interests.station());
         let limiter = || Arc::clone(&web.peer_limiter);
+        let [for_chunks, for_origins] = [(); 2].map(|()| Lane::new(content.budget(), LANE_SLOTS));
+        let giver = Giver { content: content.clone(), lane: for_chunks };
         while let Some(served) = self.receiver.recv().await {
             match served {
-                Served::Chunks(calls) => tokio::spawn(chunks(calls, content.clone(), limiter())),
-                Served::Origins(calls) => tokio::spawn(origins(calls, Arc::clone(files), limiter())),
+                Served::Chunks(calls) => tokio::spawn(chunks(calls, giver.clone(), limiter())),
+                Served::Origins(calls) => {
+                    tokio::spawn(origins(calls, Arc::clone(files), for_origins.clone(), limiter()))
+                }
                 Served::Stations(calls) => tokio::spawn(stations(calls, station)),
                 Served::Web(streams) => tokio::spawn(peers::serve_requests(streams, Arc::clone(web))),
                 Served::CheckedChunks(streams) => {
-                    tokio::spawn(checked_chunks(streams, content.clone(), limiter()))
+                    tokio::spawn(checked_chunks(streams, giver.clone(), limiter()))
                 }
                 Served::Trees(calls) => tokio::spawn(claims::serve_trees(calls, content.clone())),
                 Served::Fetchers(calls) => {
@@ -88,57 +101,71 @@ impl Calls {
     }
 }
 
-async fn chunks(mut calls: mpsc::Receiver<IncomingCall>, content: Content, limiter: Arc<Limiter>) {
+async fn chunks(mut calls: mpsc::Receiver<IncomingCall>, giver: Giver, limiter: Arc<Limiter>) {
     while let Some(call) = calls.recv().await {
-        let (content, limiter) = (content.clone(), Arc::clone(&limiter));
+        let (giver, limiter) = (giver.clone(), Arc::clone(&limiter));
         tokio::spawn(async move {
-            let chunk = give(&content, call.request().clone()).await;
-            limiter.reply(call, chunk.map(|chunk| chunk.bytes).unwrap_or_default()).await;
+            let chunk = giver.give(call.request().clone()).await;
+            limiter.reply(call, chunk.map(|(_, bytes)| bytes).unwrap_or_default()).await;
         });
     }
 }
 
-async fn checked_chunks(
-    mut streams: mpsc::Receiver<IncomingStream>,
-    content: Content,
-    limiter: Arc<Limiter>,
-) {
+async fn checked_chunks(mut streams: mpsc::Receiver<IncomingStream>, giver: Giver, limiter: Arc<Limiter>) {
     while let Some(IncomingStream { opening, mut sender, receiver, .. }) = streams.recv().await {
-        let (content, limiter) = (content.clone(), Arc::clone(&limiter));
+        let (giver, limiter) = (giver.clone(), Arc::clone(&limiter));
         tokio::spawn(async move {
             let _receiver = receiver;
             let in_turn = async {
-                let chunk = give(&content, opening).await?;
-                limiter.acquire(chunk.bytes.len()).await;
-                Some(chunk)
+                let (chunk, bytes) = giver.give(opening).await?;
+                limiter.acquire(bytes.len()).await;
+                Some((chunk, bytes))
             };
             let chunk = tokio::select! {
                 chunk = in_turn => chunk,
                 () = sender.closed() => None,
             };
-            if let Some(chunk) = chunk {
+            if let Some((chunk, bytes)) = chunk {
                 sender.send(Bytes::copy_from_slice(chunk.digest().as_bytes())).await?;
-                sender.send(chunk.bytes).await?;
+                sender.send(bytes).await?;
             }
             sender.finish()
         });
     }
 }
 
-/// Returns a chunk for another node. Chunks of HTTP origins need a reader's permission, so they leave by the [tunnel] only.
-async fn give(content: &Content, wanted: Bytes) -> Option<Chunk> {
-    let wanted = Wanted::decode(wanted).ok()?;
-    let name = NameRef::from_bytes(&wanted.name).ok().filter(|name| !fabric_web::name::is_web(*name))?;
-    let on_miss = OnMiss::try_from(wanted.on_miss).unwrap_or(OnMiss::Refuse);
-    content.give(name, on_miss).with_context(trace::answer(name, &wanted.trace)).await
+/// Gives chunks to other nodes.
+#[derive(Clone)]
+struct Giver {
+    content: Content,
+    lane: Lane,
 }
 
-async fn origins(mut calls: mpsc::Receiver<IncomingCall>, files: Arc<Files>, limiter: Arc<Limiter>) {
+impl Giver {
+    /// Returns a chunk, and its bytes to send, which count in the budget. Chunks of HTTP origins need a reader's permission, so they leave
+    /// by the [tunnel] only.
+    async fn give(&self, wanted: Bytes) -> Option<(Chunk, Bytes)> {
+        let wanted = Wanted::decode(wanted).ok()?;
+        let name = NameRef::from_bytes(&wanted.name).ok().filter(|name| !fabric_web::name::is_web(*name))?;
+        let on_miss = OnMiss::try_from(wanted.on_miss).unwrap_or(OnMiss::Refuse);
+        let permit = timeout(LANE_TIMEOUT, self.lane.acquire(CHUNK_LEN)).await.ok()?;
+        let chunk = self.content.give(name, on_miss).with_context(trace::answer(name, &wanted.trace)).await?;
+        let bytes = guarded(chunk.bytes.clone(), permit);
+        Some((chunk, bytes))
+    }
+}
+
+async fn origins(
+    mut calls: mpsc::Receiver<IncomingCall>,
+    files: Arc<Files>,
+    lane: Lane,
+    limiter: Arc<Limiter>,
+) {
     while let Some(call) = calls.recv().await {
-        let (files, limiter) = (Arc::clone(&files), Arc::clone(&limiter));
+        let (files, lane, limiter) = (Arc::clone(&files), lane.clone(), Arc::clone(&limiter));
         tokio::spawn(async move {
             tokio::select! {
-                reply = ask(&files, call.request().clone()) => limiter.reply(call, answer(reply)).await,
+                reply = ask(&files, &lane, call.request().clone()) => limiter.reply(call, answer(reply)).await,
                 // Its place is for those that still wait.
                 () = call.cancelled() => {}
             }
@@ -155,7 +182,7 @@ async fn stations(mut calls: mpsc::Receiver<IncomingCall>, station: Option<Stati
     }
 }
 
-async fn ask(files: &Files, question: Bytes) -> Result<Bytes, Failure> {
+async fn ask(files: &Files, lane: &Lane, question: Bytes) -> Result<Bytes, Failure> {
     let question = Question::decode(question).map_err(Failure::unavailable)?;
     let name = NameRef::from_bytes(&question.name).map_err(Failure::gone)?;
     let own = files
@@ -171,7 +198,8 @@ async fn ask(files: &Files, question: Bytes) -> Result<Bytes, Failure> {
             None => Ok(files.find(name).await?.encode_to_vec().into()),
             Some(read) => {
                 let found = files.open(name, read.file)?;
-                Ok(files.fetch(&found, read.chunk).await?.chunk.bytes)
+                let permit = lane.acquire(CHUNK_LEN).await;
+                Ok(guarded(files.fetch(&found, read.chunk).await?.chunk.bytes, permit))
             }
         }
     };
@@ -188,12 +216,13 @@ mod tests {
     #[tokio::test]
     async fn a_name_is_not_enough_to_get_a_chunk_of_an_http_origin() {
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
-        let content = Content::new(Arc::new(store.clone()), None);
+        let content = Content::new(Arc::new(store.clone()), None, node_budget::Budget::new(u64::MAX));
+        let giver = Giver { lane: Lane::new(content.budget(), 1), content };
         for (name, is_given) in [("/files/a/b/v=1/seg=0", true), ("/web/a/b/c/v=1/seg=0", false)] {
             let name: Name = name.parse().unwrap();
             store.put(name.clone(), Chunk::of(Bytes::from_static(b"bytes")), Keep::Memory);
             let wanted = Wanted { name: name.as_bytes().to_vec().into(), ..Wanted::default() };
-            assert_eq!(give(&content, wanted.encode_to_vec().into()).await.is_some(), is_given);
+            assert_eq!(giver.give(wanted.encode_to_vec().into()).await.is_some(), is_given);
         }
     }
 }

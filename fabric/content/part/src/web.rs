@@ -48,7 +48,7 @@ mod public;
 mod reader;
 mod records;
 mod request;
-mod response;
+pub(crate) mod response;
 mod serve;
 pub(crate) mod sites;
 mod source;
@@ -93,7 +93,11 @@ impl Web {
         neighbours: Arc<Neighbours>,
         config: &crate::Config,
     ) -> Result<Arc<Self>, rustls::Error> {
-        let sites = Arc::new(Sites::new(Arc::clone(&neighbours), Descriptions(store.clone()))?);
+        let sites = Arc::new(Sites::new(
+            Arc::clone(&neighbours),
+            Descriptions(store.clone()),
+            content.budget().clone(),
+        )?);
         let cache = Arc::new(Cache::new(content, store, neighbours, Arc::clone(&sites), config));
         Ok(Arc::new(Self { sites, peer_limiter: Arc::default(), cache }))
     }

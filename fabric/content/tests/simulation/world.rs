@@ -14,6 +14,7 @@ use fabric_store::Keep;
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
 use naming::{Digest, Name, NodeId, Rack};
+use node_budget::Budget;
 use tokio::time::{Instant, sleep};
 
 use crate::disk::Disk;
@@ -142,7 +143,7 @@ impl World {
             let network = Arc::new(Network { world: world.clone(), node });
             let fabric = Fabric { this: id(node), peers: Arc::clone(&network) as _, directory: network };
             Node {
-                content: Content::new(Arc::clone(&disk) as _, Some(fabric)),
+                content: Content::new(Arc::clone(&disk) as _, Some(fabric), Budget::new(u64::MAX)),
                 rack: rack.parse().unwrap(),
                 disk,
                 up: Link::new(up),

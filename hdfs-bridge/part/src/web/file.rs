@@ -55,13 +55,19 @@ pub(super) async fn read(
 /// Yields exactly the bytes of a range of a block.
 fn data(reading: Reading, range: Range<u64>) -> impl Stream<Item = Result<Bytes, OriginError>> {
     let Range { start, end } = range;
-    stream::try_unfold((reading, start), move |(mut reading, at)| async move {
+    stream::try_unfold((reading, start, start), move |(mut reading, at, loaded_until)| async move {
         if at == end {
             return Ok(None);
         }
-        let loaded = if at == start { reading.begin(start..end).await? } else { reading.next().await? };
+        let loaded = match at {
+            _ if at == start => reading.begin(start..end).await?,
+            _ if at == loaded_until => reading.next().await?,
+            _ => reading.again(at).await?,
+        };
         let until = end.min(loaded.start + loaded.data.len() as u64);
         let data = loaded.data.slice((at - loaded.start) as usize..(until - loaded.start) as usize);
-        Ok(Some((data, (reading, until))))
+        let data = reading.budget().lend(&loaded.data, data);
+        let next = at + data.len() as u64;
+        Ok(Some((data, (reading, next, until))))
     })
 }

@@ -17,6 +17,7 @@ use hdfs_bridge::proto::Status;
 use hdfs_part::config::{Config, NameNode, Paths};
 use hdfs_part::{HdfsPart, Opened};
 use naming::NameRef;
+use node_budget::Budget;
 use node_part::Part as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -41,6 +42,10 @@ impl Bridge {
     }
 
     async fn start_with(change: impl FnOnce(&mut Config)) -> Self {
+        Self::start_within(Budget::new(512 << 20), change).await
+    }
+
+    async fn start_within(budget: Budget, change: impl FnOnce(&mut Config)) -> Self {
         let cluster = Cluster::start(LEN).await;
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut config = Config {
@@ -60,7 +65,7 @@ impl Bridge {
         };
         change(&mut config);
         let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
-        let content = Content::new(Arc::new(store.clone()), None);
+        let content = Content::new(Arc::new(store.clone()), None, budget);
         let part = Arc::new(HdfsPart::new(
             Opened::open(config).unwrap(),
             content,
@@ -109,6 +114,23 @@ async fn any_range_is_read_over_one_connection() {
     }
     assert_eq!(bridge.cluster.reads.load(Ordering::Relaxed), 1, "one request brings all chunks");
     assert_eq!(status(&bridge.part)["files"][0]["path"], "/file");
+}
+
+#[tokio::test]
+async fn without_room_in_the_budget_stalled_readers_get_their_bytes_after_an_eviction() {
+    let bridge = Bridge::start_within(Budget::new(0), |_| {}).await;
+    Calls::connect(bridge.calls).await.locate().await;
+    let mut stalled = Vec::new();
+    for _ in 0..20 {
+        let mut reads = Reads::connect(bridge.data).await;
+        reads.ask(&bridge.cluster.block, token(b"right"), 0..LEN, true).await;
+        stalled.push(reads);
+    }
+    assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
+    assert_eq!(bridge.store.remove_below(NameRef::default()).await, Some(3));
+    for mut reads in stalled {
+        assert!(reads.take(0..LEN).await.unwrap() == bridge.cluster.data);
+    }
 }
 
 #[tokio::test]

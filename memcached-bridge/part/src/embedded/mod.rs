@@ -20,6 +20,7 @@ use memcached_server::session::Server;
 use memcached_server::session::stats::{Listen, ServerFacts};
 use memcached_server::store::disk::{Stretch, Wanted};
 use memcached_server::store::{Limits, Now, Store};
+use node_budget::Budget;
 use node_part::GRACE;
 use node_part::limits::{Clients, PerClient};
 use node_part::listen::{self, ListenError};
@@ -91,6 +92,7 @@ pub(crate) struct Shared {
     clock: StoreClock,
     sampling: Sampling,
     kernel: Arc<KernelPath>,
+    budget: Budget,
 }
 
 /// The time that the store goes by: the node's, and the calendar's.
@@ -181,6 +183,7 @@ impl Opened {
         clock: Clock,
         sampling: Sampling,
         kernel: Arc<KernelPath>,
+        budget: Budget,
     ) -> Result<Self, OpenError> {
         let tls = config.tls.as_ref();
         let acceptor = tls.map(|tls| Acceptor::open(tls, "[embedded.tls]")).transpose()?;
@@ -207,6 +210,7 @@ impl Opened {
             clock,
             sampling,
             kernel,
+            budget,
         });
         Ok(Self { shared, tcp, udp })
     }

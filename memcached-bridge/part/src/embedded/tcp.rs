@@ -23,12 +23,13 @@ use memcached_kernel::Shortcut;
 use memcached_proxy::limits::{FIRST_REQUEST, Progress};
 use memcached_server::session::stats::connections::Listed;
 use memcached_server::session::{Needs, Session};
+use node_budget::{Priority, Reservation};
 use node_part::limits::{self, Share};
 use node_part::tls::Stream;
 use node_part::{listen, sampling};
 use tokio::io::ReadBuf;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::Shared;
@@ -37,12 +38,12 @@ use super::turn::Turn;
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 64 * 1024;
-/// Bytes of unfinished commands that are held for all connections together.
-const HELD_INPUT_BYTES: usize = 256 << 20;
 /// Time between two attempts to answer while the store is closed.
 const CLOSING: Duration = Duration::from_millis(100);
 /// What a connection may hold without asking: any command line but a long multiget.
 const FREE_INPUT_BYTES: usize = 4096;
+/// Unsent bytes that a connection may hold without a reservation.
+const FREE_OUTPUT_BYTES: usize = 8192;
 
 /// Accepts until `draining` turns true. Returns the connections that are still open.
 pub(super) async fn accept(
@@ -50,7 +51,6 @@ pub(super) async fn accept(
     shared: &Arc<Shared>,
     mut draining: watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let budget = Arc::new(Semaphore::new(HELD_INPUT_BYTES));
     let mut connections = JoinSet::new();
     loop {
         let (tcp, client) = tokio::select! {
@@ -59,7 +59,7 @@ pub(super) async fn accept(
             Some(_) = connections.join_next() => continue,
         };
         match admit(client, shared) {
-            Ok(seat) => _ = connections.spawn(serve(tcp, seat, Arc::clone(&budget), draining.clone())),
+            Ok(seat) => _ = connections.spawn(serve(tcp, seat, draining.clone())),
             Err(Refused::Full) => reject(tcp, shared),
             Err(Refused::Stranger) => limits::log_refused(&tcp, client.ip()),
         }
@@ -116,7 +116,7 @@ fn reject(tcp: TcpStream, shared: &Shared) {
 }
 
 /// Serves one connection, after its handshake if it needs one.
-async fn serve(tcp: TcpStream, seat: Seat, budget: Arc<Semaphore>, mut draining: watch::Receiver<bool>) {
+async fn serve(tcp: TcpStream, seat: Seat, mut draining: watch::Receiver<bool>) {
     // Replies are written whole, so there is nothing to wait for.
     _ = tcp.set_nodelay(true);
     let shared = &seat.shared;
@@ -137,7 +137,7 @@ async fn serve(tcp: TcpStream, seat: Seat, budget: Arc<Semaphore>, mut draining:
             _ = draining.wait_for(|draining| *draining) => return,
         },
     };
-    Connection::new(stream, seat, budget).run(draining).await;
+    Connection::new(stream, seat).run(draining).await;
 }
 
 thread_local! {
@@ -165,9 +165,9 @@ struct Connection {
     /// What the session needs to go on. [`Needs::Close`] if the client ended the connection, too.
     needs: Needs,
     turn: Turn,
-    budget: Arc<Semaphore>,
-    /// The share of the budget for `held`.
-    permit: Option<OwnedSemaphorePermit>,
+    /// The shares of the budget for `held` and for `unsent`.
+    permit: Option<Reservation>,
+    unsent_permit: Option<Reservation>,
     _seat: Seat,
 }
 
@@ -178,7 +178,7 @@ async fn drained(draining: &mut watch::Receiver<bool>, then: Duration) {
 }
 
 impl Connection {
-    fn new(stream: Stream, seat: Seat, budget: Arc<Semaphore>) -> Self {
+    fn new(stream: Stream, seat: Seat) -> Self {
         let shared = Arc::clone(&seat.shared);
         let now = shared.clock.now();
         Self {
@@ -192,8 +192,8 @@ impl Connection {
             unsent: Vec::new(),
             needs: Needs::Input,
             turn: Turn::default(),
-            budget,
             permit: None,
+            unsent_permit: None,
             _seat: seat,
         }
     }
@@ -296,7 +296,7 @@ impl Connection {
         self.shortcut.sent(sent);
         self.unsent.drain(..sent);
         if self.unsent.is_empty() {
-            self.unsent = Vec::new();
+            (self.unsent, self.unsent_permit) = (Vec::new(), None);
         }
         Ok(())
     }
@@ -401,7 +401,7 @@ impl Connection {
         self.shortcut.will_send(self.unsent.len() + reply_len, Scope::EMBEDDED);
     }
 
-    /// Sends `out` as far as it goes at once; the rest waits in `unsent`.
+    /// Sends `out` as far as it goes at once; the rest waits in `unsent`. Fails if the budget has no room for that.
     fn send(&mut self, out: &[u8]) -> io::Result<()> {
         let mut sent = 0;
         while sent < out.len() {
@@ -413,6 +413,15 @@ impl Connection {
         }
         add(&self.shared.server.facts.bytes_written, sent as u64);
         self.shortcut.sent(sent);
+        let unsent = self.unsent.len() + out.len() - sent;
+        if unsent > FREE_OUTPUT_BYTES {
+            self.unsent_permit = None;
+            self.unsent_permit = self.shared.budget.try_reserve(unsent as u64, Priority::Request);
+            if self.unsent_permit.is_none() {
+                add(&self.shared.counters.stalled_clients, 1);
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
+        }
         self.unsent.extend_from_slice(&out[sent..]);
         Ok(())
     }
@@ -420,19 +429,16 @@ impl Connection {
     /// Keeps the share of the budget in step with what is held.
     fn account(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
         let wanted = self.held.len().max(self.session.awaited_input());
-        let has = self.permit.as_ref().map_or(FREE_INPUT_BYTES, OwnedSemaphorePermit::num_permits);
+        let reserved = self.permit.as_ref().map_or(0, |permit| permit.bytes() as usize);
         if self.held.is_empty() {
             self.permit = None;
             return Ok(());
         }
-        if wanted <= has || self.needs == Needs::Close {
+        if wanted <= reserved.max(FREE_INPUT_BYTES) || self.needs == Needs::Close {
             return Ok(());
         }
-        let more = u32::try_from(
-            wanted.next_power_of_two() - self.permit.as_ref().map_or(0, |permit| permit.num_permits()),
-        );
-        let permit = more.ok().and_then(|more| Arc::clone(&self.budget).try_acquire_many_owned(more).ok());
-        let Some(permit) = permit else {
+        let more = (wanted.next_power_of_two() - reserved) as u64;
+        let Some(permit) = self.shared.budget.try_reserve(more, Priority::Request) else {
             add(&self.shared.counters.input_full, 1);
             self.needs = Needs::Close;
             out.clear();

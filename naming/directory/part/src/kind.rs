@@ -5,12 +5,16 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use node_part::config::Document;
+use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 use node_part::node::Node;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::{Config, Directory, Serve, cli};
+
+/// RocksDB's write buffers and caches, the messages between replicas, and the connections to other nodes.
+const DIRECTORY_BYTES: u64 = 320 << 20;
 
 /// Returns the object through which a node configures and starts the name directory.
 pub fn new() -> Box<dyn Kind> {
@@ -56,6 +60,13 @@ impl Kind for Names {
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
         Box::new(Config::read(document, Node::read(document).id))
+    }
+
+    fn footprint(&self, document: &Document<'_>) -> Footprint {
+        Footprint {
+            other: if document.has("directory") { DIRECTORY_BYTES } else { 0 },
+            ..Footprint::default()
+        }
     }
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {

@@ -8,13 +8,14 @@ use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use fabric_content::chunk::{self, Piece};
+use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_content::{Ahead, Content, Fetched, FetchedFrom, Object, OriginError, OriginObject};
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
+use node_budget::guarded;
 use opentelemetry::Context;
 use opentelemetry::trace::FutureExt as _;
 
-/// Chunks that are fetched before the reader wants them. They wait in the node's store, so a slow reader holds one chunk only.
+/// Chunks that are fetched before the reader wants them. They wait in the node's store, not with the reader.
 pub(crate) const READ_AHEAD: u64 = 4;
 
 /// A callback that gets the error when a body breaks off.
@@ -30,76 +31,83 @@ pub(crate) struct Reader {
     pub(crate) with_sources: bool,
 }
 
-/// A read that is under way.
+/// A read that is under way. It holds no chunk, so a slow client costs only the bytes that it has been [lent](node_budget::Budget::lend).
 struct Reading {
     reader: Reader,
-    pieces: Box<dyn Iterator<Item = Piece> + Send>,
-    /// The first chunk, until it is sent.
-    first: Option<Fetched>,
-    /// Chunks that are fetched ahead.
-    ahead: VecDeque<Ahead>,
+    /// The bytes that are not sent yet.
+    rest: Range<u64>,
+    /// Chunks that are fetched ahead, with their indices.
+    ahead: VecDeque<(u64, Ahead)>,
     /// The chunks to fetch ahead. A distant peer needs more than [`READ_AHEAD`].
     window: u64,
-    /// The next chunk to fetch ahead, and the end of the range in chunks.
-    next: u64,
-    end: u64,
     /// The trace of the request goes on until its last byte is sent.
     context: Context,
 }
 
 impl Reader {
     /// Returns the bytes of a range. `first` is its first chunk.
-    pub(crate) fn body(self, range: Range<u64>, first: Fetched) -> Body {
-        let begin = range.start / chunk::CHUNK_LEN;
-        let reading = Reading {
-            window: READ_AHEAD,
-            next: begin + 1,
-            end: range.end.div_ceil(chunk::CHUNK_LEN),
-            pieces: Box::new(self.object.pieces(range)),
-            reader: self,
-            first: Some(first),
-            ahead: VecDeque::new(),
-            context: Context::current(),
-        };
-        Body::from_stream(stream::try_unfold(reading, |reading| {
+    pub(crate) fn body(self, range: Range<u64>, first: &Fetched) -> Result<Body, OriginError> {
+        let (ahead, context) = (VecDeque::new(), Context::current());
+        let mut reading = Reading { reader: self, rest: range, ahead, window: READ_AHEAD, context };
+        reading.fetch_ahead();
+        let first = reading.take(first)?;
+        let rest = stream::try_unfold(reading, |reading| {
             let context = reading.context.clone();
             reading.next().with_context(context)
-        }))
+        });
+        Ok(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
     }
 }
 
 impl Reading {
     /// An error cuts the connection, so that nobody takes a part for the whole.
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, OriginError> {
-        let Some(piece) = self.pieces.next() else { return Ok(None) };
-        let reader = &self.reader;
-        while self.next < self.end.min(piece.chunk + 1 + self.window) {
-            if let Ok(name) = reader.object.chunk(self.next) {
-                self.ahead.push_back(reader.content.fetch_ahead(name, self.next, &reader.origin));
-            }
-            self.next += 1;
+        if self.rest.is_empty() {
+            return Ok(None);
         }
-        let fetched = match self.first.take() {
-            Some(first) => first,
-            None => self.ahead.pop_front().ok_or(OriginError::Gone)?.get().await.inspect_err(|error| {
-                tracing::warn!(name = %reader.object.name, %error, "a reader gets only a part of a file");
-                (reader.on_cut)(error);
-            })?,
-        };
+        self.fetch_ahead();
+        let (reader, index) = (&self.reader, self.rest.start / CHUNK_LEN);
+        let fetched =
+            match (self.ahead.pop_front_if(|(ahead, _)| *ahead == index), reader.object.chunk(index)) {
+                (Some((_, ahead)), _) => ahead.get().await,
+                (None, Ok(name)) => reader.content.fetch(&name, index, &reader.origin).await,
+                (None, Err(_)) => Err(OriginError::Gone),
+            };
+        let fetched = fetched.inspect_err(|error| {
+            tracing::warn!(name = %reader.object.name, %error, "a reader gets only a part of a file");
+            (reader.on_cut)(error);
+        })?;
+        Ok(Some((self.take(&fetched)?, self)))
+    }
+
+    /// Begins to fetch the chunks of the window.
+    fn fetch_ahead(&mut self) {
+        let (Reader { content, object, origin, .. }, index) = (&self.reader, self.rest.start / CHUNK_LEN);
+        let last = self.ahead.back().map_or(index, |(last, _)| *last);
+        for next in last + 1..self.rest.end.div_ceil(CHUNK_LEN).min(index + 1 + self.window) {
+            self.ahead
+                .extend(object.chunk(next).ok().map(|name| (next, content.fetch_ahead(name, next, origin))));
+        }
+    }
+
+    /// Returns the next bytes, which lie in `fetched`.
+    fn take(&mut self, fetched: &Fetched) -> Result<Bytes, OriginError> {
+        let (reader, bytes) = (&self.reader, &fetched.chunk.bytes);
         // The origin may be the folder of a peer.
         if let FetchedFrom::Node(_) | FetchedFrom::Origin = fetched.from {
             self.window = READ_AHEAD + reader.content.chunks_in_flight(&reader.object);
         }
-        let data = chunk::data(&fetched.chunk.bytes).filter(|data| data.len() >= piece.range.end);
-        let data = data
-            .ok_or_else(|| OriginError::Unavailable("a chunk is too short".to_owned()))?
-            .slice(piece.range);
-        Ok(Some((if reader.with_sources { frame(fetched.from, &data) } else { data }, self)))
+        let piece = reader.object.pieces(self.rest.clone()).next().ok_or(OriginError::Gone)?;
+        let data = chunk::data(bytes).filter(|data| data.len() >= piece.range.end);
+        let data = data.ok_or_else(|| OriginError::Unavailable("a chunk is too short".to_owned()))?;
+        let data = reader.content.budget().lend(bytes, data.slice(piece.range));
+        self.rest.start += data.len() as u64;
+        Ok(if reader.with_sources { frame(fetched.from, data) } else { data })
     }
 }
 
-/// Puts in front of data where it comes from: a kind, the node's id, and the length.
-pub(crate) fn frame(from: FetchedFrom, data: &Bytes) -> Bytes {
+/// Puts in front of data where it comes from: a kind, the node's id, and the length. The copy holds `data`, so it counts in the budget.
+pub(crate) fn frame(from: FetchedFrom, data: Bytes) -> Bytes {
     let mut frame = BytesMut::with_capacity(13 + data.len());
     let (kind, node) = match from {
         FetchedFrom::Memory => (0, 0),
@@ -110,8 +118,8 @@ pub(crate) fn frame(from: FetchedFrom, data: &Bytes) -> Bytes {
     frame.put_u8(kind);
     frame.put_u64(node);
     frame.put_u32(data.len() as u32);
-    frame.extend_from_slice(data);
-    frame.freeze()
+    frame.extend_from_slice(&data);
+    guarded(frame.freeze(), data)
 }
 
 /// Marks a reply whose body is a copy, or becomes one. `X-Cache` tells the client where its first bytes come from.

@@ -17,6 +17,7 @@ use naming::NameRef;
 
 use crate::files::{Files, Found};
 use crate::http::reader::from_copy;
+use crate::web::response::respond;
 use crate::wire::{Failure, File};
 
 /// Asks for a body in frames that tell where the bytes come from. `smartswitch get` sends it.
@@ -77,15 +78,15 @@ pub(super) async fn reply(
     let first = files.fetch(&found, range.start / chunk::CHUNK_LEN).await?;
     let (from, offset) = (first.from, range.start % chunk::CHUNK_LEN);
     let within_chunk = offset as usize..(offset + range.end - range.start) as usize;
-    let body = match chunk::data(&first.chunk.bytes)
-        .filter(|data| within_chunk.end <= data.len() && !with_sources)
-    {
-        Some(data) => data.slice(within_chunk).into(),
-        None => files.reader(found, with_sources).body(range, first),
+    // A range within one chunk needs no reader, if the budget has room for it.
+    let (bytes, len) = (&first.chunk.bytes, within_chunk.len());
+    let data = chunk::data(bytes).filter(|data| within_chunk.end <= data.len() && !with_sources);
+    let lent = data.map(|data| files.budget().lend(bytes, data.slice(within_chunk)));
+    let body = match lent.filter(|lent| lent.len() == len) {
+        Some(lent) => lent.into(),
+        None => files.reader(found, with_sources).body(range, &first)?,
     };
-    let mut response = Response::new(body);
-    (*response.status_mut(), *response.headers_mut()) = (status, reply);
-    Ok(from_copy(response, from))
+    Ok(from_copy(respond(status, reply, body), from))
 }
 
 /// Returns the part of a file that a request asks for.

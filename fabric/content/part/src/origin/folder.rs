@@ -24,6 +24,7 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{SFlag, fstat, fstatat};
+use tokio::sync::Semaphore;
 
 use super::{Numbering, Origin};
 use reading::Reading;
@@ -38,6 +39,8 @@ const MAX_ENTRIES: usize = 2_000_000;
 const ATTEMPTS: usize = 1000;
 /// A file that has changed within this time may still be growing.
 const RECENT: Duration = Duration::from_secs(2);
+/// Threads that wait for one folder's file system, at most.
+const MAX_THREADS: usize = 32;
 
 #[derive(Clone)]
 pub(super) struct Folder {
@@ -45,6 +48,7 @@ pub(super) struct Folder {
     reading: Arc<Reading>,
     numbering: Arc<Numbering>,
     unchanged: Arc<Unchanged>,
+    threads: Arc<Semaphore>,
 }
 
 impl Folder {
@@ -52,7 +56,8 @@ impl Folder {
     pub(super) fn new(path: &Path) -> Self {
         let path = Arc::<Path>::from(path);
         let unchanged = Arc::new(Unchanged::new(Arc::clone(&path)));
-        Self { path, reading: Arc::default(), numbering: Arc::default(), unchanged }
+        let threads = Arc::new(Semaphore::new(MAX_THREADS));
+        Self { path, reading: Arc::default(), numbering: Arc::default(), unchanged, threads }
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, String> {
@@ -207,8 +212,12 @@ impl Folder {
         &self,
         work: impl FnOnce(&Self) -> Result<T, OriginError> + Send + 'static,
     ) -> Result<T, OriginError> {
-        let folder = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&folder)).await;
+        let (folder, thread) = (self.clone(), Arc::clone(&self.threads).acquire_owned().await);
+        let done = tokio::task::spawn_blocking(move || {
+            let _thread = thread;
+            work(&folder)
+        })
+        .await;
         done.unwrap_or_else(|error| Err(OriginError::Unavailable(error.to_string())))
     }
 }

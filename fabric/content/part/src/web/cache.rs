@@ -8,7 +8,7 @@ use fabric_store::Store;
 use fabric_web::body::Validator;
 use fabric_web::decision::{Coverage, Selection};
 use fabric_web::{Record, Sha256};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use node_budget::{Priority, Reservation};
 
 use super::download::Downloads;
 use super::gate::Gates;
@@ -33,8 +33,6 @@ pub(super) struct Cache {
     pub(super) upstream: Upstream,
     /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
     pub(super) max_unattended: u64,
-    /// Limits the bytes that transfers hold beside the store.
-    memory: Arc<Semaphore>,
 }
 
 impl Cache {
@@ -52,7 +50,6 @@ impl Cache {
             downloads: Arc::default(),
             gates: Arc::default(),
             max_unattended: config.capacity() / 4,
-            memory: Arc::new(Semaphore::new((config.memory as usize).min(Semaphore::MAX_PERMITS))),
             content,
             store,
             sites,
@@ -60,9 +57,9 @@ impl Cache {
         }
     }
 
-    /// Reserves memory for a transfer. `None` if other transfers hold it all.
-    pub(super) fn reserve(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.memory).try_acquire_many_owned(bytes.try_into().ok()?).ok()
+    /// Reserves memory for a transfer. `None` if the budget is used up.
+    pub(super) fn reserve(&self, bytes: u64) -> Option<Reservation> {
+        self.content.budget().try_reserve(bytes, Priority::Transfer)
     }
 
     /// Returns the record of the body that was found to have a digest. It may belong to another URL.

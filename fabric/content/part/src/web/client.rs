@@ -13,13 +13,14 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use node_budget::{Budget, PIECE_BYTES, Priority};
 use node_part::BoxError;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
 use super::connector::{Connector, KEEP_ALIVE, Route};
 use super::error::UpstreamError;
-use super::response::{holding, respond};
+use super::response::{counted, holding, respond};
 use crate::bandwidth::Limiter;
 use crate::config::Proxy;
 
@@ -36,6 +37,10 @@ const IDLE: Duration = Duration::from_secs(60);
 const MAX_STREAMS: u32 = 16;
 /// Bytes that one HTTP/2 stream may have in flight. The connection has capacity for all streams, so that slow readers stop no others.
 const WINDOW: u32 = 8 << 20;
+/// Large buffers are used only while the budget has so much room. Requests to an origin that hangs would otherwise slow down all readers.
+const MIN_AVAILABLE: u64 = 64 << 20;
+/// The memory of an HTTP/1.1 exchange with hyper's default buffers of 408 KiB: one in the connection, and two on the way to the client.
+const LARGE_BUFFERS: u64 = 3 * (408 << 10);
 /// Headers of a response, at most. An object of S3 has one for each key of its metadata.
 const MAX_HEADERS: usize = 256;
 
@@ -49,13 +54,16 @@ pub(super) struct EndsWithConnection;
 pub(super) struct Client {
     any_version: Pool,
     version_1: Pool,
+    /// HTTP/1.1 with small buffers, which need no reservation.
+    small: Pool,
+    budget: Budget,
     streams: Arc<Semaphore>,
     proxies: Arc<Matcher>,
     limiter: Arc<Limiter>,
 }
 
 impl Client {
-    pub(super) fn new(connector: &Connector, proxy: &Proxy, limiter: Arc<Limiter>) -> Self {
+    pub(super) fn new(connector: &Connector, proxy: &Proxy, limiter: Arc<Limiter>, budget: Budget) -> Self {
         let proxies = Arc::new(match proxy {
             Proxy::Environment => Matcher::from_env(),
             Proxy::None => Matcher::builder().build(),
@@ -74,7 +82,11 @@ impl Client {
         let route = connector.route(Arc::clone(&proxies));
         Self {
             any_version: pool.build(connector.tls().enable_all_versions().wrap_connector(route.clone())),
-            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route)),
+            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route.clone())),
+            small: pool
+                .http1_max_buf_size(PIECE_BYTES)
+                .build(connector.tls().enable_http1().wrap_connector(route)),
+            budget,
             streams: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
             proxies,
             limiter,
@@ -92,8 +104,16 @@ impl Client {
         let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
-        let stream = may_multiplex.then(|| Arc::clone(&self.streams).try_acquire_owned().ok()).flatten();
-        let pool = if stream.is_some() { &self.any_version } else { &self.version_1 };
+        let has_room = self.budget.available(Priority::Speed) >= MIN_AVAILABLE;
+        let stream =
+            (may_multiplex && has_room).then(|| Arc::clone(&self.streams).try_acquire_owned().ok()).flatten();
+        let wanted = if stream.is_some() { WINDOW.into() } else { LARGE_BUFFERS };
+        let memory = has_room.then(|| self.budget.try_reserve(wanted, Priority::Speed)).flatten();
+        let pool = match (&memory, &stream) {
+            (Some(_), Some(_)) => &self.any_version,
+            (Some(_), None) => &self.version_1,
+            (None, _) => &self.small,
+        };
         let build = |body| {
             let mut request = Request::new(body);
             (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
@@ -128,7 +148,12 @@ impl Client {
         let is_framed = head.version >= Version::HTTP_2
             || body.size_hint().exact().is_some()
             || head.headers.contains_key(header::TRANSFER_ENCODING);
-        let body = self.limiter.limit(Body::new(body));
+        let length = body.size_hint().upper().unwrap_or(u64::MAX);
+        let mut body = self.limiter.limit(Body::new(body));
+        if let Some(mut memory) = memory.filter(|_| length > PIECE_BYTES as u64) {
+            memory.shrink_to(if head.version >= Version::HTTP_2 { length } else { LARGE_BUFFERS });
+            body = counted(body, memory);
+        }
         let body = match stream {
             Some(stream) => holding(body, stream),
             None => body,

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use fabric_content::Stripe;
 use fabric_content::chunk::CHUNK_LEN;
 use naming::Name;
+use node_budget::Reservation;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 
 use super::digest::DigestCheck;
@@ -78,7 +79,8 @@ struct State {
     /// The end of each reader's range, by the reader's position and number.
     readers: BTreeMap<(u64, u64), u64>,
     /// Segments that have come, until the readers close behind them have passed. A full store may evict a new one at once.
-    recent: Vec<Segment>,
+    /// Each keeps the reservation of its transfer, which may have ended.
+    recent: Vec<(Segment, Arc<Reservation>)>,
 }
 
 /// The bytes that a transfer still brings.
@@ -117,7 +119,8 @@ impl State {
             true => coming.range.end,
             false => coming.range.end.min(chunk_end),
         });
-        let recent = self.recent.iter().map(Segment::range).filter(|range| range.contains(&position));
+        let recent =
+            self.recent.iter().map(|(segment, _)| segment.range()).filter(|range| range.contains(&position));
         ends.chain(recent.map(|range| range.end)).max()
     }
 
@@ -132,9 +135,20 @@ impl State {
 
     fn drop_passed(&mut self) {
         let readers = &self.readers;
-        self.recent.retain(|segment| {
+        self.recent.retain(|(segment, _)| {
             let behind = (segment.start.saturating_sub(MAX_AHEAD), 0)..(segment.range().end, 0);
             readers.range(behind).any(|(_, end)| *end > segment.start)
+        });
+    }
+
+    /// Drops the oldest segments of a transfer that exceed its reservation. Their readers lag, and find them in the store.
+    fn drop_excess(&mut self, memory: &Arc<Reservation>) {
+        let own = self.recent.iter().filter(|(_, other)| Arc::ptr_eq(other, memory));
+        let mut held: u64 = own.map(|(segment, _)| segment.data.len() as u64).sum();
+        self.recent.retain(|(segment, other)| {
+            let is_excess = held > memory.bytes() && Arc::ptr_eq(other, memory);
+            held -= if is_excess { segment.data.len() as u64 } else { 0 };
+            !is_excess
         });
     }
 }
@@ -151,8 +165,8 @@ impl Download {
             {
                 let state = lock(&self.state);
                 let partial = state.transfers.values().filter_map(|coming| coming.partial.as_ref());
-                let segment =
-                    state.recent.iter().chain(partial).find(|segment| segment.range().contains(&position));
+                let recent = state.recent.iter().map(|(segment, _)| segment);
+                let segment = recent.chain(partial).find(|segment| segment.range().contains(&position));
                 if segment.is_some() || state.brings(position).is_none() {
                     return segment.cloned();
                 }
@@ -226,14 +240,15 @@ impl Progress {
     }
 
     /// Gives readers stored bytes. The transfer goes on at `next`.
-    pub(super) fn advance(&self, segment: Segment, next: u64) {
+    pub(super) fn advance(&self, segment: Segment, next: u64, memory: &Arc<Reservation>) {
         let mut state = lock(&self.download.state);
         state
             .transfers
             .entry(self.number)
             .and_modify(|coming| (coming.range.start, coming.brought, coming.partial) = (next, next, None));
-        state.recent.push(segment);
+        state.recent.push((segment, Arc::clone(memory)));
         state.drop_passed();
+        state.drop_excess(memory);
         drop(state);
         self.download.arrived.notify_waiters();
     }
@@ -347,6 +362,25 @@ mod tests {
         Arc::<Downloads>::default().of(&"/web/host/a/v=1".parse().unwrap())
     }
 
+    fn memory(bytes: u64) -> Arc<Reservation> {
+        Arc::new(node_budget::Budget::new(bytes).try_reserve(bytes, node_budget::Priority::Request).unwrap())
+    }
+
+    #[test]
+    fn the_segments_of_a_slow_reader_stay_within_the_reservation_and_keep_it() {
+        let (download, memory) = (download(), memory(6));
+        let reader = download.add_reader(&(0..END));
+        let transfer = download.add_transfer(2..11, None, false);
+        for start in [2, 5, 8] {
+            transfer.advance(Segment { start, ..ABC }, start + 3, &memory);
+        }
+        drop(transfer);
+        assert_eq!([2, 5, 8].map(|position| download.brings(position)), [None, Some(8), Some(11)]);
+        assert_eq!(Arc::strong_count(&memory), 3);
+        drop(reader);
+        assert_eq!(Arc::strong_count(&memory), 1);
+    }
+
     #[test]
     fn readers_wait_for_the_next_bytes_only() {
         for (is_whole, reach) in [(true, REACH), (false, CHUNK_LEN)] {
@@ -370,7 +404,7 @@ mod tests {
     fn a_segment_stays_until_its_reader_has_passed() {
         let download = download();
         let mut reader = download.add_reader(&(0..END));
-        download.add_transfer(2..5, None, false).advance(ABC, 5);
+        download.add_transfer(2..5, None, false).advance(ABC, 5, &memory(3));
         assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
         reader.set(Some(5));
         assert_eq!(download.wait(4).now_or_never(), Some(None));
@@ -404,7 +438,7 @@ mod tests {
         let [first, second] = [0, 2].map(|start| download.add_transfer(start..END, None, false));
         first.skip_to(2);
         assert_eq!([&first, &second].map(|transfer| transfer.give_way(2).now_or_never()), [None, Some(())]);
-        second.advance(ABC, 5);
+        second.advance(ABC, 5, &memory(3));
         assert_eq!(first.give_way(2).now_or_never(), Some(()));
     }
 

@@ -10,7 +10,7 @@ use fabric_web::Record;
 use futures_util::{StreamExt as _, stream};
 use headers::{ContentLength, HeaderMapExt as _};
 use naming::Digest;
-use tokio::sync::OwnedSemaphorePermit;
+use node_budget::Reservation;
 
 use super::cache::Cache;
 use super::permits::Stamp;
@@ -31,7 +31,7 @@ pub(super) struct Index {
     stored: u64,
     /// The bytes behind the stored ones.
     buffer: Vec<u8>,
-    _memory: OwnedSemaphorePermit,
+    _memory: Reservation,
 }
 
 impl Index {
@@ -41,7 +41,7 @@ impl Index {
         record: Record,
         from: FetchedFrom,
         stamp: Stamp,
-        memory: OwnedSemaphorePermit,
+        memory: Reservation,
     ) -> Self {
         let (cache, request) = (Arc::clone(cache), Arc::clone(request));
         Self { cache, request, record, from, stamp, id: None, stored: 0, buffer: Vec::new(), _memory: memory }

@@ -11,6 +11,7 @@ use fabric_quic::IncomingStream;
 use fabric_web::{Sha256, fields};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use naming::NodeId;
+use node_budget::Lane;
 use node_part::BoxError;
 use node_part::http::Peer;
 use opentelemetry::trace::FutureExt as _;
@@ -19,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Web;
 use super::client::before_reading;
-use super::pipe::{Pipe, Side, send_over_tcp};
+use super::pipe::{self, Pipe, Side, send_over_tcp};
 use super::request::{Request, Role};
 use super::sites::Target;
 use super::tunnel::{RequestHeader, ResponseHeader};
@@ -27,13 +28,14 @@ use crate::trace;
 
 /// Answers the requests of other nodes.
 pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
+    let uploads = Lane::new(web.cache.content.budget(), pipe::LANE_SLOTS);
     while let Some(stream) = streams.recv().await {
-        tokio::spawn(serve_one(stream, Arc::clone(&web)));
+        tokio::spawn(serve_one(stream, Arc::clone(&web), uploads.clone()));
     }
 }
 
 /// An error resets the stream, which tells the other node.
-async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError> {
+async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Result<(), BoxError> {
     let mut header = RequestHeader::decode(stream.opening)?;
     header.hops.push(stream.from.get());
     if stream.sender.is_tcp() {
@@ -43,6 +45,7 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>) -> Result<(), BoxError
         )
         .await;
     }
+    let _memory = if header.has_body { Some(pipe::reserve(&uploads).await?) } else { None };
     let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
     let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
     let body =

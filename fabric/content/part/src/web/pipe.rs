@@ -6,18 +6,27 @@
 //! A chunk of the stream has bytes of the body. An empty chunk says that the next one is a signal: [`CREDIT`] or [`END`].
 
 use std::pin::pin;
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
 use fabric_quic::{ChunkReceiver, ChunkSender, StreamError};
 use futures_util::{Stream, StreamExt as _, stream};
+use node_budget::{Lane, Permit};
 use node_part::BoxError;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 /// The longest chunk, and the bytes that one credit allows.
 const STEP: usize = 256 << 10;
 /// Bytes that may be sent and not read yet.
 const WINDOW: usize = 12 * STEP;
+/// The memory of a pipe whose body is not read.
+pub(super) const PIPE_BYTES: u64 = (WINDOW + STEP) as u64;
+/// Pipes in each direction while the budget is used up.
+pub(super) const LANE_SLOTS: usize = 4;
+/// How long a request waits for the memory of its pipe.
+const LANE_TIMEOUT: Duration = Duration::from_secs(10);
 const CREDIT: &[u8] = b"c";
 const END: &[u8] = b"e";
 
@@ -105,6 +114,14 @@ impl Pipe {
         self.sender.send(Bytes::new()).await?;
         self.sender.send(Bytes::from_static(signal)).await
     }
+}
+
+/// Waits for the memory of a pipe.
+pub(super) async fn reserve(lane: &Lane) -> Result<Permit, BoxError> {
+    let permit = timeout(LANE_TIMEOUT, lane.acquire(PIPE_BYTES)).await;
+    permit.map_err(|_| {
+        "slow clients hold all buffers for transfers between nodes; raise `buffers` in [node]".into()
+    })
 }
 
 /// Sends a body over TCP, where the kernel does the flow control. Ends early if the peer leaves.

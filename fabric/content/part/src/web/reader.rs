@@ -11,17 +11,20 @@ use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Ahead, FetchedFrom, Object, OriginAt, OriginError, OriginObject, Stripe};
 use fabric_store::Keep;
+use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
-use tokio::sync::OwnedSemaphorePermit;
+use node_budget::{PIECE_BYTES, Reservation};
+use tokio::time::timeout;
 
 use super::cache::Cache;
-use super::download::Position;
+use super::client::STALL;
+use super::download::{Position, TRANSFER_BYTES};
 use super::objects::Segment;
 use super::request::{Request, Role};
-use super::source::{ReadError, Source};
+use super::source::{Incoming, ReadError, Source};
 use super::transfer;
 use crate::http::reader::READ_AHEAD;
 
@@ -39,6 +42,8 @@ pub(super) struct Reader {
     may_wait: bool,
     /// The next chunks, which the disk reads already, with their indices.
     ahead: VecDeque<(u64, Ahead)>,
+    /// A response with the rest, which is not cached because the budget had no room for a transfer.
+    relayed: Option<Box<Incoming>>,
 }
 
 impl Reader {
@@ -61,6 +66,7 @@ impl Reader {
             stripe,
             may_wait: request.role != Role::Holder,
             ahead: VecDeque::new(),
+            relayed: None,
         }
     }
 
@@ -81,7 +87,7 @@ impl Reader {
     }
 
     /// Lets a response with just the selected bytes fill the object, and returns the body that follows it.
-    pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: OwnedSemaphorePermit) -> Body {
+    pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: Reservation) -> Body {
         transfer::begin(&self.source, response, from, memory);
         Self { may_wait: true, ..self }.body(None)
     }
@@ -105,7 +111,7 @@ impl Reader {
 
     /// Returns the next bytes, up to the end of their segment.
     async fn next(&mut self) -> Result<(FetchedFrom, Bytes), ReadError> {
-        self.position.set(Some(self.rest.start));
+        self.position.set(self.relayed.is_none().then_some(self.rest.start));
         let segment = self.segment(self.rest.start).await?;
         if self.source.verified.is_none() {
             self.source.check(&segment).await?;
@@ -114,7 +120,7 @@ impl Reader {
         if self.stripe.is_some() {
             end = end.min(chunk_around(self.source.object(), start).end);
         }
-        let bytes = segment.slice(&(start..end));
+        let bytes = self.source.cache.content.budget().lend(&segment.data, segment.slice(&(start..end)));
         let next = start + bytes.len() as u64;
         self.rest.start = self.stripe.map_or(next, |stripe| stripe.next(next));
         Ok((segment.from, self.source.request.deliver(segment.from, bytes)))
@@ -127,6 +133,9 @@ impl Reader {
             return self.stored(position).await.ok_or(ReadError::NotCached);
         }
         for attempt in 0..=ATTEMPTS {
+            if let Some(incoming) = &mut self.relayed {
+                return Box::pin(relay(&source, incoming)).await.ok_or(ReadError::Broken);
+            }
             if let Some(segment) = source.download.wait(position).await {
                 return Ok(segment);
             }
@@ -136,10 +145,28 @@ impl Reader {
             let lock = source.download.request_lock(position);
             let _alone = lock.lock().await;
             if attempt < ATTEMPTS && source.download.brings(position).is_none() {
-                Box::pin(transfer::fill(&source, position)).await?;
+                Box::pin(self.request_gap(position)).await?;
             }
         }
         Err(ReadError::Broken)
+    }
+
+    /// Begins a transfer for the gap at `position`. Without memory for one, requests all the rest for this reader alone.
+    async fn request_gap(&mut self, position: u64) -> Result<(), ReadError> {
+        let (source, rest) = (&self.source, position..self.rest.end);
+        if source.selection.record.body.validator == Validator::Weak {
+            return Err(ReadError::NotCached);
+        }
+        match source.cache.reserve(TRANSFER_BYTES.min(rest.end - rest.start)) {
+            Some(memory) => transfer::fill(source, position, memory).await,
+            // The peer gets its stripe elsewhere.
+            None if self.stripe.is_some() => Err(ReadError::NotCached),
+            None => {
+                source.ensure_digest().await?;
+                self.relayed = Some(Box::new(source.request_range(rest, None).await?));
+                Ok(())
+            }
+        }
     }
 
     /// Returns a segment from this node's memory or disk.
@@ -173,7 +200,23 @@ impl Reader {
     }
 }
 
-/// Returns the selected bytes if they need no reader: they lie in one chunk in memory, and no digest is left to check.
+/// Reads the next piece of a response that is not cached. `None` if it breaks off.
+async fn relay(source: &Source, incoming: &mut Incoming) -> Option<Segment> {
+    let (start, mut piece) = (incoming.position, vec![0; PIECE_BYTES]);
+    while incoming.position == start {
+        let len = timeout(STALL, incoming.read(&mut piece)).await.ok()??;
+        source.cache.content.count_fetched(incoming.from, len);
+    }
+    // A copy, because the client's connection may hold many short pieces.
+    Some(Segment {
+        from: incoming.from,
+        start,
+        data: Bytes::copy_from_slice(&piece[..(incoming.position - start) as usize]),
+    })
+}
+
+/// Returns the selected bytes if they need no reader: they lie in one chunk in memory, the budget has room for it, and no digest is left
+/// to check.
 fn in_memory(cache: &Cache, selection: &Selection, verified: &Option<Object>) -> Option<Bytes> {
     let Selection { record, range, .. } = selection;
     let object = verified.as_ref().unwrap_or(&record.object);
@@ -182,7 +225,9 @@ fn in_memory(cache: &Cache, selection: &Selection, verified: &Option<Object>) ->
         return None;
     }
     let fetched = cache.content.in_memory(&object.chunk(range.start / CHUNK_LEN).ok()?)?;
-    Some(Segment::of(&fetched, &around)?.slice(range))
+    let segment = Segment::of(&fetched, &around)?;
+    Some(cache.content.budget().lend(&segment.data, segment.slice(range)))
+        .filter(|lent| lent.len() as u64 == range.end - range.start)
 }
 
 /// The origin of chunks that are only looked for in the store.

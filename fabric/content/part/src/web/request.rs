@@ -120,7 +120,7 @@ impl Request {
     /// Counts bytes of the body, and returns them as the client gets them.
     pub(super) fn deliver(&self, from: FetchedFrom, bytes: Bytes) -> Bytes {
         self.count(from, &bytes);
-        if self.with_sources { frame(from, &bytes) } else { bytes }
+        if self.with_sources { frame(from, bytes) } else { bytes }
     }
 
     fn count(&self, from: FetchedFrom, bytes: &Bytes) {

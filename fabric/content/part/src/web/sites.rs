@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::http::Uri;
 use fabric_web::{Rules, Sha256, name};
 use naming::{Component, Digest, Name, NodeId, Rack};
+use node_budget::Budget;
 use node_part::metrics::Metrics;
 use percent_encoding::percent_decode_str;
 
@@ -82,17 +83,23 @@ pub(crate) struct Sites {
     own: RwLock<BTreeMap<String, Arc<Site>>>,
     states: Mutex<BTreeMap<String, Arc<State>>>,
     connector: Connector,
+    budget: Budget,
     neighbours: Arc<Neighbours>,
     /// The identities of other nodes' origins, on this node's disk.
     noted: Descriptions,
 }
 
 impl Sites {
-    pub(super) fn new(neighbours: Arc<Neighbours>, noted: Descriptions) -> Result<Self, rustls::Error> {
+    pub(super) fn new(
+        neighbours: Arc<Neighbours>,
+        noted: Descriptions,
+        budget: Budget,
+    ) -> Result<Self, rustls::Error> {
         Ok(Self {
             own: RwLock::default(),
             states: Mutex::default(),
             connector: Connector::new()?,
+            budget,
             neighbours,
             noted,
         })
@@ -107,7 +114,8 @@ impl Sites {
     fn configured(&self, name: &str, origin: &WebOrigin) -> Arc<Site> {
         let (identity, state) = (origin.identity(name), self.state(name));
         state.limiter.set(origin.bandwidth);
-        let client = Client::new(&self.connector, &origin.proxy, Arc::clone(&state.limiter));
+        let client =
+            Client::new(&self.connector, &origin.proxy, Arc::clone(&state.limiter), self.budget.clone());
         Arc::new(Site {
             name: name.to_owned(),
             identity,

@@ -75,6 +75,14 @@ impl Incoming {
         self.position = between.end;
         self.skip += self.stripe.map_or(between.end - between.start, |stripe| stripe.len_of(between));
     }
+
+    /// Skips the body's next bytes, or reads them into `buffer`. Returns their number, or `None` if the body breaks off. Cancel safe.
+    pub(super) async fn read(&mut self, buffer: &mut [u8]) -> Option<usize> {
+        if self.skip > 0 {
+            return self.body.skip(self.skip).await.inspect(|len| self.skip -= *len as u64);
+        }
+        self.body.read(buffer).await.inspect(|len| self.position += *len as u64)
+    }
 }
 
 impl Source {

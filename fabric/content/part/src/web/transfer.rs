@@ -13,10 +13,9 @@ use bytes::Bytes;
 use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_content::{Fault, FetchedFrom, Route, Stripe, claim};
 use fabric_store::Buffer;
-use fabric_web::body::Validator;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::try_join_all;
-use tokio::sync::OwnedSemaphorePermit;
+use node_budget::Reservation;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::STALL;
@@ -46,41 +45,32 @@ const MIN_SPLIT: u64 = 8 * CHUNK_LEN;
 const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
 /// Begins a transfer with the response to the client's own request.
-pub(super) fn begin(
-    source: &Arc<Source>,
-    response: Response,
-    from: FetchedFrom,
-    memory: OwnedSemaphorePermit,
-) {
+pub(super) fn begin(source: &Arc<Source>, response: Response, from: FetchedFrom, memory: Reservation) {
     let range = source.selection.range.clone();
-    spawn(source, range.clone(), source.incoming(response, from, range.start), Some(memory));
+    spawn(source, range.clone(), source.incoming(response, from, range.start), memory);
 }
 
 /// Begins a transfer for the gap at `start`.
-pub(super) async fn fill(source: &Arc<Source>, start: u64) -> Result<(), ReadError> {
-    if source.selection.record.body.validator == Validator::Weak {
-        return Err(ReadError::NotCached);
-    }
+pub(super) async fn fill(source: &Arc<Source>, start: u64, memory: Reservation) -> Result<(), ReadError> {
     source.ensure_digest().await?;
     let (rest, stripe) = (start..source.selection.range.end, source.request.stripe_of(&source.selection));
     let object = source.verified.as_ref().unwrap_or(source.object());
     let gap = start..source.cache.objects.gap_end(object, rest.clone()).await;
     let incoming = source.request_range(gap.clone(), stripe).await?;
     // Otherwise each later gap would cost all the bytes before it again.
-    spawn(source, if incoming.can_seek { gap } else { rest }, incoming, None);
+    spawn(source, if incoming.can_seek { gap } else { rest }, incoming, memory);
     Ok(())
 }
 
-fn spawn(source: &Arc<Source>, range: Range<u64>, incoming: Incoming, memory: Option<OwnedSemaphorePermit>) {
-    let source = Arc::clone(source);
+fn spawn(source: &Arc<Source>, range: Range<u64>, incoming: Incoming, memory: Reservation) {
+    let (source, memory) = (Arc::clone(source), Arc::new(memory));
     let stripes: &[Option<Stripe>] = match incoming.stripe {
         // A peer wants only this stripe.
         stripe if stripe.is_none() || source.request.stripe.is_some() => &[stripe],
         _ => &Stripe::BOTH.map(Some),
     };
-    let mut transfers = Transfer::group(&source, &range, stripes);
+    let mut transfers = Transfer::group(&source, &range, stripes, &memory);
     tokio::spawn(async move {
-        let _memory = memory;
         source.withdraw_digest().await;
         let mut first = Some(incoming);
         loop {
@@ -92,7 +82,8 @@ fn spawn(source: &Arc<Source>, range: Range<u64>, incoming: Incoming, memory: Op
                 Err(Stop::Regroup(stripes)) => {
                     let start = transfers.iter().map(|transfer| transfer.progress.position()).min();
                     // The new transfers exist before the old ones end, so that no reader begins one of its own.
-                    transfers = Transfer::group(&source, &(start.unwrap_or(range.end)..range.end), stripes);
+                    transfers =
+                        Transfer::group(&source, &(start.unwrap_or(range.end)..range.end), stripes, &memory);
                 }
             }
         }
@@ -122,10 +113,17 @@ struct Transfer {
     stripe: Option<Stripe>,
     /// The bytes by which it may be ahead of its fastest reader.
     max_ahead: u64,
+    /// The memory of its segments, until their readers have passed.
+    memory: Arc<Reservation>,
 }
 
 impl Transfer {
-    fn group(source: &Arc<Source>, range: &Range<u64>, stripes: &[Option<Stripe>]) -> Vec<Self> {
+    fn group(
+        source: &Arc<Source>,
+        range: &Range<u64>,
+        stripes: &[Option<Stripe>],
+        memory: &Arc<Reservation>,
+    ) -> Vec<Self> {
         let transfer = |&stripe: &Option<Stripe>| {
             let range = stripe.map_or(range.start, |stripe| stripe.next(range.start))..range.end;
             let progress = source.download.add_transfer(range.clone(), stripe, !source.selection.is_range);
@@ -134,7 +132,14 @@ impl Transfer {
                 true => MAX_AHEAD.max(source.cache.store.room_ahead() / STRIPE_ROOM_DIVISOR),
                 false => MAX_AHEAD,
             };
-            Self { source: Arc::clone(source), progress, range, stripe, max_ahead }
+            Self {
+                source: Arc::clone(source),
+                progress,
+                range,
+                stripe,
+                max_ahead,
+                memory: Arc::clone(memory),
+            }
         };
         stripes.iter().map(transfer).collect()
     }
@@ -182,7 +187,7 @@ impl Transfer {
             }
             let segment = self.store(position, buffer.freeze(), incoming.from).await?;
             position = self.next(next.end);
-            progress.advance(segment, position);
+            progress.advance(segment, position, &self.memory);
             if position >= range.end {
                 return Ok(());
             }
@@ -361,17 +366,12 @@ impl Transfer {
     /// Skips the body's next bytes, or appends them to `buffer`. `None` if the body breaks off. Cancel safe.
     async fn read(&self, incoming: &mut Incoming, buffer: &mut Buffer) -> Option<()> {
         let position = incoming.position;
-        let len = if incoming.skip > 0 {
-            let len = incoming.body.skip(incoming.skip).await?;
-            self.source.cache.content.count_fetched(incoming.from, len);
-            incoming.skip -= len as u64;
-            len
-        } else {
-            let len = incoming.body.read(buffer.spare()).await?;
+        let len = incoming.read(buffer.spare()).await?;
+        if incoming.position > position {
             buffer.advance(len);
-            incoming.position += len as u64;
-            len
-        };
+        } else {
+            self.source.cache.content.count_fetched(incoming.from, len);
+        }
         self.route().inspect(|route| route.received(position, len, self.source.object().length));
         Some(())
     }

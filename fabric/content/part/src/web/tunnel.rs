@@ -15,16 +15,18 @@ use fabric_web::Sha256;
 use fabric_web::fields::{self, Field};
 use fabric_web::record::FORMAT;
 use futures_util::TryStreamExt as _;
+use headers::{ContentLength, HeaderMapExt as _};
 use naming::NodeId;
+use node_budget::{Lane, PIECE_BYTES};
 use node_part::BoxError;
 use prost::Message;
 
 use super::client::after_continue;
 use super::error::UpstreamError;
 use super::feed;
-use super::pipe::{Pipe, Side};
+use super::pipe::{self, PIPE_BYTES, Pipe, Side};
 use super::request::{Request, Role};
-use super::response::respond;
+use super::response::{counted, respond};
 use crate::neighbours::Neighbours;
 use crate::trace;
 
@@ -129,6 +131,7 @@ impl<'a> Tunneled<'a> {
     pub(super) async fn send(
         &self,
         neighbours: &Neighbours,
+        pipes: &Lane,
         node: NodeId,
         body: Body,
     ) -> Result<(Response, u32), UpstreamError> {
@@ -153,16 +156,35 @@ impl<'a> Tunneled<'a> {
             hops: request.hops.iter().copied().map(NodeId::get).collect(),
         };
         let response = async {
-            if method.is_safe()
-                && !header.has_body
-                && let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await?
-            {
+            let exchange = |body| exchange_over_quic(neighbours, node, &header, body, stripe);
+            let hold = |(response, format): (Response, u32), memory| {
+                (response.map(|body| counted(body, memory)), format)
+            };
+            if !method.is_safe() || header.has_body {
+                let memory = pipe::reserve(pipes).await?;
+                return Ok(hold(exchange(body).await?, memory));
+            }
+            if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await? {
                 return receive(reply, stripe).await;
             }
-            exchange_over_quic(neighbours, node, &header, body, stripe).await
+            // Most responses are short, so they are not held up by a reservation for the longest.
+            let exchanged = exchange(body).await?;
+            if let Some(memory) = pipes.try_acquire(buffered(method, &exchanged.0)) {
+                return Ok(hold(exchanged, memory));
+            }
+            drop(exchanged);
+            let memory = pipe::reserve(pipes).await?;
+            Ok(hold(exchange(Body::empty()).await?, memory))
         };
         response.await.map_err(|error| UpstreamError::Peer { node, error })
     }
+}
+
+/// Returns the bytes of the budget that the pipe of a response needs.
+fn buffered(method: &Method, response: &Response) -> u64 {
+    let length = response.headers().typed_get().map_or(u64::MAX, |ContentLength(length)| length);
+    let has_body = method != Method::HEAD && response.status() != StatusCode::NOT_MODIFIED;
+    if has_body && length > PIECE_BYTES as u64 { length.min(PIPE_BYTES) } else { 0 }
 }
 
 async fn receive(mut reply: TcpReply, stripe: Option<Stripe>) -> Result<(Response, u32), BoxError> {

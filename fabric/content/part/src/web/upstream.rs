@@ -12,9 +12,11 @@ use fabric_content::claim::{Demand, Source};
 use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe};
 use fabric_web::{Sha256, decision, fields};
 use naming::{Name, NodeId};
+use node_budget::Lane;
 use tokio::time::timeout;
 
 use super::error::UpstreamError;
+use super::pipe;
 use super::records::Records;
 use super::request::{Request, Role};
 use super::sites::Sites;
@@ -50,6 +52,8 @@ pub(super) struct Upstream {
     neighbours: Arc<Neighbours>,
     sites: Arc<Sites>,
     records: Arc<Records>,
+    /// Requests that go to peers over QUIC wait here for their memory.
+    pipes: Lane,
 }
 
 impl Upstream {
@@ -59,7 +63,7 @@ impl Upstream {
         sites: Arc<Sites>,
         records: Arc<Records>,
     ) -> Self {
-        Self { content, neighbours, sites, records }
+        Self { pipes: Lane::new(content.budget(), pipe::LANE_SLOTS), content, neighbours, sites, records }
     }
 
     /// Sends the client's `GET` or `HEAD` to the nearest source of its response.
@@ -214,7 +218,7 @@ impl Upstream {
     }
 
     async fn ask_peer(&self, node: NodeId, tunneled: Tunneled<'_>) -> Result<Response, Fault> {
-        let sent = Box::pin(tunneled.send(&self.neighbours, node, Body::empty()));
+        let sent = Box::pin(tunneled.send(&self.neighbours, &self.pipes, node, Body::empty()));
         let (response, format) =
             timeout(PEER_TIMEOUT, sent).await.or(Err(Fault::Late))?.or(Err(Fault::Failed))?;
         // The node that has the origin for this one has the last word on an outage.
@@ -247,10 +251,11 @@ impl Upstream {
         let is_repeatable = tunneled.method.is_safe() && body.is_end_stream();
         let (site, mut failure) = (&tunneled.request.site, UpstreamError::NoNode);
         for node in self.neighbours.living(self.sites.nodes(site)).into_iter().map(|holder| holder.node) {
-            let mut sent = tunneled.send(&self.neighbours, node, std::mem::take(&mut body)).await;
+            let mut sent =
+                tunneled.send(&self.neighbours, &self.pipes, node, std::mem::take(&mut body)).await;
             if sent.as_ref().is_ok_and(|(response, format)| !is_trusted(&tunneled, response, *format)) {
                 tunneled.role = Role::Relay;
-                sent = tunneled.send(&self.neighbours, node, Body::empty()).await;
+                sent = tunneled.send(&self.neighbours, &self.pipes, node, Body::empty()).await;
             }
             match sent {
                 Ok((response, _)) => {

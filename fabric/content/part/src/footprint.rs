@@ -1,0 +1,36 @@
+//! The most memory that the file cache can take.
+
+use fabric_content::content::LANE_BYTES;
+use node_part::footprint::{Footprint, TLS_BYTES};
+use node_part::http::CONNECTION_BYTES;
+
+use crate::config::{Config, Place};
+
+/// The part's share of the budget, beyond one of the size of `memory`.
+const BUFFER_BYTES: u64 = 128 << 20;
+/// The full tables of records, extents and descriptions.
+const TABLE_BYTES: u64 = 192 << 20;
+/// The slots of the lanes for peers, and the store's spare pages.
+const SPARE_BYTES: u64 = 96 << 20;
+/// The full tables of an HTTP origin's permissions.
+const ORIGIN_BYTES: u64 = 48 << 20;
+
+pub(crate) fn of(config: &Config) -> Footprint {
+    let servers = || {
+        config.origins.values().filter_map(|place| match place {
+            Place::Web(web) => Some(web),
+            Place::Folder(_) => None,
+        })
+    };
+    let to_clients = config.tls.is_some() || servers().any(|web| web.tls.is_some());
+    // An origin may redirect to HTTPS, whatever its URL.
+    let to_origins = servers().next().is_some();
+    let connection = CONNECTION_BYTES + TLS_BYTES * (u64::from(to_clients) + u64::from(to_origins));
+    let disk = config.disk.as_ref().map_or(0, |disk| disk.capacity.min(256 << 20));
+    Footprint {
+        caches: config.memory,
+        buffers: config.memory.saturating_add(BUFFER_BYTES),
+        connections: config.max_connections as u64 * connection,
+        other: disk + LANE_BYTES + TABLE_BYTES + SPARE_BYTES + ORIGIN_BYTES * servers().count() as u64,
+    }
+}

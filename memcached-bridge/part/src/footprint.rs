@@ -1,0 +1,53 @@
+//! The most memory that the built-in server and the pools can take.
+
+use memcached_proxy::MAX_HELD_REPLIES;
+use node_part::footprint::{Footprint, TLS_BYTES};
+
+use crate::config::{Config, Embedded};
+
+/// The built-in server's share of the budget. It is for values that arrive or leave in pieces.
+const BUFFER_BYTES: u64 = 256 << 20;
+/// The memory of a client of the built-in server, without TLS.
+const EMBEDDED_CLIENT_BYTES: u64 = 16 << 10;
+/// The queues of the built-in server's disk, and its responses over UDP.
+const EMBEDDED_QUEUE_BYTES: u64 = 96 << 20;
+/// The memory of a pool's client without TLS: a command line and a value that are held until they are complete.
+const POOL_CLIENT_BYTES: u64 = 160 << 10;
+/// The tables of a pool in one thread, and its requests on their way to servers.
+const POOL_BYTES: u64 = 16 << 20;
+
+pub(crate) fn of(config: &Config) -> Footprint {
+    config.embedded.iter().map(embedded).chain([pools(config)]).sum()
+}
+
+fn embedded(config: &Embedded) -> Footprint {
+    Footprint {
+        caches: config.memory.0,
+        buffers: BUFFER_BYTES,
+        connections: clients(config.max_connections, EMBEDDED_CLIENT_BYTES, config.tls.is_some()),
+        other: EMBEDDED_QUEUE_BYTES,
+    }
+}
+
+/// The threads of the proxy limit the responses that they hold themselves, because its core cannot wait for the budget.
+fn pools(config: &Config) -> Footprint {
+    let threads = config.proxy.threads as u64;
+    let of_pools = config.pools.iter().filter_map(|pool| pool.tcp.as_ref()?.frontend.as_ref());
+    let frontends = of_pools.chain(config.routes.iter().map(|route| &route.frontend));
+    let connections: u64 = frontends
+        .map(|frontend| clients(frontend.max_connections, POOL_CLIENT_BYTES, frontend.tls.is_some()))
+        .sum();
+    let caches =
+        config.pools.iter().filter_map(|pool| pool.cache).map(|cache| cache.0.saturating_mul(threads));
+    let held = if connections > 0 { MAX_HELD_REPLIES as u64 } else { 0 };
+    Footprint {
+        caches: caches.fold(0, u64::saturating_add),
+        buffers: 0,
+        connections: connections + threads * held,
+        other: threads * POOL_BYTES * config.pools.len() as u64,
+    }
+}
+
+fn clients(count: usize, bytes: u64, has_tls: bool) -> u64 {
+    count as u64 * (bytes + if has_tls { TLS_BYTES } else { 0 })
+}
