@@ -16,7 +16,7 @@ use fabric_store::Buffer;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::try_join_all;
 use node_budget::Reservation;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::client::STALL;
 use super::download::{MAX_AHEAD, Progress};
@@ -29,6 +29,10 @@ use super::upstream::Routed;
 /// may want only a few bytes.
 const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
+/// A client that requests all the rest of an object may only be seeking. After so many bytes, and after each doubling within the first
+/// chunk, the transfer shows them and pauses. So the client can leave before the node has read much more than it wants.
+const FIRST_STEP: u64 = 128 << 10;
+const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// The transfer of a range reads ahead by this fraction of what it has brought.
 const AHEAD_DIVISOR: u64 = 16;
 /// A stripe of a whole object reads ahead by this fraction of the store's room for unread chunks.
@@ -342,23 +346,27 @@ impl Transfer {
             && range.end < self.range.end;
         let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
         let (mut shown, mut show_at) = (range.start, Instant::now() + pause);
+        let may_seek = is_probing && self.range.end == self.source.object().length;
+        let next_step = |position: u64| {
+            let step = (position - self.range.start + 1).next_power_of_two().max(FIRST_STEP);
+            if may_seek && step < CHUNK_LEN { self.range.start + step } else { u64::MAX }
+        };
         while incoming.position < range.end {
-            let has_news = shown < incoming.position;
-            match timeout_at(
-                if has_news { show_at } else { Instant::now() + STALL },
-                self.read(incoming, buffer),
-            )
-            .await
-            {
-                Ok(Some(())) => {}
-                Err(_) if has_news => {
-                    let data = Bytes::copy_from_slice(chunk::filled(buffer));
-                    self.progress.show(Segment { from: incoming.from, start: range.start, data });
-                    pause = PARTIAL.min(2 * pause);
-                    (shown, show_at) = (incoming.position, Instant::now() + pause);
+            let (has_news, step) = (shown < incoming.position, next_step(shown));
+            if incoming.position < step {
+                let deadline = if has_news { show_at } else { Instant::now() + STALL };
+                match timeout_at(deadline, self.read(incoming, buffer)).await {
+                    Ok(Some(())) => continue,
+                    Err(_) if has_news => pause = PARTIAL.min(2 * pause),
+                    _ => return false,
                 }
-                _ => return false,
             }
+            let data = Bytes::copy_from_slice(chunk::filled(buffer));
+            self.progress.show(Segment { from: incoming.from, start: range.start, data });
+            if incoming.position >= step {
+                sleep(STEP_PAUSE).await;
+            }
+            (shown, show_at) = (incoming.position, Instant::now() + pause);
         }
         true
     }
