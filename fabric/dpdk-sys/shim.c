@@ -4,9 +4,11 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include <rte_branch_prediction.h>
 #include <rte_prefetch.h>
+#include <rte_version.h>
 
 bool fabric_mbuf_linearize(struct rte_mbuf **mbuf)
 {
@@ -105,6 +107,16 @@ int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptor
 	result = rte_eth_rx_queue_setup(port, queue, descriptors, node, config, pool);
 	pool->populated_size = populated;
 	return result;
+}
+
+void fabric_xdp_free_buffer(struct rte_mempool *pool, uint64_t address)
+{
+	struct rte_mempool_memhdr *chunk = STAILQ_FIRST(&pool->mem_list);
+	char *umem = RTE_PTR_ALIGN_FLOOR((char *)chunk->addr, getpagesize());
+	struct rte_mbuf *mbuf = (struct rte_mbuf *)(umem + address + pool->header_size);
+
+	if (RTE_VER_YEAR == 22 && RTE_VER_MONTH == 11)
+		rte_pktmbuf_free(mbuf);
 }
 
 static char bpf_warnings[2048];

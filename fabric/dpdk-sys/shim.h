@@ -64,6 +64,12 @@ bool fabric_mbuf_linearize(struct rte_mbuf **mbuf);
 int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptors, unsigned int node,
 			      const struct rte_eth_rxconf *config, struct rte_mempool *pool);
 
+/* Frees the buffer that a ring of net_af_xdp names by `address`, its offset in the UMEM. The ring must own the buffer.
+ *
+ * This relies on how the driver of DPDK 22.11 computes addresses, and on its never freeing these buffers itself. With another release,
+ * it does nothing. */
+void fabric_xdp_free_buffer(struct rte_mempool *pool, uint64_t address);
+
 /* From now on libbpf and libxdp print nothing, and their warnings are collected. Forgets the earlier ones. */
 void fabric_bpf_collect_warnings(void);
 /* The first warnings since then. */

@@ -150,12 +150,20 @@ fn a_port_works_again_when_its_interface_is_created_anew() {
     }
 }
 
+/// Returns how many XDP sockets exist in the network namespace of the switch.
+fn xdp_sockets(rack: &Rack) -> usize {
+    let table = rack.switch_host().exec("cat", &["/proc/net/protocols"]).unwrap();
+    let row = table.lines().find(|line| line.starts_with("XDP ")).unwrap();
+    row.split_whitespace().nth(2).unwrap().parse().unwrap()
+}
+
+/// Each round would lose more than a tenth of the packet buffers.
 #[test]
-fn a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on() {
+fn long_a_busy_port_opens_again_any_number_of_times() {
     let rack = rack(Driver::AfXdp);
-    let (client, server) = (rack.client(0), &rack.server(0).host);
-    let is_final = || troubles(&rack).contains("restart the node");
-    let reopens = |_: &u32| {
+    let (client, sockets) = (rack.client(0), xdp_sockets(&rack));
+    for _ in 0..10 {
+        wait_ping(client, rack.client(1).address);
         // The interface is deleted while the port sends.
         let flood = rack.client(1).run(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
         thread::scope(|scope| {
@@ -166,13 +174,37 @@ fn a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on() {
         });
         wait_trouble(&rack, "port `sw1` lost its interface");
         rack.add_link(client).unwrap();
-        wait::until_true("an attempt to open", 4 * IN_TIME, || is_final() || troubles(&rack) == "[]")
-            .unwrap();
+        wait::until_true("the end of the trouble", 4 * IN_TIME, || troubles(&rack) == "[]").unwrap();
+    }
+    wait_ping(client, rack.client(1).address);
+    exchange(connect(client, rack.client(1), rack.client(1).address));
+    wait::until_true("the end of the old sockets", 4 * IN_TIME, || xdp_sockets(&rack) == sockets).unwrap();
+}
+
+/// Gives `sw1` a new interface that the driver refuses: XDP takes no `veth` with such an MTU.
+fn add_refused_link(rack: &Rack) {
+    let add = "link add sw1 up mtu 60000 type veth peer name far mtu 60000";
+    rack.switch_host().exec("ip", &add.split(' ').collect::<Vec<_>>()).unwrap();
+}
+
+/// The driver loses buffers each time that it fails to open a port.
+#[test]
+fn a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on() {
+    let rack = rack(Driver::AfXdp);
+    let (client, server) = (rack.client(0), &rack.server(0).host);
+    let is_final = || troubles(&rack).contains("too few packet buffers");
+    let wait_for = |text: &str| {
+        wait::until_true(text, 4 * IN_TIME, || is_final() || troubles(&rack).contains(text)).unwrap();
+    };
+    let is_attempted = |_: &u32| {
+        rack.remove_link(client).unwrap();
+        wait_for("when there is an interface sw1");
+        add_refused_link(&rack);
+        wait_for("To try again");
         !is_final()
     };
-    ping(rack.client(1), &client.address.to_string());
-    let times = (0..10).take_while(reopens).count();
-    assert!((1..10).contains(&times), "{times}");
+    let attempts = (0..10).take_while(is_attempted).count();
+    assert!((1..10).contains(&attempts), "{attempts}");
     exchange(connect(rack.client(1), server, server.address));
 }
 
@@ -181,9 +213,7 @@ fn a_port_that_does_not_open_again_says_what_to_do() {
     let rack = rack(Driver::AfXdp);
     let client = rack.client(0);
     rack.remove_link(client).unwrap();
-    // XDP takes no `veth` with such an MTU.
-    let add = "link add sw1 up mtu 60000 type veth peer name far mtu 60000";
-    rack.switch_host().exec("ip", &add.split(' ').collect::<Vec<_>>()).unwrap();
+    add_refused_link(&rack);
     wait_trouble(&rack, "To try again, create sw1 anew");
     rack.remove_link(client).unwrap();
     rack.add_link(client).unwrap();

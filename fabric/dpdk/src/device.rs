@@ -8,6 +8,7 @@ use crate::mempool::Mempool;
 use crate::port::{PortInfo, PortProblem, PortStatistics};
 use crate::ports::PortsConfig;
 use crate::spec::{Bus, PortSpec};
+use crate::xdp_socket::UnboundSocket;
 use fabric_dpdk_sys as sys;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
@@ -58,6 +59,8 @@ pub(crate) struct Device {
     pub(crate) guest: Option<&'static Guest>,
     /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
     interface: Option<Interface>,
+    /// The pool of a port of `net_af_xdp` whose sockets each have a UMEM of their own.
+    xdp_pool: Option<Mempool>,
     /// Whether received packets may be truncated, or lack a checksum because their sender left it to checksum offload.
     pub(crate) is_unfinished: bool,
     /// DPDK wants one control call on a port at a time.
@@ -84,6 +87,7 @@ impl Device {
             info: PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() },
             files: vec![Vec::new(); usize::from(config.workers)],
             guest: None,
+            xdp_pool: (is_xdp && spec.argument("shared_umem").is_none()).then_some(config.pool),
             is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
             interface,
             control: Mutex::new(()),
@@ -283,10 +287,17 @@ impl Device {
 }
 
 impl Drop for Device {
-    /// The buffers in the rings of `net_af_xdp` never return to the pool. DPDK 22.11 leaves the sockets open, so the kernel may still use them.
+    /// `net_af_xdp` frees neither its sockets nor the buffers in their rings. This does so if the interface is gone. Otherwise they are
+    /// lost, because the kernel may still use them.
     fn drop(&mut self) {
         let mut open = open_ports();
         let description = self.describe();
+        let mut unbound = Vec::new();
+        if let Some(pool) = self.xdp_pool {
+            unbound.extend(self.files.iter().flatten().copied().filter_map(UnboundSocket::new));
+            // SAFETY: the sockets are those of this port, each once. Whoever can poll it keeps the device from being dropped.
+            unbound.iter().for_each(|socket| unsafe { socket.free_buffers(pool) });
+        }
         // SAFETY: the port is ours, and nobody can poll its queues any more: whoever can, keeps the device from being dropped.
         // Stopping a port that was not started does nothing. Errors leave nothing to do.
         unsafe {
@@ -297,6 +308,8 @@ impl Drop for Device {
             // SAFETY: the device was there before its port was closed, and only this removes it.
             unsafe { sys::rte_dev_remove(description.device) };
         }
+        // SAFETY: the port is closed.
+        unbound.into_iter().for_each(|socket| unsafe { socket.close() });
         open.remove(&self.port);
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn is_unbound(fd: RawFd) -> bool {
 ///
 /// # Safety
 /// Any bytes are a valid `T`.
-unsafe fn option<T>(fd: RawFd, level: i32, name: i32) -> Option<T> {
+pub(crate) unsafe fn option<T>(fd: RawFd, level: i32, name: i32) -> Option<T> {
     // SAFETY: the caller's promise. The kernel checks the number of the file, and writes at most `len` bytes to `value`.
     unsafe {
         let (mut value, mut len) = (mem::zeroed::<T>(), size_of::<T>() as libc::socklen_t);

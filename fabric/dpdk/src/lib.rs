@@ -31,6 +31,7 @@
 //! | [`ports`] | all devices of a node, and each worker's way to them |
 //! | [`worker_io`] | [`fabric_dataplane::io::PacketIo`] over one worker's queues |
 //! | `tap` | the port to the host's kernel |
+//! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
 //! | [`lcore`] | worker threads that DPDK knows, on a core of their own |
@@ -58,6 +59,7 @@ pub mod ports;
 pub mod spec;
 mod tap;
 pub mod worker_io;
+mod xdp_socket;
 
 pub use clock::Clock;
 pub use device::probe as probe_port;

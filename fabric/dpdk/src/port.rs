@@ -102,7 +102,7 @@ pub enum PortProblem {
     InterfaceDown(String),
     /// The pool has too few free buffers to open a port again.
     #[error(
-        "too few packet buffers are free, because each closed port of net_af_xdp loses some; restart the node (more `packet_buffers` last longer)"
+        "too few packet buffers are free, because net_af_xdp has lost some in earlier attempts; restart the node (more `packet_buffers` last longer)"
     )]
     NoBuffers,
     /// The driver has refused the new interface of a port.

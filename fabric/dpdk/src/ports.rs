@@ -193,7 +193,8 @@ impl Ports {
     ///
     /// # Errors
     /// If the port's interface is missing or down, or the driver fails. A driver that fails may lose buffers, so it gets one attempt
-    /// each time the interface comes up. Each closed port of `net_af_xdp` has lost some too, so such ports open only while enough are free.
+    /// each time the interface comes up. So does a port of `net_af_xdp` that is closed while its interface exists. Such ports open only
+    /// while enough buffers are free.
     pub fn reopen(&self, port: PortId) -> Result<(), PortProblem> {
         let (config, mut state) = (&self.0.config, self.state(port).ok_or(PortProblem::NoCard)?);
         let (spec, failure) = (&config.specs[usize::from(port.0)], state.failure.take());

@@ -113,3 +113,27 @@ fn root_af_xdp() {
     check_info(&ports.info(NEAR).unwrap(), "net_af_xdp0");
     frames_cross_the_pair(&bench, &mut workers[0]);
 }
+
+#[test]
+fn root_af_xdp_returns_all_buffers_when_its_interface_is_deleted() {
+    let bench = bench(HugePages::Auto);
+    let burst = || (0..50).map(|number| bench.packet(&frame(number, 60))).collect::<Packets<Mbuf>>();
+    // Without a carrier, the kernel takes one packet of a burst and then fails.
+    for is_down_first in [false, true] {
+        let pair = Pair::new("d");
+        let devices =
+            [format!("net_af_xdp0,iface={}", pair.near), format!("net_af_packet0,iface={}", pair.far)];
+        let (ports, mut io) = bench.open_one(&devices.each_ref().map(String::as_str));
+        // The indexes pass the end of each ring, and packets stay in all four.
+        (0..90).for_each(|_| frames_cross_the_pair(&bench, &mut io));
+        assert_eq!(io.transmit(FAR, &mut burst()), 0);
+        if is_down_first {
+            ip(&["link", "set", &pair.far, "down"]);
+            io.transmit(NEAR, &mut burst());
+        }
+        drop(pair);
+        io.transmit(NEAR, &mut burst());
+        drop((ports, io));
+        bench.assert_all_returned();
+    }
+}

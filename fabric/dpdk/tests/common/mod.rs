@@ -22,8 +22,8 @@ pub(crate) fn cores() -> Vec<usize> {
 pub(crate) struct Bench {
     pub(crate) eal: Eal,
     pub(crate) pool: Mempool,
-    /// Packets that were free when the test began. `net_af_xdp` keeps those of its rings when a port is closed, so after a
-    /// test of it there are fewer.
+    /// Packets that were free when the test began. `net_af_xdp` keeps those of its rings when a port is closed while its
+    /// interface exists, so after such a test there are fewer.
     free: u32,
     _turn: MutexGuard<'static, ()>,
 }
