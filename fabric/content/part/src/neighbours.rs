@@ -1,5 +1,7 @@
 //! Other nodes and the directory, as the content of this node uses them.
 
+mod addresses;
+
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -35,6 +37,7 @@ use tokio::time::timeout;
 use crate::interests::Station;
 use crate::trace;
 use crate::wire::{CHECKED_CHUNKS, CHUNKS, STATIONS, Serves, TREES, Wanted};
+use addresses::Addresses;
 
 /// Origins that the node knows without asking: a thousand on each of a thousand nodes.
 const KNOWN_ORIGINS: Size = Size { names: 1 << 20, bytes: 256 << 20 };
@@ -65,6 +68,7 @@ pub(crate) struct Holder {
 /// A node without a directory is alone: it knows no copies and publishes none.
 pub(crate) struct Neighbours {
     directory: Option<Arc<DirectoryPart>>,
+    addresses: Option<Addresses>,
     rack: Rack,
     /// The origins of all nodes, once they are listed. Copies are looked up only when they are wanted.
     origins: OnceLock<Cache>,
@@ -77,6 +81,7 @@ pub(crate) struct Neighbours {
 impl Neighbours {
     pub(crate) fn new(directory: Option<Arc<DirectoryPart>>, rack: Rack) -> Arc<Self> {
         Arc::new(Self {
+            addresses: directory.as_ref().map(|directory| Addresses::new(directory.nodes())),
             directory,
             rack,
             lookup_failed_at: Mutex::default(),
@@ -106,10 +111,7 @@ impl Neighbours {
 
     /// Returns whether a node has registered this address.
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {
-        let Some(directory) = &self.directory else { return false };
-        let nodes = directory.nodes();
-        let nodes = nodes.borrow();
-        nodes.values().flat_map(|node| &node.addresses).any(|known| known.ip().to_canonical() == address)
+        self.addresses.as_ref().is_some_and(|addresses| addresses.contains(address))
     }
 
     pub(crate) fn endpoint(&self) -> Result<&Endpoint, PeerError> {
