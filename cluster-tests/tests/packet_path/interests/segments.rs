@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use cluster_tests::nginx::Nginx;
-use cluster_tests::rack::{Driver, NODE_ADDRESS, Process, Rack};
+use cluster_tests::rack::{Driver, NODE_ADDRESS, Process, Rack, smartswitch_binary};
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
@@ -60,6 +60,21 @@ impl Site {
         let new = wait::until("a new version", PATIENCE, || self.face.version(file).filter(is_new)).unwrap();
         assert!(number(old) < number(&new) && number(&new) < 1 << 53, "{old} {new}");
         new
+    }
+
+    /// Waits until a name gets a Nack.
+    #[track_caller]
+    fn wait_nack(&self, name: &str) {
+        wait::until_true(format!("a Nack for {name}"), PATIENCE, || self.face.ask_below(name).is_none())
+            .unwrap();
+    }
+
+    /// Purges `ORIGIN/PATH` from all nodes.
+    fn forget(&self, path: &str) {
+        self.rack
+            .switch_host()
+            .exec(smartswitch_binary().unwrap().to_str().unwrap(), &["forget", path])
+            .unwrap();
     }
 
     /// Returns the bytes that the switch has fetched from the other rack.
@@ -139,6 +154,63 @@ fn versions_grow_and_a_replaced_one_stays_readable() {
         assert!(face.read(&version).unwrap() == old, "the old {name} file has other bytes");
     }
     assert_eq!(face.read(&site.next_version("/files/site/link", &newer)).unwrap(), b"older");
+}
+
+#[test]
+fn a_deleted_file_takes_all_its_versions_with_it() {
+    let site = Site::start();
+    let face = &site.face;
+    for (name, len) in [("small", 100), ("large", MIB + 1)] {
+        let file = format!("/files/site/{name}");
+        let first_segment = |version: &String| format!("{version}/seg=0");
+        site.write(name, &vec![1; len]);
+        let replaced = face.version(&file).unwrap();
+        site.write(name, &vec![2; len]);
+        let current = site.next_version(&file, &replaced);
+        let segments = [&replaced, &current].map(first_segment);
+        assert_eq!(segments.each_ref().map(|segment| face.ask(segment).unwrap().content[0]), [1, 2]);
+
+        fs::remove_file(site.files.join(name)).unwrap();
+        let others = [file.clone(), format!("{file}/32=metadata"), current.clone()];
+        segments.iter().chain(&others).for_each(|name| site.wait_nack(name));
+        assert_eq!(face.ask(&file), None);
+
+        // A new file with that name has a greater version, and does not bring the old ones back.
+        site.write(name, &vec![3; len]);
+        assert_eq!(face.ask(&first_segment(&site.next_version(&file, &current))).unwrap().content[0], 3);
+        // Workers remember a Nack for a second, but they know none for these names.
+        if len > MIB {
+            assert_eq!(
+                [replaced, current].map(|version| face.ask(&format!("{version}/seg=1024"))),
+                [None, None]
+            );
+        }
+    }
+}
+
+#[test]
+fn purged_content_is_not_served() {
+    let site = Site::start();
+    let (face, file) = (&site.face, "/files/site/a");
+    site.write("a", &vec![1; MIB + 1]);
+    let replaced = face.version(file).unwrap();
+    site.write("a", b"new");
+    let current = site.next_version(file, &replaced);
+    assert!(face.ask_below(&replaced).is_some());
+    site.forget("site/a");
+    site.wait_nack(&replaced);
+    assert_eq!(face.version(file), Some(current.clone()), "the origin keeps its file");
+    assert_eq!(face.read(&current).unwrap(), b"new");
+
+    // While the server is down, only the cache has its files.
+    let server = format!("root {};", site.files.display());
+    let web =
+        site.rack.host("web").run(|| Nginx::start(site.scratch.path(), WEB.parse().unwrap(), "", &server));
+    let [purged, kept] = ["a", "first"].map(|name| face.version(&format!("/files/web/{name}")).unwrap());
+    drop(web.unwrap());
+    site.forget("web/a");
+    [&purged, "/files/web/a", "/files/web/a/32=metadata"].iter().for_each(|name| site.wait_nack(name));
+    assert_eq!(face.read(&kept).unwrap(), b"first");
 }
 
 #[test]

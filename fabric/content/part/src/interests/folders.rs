@@ -56,7 +56,8 @@ impl Folders {
     }
 
     async fn find_version(&self, name: NameRef<'_>, version: u64) -> Option<File> {
-        let known = self.files.versions.get(&(name.to_name(), version));
+        let key = (name.to_name(), version);
+        let known = self.files.versions.get(&key);
         if let Some((file, _)) = known.filter(|(_, used)| used.elapsed() < VERSION_LIFETIME) {
             // A file that is deleted or closed to the node takes all its versions with it.
             let is_withdrawn = self
@@ -64,6 +65,10 @@ impl Folders {
                 .find(name)
                 .await
                 .is_err_and(|failure| matches!(failure.kind(), Kind::Gone | Kind::Refused));
+            if is_withdrawn {
+                // A new file with the same name must not bring the version back.
+                self.files.versions.remove(&key);
+            }
             return (!is_withdrawn).then_some(file);
         }
         // Earlier releases named a file of one packet by its hash.

@@ -65,4 +65,31 @@ mod tests {
         }
         assert_eq!(Numbering::default().assign(file.as_name(), 9, time), 1_700_000_000_123_009);
     }
+
+    #[test]
+    fn a_restart_keeps_the_numbers_and_their_order() {
+        let file = "/a".parse::<Name>().unwrap();
+        let after_restart = |(hash, changed)| Numbering::default().assign(file.as_name(), hash, changed);
+        // Folders have times in nanoseconds, and HTTP origins in seconds. The hashes fall, so that they cannot make the numbers grow.
+        let start = Duration::from_secs(1_700_000_000);
+        for (first, step) in
+            [(start, Duration::from_secs(1)), (start + Duration::from_nanos(1), Duration::from_millis(1))]
+        {
+            let versions = [(999_999, first), (500, first + step), (0, first + 2 * step)];
+            let running = Numbering::default();
+            let numbers = versions.map(|(hash, changed)| running.assign(file.as_name(), hash, changed));
+            assert!(numbers.is_sorted_by(|earlier, later| earlier < later), "{numbers:?}");
+            assert_eq!(versions.map(after_restart), numbers);
+        }
+    }
+
+    #[test]
+    fn numbers_grow_after_a_time_in_the_future() {
+        let (numbering, [file, other]) =
+            (Numbering::default(), ["/a", "/b"].map(|name| name.parse::<Name>().unwrap()));
+        let (future, past) = (Duration::from_secs(8_000_000_000), Duration::from_secs(1_700_000_000));
+        let first = numbering.assign(file.as_name(), 1, future);
+        assert_eq!(numbering.assign(file.as_name(), 2, past), first + 1);
+        assert_eq!(numbering.assign(other.as_name(), 2, past), 1_700_000_000_000_002);
+    }
 }
