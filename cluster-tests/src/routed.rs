@@ -42,6 +42,8 @@ pub enum Switching {
 pub struct RoutedRacks {
     nodes: BTreeMap<u8, Process>,
     switching: Switching,
+    /// The prefix length of the nodes' addresses.
+    prefix_len: u8,
     racks: Vec<RoutedRack>,
     router: Host,
     ground: Ground,
@@ -71,7 +73,26 @@ impl RoutedRacks {
         RACKS.iter().for_each(|rack| _ = make(&["node", "--id", &id((*rack).into())]));
         router.enter().unwrap();
         ground.is_built = true;
-        Self { nodes: BTreeMap::new(), switching, racks, router, ground }
+        Self { nodes: BTreeMap::new(), switching, prefix_len: 24, racks, router, ground }
+    }
+
+    /// Puts the addresses of both nodes into the whole [`NETWORK`], so that each can intercept the clients of both racks. The router
+    /// answers their ARP requests for the other rack. Call this before a node is started.
+    pub fn widen_networks(&mut self) {
+        self.prefix_len = 16;
+        for rack in RACKS {
+            for (name, value) in
+                [(format!("conf/rack{rack}/proxy_arp"), "1"), (format!("neigh/rack{rack}/proxy_delay"), "0")]
+            {
+                self.router.run(|| std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value)).unwrap();
+            }
+            if self.switching == Switching::Bridge {
+                let own = address(rack, NODE);
+                let lines =
+                    [format!("address add {own}/16 dev br0"), format!("address delete {own}/24 dev br0")];
+                ip_batch(&self.switch(rack).namespace, &lines).unwrap();
+            }
+        }
     }
 
     /// Returns the host of a rack's node. Its `address` is the node's.
@@ -153,9 +174,10 @@ impl RoutedRacks {
             )
         };
         format!(
-            "{node}address = \"{}/24\"\ngateway = \"{}\"\n\
+            "{node}address = \"{}/{}\"\ngateway = \"{}\"\n\
              [dataplane]\ncores = [{}]\nhuge_pages = \"never\"\nmemory_mib = 128\nhost_interface = \"ss0\"\n{}",
             address(rack, NODE),
+            self.prefix_len,
             address(rack, ROUTER),
             rack - 1,
             ports().enumerate().map(port).collect::<String>(),

@@ -21,6 +21,8 @@ const DPDK: Switching = Switching::Dpdk(Driver::AfXdp);
 const FILE_BYTES: usize = 16_000_123;
 const WEB: &str = "10.78.1.1:80";
 const FILE: &str = "http://10.78.1.1/files/a";
+/// A header with which the node relays a connection, from the client's address.
+const UPGRADE: &str = "Upgrade: websocket";
 
 fn content(clients: &str) -> String {
     format!("[content]\nclients = [\"{clients}\"]\nmemory = \"64MiB\"\n")
@@ -61,6 +63,22 @@ fn download(racks: &RoutedRacks, client: &Host) -> Vec<u8> {
     let copy = racks.path("copy");
     curl(client, &["-o", copy.to_str().unwrap(), FILE]);
     std::fs::read(copy).unwrap()
+}
+
+fn ip(host: &Host, line: &str) {
+    host.exec("ip", &Vec::from_iter(line.split(' '))).unwrap();
+}
+
+fn set_ipv4(host: &Host, name: &str, value: &str) {
+    host.run(|| std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value)).unwrap();
+}
+
+/// Starts a node without `[fabric]` on the router.
+fn start_on_router(racks: &RoutedRacks, sections: &str) -> Process {
+    let path = racks.path("router.toml");
+    std::fs::write(&path, sections).unwrap();
+    let mut command = racks.router().command(smartswitch_binary().unwrap().to_str().unwrap()).unwrap();
+    Process::start("router", &racks.path(""), command.args(["run", "--config"]).arg(path)).unwrap()
 }
 
 fn reload(racks: &RoutedRacks) {
@@ -120,7 +138,7 @@ fn http(switching: Switching) {
     assert!(curl(client, &[inside]).ends_with(".254"));
     assert_eq!(curl(client, &["-H", "Host: 10.78.1.1:8080", inside]), own);
     assert_eq!(curl(client, &["--request-target", "http://10.78.1.1:8080/", inside]), own);
-    assert_eq!(curl(client, &["-H", "Upgrade: websocket", inside]), own);
+    assert_eq!(curl(client, &["-H", UPGRADE, inside]), own);
     assert_eq!(curl(client, &["http://10.78.1.1/outside", "http://10.78.1.1/again"]), own.repeat(2));
     let metrics = admin.metrics().unwrap();
     assert_eq!((metrics.sum("intercept_active"), metrics.sum("relayed")), (1.0, 2.0));
@@ -174,28 +192,93 @@ fn nodes_that_intercept_each_other_do_not_hang() {
     assert!(racks.admin(1).metrics().unwrap().sum("served") > 0.0);
 }
 
+/// The node in front of the server intercepts the clients of the other rack too. It must leave them the replies to their own node.
+fn second_node(switching: Switching) {
+    let mut racks = RoutedRacks::build(switching);
+    racks.widen_networks();
+    let (_web, file) = start_web(&racks);
+    RACKS.into_iter().for_each(|rack| racks.start(rack, &origins(NETWORK, true)));
+    RACKS.into_iter().for_each(|rack| wait_state(&racks.admin(rack), WEB, "intercepted"));
+    let (client, outside) = (racks.host(2, 1), "http://10.78.1.1/outside");
+    let own = format!("80 {}", client.address);
+    wait_answers(client, true);
+    assert_eq!(curl(client, &["-H", UPGRADE, outside]), own);
+    assert_eq!(curl(client, &[outside]), own);
+    assert_eq!(RACKS.map(|rack| racks.admin(rack).metrics().unwrap().sum("relayed")), [0.0, 1.0]);
+
+    // The router tells the server that its replies are too big. The message has to pass the second node too.
+    ip(racks.router(), "route replace 10.78.2.1 dev rack2 mtu lock 1300");
+    let copy = racks.path("copy");
+    curl(client, &["-H", UPGRADE, "-o", copy.to_str().unwrap(), FILE]);
+    assert!(std::fs::read(copy).unwrap() == file);
+
+    // A client whose packets look like relayed ones reaches the server directly.
+    set_ipv4(racks.host(2, 2), "ip_default_ttl", "32");
+    assert_eq!(
+        curl(racks.host(2, 2), &["--local-port", "2000", "http://10.78.1.1/files/who"]),
+        "80 10.78.2.2"
+    );
+}
+
+#[test]
+fn a_relayed_connection_passes_a_second_packet_path() {
+    second_node(DPDK);
+}
+
+#[test]
+fn a_relayed_connection_passes_a_second_linux_bridge() {
+    second_node(Switching::Bridge);
+}
+
 /// The server is in another network behind the same switch. So the router sends the node's relayed packets back.
 fn hairpin(switching: Switching) {
     let mut racks = RoutedRacks::build(switching);
-    let (router, server, root) = (racks.router(), racks.host(2, 3), racks.path("web"));
-    router.exec("ip", &["address", "add", "10.78.3.253/24", "dev", "rack2"]).unwrap();
+    let (router, server, root) = (racks.router().clone(), racks.host(2, 3), racks.path("web"));
+    ip(&router, "address add 10.78.3.253/24 dev rack2");
     for link in ["all", "rack2"] {
-        router.run(|| std::fs::write(format!("/proc/sys/net/ipv4/conf/{link}/send_redirects"), "0")).unwrap();
+        set_ipv4(&router, &format!("conf/{link}/send_redirects"), "0");
     }
-    server.exec("ip", &["address", "flush", "dev", LINK]).unwrap();
-    server.exec("ip", &["address", "add", "10.78.3.1/24", "dev", LINK]).unwrap();
-    server.exec("ip", &["route", "replace", "default", "via", "10.78.3.253"]).unwrap();
+    ip(server, &format!("address flush dev {LINK}"));
+    ip(server, &format!("address add 10.78.3.1/24 dev {LINK}"));
+    ip(server, "route replace default via 10.78.3.253");
     std::fs::create_dir_all(&root).unwrap();
     let (address, location) = ("10.78.3.1:80", "location / { return 200 '$remote_addr'; }");
     let _web = server.run(|| Nginx::start(&root, address.parse().unwrap(), "", location)).unwrap();
+    let sections = |clients| origins(clients, true).replace("10.78.1.1", "10.78.3.1");
     racks.start(1, "");
-    racks.start(2, &origins(NETWORK, true).replace("10.78.1.1", "10.78.3.1"));
+    racks.start(2, &sections(NETWORK));
     let (client, admin) = (racks.host(2, 1), racks.admin(2));
     wait_state(&admin, address, "intercepted");
     let is_served = || curl(client, &["http://10.78.3.1/files/who"]).ends_with(".254");
     wait::until_true("an answer of the node", PATIENCE, is_served).unwrap();
-    assert_eq!(curl(client, &["-H", "Upgrade: websocket", "http://10.78.3.1/"]), client.address.to_string());
-    assert_eq!(admin.metrics().unwrap().sum("relayed"), 1.0);
+    let assert_relayed_once = || {
+        let relayed = || admin.metrics().unwrap().sum("relayed");
+        let before = relayed();
+        assert_eq!(curl(client, &["-H", UPGRADE, "http://10.78.3.1/"]), client.address.to_string());
+        assert_eq!(relayed(), before + 1.0);
+    };
+    assert_relayed_once();
+
+    // A hypervisor reaches the router by an interface of its own. Its relayed packets meet the bridge only on their way back.
+    if switching == Switching::Bridge {
+        let switch = racks.switch(2);
+        ip(switch, &format!("link add side up type veth peer name side netns {}", router.namespace));
+        ip(&router, "link set side up");
+        ip(&router, "address add 10.78.4.253/24 dev side");
+        for (host, link) in [(&router, "all"), (&router, "side"), (switch, "all"), (switch, "br0")] {
+            set_ipv4(host, &format!("conf/{link}/rp_filter"), "0");
+        }
+        ip(switch, "address add 10.78.4.254/24 dev side");
+        ip(switch, "route add 10.78.3.1 via 10.78.4.253");
+        assert_relayed_once();
+    }
+
+    // A node on the router relays the connection once more, and sends it back through the first node.
+    let _node = start_on_router(&racks, &sections("10.78.2.1/32"));
+    let on_router = AdminClient::new(router, ADMIN);
+    wait_state(&on_router, address, "intercepted");
+    assert_relayed_once();
+    assert_eq!(on_router.metrics().unwrap().sum("relayed"), 1.0);
 }
 
 #[test]
@@ -300,7 +383,7 @@ fn a_linux_bridge_fails_open() {
     racks.configure(2, &sections);
     reload(&racks);
     wait_answers(&client, true);
-    assert_eq!(kernel()[0].matches(" hook ").count(), 1, "other traffic pays for each hook");
+    assert_eq!(kernel()[0].matches(" hook prerouting ").count(), 1, "other traffic pays for each hook");
 
     let node = Pid::from_raw(racks.process(2).id() as i32);
     kill(node, Signal::SIGSTOP).unwrap();
@@ -341,9 +424,7 @@ fn a_linux_router_intercepts_and_tells_why_not() {
     let rival = router.run(|| std::net::TcpListener::bind("0.0.0.0:80")).unwrap();
     assert!(refusal(&[]).contains("listens at the port of 10.78.1.1:80"));
 
-    let mut command = router.command(program).unwrap();
-    let mut node =
-        Process::start("router", &racks.path(""), command.args(["run", "--config", path])).unwrap();
+    let mut node = start_on_router(&racks, &origins("10.78.2.0/24", true));
     wait_state(&admin, WEB, "port_taken");
     assert_eq!(node_answers(client), Some(false));
     drop(rival);
@@ -353,9 +434,7 @@ fn a_linux_router_intercepts_and_tells_why_not() {
         wait::until("a status without troubles", PATIENCE, || router.exec(program, &["status"]).ok());
     assert!(status.unwrap().contains("10.78.1.1:80 (origin files)"));
     // VPNs set these, and make the kernel route replies by the mark, too.
-    let set = |name: &str, value: &str| {
-        router.run(|| std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value)).unwrap()
-    };
+    let set = |name: &str, value: &str| set_ipv4(router, name, value);
     ["tcp_fwmark_accept", "conf/all/src_valid_mark", "conf/all/rp_filter"]
         .iter()
         .for_each(|name| set(name, "1"));

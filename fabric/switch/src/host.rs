@@ -5,24 +5,16 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::iter;
 use std::net::Ipv4Addr;
-use std::process::Command;
 
 use ipnet::Ipv4Net;
 
 use crate::Config;
+use crate::programs::{IpError, ip};
 
 /// The metric of the default route. It is above those of DHCP clients, so a default route of another interface keeps its traffic.
 const DEFAULT_ROUTE_METRIC: u32 = 32_000;
 /// The priority of the rules for packets from the node's addresses: just before the main table, after the operator's own rules.
 const RULE_PRIORITY: u32 = 32_700;
-
-/// The interface could not be set up.
-#[derive(Debug, thiserror::Error)]
-#[error("`ip {arguments}` failed: {reason}; the node must be root, and iproute2 installed")]
-pub struct HostError {
-    arguments: String,
-    reason: String,
-}
 
 /// The settings of the host interface. Addresses and routes end with the interface. The routing rules end when this is dropped.
 pub(crate) struct Host {
@@ -41,7 +33,7 @@ impl Host {
     }
 
     /// Applies the settings to a new interface.
-    pub(crate) fn configure(&self) -> Result<(), HostError> {
+    pub(crate) fn configure(&self) -> Result<(), IpError> {
         let Self { interface, address, mtu, .. } = self;
         ip(&format!("address replace {address} dev {interface}"))?;
         for virtual_address in &self.virtual_addresses {
@@ -58,7 +50,7 @@ impl Host {
     }
 
     /// Adds the routes again if they are gone. The kernel removes them when the interface goes down.
-    pub(crate) fn restore_routes(&self) -> Result<(), HostError> {
+    pub(crate) fn restore_routes(&self) -> Result<(), IpError> {
         let is_gone = |_: &Ipv4Addr| self.has_default_route().is_ok_and(|has| !has);
         let Some(gateway) = self.gateway.filter(is_gone) else { return Ok(()) };
         self.add_routes(gateway)?;
@@ -68,7 +60,7 @@ impl Host {
 
     /// Adds a default route. Packets from the node's addresses use it even if the host prefers another one, so replies leave by the
     /// interface on which their requests came.
-    fn add_routes(&self, gateway: Ipv4Addr) -> Result<(), HostError> {
+    fn add_routes(&self, gateway: Ipv4Addr) -> Result<(), IpError> {
         let (interface, network, table) = (&self.interface, self.address.trunc(), self.table());
         ip(&format!("route replace {network} dev {interface} table {table}"))?;
         ip(&format!("route replace default via {gateway} dev {interface} table {table}"))?;
@@ -102,7 +94,7 @@ impl Host {
         self.address.addr().to_bits()
     }
 
-    fn rule(&self, verb: &str, source: Ipv4Addr) -> Result<(), HostError> {
+    fn rule(&self, verb: &str, source: Ipv4Addr) -> Result<(), IpError> {
         ip(&format!("rule {verb} priority {RULE_PRIORITY} from {source} lookup {}", self.table()))
     }
 }
@@ -114,15 +106,4 @@ impl Drop for Host {
             self.sources().for_each(|source| _ = self.rule("delete", source));
         }
     }
-}
-
-/// Runs `ip`. No argument has a space in it.
-fn ip(arguments: &str) -> Result<(), HostError> {
-    let error = |reason: String| HostError { arguments: arguments.to_owned(), reason };
-    let output =
-        Command::new("ip").args(arguments.split(' ')).output().map_err(|source| error(source.to_string()))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(error(String::from_utf8_lossy(&output.stderr).trim().to_string()))
 }

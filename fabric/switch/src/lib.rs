@@ -10,6 +10,7 @@
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | [`intercept`] | hands connections to real servers to the node's own parts, also on a Linux bridge or router |
+//! | `programs` | runs `ip` and `nft` |
 //! | `socket` | the sockets of virtual machines and external functions |
 //! | `supervisor` | opens ports again whose interfaces were created anew, and names the ports' troubles (feature `dpdk`) |
 //! | [`status`] | workers, ports and functions for the status |
@@ -26,6 +27,7 @@ mod kernel;
 pub mod kind;
 #[cfg(feature = "dpdk")]
 mod path;
+mod programs;
 mod socket;
 pub mod status;
 #[cfg(feature = "dpdk")]

@@ -25,7 +25,8 @@ use fabric_dpdk::{
     PoolError, PortError, PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore,
 };
 
-use crate::host::{Host, HostError};
+use crate::host::Host;
+use crate::programs::IpError;
 use crate::supervisor::Supervisor;
 use crate::worker::{self, Activity, Sleep, Wake};
 use crate::{Clock, Config, Functions, Packet, external, kernel, socket};
@@ -56,7 +57,7 @@ pub enum StartError {
     #[error("station {mac} cannot be pinned to its port: {reason}")]
     Pin { mac: String, reason: String },
     #[error(transparent)]
-    Host(#[from] HostError),
+    Host(#[from] IpError),
     #[error("`kernel_path`: {0}")]
     Kernel(#[from] KernelError),
     #[error(

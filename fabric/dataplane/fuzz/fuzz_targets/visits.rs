@@ -1,11 +1,22 @@
 //! Any frame: the readers of rules and tickets do not panic, and a datagram matches the rule for its own port.
 #![no_main]
 
+use std::sync::{Arc, LazyLock};
+
 use fabric_dataplane::counters::Published;
-use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox};
+use fabric_dataplane::intercept::{self, Divert, DivertCounters, Inbox};
 use fabric_dataplane::packet::{Headers, Transport};
 use fabric_dataplane::visit::{Rule, Rules, issuer};
 use libfuzzer_sys::fuzz_target;
+
+/// Intercepts one server for all clients.
+static DIVERT: LazyLock<Divert> = LazyLock::new(|| {
+    let (inbox, counters) = (Inbox::default(), Published::new::<DivertCounters>());
+    inbox.send(&intercept::Rules([("10.0.9.1:80".parse().unwrap(), vec![Default::default()])].into()));
+    let mut divert = Divert::new(Default::default(), Default::default(), inbox, Arc::default(), counters);
+    divert.adopt();
+    divert
+});
 
 fuzz_target!(|frame: &[u8]| {
     issuer(frame);
@@ -16,7 +27,6 @@ fuzz_target!(|frame: &[u8]| {
     let matches =
         Rules::new(vec![(Rule { protocol: Some(17), port, network: None }, 1)]).matching(frame) == 1;
     assert!(matches || port.is_none());
-    let counters = Published::new::<DivertCounters>();
-    let divert = Divert::new(Default::default(), Default::default(), Inbox::default(), counters);
-    assert!(!divert.diverts(frame), "interception reads any frame, and diverts none without rules");
+    let names_server = frame.windows(4).any(|four| four == [10, 0, 9, 1]);
+    assert!(!DIVERT.diverts(frame) || names_server, "interception diverts only frames of its server");
 });

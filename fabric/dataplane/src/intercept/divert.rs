@@ -8,7 +8,8 @@ use crossbeam_queue::ArrayQueue;
 use foldhash::fast::FixedState;
 use ipnet::Ipv4Net;
 
-use super::{RELAY_PORTS, RELAY_TTL, Rules};
+use super::relays::Owner;
+use super::{RELAY_PORTS, RELAY_TTL, Relays, Rules};
 use crate::allowlist::Allowlist;
 use crate::counters::Published;
 use crate::function::{Burst, Context, NetworkFunction, Verdict};
@@ -16,8 +17,15 @@ use crate::io::PacketBuf;
 use crate::packet::{EtherType, MacAddr, ethernet, ipv4, tcp};
 
 const ICMP: u8 = 1;
-/// The offset of the TTL in an IPv4 header.
+/// The offsets of the TTL and the protocol in an IPv4 header.
 const TTL: usize = 8;
+const PROTOCOL: usize = 9;
+/// The first byte of an IPv4 header without options.
+const PLAIN_IPV4: u8 = 0x45;
+/// The offset of the TCP ports in a frame with such a header.
+const PORTS: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
+/// Entries of the filter for ports. It is small enough to stay in the CPU's first cache.
+const PORT_FILTER_LEN: usize = 1024;
 /// Type and code of "fragmentation needed" (RFC 1191).
 const TOO_BIG: [u8; 2] = [3, 4];
 /// Bytes of an ICMP message in front of the packet that it quotes.
@@ -31,8 +39,37 @@ crate::counters! {
     }
 }
 
-/// The clients of each server, by its [`key`].
-type Table = HashMap<u64, Allowlist, FixedState>;
+/// The rules as a worker uses them.
+struct Table {
+    /// The clients of each server, by its [`key`].
+    servers: HashMap<u64, Allowlist, FixedState>,
+    /// By the remainder of a port: whether a server may have it.
+    ports: [bool; PORT_FILTER_LEN],
+}
+
+impl Table {
+    fn new(rules: &Rules) -> Self {
+        let mut ports = [false; PORT_FILTER_LEN];
+        rules.0.keys().for_each(|server| ports[usize::from(server.port()) % PORT_FILTER_LEN] = true);
+        let servers = rules.0.iter().map(|(server, clients)| (key(*server), Allowlist::new(clients)));
+        Self { servers: servers.collect(), ports }
+    }
+
+    /// Returns `false` for nearly all frames of other traffic, by a few bytes at fixed offsets.
+    #[inline]
+    fn may_match(&self, frame: &[u8]) -> bool {
+        let Some(head) = frame.first_chunk::<{ PORTS + 4 }>() else { return false };
+        let word = |at: usize| u16::from_be_bytes([head[at], head[at + 1]]);
+        let has_port = |at: usize| self.ports[usize::from(word(at)) % PORT_FILTER_LEN];
+        word(12) == EtherType::IPV4.0
+            && match head[ethernet::HEADER_LEN + PROTOCOL] {
+                tcp::PROTOCOL => {
+                    has_port(PORTS) || has_port(PORTS + 2) || head[ethernet::HEADER_LEN] != PLAIN_IPV4
+                }
+                protocol => protocol == ICMP,
+            }
+    }
+}
 
 fn key(server: SocketAddrV4) -> u64 {
     u64::from(server.ip().to_bits()) << 16 | u64::from(server.port())
@@ -51,9 +88,7 @@ impl Default for Inbox {
 impl Inbox {
     /// Sends rules, which the worker applies from its next tick on.
     pub fn send(&self, rules: &Rules) {
-        self.0.force_push(
-            rules.0.iter().map(|(server, clients)| (key(*server), Allowlist::new(clients))).collect(),
-        );
+        self.0.force_push(Table::new(rules));
     }
 }
 
@@ -63,15 +98,22 @@ pub struct Divert {
     address: Ipv4Addr,
     table: Table,
     inbox: Inbox,
+    relays: Arc<Relays>,
     counters: DivertCounters,
     published: Arc<Published>,
 }
 
 impl Divert {
     /// Returns a function without rules, for a node whose host has `mac` and `address`.
-    pub fn new(mac: MacAddr, address: Ipv4Net, inbox: Inbox, published: Arc<Published>) -> Self {
-        let (table, counters) = Default::default();
-        Self { mac, address: address.addr(), table, inbox, counters, published }
+    pub fn new(
+        mac: MacAddr,
+        address: Ipv4Net,
+        inbox: Inbox,
+        relays: Arc<Relays>,
+        published: Arc<Published>,
+    ) -> Self {
+        let (table, counters) = (Table::new(&Rules::default()), DivertCounters::default());
+        Self { mac, address: address.addr(), table, inbox, relays, counters, published }
     }
 
     /// Applies the rules that have come since the last call.
@@ -82,21 +124,35 @@ impl Divert {
     }
 
     /// Returns whether `frame` goes to the host. Frames with a VLAN tag, and those of the host itself, never do.
+    /// A relayed packet is noted in the [`Relays`].
     #[inline]
     pub fn diverts(&self, frame: &[u8]) -> bool {
-        let Some((link, packet)) = frame.split_first_chunk::<{ ethernet::HEADER_LEN }>() else {
-            return false;
-        };
-        if link[12..] != EtherType::IPV4.0.to_be_bytes() || link[6..12] == self.mac.0 {
-            return false;
-        }
+        self.table.may_match(frame)
+            && frame[6..12] != self.mac.0
+            && self.diverts_packet(&frame[ethernet::HEADER_LEN..])
+    }
+
+    /// Not inlined, which keeps the loop over a burst short.
+    #[inline(never)]
+    fn diverts_packet(&self, packet: &[u8]) -> bool {
         let Some((from, to)) = flow(packet) else { return false };
-        let is_client = |client: SocketAddrV4, server| {
-            self.table.get(&key(server)).is_some_and(|clients| clients.allows(client.ip().to_bits()))
-                && *client.ip() != self.address
-        };
-        (is_client(from, to) && packet[TTL] >= RELAY_TTL)
-            || (RELAY_PORTS.contains(&to.port()) && is_client(to, from))
+        let is_relay = |client: SocketAddrV4| RELAY_PORTS.contains(&client.port());
+        if self.is_client(from, to) {
+            if packet[PROTOCOL] == ICMP {
+                // The replies of a relayed connection come from the real server, so that has to hear of their size.
+                return !is_relay(from) || self.relays.owner(from).is_none();
+            }
+            if packet[TTL] <= RELAY_TTL && is_relay(from) {
+                self.relays.note(from);
+            }
+            return packet[TTL] > RELAY_TTL;
+        }
+        is_relay(to) && self.is_client(to, from) && self.relays.owner(to) != Some(Owner::Other)
+    }
+
+    fn is_client(&self, client: SocketAddrV4, server: SocketAddrV4) -> bool {
+        self.table.servers.get(&key(server)).is_some_and(|clients| clients.allows(client.ip().to_bits()))
+            && *client.ip() != self.address
     }
 }
 
@@ -128,12 +184,12 @@ fn split(packet: &[u8]) -> Option<(u8, &[u8])> {
     let header = packet.first_chunk::<{ ipv4::HEADER_LEN }>()?;
     let is_first = u16::from_be_bytes([header[6], header[7]]) & 0x1fff == 0;
     let payload = packet.get(usize::from(header[0] & 0xf) * 4..)?;
-    ((0x45..=0x4f).contains(&header[0]) && is_first).then_some((header[9], payload))
+    ((PLAIN_IPV4..=0x4f).contains(&header[0]) && is_first).then_some((header[PROTOCOL], payload))
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for Divert {
     fn process(&mut self, burst: &mut Burst<P>, _: &mut dyn Context<P>) {
-        if self.table.is_empty() {
+        if self.table.servers.is_empty() {
             return;
         }
         for slot in 0..burst.len() {
@@ -146,7 +202,8 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
         }
     }
 
-    fn tick(&mut self, _: &mut dyn Context<P>) {
+    fn tick(&mut self, context: &mut dyn Context<P>) {
+        self.relays.set_time(context.now());
         self.adopt();
     }
 
@@ -157,6 +214,8 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -169,7 +228,8 @@ mod tests {
         let rules = Rules([(SERVER.parse().unwrap(), vec!["10.0.0.0/8".parse().unwrap()])].into());
         inbox.send(&Rules::default());
         inbox.send(&rules.within(address));
-        let mut function = Divert::new(NODE, address, inbox, Published::new::<DivertCounters>());
+        let mut function =
+            Divert::new(NODE, address, inbox, Arc::default(), Published::new::<DivertCounters>());
         function.adopt();
         function
     }
@@ -199,6 +259,7 @@ mod tests {
             (SERVER, "10.0.1.1:1024", true),
             (SERVER, "10.0.1.1:32768", false),
             ("10.0.1.1:40000", "10.0.9.1:443", false),
+            ("10.0.1.1:40000", "10.0.9.1:1104", false),
             ("10.0.1.1:40000", "10.0.9.2:80", false),
             ("10.0.2.1:40000", SERVER, false),
             (SERVER, "10.0.2.1:1024", false),
@@ -230,15 +291,24 @@ mod tests {
     }
 
     #[test]
-    fn a_relayed_packet_that_a_router_sends_back_passes() {
+    fn only_the_node_that_relays_a_connection_gets_its_replies() {
+        let function = function();
         let diverts = |from, to, ttl| {
             let mut packet = packet(6, from, to);
             packet[TTL] = ttl;
-            function().diverts(&frame(&packet))
+            function.diverts(&frame(&packet))
         };
-        assert!(diverts("10.0.1.1:1024", SERVER, RELAY_TTL));
-        assert!(!diverts("10.0.1.1:1024", SERVER, RELAY_TTL - 1));
-        assert!(diverts(SERVER, "10.0.1.1:1024", 1));
+        let diverts_error = |from, to| function.diverts(&icmp(TOO_BIG, &packet(6, from, to)));
+        let (own, foreign) = ("10.0.1.1:1024", "10.0.1.1:1025");
+        function.relays.claim(own.parse().unwrap());
+        for (source, is_own) in [(own, true), (foreign, false)] {
+            assert!(diverts(source, SERVER, RELAY_TTL + 1), "a client may have such a port");
+            assert!(!diverts(source, SERVER, RELAY_TTL) && !diverts(source, SERVER, RELAY_TTL - 1));
+            assert_eq!((diverts(SERVER, source, 1), diverts_error(source, SERVER)), (is_own, is_own));
+            assert!(!diverts_error(SERVER, source));
+        }
+        function.relays.claim(foreign.parse().unwrap());
+        assert!(diverts(SERVER, foreign, 64));
     }
 
     proptest! {
@@ -256,7 +326,9 @@ mod tests {
                 bytes.get_mut(at).into_iter().for_each(|byte| *byte = value);
             }
             bytes.truncate(len);
-            prop_assert!(!function().diverts(&bytes) || bytes.windows(4).any(|four| four == [10, 0, 9, 1]));
+            // A new function for each case would allocate megabytes.
+            static FUNCTION: LazyLock<Divert> = LazyLock::new(function);
+            prop_assert!(!FUNCTION.diverts(&bytes) || bytes.windows(4).any(|four| four == [10, 0, 9, 1]));
         }
     }
 }

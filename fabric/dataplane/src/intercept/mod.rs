@@ -1,6 +1,6 @@
 //! Interception: which packets go to the node's own kernel in place of their server.
 //!
-//! There is no table of connections, and no address is translated. A packet is diverted if it belongs to one of two flows:
+//! No address is translated, and the clients' connections are not tracked. A packet is diverted if it belongs to one of two flows:
 //!
 //! ```text
 //!  client ── any port ──► SERVER:PORT     the client's connection, which the node accepts
@@ -9,9 +9,24 @@
 //!
 //! An ICMP "fragmentation needed" follows the flow that it is about. [`Divert`] applies the [`Rules`] on the packet path, and
 //! [`nftables`] writes them for the kernel.
+//!
+//! # Relayed connections
+//!
+//! A connection that a node opens from a client's address may cross further nodes. A router may also send it back through the node
+//! itself. Its packets have the [`RELAY_TTL`], and switches and bridges let them pass. But only the node that has opened the connection
+//! may divert the replies, and nothing in a reply tells which node that is. So a switch or bridge remembers the source address and port:
+//!
+//! | event | the connection is | replies |
+//! |---|---|---|
+//! | the node claims the source before it connects | its own | are diverted |
+//! | a relayed packet passes whose source is not claimed | foreign | pass |
+//!
+//! Replies to an unknown source are diverted. So a node that is alone on a path needs an entry only if its packets come back.
+//! A router needs none: it intercepts a relayed connection like any other.
 
 mod divert;
 pub mod nftables;
+mod relays;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -20,6 +35,7 @@ use std::ops::Range;
 use ipnet::Ipv4Net;
 
 pub use divert::{Divert, DivertCounters, Inbox};
+pub use relays::Relays;
 
 /// The ports from which the node connects in a client's name. They lie below the ephemeral ports of Linux, Windows and macOS.
 ///
@@ -27,11 +43,18 @@ pub use divert::{Divert, DivertCounters, Inbox};
 /// when the interception begins, replies still reach a client that waits for them.
 pub const RELAY_PORTS: Range<u16> = 1024..32_768;
 
-/// The TTL of the packets that the node sends in a client's name. A switch diverts no packet to a server that has less.
-///
-/// A router may send these packets back through the same switch, and the node must not accept its own connection. Clients begin with
-/// 64 or more. A second switch in front of the router still sees this value, and intercepts the connection like any other.
-pub const RELAY_TTL: u8 = 48;
+/// The TTL of the packets that a node sends in a client's name. A switch or bridge diverts a packet to a server only if it has more.
+/// Clients begin with 64 or more.
+pub const RELAY_TTL: u8 = 47;
+
+/// Relayed connections that a switch, or all bridges of a machine, remember at most.
+const MAX_RELAYS: usize = 1 << 18;
+/// Seconds for which a claim waits for the first packet. The node gives up connecting earlier.
+const CLAIM_S: u32 = 10;
+/// Seconds for which a foreign connection is remembered after its last packet. Nodes probe a silent connection twice as often.
+const FOREIGN_S: u32 = 60;
+/// The same for an own connection, which would turn foreign without its entry. TCP waits up to 120 seconds between retransmissions.
+const OWN_S: u32 = 150;
 
 /// The intercepted servers, each with the networks of its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,12 +4,14 @@ use std::fs;
 use std::io::{self, BufRead as _, BufReader, PipeReader, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use fabric_dataplane::intercept::nftables::{self, Bridge, MARK};
 use fabric_dataplane::packet::MacAddr;
 use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+
+use crate::programs::{self, ip};
 
 /// The routing table that delivers all packets to the host's sockets.
 const TABLE: u32 = 21_335;
@@ -28,7 +30,7 @@ pub(super) struct Netfilter {
 impl Netfilter {
     pub(super) fn open() -> io::Result<Self> {
         let (output, writer) = io::pipe()?;
-        let mut command = program("nft");
+        let mut command = programs::command("nft");
         // Ctrl-C must reach only the node, which drains first.
         command.arg("--interactive").process_group(0).stdin(Stdio::piped());
         let nft = command.stdout(writer.try_clone()?).stderr(writer).spawn().map_err(missing_nft)?;
@@ -48,7 +50,7 @@ impl Netfilter {
         if std::mem::replace(&mut self.ruleset, ruleset).is_empty() {
             // Removes the routing rules that a killed node may have left behind.
             remove_routing();
-            routing("add").iter().try_for_each(|line| ip(line))?;
+            routing("add").iter().try_for_each(|line| ip(line)).map_err(io::Error::other)?;
         }
         self.run(&format!("{renewal}\n{fence}"))
     }
@@ -95,25 +97,9 @@ fn remove_routing() {
     routing("delete").iter().rev().for_each(|line| _ = ip(line));
 }
 
-fn ip(arguments: &str) -> io::Result<()> {
-    let failed = |reason: &str| io::Error::other(format!("`ip {arguments}` failed: {}", reason.trim()));
-    let output =
-        program("ip").args(arguments.split(' ')).output().map_err(|error| failed(&error.to_string()))?;
-    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
-}
-
-/// Returns a command that also finds programs in `sbin`. It has no home, where `nft` would write its history.
-fn program(name: &str) -> Command {
-    let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
-    path.push(":/usr/sbin:/sbin");
-    let mut command = Command::new(name);
-    command.env_clear().env("PATH", path).env("HOME", "/nonexistent");
-    command
-}
-
 /// Tries whether `nft` is installed.
 pub(super) fn find_nft() -> io::Result<()> {
-    program("nft").arg("--version").output().map(drop).map_err(missing_nft)
+    programs::command("nft").arg("--version").output().map(drop).map_err(missing_nft)
 }
 
 fn missing_nft(error: io::Error) -> io::Error {
@@ -127,13 +113,14 @@ pub(super) fn bridges() -> Vec<Bridge> {
         let [address, mask] =
             [interface.address?, interface.netmask?].map(|one| Some(one.as_sockaddr_in()?.ip()));
         // An address may have a label, such as `br0:1`.
-        let own = folder.join(interface.interface_name.split(':').next()?);
+        let name = interface.interface_name.split(':').next()?.to_owned();
+        let own = folder.join(&name);
         let index = |port: fs::DirEntry| read(&folder.join(port.file_name()).join("ifindex"));
         let mut ports: Vec<u32> = fs::read_dir(own.join("brif")).ok()?.flatten().filter_map(index).collect();
         ports.sort_unstable();
         let (address, mac) =
             (Ipv4Net::with_netmask(address?, mask?).ok()?, read::<MacAddr>(&own.join("address"))?);
-        (!ports.is_empty()).then_some(Bridge { address, mac, ports })
+        (!ports.is_empty()).then_some(Bridge { name, address, mac, ports })
     };
     getifaddrs().into_iter().flatten().filter_map(bridge).collect()
 }

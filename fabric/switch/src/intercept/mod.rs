@@ -27,9 +27,10 @@ mod status;
 mod steering;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use fabric_dataplane::intercept::nftables::Bridge;
 use ipnet::{IpNet, Ipv4Net};
 use node_part::listen::Backlog;
 use tokio::net::TcpStream;
@@ -72,6 +73,8 @@ struct Shared {
     changed: Notify,
     /// The packet path, if the host is one of its ports.
     workers: OnceLock<Arc<Workers>>,
+    /// The Linux bridges, as of the last renewal of the rules.
+    bridges: Mutex<Vec<Bridge>>,
     outcomes: Mutex<Outcomes>,
 }
 
@@ -98,7 +101,21 @@ impl Interceptor {
     /// # Errors
     /// If the server does not accept the connection within some seconds.
     pub async fn connect(&self, client: SocketAddr, server: SocketAddr) -> io::Result<TcpStream> {
-        sockets::connect(client, server, self.0.workers.get().map(|workers| workers.interface.as_str())).await
+        let SocketAddr::V4(client) = client else { return Err(io::ErrorKind::Unsupported.into()) };
+        let interface = self.0.workers.get().map(|workers| workers.interface.as_str());
+        sockets::connect(client, server, interface, |source| self.claim(source)).await
+    }
+
+    /// Tells the workers and the client's bridge that the next connection from `source` is the node's own.
+    fn claim(&self, source: SocketAddrV4) -> io::Result<()> {
+        if let Some(workers) = self.0.workers.get() {
+            workers.relays.claim(source);
+        }
+        let bridge = lock(&self.0.bridges)
+            .iter()
+            .find(|bridge| bridge.address.contains(source.ip()))
+            .map(|bridge| bridge.name.clone());
+        bridge.map_or(Ok(()), |bridge| sockets::send_claim(source, &bridge))
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
+use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
-use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox, Rules, intersect, nftables};
+use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox, Relays, Rules, intersect, nftables};
 use fabric_dataplane::packet::MacAddr;
 use ipnet::Ipv4Net;
 use node_part::{BoxError, Draining, GRACE, listen};
@@ -29,6 +30,7 @@ pub(super) type Outcomes = BTreeMap<SocketAddrV4, Result<(), Why>>;
 /// The workers of the packet path.
 pub(super) struct Workers {
     pub(super) interface: String,
+    pub(super) relays: Arc<Relays>,
     address: Ipv4Net,
     mac: MacAddr,
     inboxes: Vec<Inbox>,
@@ -41,6 +43,7 @@ impl Workers {
         Some(Self {
             interface: config.host_interface.clone()?,
             address: config.address?,
+            relays: Arc::default(),
             mac: config.mac,
             inboxes: config.cores.iter().map(|_| Inbox::default()).collect(),
             counters: CounterSet::new::<DivertCounters>("intercept", None, config.cores.len()),
@@ -51,7 +54,8 @@ impl Workers {
 impl Functions for Workers {
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
         let inbox = self.inboxes[usize::from(worker.0)].clone();
-        vec![Box::new(Divert::new(self.mac, self.address, inbox, self.counters.of_worker(worker)))]
+        let (relays, counters) = (Arc::clone(&self.relays), self.counters.of_worker(worker));
+        vec![Box::new(Divert::new(self.mac, self.address, inbox, relays, counters))]
     }
 
     fn counters(&self) -> Vec<CounterSet> {
@@ -85,6 +89,7 @@ impl Interceptor {
     /// Applies the rules that hold now. After an error nothing is diverted, and the next call begins anew.
     fn apply(&self, netfilter: Option<Netfilter>) -> Option<Netfilter> {
         let (bridges, is_router) = (linux::bridges(), linux::forwards());
+        lock(&self.0.bridges).clone_from(&bridges);
         let switch = self.0.workers.get().map(|workers| workers.address);
         let networks: Vec<Ipv4Net> = bridges.iter().map(|bridge| bridge.address).chain(switch).collect();
         let (mut rules, mut outcomes) = (Rules::default(), Outcomes::new());
