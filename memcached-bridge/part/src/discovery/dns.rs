@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::rdata::SRV;
@@ -55,19 +56,36 @@ impl Dns {
         if let Ok(address) = host.parse() {
             return Ok((vec![address], Duration::MAX));
         }
-        for kind in [RecordType::A, RecordType::AAAA] {
-            let (records, _) = self.lookup(host, kind).await?;
-            let addresses: Vec<IpAddr> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
-            if !addresses.is_empty() {
-                return Ok((addresses, valid(&records)));
-            }
+        let found = self.lookup_addresses(parse(host)?).await;
+        let (records, _) = records_of(found, host)?;
+        let addresses: Vec<IpAddr> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
+        if addresses.is_empty() {
+            return Err(format!("DNS has no address of `{host}`"));
         }
-        Err(format!("DNS has no address of `{host}`"))
+        Ok((addresses, valid(&records)))
+    }
+
+    /// Looks up A records, and AAAA records if there are none.
+    ///
+    /// With a `search` list, an error concerns only the last name that was tried. So NXDOMAIN does not rule out AAAA records. It may also hide a
+    /// lost reply for the right name, so that name is asked for A records again.
+    async fn lookup_addresses(&self, name: Name) -> Result<Lookup, NetError> {
+        let is_empty = |found: &Result<Lookup, NetError>| match found {
+            Ok(found) => found.answers().iter().all(|record| record.data.ip_addr().is_none()),
+            Err(error) => error.is_no_records_found(),
+        };
+        let ipv4 = self.0.lookup(name.clone(), RecordType::A).await;
+        if !is_empty(&ipv4) {
+            return ipv4;
+        }
+        let ipv6 = self.0.lookup(name, RecordType::AAAA).await?;
+        let ipv4 = self.0.lookup(ipv6.query().name().clone(), RecordType::A).await;
+        if is_empty(&ipv4) { Ok(ipv6) } else { ipv4 }
     }
 
     /// Returns the server of each SRV record of `name`. Of several priorities only the first counts.
     pub(super) async fn records(&self, name: &str) -> Result<Answer, String> {
-        let (records, additional) = self.lookup(name, RecordType::SRV).await?;
+        let (records, additional) = records_of(self.0.lookup(parse(name)?, RecordType::SRV).await, name)?;
         let services: Vec<&SRV> = records
             .iter()
             .filter_map(|record| match &record.data {
@@ -101,16 +119,21 @@ impl Dns {
         let servers = join_all(services.into_iter().zip(shares(&weights)).map(server)).await;
         Ok(Answer { servers, valid: valid(&records).min(valid(&additional)) })
     }
+}
 
-    /// Returns the records of a kind, and those that came along. None if there are none.
-    async fn lookup(&self, name: &str, kind: RecordType) -> Result<(Vec<Record>, Vec<Record>), String> {
-        match self.0.lookup(name, kind).await {
-            Ok(found) => Ok((found.answers().to_vec(), found.additionals().to_vec())),
-            Err(error) if error.is_nx_domain() => Err(format!("DNS does not know `{name}`")),
-            Err(error) if error.is_no_records_found() => Ok((Vec::new(), Vec::new())),
-            Err(NetError::Timeout) => Err("the DNS server does not answer".to_owned()),
-            Err(error) => Err(format!("no answer from DNS: {error}")),
-        }
+/// Parses a name. Unlike the resolver's own parser, this one takes underscores (RFC 2181, section 11).
+fn parse(name: &str) -> Result<Name, String> {
+    Name::from_str_relaxed(name).map_err(|error| format!("`{name}` is no name in DNS: {error}"))
+}
+
+/// Returns the records that a lookup of `name` has found, and those that came along. Both lists may be empty.
+fn records_of(found: Result<Lookup, NetError>, name: &str) -> Result<(Vec<Record>, Vec<Record>), String> {
+    match found {
+        Ok(found) => Ok((found.answers().to_vec(), found.additionals().to_vec())),
+        Err(error) if error.is_nx_domain() => Err(format!("DNS does not know `{name}`")),
+        Err(error) if error.is_no_records_found() => Ok((Vec::new(), Vec::new())),
+        Err(NetError::Timeout) => Err("the DNS server does not answer".to_owned()),
+        Err(error) => Err(format!("no answer from DNS: {error}")),
     }
 }
 
