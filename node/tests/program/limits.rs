@@ -61,9 +61,10 @@ fn one_connection_too_many_is_told_so() {
 #[test]
 fn a_client_has_so_many_connections_and_no_more() {
     let server = Node::start_configured("crowd-embedded", "", "max_connections_per_client = 2");
-    let node = behind(&server, "crowd", "max_connections_per_client = 2");
     assert_admits(server.memcached, 2);
     server.wait_metric("smartswitch_embedded_crowded_clients_total", 1.0);
+    // Not earlier: the pool connects to the server from the same address.
+    let node = behind(&server, "crowd", "max_connections_per_client = 2");
     assert_admits(node.pool("web"), 2);
     node.wait_metric("smartswitch_proxy_crowded_clients_total", 1.0);
 }
