@@ -9,6 +9,7 @@
 //! | [`embedded`] | the embedded memcached over TCP and UDP |
 //! | [`path`] | pools on the packet path |
 //! | `kernel` | hot keys over TCP in the kernel |
+//! | `keepalive` | TCP keep-alive for clients |
 //! | `discovery` | lists of servers from DNS and managed services |
 //! | `neighbours` | other nodes that serve the same pools |
 //! | [`passwords`] | files with the passwords of clients |
@@ -19,6 +20,7 @@ mod discovery;
 pub mod embedded;
 mod exchange;
 mod footprint;
+mod keepalive;
 mod kernel;
 pub mod kind;
 mod neighbours;

@@ -35,6 +35,7 @@ use tokio::task::JoinSet;
 use super::Shared;
 use super::counters::{add, read};
 use super::turn::Turn;
+use crate::keepalive;
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 64 * 1024;
@@ -120,6 +121,7 @@ async fn serve(tcp: TcpStream, seat: Seat, mut draining: watch::Receiver<bool>) 
     // Replies are written whole, so there is nothing to wait for.
     _ = tcp.set_nodelay(true);
     let shared = &seat.shared;
+    _ = keepalive::enable(&tcp, shared.config.stall_timeout);
     let stream = match &shared.acceptor {
         None => Stream::Plain(tcp),
         Some(acceptor) => tokio::select! {

@@ -21,6 +21,7 @@ use tokio::task::spawn_local;
 use super::OpenFrontend;
 use super::sockets::Connection;
 use super::thread::{Moved, Shell};
+use crate::keepalive;
 
 /// Reads of one client before others have their turn.
 const READS: usize = 4;
@@ -50,6 +51,7 @@ fn admit(shell: &Rc<Shell>, index: u16, tcp: TcpStream, client: SocketAddr) {
     };
     // What is sent is sent whole, so there is nothing to wait for.
     _ = tcp.set_nodelay(true);
+    _ = keepalive::enable(&tcp, frontend.config.stall_timeout);
     if frontend.acceptor.is_some() {
         spawn_local(secure(Rc::clone(shell), index, tcp, seat));
     } else {
