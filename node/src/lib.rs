@@ -11,6 +11,7 @@
 //! | `parts` | the list of parts |
 //! | [`run`], `starter`, `upkeep` | open the parts, try again those that wait, run and drain them |
 //! | `certificates` | when the certificates of all parts end |
+//! | `capabilities` | drops the capabilities that the configuration does not need |
 //! | `service` | the user of the package's service |
 //! | [`status`] | state and metrics of all parts |
 //! | [`admin`] | health, metrics, status and a page over HTTP |
@@ -23,6 +24,7 @@
 //! | [`top`] | `smartswitch top`: live rates in a terminal |
 
 pub mod admin;
+mod capabilities;
 mod certificates;
 pub mod check;
 pub mod cli;

@@ -21,7 +21,7 @@ use crate::reload::{self, Reloader};
 use crate::starter::{Opened, Starter};
 use crate::status::Registry;
 use crate::telemetry::Telemetry;
-use crate::{admin, memory, upkeep};
+use crate::{admin, capabilities, memory, upkeep};
 
 /// Runs a node until it is told to stop.
 ///
@@ -33,6 +33,7 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
     listen::raise_open_files();
     tls::install_provider();
     let (file, problems) = configure(options)?;
+    capabilities::drop_unneeded(&file.document());
     let config = Config::read(&file.document());
     let tracer = telemetry.configure(&config.telemetry, &config.node.name)?;
 

@@ -1,5 +1,7 @@
 //! Hot keys that the kernel answers, with Linux's own TCP at both ends. `SEEDS=100` runs more seeds.
 
+mod network_changes;
+
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddrV4, TcpStream};
 use std::thread;
@@ -39,7 +41,7 @@ fn embedded() -> String {
 /// A node with a pool and the built-in server.
 struct Setup {
     node: Process,
-    _server: Process,
+    server: Process,
     hosts: Linked,
 }
 
@@ -51,7 +53,7 @@ impl Setup {
     fn with(sections: &str, faults: Option<u64>) -> Self {
         let hosts = Linked::build(faults).unwrap();
         let server = hosts.memcached(&hosts.nodes, SERVER).unwrap();
-        Self { node: hosts.node(POOL, sections).unwrap(), _server: server, hosts }
+        Self { node: hosts.node(POOL, sections).unwrap(), server, hosts }
     }
 
     fn connect_from(&self, host: &Host, port: u16) -> Client {
@@ -183,7 +185,8 @@ fn each_kind_of_get_is_answered_until_its_value_changes() {
     let serves = setup.hosts.admin(POOL).status().unwrap()["parts"][0]["serves"].to_string();
     assert!(serves.contains("hot keys in the kernel on eth0 (tc)"), "{serves}");
     assert_eq!(setup.hosts.admin(POOL).metrics().unwrap().sum("kernel_tcp_attached"), 1.0);
-    let (program, file) = (smartswitch_binary().unwrap(), setup.hosts.configure(OTHER, &embedded()).unwrap());
+    let sections = format!("[proxy]\nkernel_path = \"auto\"\n{}", embedded());
+    let (program, file) = (smartswitch_binary().unwrap(), setup.hosts.configure(OTHER, &sections).unwrap());
     let check = || setup.hosts.clients.exec("env", &[program.to_str().unwrap(), "check", &file]).unwrap();
     assert!(check().contains("note: eth0: the kernel answers"), "{}", check());
     setup.hosts.clients.run(|| std::fs::write("/proc/sys/net/ipv4/tcp_rfc1337", "1")).unwrap();
@@ -299,7 +302,7 @@ fn a_write_through_another_node_ends_the_kernels_answers() {
     let run =
         |words: &[&str]| hosts.nodes.exec("env", &[&[program.to_str().unwrap()], words].concat()).unwrap();
     run(&["pki", "init", &pki]);
-    let _server = hosts.memcached(&hosts.nodes, SERVER).unwrap();
+    let server = hosts.memcached(&hosts.nodes, SERVER).unwrap();
     let [node, _other] = [(1, POOL), (2, OTHER)].map(|(id, port)| {
         run(&["pki", "node", &pki, "--id", &id.to_string()]);
         let (peer, data) = (3 - id, hosts.path(&format!("data-{id}")));
@@ -311,7 +314,7 @@ fn a_write_through_another_node_ends_the_kernels_answers() {
         );
         hosts.node(port, &pool(port, SERVER, "auto", &fabric)).unwrap()
     });
-    let setup = Setup { node, _server, hosts };
+    let setup = Setup { node, server, hosts };
     let [mut reader, mut writer] = [POOL, OTHER].map(|port| (port, setup.connect(port)));
     // Writes wait or fail until the nodes have met.
     let have_met = || writer.1.ask("set a 0 0 1\r\n0\r\n", "\r\n") == "STORED\r\n";

@@ -6,6 +6,7 @@ mod client_suites;
 mod clients;
 mod differential;
 mod failures;
+mod host_settings;
 mod idle;
 mod in_kernel;
 mod keys_on_disk;

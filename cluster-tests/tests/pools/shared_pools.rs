@@ -98,7 +98,7 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
         fleet.add_sections(
             node,
             &format!(
-                "[proxy]\nthreads = 1\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nhot_threshold = 2\n\
+                "[proxy]\nthreads = 1\nkernel_path = \"auto\"\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nhot_threshold = 2\n\
                  [[pool.server]]\nname = \"mc\"\naddress = \"{server}\"\n",
                 at(node)
             ),

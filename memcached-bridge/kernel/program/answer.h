@@ -84,17 +84,18 @@ static __always_inline bool probe_socket(struct connection *c, const struct head
 	return c->state & PROBED && is_plain(request);
 }
 
-// Makes the headers of the last reply, without the checksum of TCP.
-static __always_inline void make_headers(struct connection *c, const struct headers *request, struct headers *reply)
+// Makes the headers for `len` bytes of the last reply from offset `at`, without the checksum of TCP.
+static __always_inline void make_headers(struct connection *c, const struct headers *request, struct headers *reply, __u32 at, __u32 len)
 {
+	// Only the last piece acknowledges the request, so that the client repeats it for the others.
+	__u32 acknowledged = at + len == c->reply_len ? c->request_len : 0;
 	*reply = (struct headers){
 		.type = bpf_htons(ETH_P_IP),
-		// Routers may fragment it, because nobody would send it again in smaller parts.
 		.ip = { .version = 4, .ihl = 5, .tos = c->tos, .id = bpf_get_prandom_u32(), .ttl = c->ttl, .protocol = IPPROTO_TCP },
 		.tcp = { .source = request->tcp.dest,
 			 .dest = request->tcp.source,
-			 .seq = bpf_htonl(c->reply_at),
-			 .ack = bpf_htonl(c->request_at + c->request_len),
+			 .seq = bpf_htonl(c->reply_at + at),
+			 .ack = bpf_htonl(c->request_at + acknowledged),
 			 .offset = sizeof reply->tcp / 4 << 4,
 			 .flags = ACK | PSH,
 			 .window = c->window,
@@ -105,7 +106,9 @@ static __always_inline void make_headers(struct connection *c, const struct head
 	__builtin_memcpy(reply->ethernet, c->ethernet, sizeof c->ethernet);
 	reply->ip.saddr = request->ip.daddr;
 	reply->ip.daddr = request->ip.saddr;
-	set_data_len(reply, c->reply_len);
+	// Routers may fragment what would not be sent again in smaller pieces.
+	reply->ip.frag_off = len > PIECE ? DONT_FRAGMENT : 0;
+	set_data_len(reply, len);
 }
 
 // Copies the last reply behind the headers of a frame.

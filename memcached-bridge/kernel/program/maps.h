@@ -15,6 +15,8 @@
 #define MAX_KEYS 16
 #define MAX_REQUEST 504
 #define MAX_REPLY 1408
+// A reply that does not fit through the path is sent in pieces of so many bytes. Every path takes them, and three fill `reply`.
+#define PIECE 472
 // Counters of hits that each processor has.
 #define HIT_COUNTERS 1024
 
@@ -53,7 +55,9 @@ struct seat {
 	__u64 idle;
 	// The slots that the client may read. 0: none.
 	__u64 scope;
-	__u64 unused[6];
+	// Segments that each TC program has seen. The node compares them with the socket's counts: see src/bypass.rs.
+	__u64 segments_in, segments_out;
+	__u64 unused[4];
 };
 
 enum state {
@@ -83,7 +87,7 @@ enum state {
 
 // "Socket's numbers" are the sequence numbers that the kernel's TCP knows. "Client's numbers" are those on the wire.
 struct connection {
-	// From the node.
+	// From the node. The programs lower `mss`, and never raise it.
 	__u64 cookie;
 	__u32 seat, interface, mss, window_scale;
 
@@ -190,6 +194,19 @@ static __always_inline void increment(void *array, __u32 per_processor, __u32 in
 static __always_inline void count(enum event event)
 {
 	increment(&events, EVENTS, event);
+}
+
+static __always_inline void count_segment(const struct connection *c, const bool is_from_client)
+{
+	struct seat *seat = entry(&seats, c->seat);
+	if (seat)
+		*(is_from_client ? &seat->segments_in : &seat->segments_out) += 1;
+}
+
+static __always_inline void lower_mss(struct connection *c, __u32 mss)
+{
+	if (mss < c->mss)
+		c->mss = mss;
 }
 
 // Keeps reads before it from changing places with reads after it.

@@ -12,6 +12,7 @@ enum option { END_OF_OPTIONS, NO_OPTION, SACK = 5, STAMPS = 8 };
 
 // The usual beginning of the options: two fillers, and time stamps.
 #define ONLY_STAMPS bpf_htonl(0x0101080a)
+#define DONT_FRAGMENT bpf_htons(0x4000)
 #define MORE_FRAGMENTS bpf_htons(0x2000)
 #define FRAGMENT_OFFSET bpf_htons(0x1fff)
 // Bits of `tos` (RFC 3168). A router sets both if it is congested.

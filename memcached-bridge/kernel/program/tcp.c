@@ -55,7 +55,7 @@ static __always_inline int answer_in_driver(struct xdp_md *frame, struct connect
 	commit(c, request);
 	count(ANSWERED_XDP);
 	struct headers reply;
-	make_headers(c, request, &reply);
+	make_headers(c, request, &reply, 0, c->reply_len);
 	reply.tcp.check = ~fold(pseudo_sum(&reply) + sum_of(&reply.tcp, sizeof reply.tcp) + c->reply_sum);
 	void *data = (void *)(long)frame->data;
 	if (data + HEADERS > (void *)(long)frame->data_end)
@@ -87,8 +87,36 @@ __noinline int turn_into_reply(struct __sk_buff *skb, struct connection *c, stru
 	if (!c || !request)
 		return false;
 	struct headers reply;
-	make_headers(c, request, &reply);
+	make_headers(c, request, &reply, 0, c->reply_len);
 	return !bpf_skb_change_tail(skb, HEADERS + c->reply_len, 0) && write_reply(skb, false, c) && write_headers(skb, &reply, c->reply_sum);
+}
+
+// Turns a repeated request into the first piece of the last reply that the client lacks. Returns whether it could.
+__noinline int turn_into_piece(struct __sk_buff *skb, struct connection *c, struct headers *request)
+{
+	if (!c || !request)
+		return false;
+	__u32 received = bpf_ntohl(request->tcp.ack) - c->reply_at;
+	__u64 end = c->reply_len;
+	__u64 at = received < end ? received / PIECE * PIECE : 0;
+	__u64 last = (end - at < PIECE ? end - at : PIECE) - 1;
+	// The checksum takes whole words.
+	__u64 padded = (last | 3) + 1;
+	set_reply_word(c, end, 0);
+	barrier_var(at);
+	barrier_var(last);
+	barrier_var(padded);
+	if (at > 2 * PIECE || last >= PIECE || padded > PIECE)
+		return false;
+	barrier_var(at);
+	barrier_var(last);
+	barrier_var(padded);
+	__u32 sum = bpf_csum_diff(0, 0, (__be32 *)(c->reply + at), padded, 0);
+	if (bpf_skb_change_tail(skb, HEADERS + last + 1, 0) || bpf_skb_store_bytes(skb, HEADERS, c->reply + at, last + 1, 0))
+		return false;
+	struct headers reply;
+	make_headers(c, request, &reply, at, last + 1);
+	return write_headers(skb, &reply, sum);
 }
 
 // Sends the reply in `skb`, and gives the socket the request without its data.
@@ -104,7 +132,7 @@ static __always_inline int send_and_acknowledge(struct __sk_buff *skb, struct he
 // Translates the segment that a router quotes when it cannot deliver it. The socket ignores errors about numbers that it has not sent.
 static __always_inline void translate_error(struct __sk_buff *skb)
 {
-	enum { UNREACHABLE = 3, TOO_LONG = 4, SAFE_MSS = 500 };
+	enum { UNREACHABLE = 3, TOO_LONG = 4 };
 	struct error {
 		__u8 type, code;
 		__be16 check, unused, mtu;
@@ -117,8 +145,8 @@ static __always_inline void translate_error(struct __sk_buff *skb)
 	struct connection *c = find((struct flow){ e.ip.daddr, e.ip.saddr, e.dest, e.source }, skb->ifindex);
 	if (!c)
 		return;
-	if (e.code == TOO_LONG && c->mss > SAFE_MSS)
-		c->mss = SAFE_MSS;
+	if (e.code == TOO_LONG)
+		lower_mss(c, PIECE);
 	add_to_number(skb, TCP_AT + offsetof(struct error, seq), -c->more_out, TCP_AT + offsetof(struct error, check));
 }
 
@@ -135,6 +163,7 @@ SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 	struct connection *c = find(from_client(&h), skb->ifindex);
 	if (!c || h.tcp.flags & SYN)
 		return NEXT;
+	count_segment(c, true);
 	if (!lock(c))
 		return TC_ACT_SHOT;
 	__u32 len = data_len(&h, skb->len);
@@ -142,6 +171,9 @@ SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 	bool tells_socket = false;
 	note_acknowledgement(c, &h);
 	if (is_repeated(c, &h, len)) {
+		// A large reply is lost for the second time. The path may drop it without an ICMP error.
+		if (c->state & PROBED && c->reply_len > PIECE)
+			lower_mss(c, PIECE);
 		tells_socket = probe_socket(c, &h, &to);
 		count(REPEATED);
 	} else if (prepare(skb, false, c, &h, len)) {
@@ -154,7 +186,7 @@ SEC("classifier") int smartswitch_in(struct __sk_buff *skb)
 		unlock(c);
 		return pass(skb, verdict, &h, &to);
 	}
-	bool is_reply = turn_into_reply(skb, c, &h);
+	bool is_reply = c->reply_len > c->mss ? turn_into_piece(skb, c, &h) : turn_into_reply(skb, c, &h);
 	unlock(c);
 	if (!is_reply)
 		return no_buffer(TC_ACT_SHOT);
@@ -172,10 +204,12 @@ SEC("classifier") int smartswitch_out(struct __sk_buff *skb)
 	struct connection *c = find((struct flow){ h.ip.daddr, h.ip.saddr, h.tcp.dest, h.tcp.source }, skb->ifindex);
 	if (!c)
 		return NEXT;
+	count_segment(c, false);
 	if (!lock(c))
 		return TC_ACT_SHOT;
 	if (!(c->state & MEASURED))
 		measure(skb, c);
+	follow_mss(skb, c);
 	struct numbers to = {};
 	enum verdict verdict = follow_socket(c, &h, data_len(&h, skb->len), &to);
 	unlock(c);

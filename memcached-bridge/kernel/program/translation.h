@@ -134,6 +134,15 @@ static __always_inline void measure(struct __sk_buff *skb, struct connection *c)
 	c->first_out = first_out;
 }
 
+// Takes over the socket's segment size, which follows the path MTU.
+static __always_inline void follow_mss(struct __sk_buff *skb, struct connection *c)
+{
+	struct bpf_sock *socket = skb->sk;
+	struct bpf_tcp_sock *tcp = socket ? bpf_tcp_sock(socket) : 0;
+	if (tcp)
+		lower_mss(c, tcp->mss_cache);
+}
+
 // Notes how far the socket has sent, and what its segments look like.
 __noinline int note_sent(struct connection *c, struct headers *h, __u32 len)
 {

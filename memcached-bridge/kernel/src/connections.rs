@@ -1,22 +1,29 @@
-//! The table of tracked connections. An entry outlives its file descriptor, because the socket's last segments need translation, too.
+//! The tracked connections, from their first translated segment to their last.
+//!
+//! A socket must not outlive its translation: both ends would drop each other's segments, and the client would hang. So the table has its
+//! own file descriptor of each socket. It keeps the socket after the node has closed it, and resets it if it cannot end in order.
 
-use std::net::SocketAddrV4;
+use std::collections::HashMap;
+use std::net::{Shutdown, SocketAddrV4};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
+use socket2::Socket;
 
+use crate::bypass::{Detector, Segments};
 use crate::program::CONNECTIONS;
-use crate::socket::Facts;
+use crate::socket::{Facts, SocketId};
 use crate::table::{ENTRY, Flow, Table};
 
-/// A closed socket that has sent nothing for so long is gone: Linux retransmits at least every 120 s.
-const SILENCE: Duration = Duration::from_secs(130);
+/// How long a client may take to read its last bytes after the node has closed its connection.
+const LINGER: Duration = Duration::from_secs(120);
+/// How long the node tries to tell a client of a reset.
+const PROBING: Duration = Duration::from_secs(30);
 
 // Places in `struct connection`.
 pub(crate) const STATE: usize = 6;
 const SENT: usize = 10;
 const ACKNOWLEDGED: usize = 11;
-const SENT_TIME: usize = 22;
 
 // Bits of `enum state`.
 pub(crate) const TRANSLATED: u32 = 1 << 4;
@@ -28,16 +35,32 @@ pub(crate) struct Connections {
     /// The connections by their addresses. A newer one with the same addresses replaces the entry.
     table: Table,
     free: Vec<usize>,
-    closed: Vec<Ticket>,
+    /// The connections by their seats.
+    tracked: HashMap<usize, Connection>,
+    resets: u64,
 }
 
-/// The place of a tracked connection.
-#[derive(Debug)]
-pub(crate) struct Ticket {
-    flow: Flow,
-    pub(crate) seat: usize,
-    /// When the node closed it.
-    closed: Nanos,
+struct Connection {
+    id: SocketId,
+    interface: u32,
+    socket: Socket,
+    phase: Phase,
+    detector: Detector,
+    /// It cannot go on. It is reset when the node has closed it.
+    is_aborted: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Open,
+    /// The node has closed it.
+    Closed {
+        until: Nanos,
+    },
+    /// It was reset. Its socket is now a [probe](SocketId::probe).
+    Probing {
+        until: Nanos,
+    },
 }
 
 /// How far a connection has come after the node has closed it.
@@ -75,7 +98,7 @@ pub(crate) fn entry(seat: usize, interface: u32, Facts { cookie, mss, window_sca
 
 impl Connections {
     pub(crate) fn new(table: Table) -> Self {
-        Self { table, free: (0..CONNECTIONS).rev().collect(), closed: Vec::new() }
+        Self { table, free: (0..CONNECTIONS).rev().collect(), tracked: HashMap::new(), resets: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -86,51 +109,153 @@ impl Connections {
         !self.free.is_empty()
     }
 
-    /// Tracks a connection. `None` if there is no room.
-    pub(crate) fn add(&mut self, flow: Flow, interface: u32, facts: Facts) -> Option<Ticket> {
-        let seat = *self.free.last()?;
-        self.table.insert(flow, entry(seat, interface, facts)).ok()?;
+    /// Returns how many connections were reset because they could not go on, or not end in order.
+    pub(crate) fn resets(&self) -> u64 {
+        self.resets
+    }
+
+    /// Tracks a connection, and returns its seat. `None` if there is no room.
+    pub(crate) fn add(
+        &mut self,
+        socket: &Socket,
+        id: SocketId,
+        interface: u32,
+        facts: Facts,
+    ) -> Option<usize> {
+        let (seat, socket) = (*self.free.last()?, socket.try_clone().ok()?);
+        self.table.insert(flow(id.client, id.server), entry(seat, interface, facts)).ok()?;
         self.free.pop();
-        Some(Ticket { flow, seat, closed: Nanos(0) })
+        // Closing the last file descriptor now resets the connection, also in a crash.
+        _ = socket.set_linger(Some(Duration::ZERO));
+        let (phase, detector) = (Phase::Open, Detector::default());
+        self.tracked.insert(seat, Connection { id, interface, socket, phase, detector, is_aborted: false });
+        Some(seat)
     }
 
-    pub(crate) fn close(&mut self, ticket: Ticket, now: Nanos) {
-        self.closed.push(Ticket { closed: now, ..ticket });
+    /// Returns the seat and the socket of each connection.
+    pub(crate) fn list(&self) -> Vec<(usize, SocketId)> {
+        self.tracked.iter().map(|(seat, connection)| (*seat, connection.id)).collect()
     }
 
-    /// Takes the closed connections. Each must be given to [`sweep`](Self::sweep).
-    pub(crate) fn take_closed(&mut self) -> Vec<Ticket> {
-        std::mem::take(&mut self.closed)
-    }
-
-    /// Removes a closed connection if it is done. `now` is the kernel's monotonic time.
-    pub(crate) fn sweep(&mut self, ticket: Ticket, now: Nanos) -> Closing {
-        if self.table.seat(&ticket.flow) == Some(ticket.seat) {
-            let closing = self
-                .table
-                .get(&ticket.flow)
-                .map_or(Closing::Done, |entry| closing(&entry, ticket.closed, now));
-            if closing != Closing::Done {
-                self.closed.push(ticket);
-                return closing;
-            }
-            _ = self.table.remove(&ticket.flow);
+    /// Ends a connection in order. The node no longer uses its socket.
+    pub(crate) fn close(&mut self, seat: usize, now: Nanos) {
+        if let Some(connection) = self.tracked.get_mut(&seat) {
+            _ = connection.socket.shutdown(Shutdown::Both);
+            connection.phase = Phase::Closed { until: now + LINGER };
         }
-        self.free.push(ticket.seat);
-        Closing::Done
+    }
+
+    /// Compares the socket's counts of segments with those of the programs. Aborts the connection if it misses a translation that it needs.
+    pub(crate) fn check(&mut self, seat: usize, socket: Segments, programs: Segments) {
+        let Some(connection) = self.tracked.get_mut(&seat) else { return };
+        if connection.detector.sample(socket, programs)
+            && connection.entry(seat, &self.table).is_some_and(|entry| entry[STATE] & TRANSLATED != 0)
+        {
+            connection.abort();
+        }
+    }
+
+    /// Aborts all connections on an interface.
+    pub(crate) fn abort_on(&mut self, interface: u32) {
+        self.tracked
+            .values_mut()
+            .filter(|connection| connection.interface == interface)
+            .for_each(Connection::abort);
+    }
+
+    /// Removes or resets a closed connection when its time has come. Returns whether its client still lacks bytes.
+    pub(crate) fn sweep(&mut self, seat: usize, now: Nanos) -> bool {
+        let Some(connection) = self.tracked.get(&seat) else { return false };
+        match connection.phase {
+            Phase::Open => {}
+            Phase::Closed { until } => match connection.closing(seat, &self.table) {
+                Closing::Done => self.release(seat),
+                _ if connection.is_aborted => self.reset(seat, now),
+                Closing::Sending if now < until => return true,
+                Closing::Sending => self.reset(seat, now),
+                Closing::Waiting if now < until => {}
+                Closing::Waiting => self.release(seat),
+            },
+            Phase::Probing { until } => {
+                // The probe is connected if the client has opened a new connection from the same port.
+                let socket = &connection.socket;
+                if now >= until || !matches!(socket.take_error(), Ok(None)) || socket.peer_addr().is_ok() {
+                    self.release(seat);
+                }
+            }
+        }
+        false
+    }
+
+    /// Ends all connections, because the programs are about to be detached. Clients that lack bytes get a reset.
+    pub(crate) fn end(mut self, now: Nanos) {
+        for (seat, _) in self.list() {
+            match self.tracked[&seat].closing(seat, &self.table) {
+                Closing::Sending => self.reset(seat, now),
+                Closing::Waiting | Closing::Done => self.release(seat),
+            }
+        }
+    }
+
+    /// Leaves the socket to the kernel.
+    fn release(&mut self, seat: usize) {
+        let Some(connection) = self.tracked.remove(&seat) else { return };
+        _ = connection.socket.set_linger(None);
+        self.remove_entry(seat, connection.id);
+        self.free.push(seat);
+    }
+
+    fn reset(&mut self, seat: usize, now: Nanos) {
+        let Some(connection) = self.tracked.remove(&seat) else { return };
+        self.resets += 1;
+        // The socket's own reset needs the translation, and the probe must not get it.
+        drop(connection.socket);
+        self.remove_entry(seat, connection.id);
+        match connection.id.probe() {
+            Ok(socket) => {
+                let phase = Phase::Probing { until: now + PROBING };
+                self.tracked.insert(seat, Connection { socket, phase, ..connection });
+            }
+            Err(error) => {
+                tracing::debug!(client = %connection.id.client, %error, "a client may not learn of its reset");
+                self.free.push(seat);
+            }
+        }
+    }
+
+    fn remove_entry(&mut self, seat: usize, id: SocketId) {
+        let flow = flow(id.client, id.server);
+        if self.table.seat(&flow) == Some(seat) {
+            _ = self.table.remove(&flow);
+        }
     }
 }
 
-fn closing(entry: &[u32; ENTRY], closed: Nanos, now: Nanos) -> Closing {
-    let has = |bits| entry[STATE] & bits != 0;
-    let last_sent = Nanos(u64::from(entry[SENT_TIME + 1]) << 32 | u64::from(entry[SENT_TIME]));
-    if !has(TRANSLATED) || has(RESET_OR_GONE) || now.since(last_sent.max(closed)) > SILENCE {
-        Closing::Done
-    } else if !has(SERVER_CLOSED) || entry[SENT] != entry[ACKNOWLEDGED] {
-        Closing::Sending
-    } else if !has(CLIENT_CLOSED) {
-        Closing::Waiting
-    } else {
-        Closing::Done
+impl Connection {
+    /// Returns its `struct connection`, unless that is removed or replaced.
+    fn entry(&self, seat: usize, table: &Table) -> Option<[u32; ENTRY]> {
+        let flow = flow(self.id.client, self.id.server);
+        table.seat(&flow).filter(|owner| *owner == seat).and_then(|_| table.get(&flow).ok())
+    }
+
+    /// Wakes the thread that serves the connection. It finds that it can neither read nor write, and closes it.
+    fn abort(&mut self) {
+        if !std::mem::replace(&mut self.is_aborted, true) {
+            _ = self.socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    fn closing(&self, seat: usize, table: &Table) -> Closing {
+        let Some(entry) = self.entry(seat, table) else { return Closing::Done };
+        let has = |bits| entry[STATE] & bits != 0;
+        if !has(TRANSLATED) || has(RESET_OR_GONE) {
+            Closing::Done
+        } else if !has(SERVER_CLOSED) || entry[SENT] != entry[ACKNOWLEDGED] {
+            Closing::Sending
+        } else if !has(CLIENT_CLOSED) {
+            Closing::Waiting
+        } else {
+            Closing::Done
+        }
     }
 }

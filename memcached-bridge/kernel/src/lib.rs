@@ -9,16 +9,21 @@
 //! | `settings` | the configuration, and the interfaces that it allows |
 //! | `path` | the state of a node, and the thread that loads, attaches and cleans up |
 //! | `connections`, `table` | the tracked connections, and the maps in which the programs find them |
+//! | `bypass` | detects connections whose segments miss the programs |
 //! | `program` | the loaded programs and their memory |
 //! | `hooks` | attaches the programs to an interface |
 //! | `crash` | keeps them attached until the sockets of a crashed process are reset |
 //! | `machine` | interfaces, and what the process may do |
-//! | `socket` | asks the kernel about a socket |
+//! | `conntrack` | finds bridges on which a firewall would drop translated segments |
+//! | `socket`, `netlink` | ask the kernel about a socket, and tell a client that its socket is gone |
 
+mod bypass;
 mod connections;
+mod conntrack;
 mod crash;
 mod hooks;
 mod machine;
+mod netlink;
 mod path;
 mod program;
 mod settings;
@@ -51,6 +56,10 @@ enum Error {
     NotEthernet,
     #[error("it is a bond")]
     Bond,
+    #[error(
+        "conntrack runs on its bridge (br_netfilter or nf_conntrack_bridge), so a firewall would drop translated segments"
+    )]
+    Conntrack,
     #[error("its driver offers no XDP")]
     NoXdp,
     #[error("its MTU is too large for XDP")]

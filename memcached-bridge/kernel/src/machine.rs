@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use aya::util::KernelVersion;
+use caps::{CapSet, Capability};
 use fabric_dataplane::time::Nanos;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::libc::ARPHRD_ETHER;
@@ -14,8 +15,9 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::Error;
 
-/// The capabilities that the programs need, with their bits.
-const CAPABILITIES: [(&str, u32); 3] = [("CAP_NET_ADMIN", 12), ("CAP_PERFMON", 38), ("CAP_BPF", 39)];
+/// The capabilities that the programs need.
+const CAPABILITIES: [Capability; 3] =
+    [Capability::CAP_NET_ADMIN, Capability::CAP_PERFMON, Capability::CAP_BPF];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
@@ -73,10 +75,8 @@ pub(crate) fn check_kernel() -> Result<(), Error> {
 }
 
 pub(crate) fn check_capabilities() -> Result<(), Error> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let effective =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
-    let lacking = CAPABILITIES.iter().filter(|(_, bit)| effective.unwrap_or(0) >> bit & 1 == 0);
-    let lacking: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+    let effective = caps::read(None, CapSet::Effective).unwrap_or_default();
+    let lacking = CAPABILITIES.iter().filter(|capability| !effective.contains(capability));
+    let lacking: Vec<String> = lacking.map(ToString::to_string).collect();
     if lacking.is_empty() { Ok(()) } else { Err(Error::Capabilities(lacking.join(", "))) }
 }

@@ -12,9 +12,10 @@ use memcached_bridge::offers::Offers;
 use serde::Serialize;
 use socket2::Socket;
 
-use crate::connections::{self, Closing, Connections, Ticket};
+use crate::connections::Connections;
 use crate::program::{EVENTS, Memory};
-use crate::{Error, Mode, Settings, machine, socket};
+use crate::socket::{Diagnostics, SocketId};
+use crate::{Error, Mode, Settings, machine};
 use keeper::Keeper;
 
 /// `memcached.kernel_path` in the status.
@@ -26,6 +27,8 @@ pub struct Status {
     pub interfaces: BTreeMap<String, InterfaceStatus>,
     /// Connections that the programs track.
     pub connections: usize,
+    /// Connections that the node has reset, because they had lost the programs or did not end in time.
+    pub resets: u64,
     /// Requests that the programs have answered.
     pub answered: u64,
     /// The [`EVENTS`].
@@ -110,7 +113,7 @@ impl KernelPath {
         }
     }
 
-    /// Detaches the programs. To be called when all connections are closed. Blocks for less than a second.
+    /// Detaches the programs. To be called when all connections are closed. Waits up to a second until their clients have the last bytes.
     pub fn stop(&self) {
         let Some((sender, thread)) = self.state().keeper.take() else { return };
         drop(sender);
@@ -131,6 +134,7 @@ impl KernelPath {
         let [in_driver, at_hook, ..] = events;
         Status {
             connections: state.connections.as_ref().map_or(0, Connections::len),
+            resets: state.connections.as_ref().map_or(0, Connections::resets),
             answered: in_driver + at_hook,
             counters: EVENTS.iter().map(|(name, _)| *name).zip(events).collect(),
             ..state.status.clone()
@@ -146,38 +150,53 @@ impl KernelPath {
         self.memory.get()
     }
 
-    /// Has the programs follow the segments of a socket.
-    pub(crate) fn track(&self, socket: &Socket) -> Result<Ticket, Untracked> {
+    /// Has the programs follow the segments of a socket. Returns its seat.
+    pub(crate) fn track(&self, socket: &Socket) -> Result<usize, Untracked> {
         // Under the lock, so that a socket that was reset cannot replace the entry of a newer one with its addresses.
         let mut state = self.state();
-        let (client, server) =
-            socket::addresses(socket).filter(|_| state.status.off.is_none()).ok_or(Untracked::Never)?;
+        let id = SocketId::of(socket).filter(|_| state.status.off.is_none()).ok_or(Untracked::Never)?;
+        let SocketId { client, server, .. } = id;
         let Some(interface) = state.addresses.get(server.ip()) else {
             state.keeper.iter().for_each(|(wanted, _)| _ = wanted.send(*server.ip()));
             return Err(Untracked::NotYet);
         };
         let interface = interface.ok_or(Untracked::Never)?;
         let table = state.connections.as_mut().filter(|table| table.has_room()).ok_or(Untracked::NotYet)?;
-        let facts = socket::facts(socket, client, server).map_err(|reason| {
+        let facts = Diagnostics::open().and_then(|mut diagnostics| diagnostics.facts(id)).map_err(|reason| {
             self.first_refusal.call_once(|| tracing::info!(%client, %reason, "the kernel does not answer a connection; further ones are not logged"));
             Untracked::Never
         })?;
-        table.add(connections::flow(client, server), interface, facts).ok_or(Untracked::NotYet)
+        table.add(socket, id, interface, facts).ok_or(Untracked::NotYet)
     }
 
-    pub(crate) fn close(&self, ticket: Ticket) {
+    pub(crate) fn close(&self, seat: usize) {
         if let Some((memory, connections)) = self.memory().zip(self.state().connections.as_mut()) {
-            memory.clear(ticket.seat);
-            connections.close(ticket, machine::now());
+            memory.clear(seat);
+            connections.close(seat, machine::now());
+        }
+    }
+
+    /// Aborts the connections whose segments bypass the programs.
+    fn check(&self, diagnostics: &mut Diagnostics) {
+        let Some(memory) = self.memory() else { return };
+        for (seat, id) in self.list() {
+            if let Some(segments) = diagnostics.segments(id)
+                && let Some(connections) = &mut self.state().connections
+            {
+                connections.check(seat, segments, memory.segments(seat));
+            }
         }
     }
 
     /// Removes closed connections that are done. Returns whether some still have bytes to send.
     fn sweep(&self) -> bool {
-        let closed = self.state().connections.as_mut().map(Connections::take_closed).unwrap_or_default();
         // The lock is released after each connection, because threads that serve clients wait for it.
-        let sweep = |ticket| Some(self.state().connections.as_mut()?.sweep(ticket, machine::now()));
-        closed.into_iter().filter_map(sweep).filter(|closing| *closing == Closing::Sending).count() > 0
+        let sweep = |(seat, _)| Some(self.state().connections.as_mut()?.sweep(seat, machine::now()));
+        self.list().into_iter().filter_map(sweep).filter(|is_sending| *is_sending).count() > 0
+    }
+
+    fn list(&self) -> Vec<(usize, SocketId)> {
+        self.state().connections.as_ref().map(Connections::list).unwrap_or_default()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

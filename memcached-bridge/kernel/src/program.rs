@@ -13,6 +13,7 @@ use memcached_bridge::offers::{GUARDS, HIT_COUNTERS, Offers, SLOTS, Scope, Words
 use vm_memory::{FileOffset, MmapRegion, VolatileMemory as _};
 
 use crate::Error;
+use crate::bypass::Segments;
 use crate::table::Table;
 
 const OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/tcp.o"));
@@ -115,6 +116,11 @@ impl Memory {
     /// Ends the answers for a client.
     pub(crate) fn clear(&self, seat: usize) {
         self.set_idle(seat, 0, 0, Scope(0));
+    }
+
+    /// Returns how many segments of a connection the TC programs have seen.
+    pub(crate) fn segments(&self, seat: usize) -> Segments {
+        [2, 3].map(|word| self.seats.word(seat * LINE + word).load(Ordering::Relaxed) as u32)
     }
 
     /// Returns the counts of the [`EVENTS`].

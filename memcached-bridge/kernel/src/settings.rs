@@ -2,18 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::Error;
 use crate::machine::{self, Interface};
+use crate::{Error, conntrack};
 
 /// `kernel_path` in `[proxy]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// At the TC hook, where that is possible.
-    #[default]
     Auto,
     /// In the driver, too.
     Xdp,
     /// The node answers everything.
+    #[default]
     Never,
 }
 
@@ -29,7 +29,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Says for each interface of the listeners whether the kernel can answer there. Changes nothing.
+    /// Says for each interface of the listeners whether the kernel can answer there, if it is asked to. Changes nothing.
     pub fn forecast(&self) -> Vec<String> {
         let line = |interface: Interface| match self.check_kernel().and_then(|()| self.check(&interface)) {
             Ok(()) => {
@@ -46,7 +46,7 @@ impl Settings {
                 format!("{}: the kernel does not answer hot keys over TCP: {error}", interface.name)
             }
         };
-        self.interfaces().into_iter().map(line).collect()
+        self.interfaces().into_iter().filter(|_| self.mode != Mode::Never).map(line).collect()
     }
 
     pub(crate) fn interfaces(&self) -> Vec<Interface> {
@@ -66,6 +66,9 @@ impl Settings {
     pub(crate) fn check(&self, interface: &Interface) -> Result<(), Error> {
         if self.reserved.contains(&interface.name) {
             return Err(Error::PacketPath);
+        }
+        if conntrack::runs_before_hook(interface.index) {
+            return Err(Error::Conntrack);
         }
         if interface.is_ethernet { Ok(()) } else { Err(Error::NotEthernet) }
     }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use memcached_bridge::offers::{Scope, Shelf};
 use socket2::{SockRef, Socket};
 
-use crate::connections::Ticket;
 use crate::machine;
 use crate::path::{KernelPath, Untracked};
 
@@ -17,6 +16,7 @@ const FIRST_HITS: u8 = 16;
 const MIN_AGE: Duration = Duration::from_millis(200);
 
 /// Lets the kernel answer on a connection. It must be told of every byte that is read from the socket or written to it.
+/// It must be dropped with the socket: that ends a tracked connection.
 pub struct Shortcut {
     path: Arc<KernelPath>,
     accepted: Instant,
@@ -27,7 +27,7 @@ pub struct Shortcut {
 
 enum Phase {
     Counting { hits: u8 },
-    Tracked(Ticket),
+    Tracked { seat: usize },
     Never,
 }
 
@@ -56,7 +56,7 @@ impl Shortcut {
     /// Notes a get of hot keys that the node has answered. Returns the place for their values, if the kernel answers on this connection.
     pub fn hit(&mut self, socket: &impl AsFd, scope: Scope) -> Option<Shelf<'_>> {
         match &mut self.phase {
-            Phase::Tracked(_) => {
+            Phase::Tracked { .. } => {
                 return Some(Shelf { offers: &self.path.memory()?.offers, scope, now: machine::now() });
             }
             Phase::Counting { hits: FIRST_HITS } if self.accepted.elapsed() < MIN_AGE => {}
@@ -69,11 +69,7 @@ impl Shortcut {
 
     fn track(&self, socket: &Socket) -> Phase {
         match self.path.track(socket) {
-            Ok(ticket) => {
-                // After a crash the socket must be gone at once. Without translation it would ignore its client for minutes.
-                _ = socket.set_linger(Some(Duration::ZERO));
-                Phase::Tracked(ticket)
-            }
+            Ok(seat) => Phase::Tracked { seat },
             Err(Untracked::NotYet) => Phase::Counting { hits: 0 },
             Err(Untracked::Never) => Phase::Never,
         }
@@ -82,25 +78,18 @@ impl Shortcut {
     /// Lets the kernel answer the next request: the node owes nothing but `unsent` bytes. To be called before they are
     /// written, because the next request may come before the write returns.
     pub fn will_send(&self, unsent: usize, scope: Scope) {
-        if let Phase::Tracked(ticket) = &self.phase
+        if let Phase::Tracked { seat } = self.phase
             && let Some(memory) = self.path.memory()
         {
-            memory.set_idle(ticket.seat, self.received, self.sent.wrapping_add(unsent as u32), scope);
-        }
-    }
-
-    /// Prepares the socket for an orderly close. Without this it may be reset.
-    pub fn close(&self, socket: &impl AsFd) {
-        if let Phase::Tracked(_) = self.phase {
-            _ = SockRef::from(socket).set_linger(None);
+            memory.set_idle(seat, self.received, self.sent.wrapping_add(unsent as u32), scope);
         }
     }
 }
 
 impl Drop for Shortcut {
     fn drop(&mut self) {
-        if let Phase::Tracked(ticket) = std::mem::replace(&mut self.phase, Phase::Never) {
-            self.path.close(ticket);
+        if let Phase::Tracked { seat } = self.phase {
+            self.path.close(seat);
         }
     }
 }

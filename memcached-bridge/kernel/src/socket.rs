@@ -1,19 +1,37 @@
-//! Asks the kernel what a TCP socket has agreed with its peer: see sock_diag(7).
+//! Asks the kernel about a TCP socket (sock_diag(7)), and tells a client that its socket is gone.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 
 use nix::libc;
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, SockAddr, Socket, Type};
+
+use crate::bypass::Segments;
+use crate::netlink::{Netlink, attribute, u32_at};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// The attribute with `struct tcp_info`.
 const INET_DIAG_INFO: u16 = 2;
-/// Bytes of `struct nlmsghdr` with `struct inet_diag_req_v2`, and with `struct inet_diag_msg`.
-const REQUEST_BYTES: u32 = 16 + 56;
-const REPLY_BYTES: usize = 16 + 72;
+/// The size of `struct inet_diag_msg`.
+const MESSAGE_BYTES: usize = 72;
 /// Bits of `tcpi_options`.
 const STAMPS_AND_SACK: u8 = 1 | 2;
+
+// Offsets in `struct tcp_info`.
+const OPTIONS: usize = 5;
+const WINDOW_SCALES: usize = 6;
+const SND_MSS: usize = 16;
+const SEGS_OUT: usize = 136;
+const SEGS_IN: usize = 140;
+
+/// The identity of a connected socket.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SocketId {
+    pub(crate) client: SocketAddrV4,
+    pub(crate) server: SocketAddrV4,
+    cookie: u64,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
@@ -25,61 +43,84 @@ pub(crate) struct Facts {
     pub(crate) window_scale: u8,
 }
 
-/// Returns the addresses of client and server, if the socket is connected to another machine over IPv4.
-pub(crate) fn addresses(socket: &Socket) -> Option<(SocketAddrV4, SocketAddrV4)> {
-    let ipv4 = |address: SockAddr| match address.as_socket()? {
-        SocketAddr::V4(address) => Some(address),
-        SocketAddr::V6(address) => Some(SocketAddrV4::new(address.ip().to_ipv4_mapped()?, address.port())),
-    };
-    let (client, server) = (ipv4(socket.peer_addr().ok()?)?, ipv4(socket.local_addr().ok()?)?);
-    (client.ip() != server.ip() && !client.ip().is_loopback()).then_some((client, server))
+/// A netlink socket that describes TCP sockets.
+pub(crate) struct Diagnostics(Netlink);
+
+impl SocketId {
+    /// Returns `None` unless the socket is connected to another machine over IPv4.
+    pub(crate) fn of(socket: &Socket) -> Option<Self> {
+        let ipv4 = |address: SockAddr| match address.as_socket()? {
+            SocketAddr::V4(address) => Some(address),
+            SocketAddr::V6(address) => {
+                Some(SocketAddrV4::new(address.ip().to_ipv4_mapped()?, address.port()))
+            }
+        };
+        let (client, server) = (ipv4(socket.peer_addr().ok()?)?, ipv4(socket.local_addr().ok()?)?);
+        let is_remote = client.ip() != server.ip() && !client.ip().is_loopback();
+        is_remote.then_some(Self { client, server, cookie: socket.cookie().ok()? })
+    }
+
+    /// Sends a SYN with the addresses of a socket that is gone, and repeats it while the returned socket is open.
+    ///
+    /// A client that still has the connection answers with an acknowledgement. That gets a reset with the client's own sequence number,
+    /// so no translation is needed (RFC 9293, section 3.5.1).
+    pub(crate) fn probe(&self) -> io::Result<Socket> {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
+        // Only a socket in repair mode can bind to a listener's port.
+        setsockopt(&socket, sockopt::TcpRepair, &1)?;
+        socket.bind(&self.server.into())?;
+        setsockopt(&socket, sockopt::TcpRepair, &0)?;
+        // A new listener must be able to take the port.
+        socket.set_reuse_address(true)?;
+        match socket.connect(&self.client.into()) {
+            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+            _ => Ok(socket),
+        }
+    }
 }
 
-/// Returns the facts of a socket. It is an error if the socket has no time stamps or no selective acknowledgements.
-pub(crate) fn facts(socket: &Socket, client: SocketAddrV4, server: SocketAddrV4) -> io::Result<Facts> {
-    let cookie = socket.cookie()?;
-    let request: [&[u8]; 14] = [
-        &REQUEST_BYTES.to_ne_bytes(),
-        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
-        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
-        &[0; 8],
-        &[libc::AF_INET as u8, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0],
-        // In any state.
-        &[0xff; 4],
-        &server.port().to_be_bytes(),
-        &client.port().to_be_bytes(),
-        &server.ip().octets(),
-        &[0; 12],
-        &client.ip().octets(),
-        &[0; 12],
-        // On any interface.
-        &[0; 4],
-        &cookie.to_le_bytes(),
-    ];
-    let protocol = Some(libc::NETLINK_SOCK_DIAG.into());
-    let mut netlink = Socket::new(Domain::from(libc::AF_NETLINK), Type::DGRAM.nonblocking(), protocol)?;
-    // The kernel answers before the call returns.
-    netlink.send(&request.concat())?;
-    let mut reply = [0; 2048];
-    let len = netlink.read(&mut reply)?;
-    let Some(&[_, _, _, _, _, options, scales, .., a, b, c, d]) = tcp_info(&reply[..len]) else {
-        return Err(io::Error::other(
-            "the kernel does not describe its socket; is the module tcp_diag missing?",
-        ));
-    };
-    if options & STAMPS_AND_SACK != STAMPS_AND_SACK {
-        return Err(io::Error::other("it has no TCP time stamps, or no selective acknowledgements"));
+impl Diagnostics {
+    pub(crate) fn open() -> io::Result<Self> {
+        Netlink::open(libc::NETLINK_SOCK_DIAG).map(Self)
     }
-    Ok(Facts { cookie, mss: u32::from_ne_bytes([a, b, c, d]), window_scale: scales & 15 })
-}
 
-/// Returns `struct tcp_info` up to `tcpi_snd_mss`.
-fn tcp_info(reply: &[u8]) -> Option<&[u8; 20]> {
-    let number = |at: usize| Some(u16::from_ne_bytes(*reply.get(at..)?.first_chunk()?));
-    number(4).filter(|kind| *kind == SOCK_DIAG_BY_FAMILY)?;
-    let mut at = REPLY_BYTES;
-    while number(at + 2)? != INET_DIAG_INFO {
-        at += usize::from(number(at)?).max(4).next_multiple_of(4);
+    /// Returns the facts of a socket. It is an error if the socket has no time stamps or no selective acknowledgements.
+    pub(crate) fn facts(&mut self, id: SocketId) -> io::Result<Facts> {
+        let read =
+            |info: &[u8]| Some((*info.get(OPTIONS)?, *info.get(WINDOW_SCALES)?, u32_at(info, SND_MSS)?));
+        let Some((options, scales, mss)) = self.tcp_info(id)?.and_then(read) else {
+            return Err(io::Error::other(
+                "the kernel does not describe its socket; is the module tcp_diag missing?",
+            ));
+        };
+        if options & STAMPS_AND_SACK != STAMPS_AND_SACK {
+            return Err(io::Error::other("it has no TCP time stamps, or no selective acknowledgements"));
+        }
+        Ok(Facts { cookie: id.cookie, mss, window_scale: scales & 15 })
     }
-    reply.get(at + 4..)?.first_chunk()
+
+    /// Returns how many segments a socket has received and sent. `None` if its connection has ended.
+    pub(crate) fn segments(&mut self, id: SocketId) -> Option<Segments> {
+        let info = self.tcp_info(id).ok()??;
+        Some([u32_at(info, SEGS_IN)?, u32_at(info, SEGS_OUT)?])
+    }
+
+    fn tcp_info(&mut self, SocketId { client, server, cookie }: SocketId) -> io::Result<Option<&[u8]>> {
+        let request: [&[u8]; 10] = [
+            &[libc::AF_INET as u8, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0],
+            // In any state.
+            &[0xff; 4],
+            &server.port().to_be_bytes(),
+            &client.port().to_be_bytes(),
+            &server.ip().octets(),
+            &[0; 12],
+            &client.ip().octets(),
+            &[0; 12],
+            // On any interface.
+            &[0; 4],
+            &cookie.to_le_bytes(),
+        ];
+        let reply = self.0.request(SOCK_DIAG_BY_FAMILY, &request.concat(), SOCK_DIAG_BY_FAMILY)?;
+        Ok(reply.and_then(|reply| attribute(reply.get(MESSAGE_BYTES..)?, INET_DIAG_INFO)))
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use memcached_kernel::{EVENTS, KernelPath, Settings};
+use memcached_kernel::{EVENTS, KernelPath, Mode, Settings};
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 
@@ -16,6 +16,11 @@ pub(crate) fn interfaces_of(switch: &fabric_switch::Config) -> Vec<String> {
 }
 
 impl Config {
+    /// Returns whether the node may load eBPF programs for TCP connections.
+    pub fn uses_kernel_path(&self) -> bool {
+        self.proxy.kernel_path != Mode::Never
+    }
+
     /// Returns where the kernel is to answer hot keys over TCP.
     pub fn kernel_settings(&self) -> Settings {
         let cached = self.pools.iter().filter(|pool| pool.cache.is_some());
@@ -51,6 +56,8 @@ pub(crate) fn collect(path: &KernelPath, metrics: &mut Metrics) {
     for (name, help) in EVENTS {
         metrics.counter(&format!("smartswitch_kernel_tcp_{name}_total"), help, &[], status.counters[name]);
     }
+    let help = "TCP connections that were reset, because they had lost the programs in the kernel or did not end in time.";
+    metrics.counter("smartswitch_kernel_tcp_resets_total", help, &[], status.resets);
     let help = "TCP connections that the programs in the kernel track.";
     metrics.gauge("smartswitch_kernel_tcp_tracked", help, &[], status.connections as f64);
     for (name, interface) in &status.interfaces {

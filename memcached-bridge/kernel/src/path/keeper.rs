@@ -1,4 +1,4 @@
-//! The thread that loads and attaches the programs, and removes closed connections.
+//! The thread that loads and attaches the programs, checks the connections, and removes closed ones.
 //!
 //! The programs are loaded and attached when the first client on another machine asks for hot keys. Only XDP is attached at the start, because
 //! that may reset the card.
@@ -15,9 +15,10 @@ use crate::connections::Connections;
 use crate::hooks::{Hooks, attach_xdp};
 use crate::machine::{self, Interface};
 use crate::program::Programs;
+use crate::socket::Diagnostics;
 use crate::{Error, Mode, Settings, crash};
 
-/// Time between two looks at closed connections and at the interfaces.
+/// Time between two checks of the connections and the interfaces.
 const SWEEP: Duration = Duration::from_secs(1);
 /// How long a node that stops waits until its clients have their last bytes.
 const FAREWELL: Duration = Duration::from_millis(900);
@@ -42,9 +43,11 @@ impl<'a> Keeper<'a> {
         let mut keeper = Self { path, settings, loaded: None, _links: None };
         // Removes the filters that a crash has left.
         drop(Hooks::of_this_kernel());
+        let mut diagnostics = Diagnostics::open()?;
         loop {
             if !addresses.is_empty() {
                 keeper.serve(&addresses)?;
+                path.check(&mut diagnostics);
                 path.sweep();
             }
             let next = if addresses.is_empty() {
@@ -60,6 +63,9 @@ impl<'a> Keeper<'a> {
         let deadline = Instant::now() + FAREWELL;
         while path.sweep() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(10));
+        }
+        if let Some(connections) = path.state().connections.take() {
+            connections.end(machine::now());
         }
         Ok(())
     }
@@ -78,9 +84,11 @@ impl<'a> Keeper<'a> {
 
     fn try_once(&mut self, interface: &Interface) -> Result<InterfaceStatus, Error> {
         let Interface { name, index, .. } = interface;
-        if let Some(tried) = self.path.state().status.interfaces.values().find(|tried| tried.index == *index)
-        {
-            return Ok(tried.clone());
+        let tried = self.path.state().status.interfaces.values().find(|tried| tried.index == *index).cloned();
+        if let Some(tried) = tried {
+            // A firewall may have been started since.
+            let obstacle = tried.hook.and_then(|_| self.settings.check(interface).err());
+            return Ok(obstacle.map_or(tried, |obstacle| self.give_up(interface, &obstacle)));
         }
         let (hook, error) = match self.settings.check(interface) {
             Ok(()) => self.attach(interface)?,
@@ -107,6 +115,18 @@ impl<'a> Keeper<'a> {
         let status = InterfaceStatus { hook, reason, index: *index };
         self.path.state().status.interfaces.insert(name.clone(), status.clone());
         Ok(status)
+    }
+
+    /// Resets the connections on an interface, and tracks no more there.
+    fn give_up(&self, Interface { name, index, .. }: &Interface, reason: &Error) -> InterfaceStatus {
+        tracing::warn!(interface = name, %reason, "the kernel no longer answers hot keys over TCP");
+        let status = InterfaceStatus { hook: None, reason: Some(reason.to_string()), index: *index };
+        let mut state = self.path.state();
+        state.status.interfaces.retain(|_, tried| tried.index != *index);
+        state.status.interfaces.insert(name.clone(), status.clone());
+        state.addresses.values_mut().for_each(|interface| _ = interface.take_if(|used| used == index));
+        state.connections.iter_mut().for_each(|connections| connections.abort_on(*index));
+        status
     }
 
     /// Returns the best hook that the interface gave, and why it gave no better one. An error concerns all interfaces.

@@ -1,7 +1,7 @@
 //! A seeded simulation of one connection, with the real programs between two models of TCP (`BPF_PROG_TEST_RUN`).
 //!
 //! The network loses, reorders, duplicates and damages segments. Both ends retransmit with other borders, send keep-alives and close their windows.
-//! The tracking begins at any moment. A run ends in order, with a reset, or with the removal of the programs. `SEEDS=1000` runs more seeds.
+//! Some paths silently drop large replies of the programs. The tracking begins at any moment. A run ends in order, with a reset, or with the removal of the programs. `SEEDS=1000` runs more seeds.
 //!
 //! The kernel returns one frame for each run of a program. So a reply that the program sends as a copy counts as lost.
 
@@ -37,6 +37,8 @@ struct Simulation<'a> {
     random: Random,
     /// One in so many events is a fault.
     faults: usize,
+    /// The path drops larger replies of the programs.
+    path_mss: usize,
     is_attached: bool,
     client: Peer,
     socket: Peer,
@@ -184,7 +186,9 @@ impl Simulation<'_> {
                     sent.data.len() <= MSS
                         && (!is_ours || sent.echo.wrapping_sub(self.client.first) < 1 << 20)
                 );
-                self.network.push_back(sent);
+                if !is_ours || sent.data.len() <= self.path_mss {
+                    self.network.push_back(sent);
+                }
             }
             Some(None) => assert!(is_damaged, "a wrong checksum after {segment:?}"),
             None => {}
@@ -227,6 +231,7 @@ fn root_the_kernel_keeps_both_streams_whole() {
             memory: &memory,
             scope: Scope::of_frontend(seed as u32, 0),
             faults: random.choose(&[6, 20, 100]),
+            path_mss: random.choose(&[MSS, MSS, 500]),
             random,
             is_attached: false,
             client,

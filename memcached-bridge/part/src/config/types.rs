@@ -88,7 +88,7 @@ impl Default for Proxy {
         Self {
             threads: default_threads(),
             coalesce: Duration::from_micros(Self::COALESCE_US),
-            kernel_path: Mode::Auto,
+            kernel_path: Mode::default(),
         }
     }
 }

@@ -201,9 +201,7 @@ impl Connection {
     }
 
     async fn run(mut self, draining: watch::Receiver<bool>) {
-        let ended = self.answer_requests(draining).await;
-        self.shortcut.close(self.stream.tcp());
-        if ended.is_ok() {
+        if self.answer_requests(draining).await.is_ok() {
             self.stream.close().await;
         }
     }

@@ -30,7 +30,6 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.task.abort();
-        self.socket.iter().for_each(Socket::prepare_close);
     }
 }
 
@@ -84,10 +83,6 @@ impl Socket {
 
     fn count_sent(&mut self, len: usize) {
         self.shortcut.iter_mut().for_each(|(shortcut, _)| shortcut.sent(len));
-    }
-
-    fn prepare_close(&self) {
-        self.shortcut.iter().for_each(|(shortcut, _)| shortcut.close(self.stream.tcp()));
     }
 
     /// Reads what there is.
@@ -162,7 +157,6 @@ impl Socket {
 
     /// The stream, if its end takes more than closing the socket.
     pub(super) fn into_farewell(self) -> Option<Stream> {
-        self.prepare_close();
         match self.stream {
             Stream::Plain(_) => None,
             tls @ Stream::Tls(_) => Some(tls),

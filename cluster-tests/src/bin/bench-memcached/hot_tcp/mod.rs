@@ -49,7 +49,7 @@ const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Results {
-    /// Gets of hot keys for each processor second, relative to twemproxy: with `kernel_path = "xdp"`, and with the default. The clients
+    /// Gets of hot keys for each processor second, relative to twemproxy: with `kernel_path = "xdp"`, and with `"auto"`. The clients
     /// have no TCP stack.
     of_twemproxy: Option<f64>,
     auto_of_twemproxy: Option<f64>,
