@@ -34,7 +34,7 @@ struct Entry {
 }
 
 /// A part, as `/api/status` has it under `parts`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PartStatus {
     /// The part's name, such as `kafka`.
     pub name: String,
@@ -47,15 +47,24 @@ pub struct PartStatus {
     /// What works worse than it could.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// What has failed while the part still serves.
+    #[serde(default)]
+    pub faults: Vec<String>,
+    /// The state of the part's resources, for people.
+    #[serde(default)]
+    pub details: Vec<String>,
 }
 
 impl PartStatus {
-    /// Describes the part for people: one line, and one more for each trouble and note.
+    /// Describes the part for people: one line, and one more for each trouble, fault, note and detail.
     pub fn lines(&self) -> Vec<String> {
         let state = if self.runs { self.serves.join(", ") } else { "not started".to_owned() };
         let troubles = self.troubles.iter().map(|trouble| format!("  WAITS: {trouble}"));
         let notes = self.notes.iter().map(|note| format!("  NOTE: {note}"));
-        std::iter::once(format!("{:<10} {state}", self.name)).chain(troubles).chain(notes).collect()
+        let faults = self.faults.iter().map(|fault| format!("  FAULT: {fault}"));
+        let details = self.details.iter().map(|detail| format!("  {detail}"));
+        let head = std::iter::once(format!("{:<10} {state}", self.name));
+        head.chain(troubles).chain(faults).chain(notes).chain(details).collect()
     }
 }
 
@@ -134,7 +143,17 @@ impl Registry {
         let describe = |Entry { name, part, troubles, .. }: Entry| {
             let serves = part.iter().flat_map(|part| part.serves()).collect();
             let notes = part.iter().flat_map(|part| part.notes()).collect();
-            PartStatus { name: name.to_owned(), runs: part.is_some(), serves, troubles, notes }
+            let faults = part.iter().flat_map(|part| part.faults()).collect();
+            let details = part.iter().flat_map(|part| part.details()).collect();
+            PartStatus {
+                name: name.to_owned(),
+                runs: part.is_some(),
+                serves,
+                troubles,
+                notes,
+                faults,
+                details,
+            }
         };
         entries
             .into_iter()
@@ -166,11 +185,14 @@ impl Registry {
         metrics.gauge("smartswitch_info", help, &labels, 1.0);
         let uptime = self.started.elapsed().as_secs_f64();
         metrics.gauge("smartswitch_uptime_seconds", "Seconds since the node started.", &[], uptime);
-        for PartStatus { name, runs, troubles, .. } in self.describe() {
+        for PartStatus { name, runs, troubles, faults, .. } in self.describe() {
             let labels = [("part", name.as_str())];
             metrics.gauge("smartswitch_part_runs", "1 if the part has started.", &labels, f64::from(runs));
             let help = "Things that the part waits for; `smartswitch status` names them.";
             metrics.gauge("smartswitch_part_troubles", help, &labels, troubles.len() as f64);
+            let help =
+                "Things that have failed while the part still serves; `smartswitch status` names them.";
+            metrics.gauge("smartswitch_part_faults", help, &labels, faults.len() as f64);
         }
         memory::collect(&self.budget, &mut metrics);
         self.certificates().iter().for_each(|certificate| certificate.collect(&mut metrics));

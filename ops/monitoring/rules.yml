@@ -18,6 +18,36 @@ groups:
           summary: "The part {{ $labels.part }} of node {{ $labels.instance }} cannot do all of its work."
           action: "`smartswitch status` on the host says what it waits for. It goes on by itself once that is mended."
 
+      - alert: SmartSwitchPartHasFault
+        expr: smartswitch_part_faults > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The part {{ $labels.part }} of node {{ $labels.instance }} serves with a fault, such as a failed cache disk."
+          action: "`smartswitch status` on the host names it. Without its disk, a cache sends more requests to the origins."
+
+      - alert: SmartSwitchCacheDiskErrors
+        expr: >-
+          increase(smartswitch_content_disk_errors_total[1h]) > 0
+          or increase(smartswitch_embedded_disk_errors_total[1h]) > 0
+          or increase(smartswitch_content_disk_bypasses_total[1h]) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: "A cache disk of node {{ $labels.instance }} had I/O errors, or was often too slow."
+          action: "The node's log has the errors. Look for a full, overloaded or failing drive: `df`, `iostat` and `dmesg`."
+
+      - alert: SmartSwitchCacheDiskDamaged
+        # The start finds a damaged index before the first scrape, so no increase shows that.
+        expr: >-
+          increase(smartswitch_content_disk_damaged_chunks_total[1h]) > 0
+          or increase(smartswitch_embedded_disk_lost_total[1h]) > 0
+          or increase(smartswitch_content_disk_index_resets_total[1h]) > 0
+          or smartswitch_content_disk_index_resets_total > 0 and smartswitch_uptime_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} has found damage on a cache disk, and has dropped what was damaged."
+          action: "Check the drive with `smartctl`. If `smartswitch status` shows an index reset, pin files again."
+
       - alert: SmartSwitchShardWithoutLeader
         expr: max by (shard) (smartswitch_directory_has_leader) == 0
         for: 1m

@@ -11,6 +11,10 @@ tests:
       - {series: 'smartswitch_directory_has_leader{instance="a",shard="1"}', values: "1x90"}
       - {series: 'smartswitch_directory_voters{instance="a",shard="1"}', values: "3x90"}
       - {series: 'smartswitch_part_troubles{instance="a",part="hdfs"}', values: "0x90"}
+      - {series: 'smartswitch_part_faults{instance="a",part="content"}', values: "0x77 1 0x12"}
+      - {series: 'smartswitch_content_disk_bypasses_total{instance="a"}', values: "0x77 1x12"}
+      - {series: 'smartswitch_content_disk_index_resets_total{instance="a"}', values: "1x90"}
+      - {series: 'smartswitch_uptime_seconds{instance="a"}', values: "0+60x90"}
       - {series: 'smartswitch_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
       - {series: 'smartswitch_directory_waits{instance="a"}', values: "0x90"}
       - {series: 'smartswitch_info{instance="a",version="1"}', values: "1x90"}
@@ -22,6 +26,9 @@ tests:
       - {eval_time: 80m, alertname: SmartSwitchShardWithFewCopies}
       - {eval_time: 80m, alertname: SmartSwitchNodeWaits}
       - {eval_time: 80m, alertname: SmartSwitchPartWaits}
+      - {eval_time: 80m, alertname: SmartSwitchPartHasFault}
+      - {eval_time: 80m, alertname: SmartSwitchCacheDiskErrors}
+      - {eval_time: 80m, alertname: SmartSwitchCacheDiskDamaged}
       - {eval_time: 80m, alertname: SmartSwitchCertificateFileExpires}
       - {eval_time: 80m, alertname: SmartSwitchCertificateExpires}
       - {eval_time: 80m, alertname: SmartSwitchVersionsDiffer}
@@ -36,6 +43,11 @@ tests:
       - {series: 'smartswitch_directory_has_leader{instance="b",shard="1"}', values: "0x90"}
       - {series: 'smartswitch_directory_voters{instance="b",shard="1"}', values: "2x90"}
       - {series: 'smartswitch_part_troubles{instance="b",part="hdfs"}', values: "1x90"}
+      - {series: 'smartswitch_part_faults{instance="b",part="content"}', values: "1x90"}
+      - {series: 'smartswitch_content_disk_errors_total{instance="b"}', values: "0+1x90"}
+      - {series: 'smartswitch_content_disk_damaged_chunks_total{instance="b"}', values: "0+1x90"}
+      - {series: 'smartswitch_content_disk_index_resets_total{instance="c"}', values: "1x90"}
+      - {series: 'smartswitch_uptime_seconds{instance="c"}', values: "600x90"}
       - {series: 'smartswitch_certificate_expires_seconds{instance="b"}', values: "91200x90"}
       - {series: 'smartswitch_directory_waits{instance="b"}', values: "1x90"}
       - {series: 'smartswitch_directory_lives_failed_total{instance="b"}', values: "0+1x90"}
@@ -56,6 +68,9 @@ tests:
           - {labels: '{alertname="SmartSwitchShardWithFewCopies"}', value: 1}
           - {labels: '{alertname="SmartSwitchNodeWaits"}', value: 1}
           - {labels: '{alertname="SmartSwitchPartWaits"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPartHasFault"}', value: 1}
+          - {labels: '{alertname="SmartSwitchCacheDiskErrors"}', value: 1}
+          - {labels: '{alertname="SmartSwitchCacheDiskDamaged"}', value: 2}
           - {labels: '{alertname="SmartSwitchCertificateFileExpires"}', value: 1}
           - {labels: '{alertname="SmartSwitchDirectoryWritesFail"}', value: 1}
           - {labels: '{alertname="SmartSwitchCertificateExpires"}', value: 1}

@@ -9,12 +9,10 @@
 //! | eviction | empties regions, and has their hot chunks written again |
 //! | care | probes a bypassed disk, and reads all chunks slowly to find damage |
 
-use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -25,6 +23,7 @@ use crate::policy::History;
 use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
 
+mod attach;
 mod buffer;
 mod care;
 mod eviction;
@@ -46,12 +45,28 @@ pub(crate) use queue::{Change, Why};
 
 /// The folder of the index in the folder of the store.
 const INDEX: &str = "smartswitch-index";
+/// All that the store has in its folder.
+pub(crate) const FILES: [&str; 2] = [file::NAME, INDEX];
 /// Threads that read.
 const READERS: usize = 3;
 /// Jobs that wait for them at most.
 const MAX_JOBS: usize = 512;
+/// The memory of these jobs, of the chunks that are being read, and of the threads' stacks, roughly.
+const READ_MEMORY: u64 = 6 << 20;
 /// While the store closes, it looks this often whether its threads have ended, or hang.
 const CLOSE_STEP: Duration = Duration::from_millis(1);
+
+/// Returns the most memory that a disk of this capacity takes.
+pub(crate) fn max_memory(capacity: u64) -> u64 {
+    let threads =
+        queue::MAX_BYTES + write::MAX_MEMORY + eviction::MAX_MEMORY + leaving::MAX_BYTES + READ_MEMORY;
+    // The table of regions, and RocksDB's list of its files.
+    let tables = capacity >> 16;
+    threads + tables + index::max_memory(capacity) + pins::max_memory(capacity)
+}
+
+/// Puts a layer around the file. Tests inject faults with it.
+pub(crate) type Wrap = Box<dyn Fn(Box<dyn Device>) -> Box<dyn Device> + Send + Sync>;
 
 /// Lengths and times. Tests choose smaller ones.
 #[derive(Clone, Debug)]
@@ -91,11 +106,12 @@ impl Default for Tuning {
 pub(crate) struct Disk {
     /// Comes first, because it must be closed before the file is unlocked.
     index: index::Index,
-    /// The next probe throws the index away.
-    index_is_damaged: AtomicBool,
-    device: Box<dyn Device>,
-    /// The same file, to unlock it.
-    file: File,
+    /// What the next probe does with the index.
+    index_condition: Mutex<index::Condition>,
+    /// Empty until the disk could be opened.
+    storage: OnceLock<attach::Storage>,
+    settings: DiskSettings,
+    wrap: Wrap,
     regions: regions::Regions,
     pins: pins::Pins,
     pub(crate) queue: queue::Queue,
@@ -106,7 +122,8 @@ pub(crate) struct Disk {
     counting: Arc<Counting>,
     tuning: Tuning,
     is_new: bool,
-    is_short_of_space: bool,
+    /// The filesystem has no space for the file, so the disk has no chunks.
+    has_no_space: AtomicBool,
 }
 
 type Job = Box<dyn FnOnce(&Disk) + Send>;
@@ -121,30 +138,21 @@ pub(crate) struct Running {
 }
 
 impl Disk {
-    /// Opens a disk. Returns `None` if the filesystem has no space for it.
+    /// Opens a disk. It is bypassed if that fails for a reason that may pass.
     pub(crate) fn open(
-        settings: &DiskSettings,
+        settings: DiskSettings,
         tuning: Tuning,
-        wrap: impl FnOnce(Box<dyn Device>) -> Box<dyn Device>,
+        wrap: Wrap,
         counting: Arc<Counting>,
-    ) -> Result<Option<Self>, OpenError> {
-        let DiskSettings { path, capacity } = settings;
-        let file::Regions { file, count, is_short } = file::open(path, *capacity, tuning.region)?;
-        if count == 0 {
-            tracing::warn!("{} has no space: content is kept in memory only", path.display());
-            return Ok(None);
-        }
-        if is_short {
-            let space = u64::from(count) * tuning.region;
-            tracing::warn!("{} has less space than its capacity: {space} bytes are used", path.display());
-        }
-        let failed = |problem| OpenError::Io { path: path.clone(), problem };
+    ) -> Result<Self, OpenError> {
+        file::check_capacity(&settings, tuning.region)?;
         let mut disk = Self {
-            device: wrap(Box::new(file.try_clone().map_err(failed)?)),
-            file,
-            index: index::Index::new(path.join(INDEX)),
-            index_is_damaged: AtomicBool::new(false),
-            regions: regions::Regions::new(count),
+            index: index::Index::new(settings.path.join(INDEX), settings.capacity),
+            index_condition: Mutex::default(),
+            storage: OnceLock::new(),
+            settings,
+            wrap,
+            regions: regions::Regions::new(0),
             pins: pins::Pins::default(),
             queue: queue::Queue::default(),
             health: health::Health::default(),
@@ -152,83 +160,51 @@ impl Disk {
             news: tokio::sync::Notify::new(),
             counting,
             tuning,
-            is_new: false,
-            is_short_of_space: is_short,
+            is_new: true,
+            has_no_space: AtomicBool::new(false),
         };
-        disk.restore(path).map_err(failed)?;
-        disk.is_new = disk.regions.totals().chunks == 0;
-        Ok(Some(disk))
-    }
-
-    /// Finds out which regions have content. Begins empty if index and content do not belong together.
-    fn restore(&self, path: &Path) -> io::Result<()> {
-        match self.index.reopen() {
-            Err(problem) if index::is_damage(&problem) => {
-                tracing::warn!("{}: {problem}; the disk begins empty", path.display());
-                return self.begin_again();
+        match disk.attach() {
+            Ok(()) => {
+                disk.is_new = disk.regions.totals().chunks == 0;
+                // A start may be slow.
+                disk.health.recover();
             }
-            result => result?,
-        }
-        let (id, index) = (file::read_id(&*self.device, self.tuning.region)?, self.index.id()?);
-        if id.is_none() || id != index {
-            if id.or(index).is_some() {
-                tracing::warn!(
-                    "{}: index and content do not belong together; the disk begins empty",
-                    path.display()
-                );
+            Err(problem) if problem.kind() == io::ErrorKind::ResourceBusy => {
+                return Err(OpenError::InUse { path: disk.settings.path });
             }
-            return self.begin_again();
+            Err(problem) if disk.has_no_space() => disk.health.fail(&problem),
+            Err(problem) => {
+                disk.is_new = false;
+                disk.counting.disk_errors.add(1);
+                disk.health.fail(&problem);
+            }
         }
-        // Regions that the capacity has no space for any more, or that are older than another in their slot.
-        let mut void = Vec::new();
-        self.index.contents((0, 0), |content| {
-            let gone = self.regions.restore(content.region);
-            self.regions.add(content.region, 1, content.length.into());
-            void.extend(gone.filter(|gone| void.last() != Some(gone)));
-            true
-        })?;
-        for region in void {
-            self.leaving.tell(self.index.leave(&[region])?);
-            self.index.forget(&[region])?;
-        }
-        let (kept, ended): (Vec<_>, Vec<_>) =
-            self.index.pins()?.into_iter().partition(|(_, _, until)| *until > pins::now());
-        kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(prefix, bytes, until));
-        self.index.remove_pins(ended.iter().map(|(prefix, ..)| prefix))
+        Ok(disk)
     }
 
-    /// Throws away the index, and with it all content.
-    fn begin_again(&self) -> io::Result<()> {
-        let (regions, id) = (self.regions.full(), fastrand::u64(1..));
-        self.regions.close(&regions);
-        self.pins.clear();
-        let cleared =
-            self.index.clear(id).and_then(|()| file::write_id(&*self.device, self.tuning.region, id));
-        match cleared {
-            Ok(()) => self.regions.free(&regions),
-            Err(_) => self.regions.stay(&regions),
-        }
-        self.index_is_damaged.store(cleared.is_err(), Ordering::SeqCst);
-        cleared
-    }
-
-    /// Whether it had no chunks when it was opened.
+    /// Whether it certainly had no chunks when it was opened.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 
+    pub(crate) fn has_no_space(&self) -> bool {
+        self.has_no_space.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn status(&self) -> DiskStatus {
         let totals = self.regions.totals();
+        let wanted = file::regions_in(self.settings.capacity, self.tuning.region);
         DiskStatus {
-            path: Default::default(),
+            path: self.settings.path.clone(),
             capacity: totals.regions * self.tuning.region,
             bytes: totals.bytes,
+            used_bytes: (totals.regions - totals.free) * self.tuning.region,
             chunks: totals.chunks,
             pinned_bytes: self.pins.bytes(),
             max_pinned_bytes: self.pin_limit(),
             regions: totals.regions,
             free_regions: totals.free,
-            is_short_of_space: self.is_short_of_space,
+            is_short_of_space: self.has_no_space() || (1..wanted).contains(&totals.regions),
             bypassed: self.health.bypassed(),
             bypasses: self.health.bypasses(),
         }
@@ -261,10 +237,29 @@ impl Disk {
         self.index.list(prefix, after, limit)
     }
 
+    /// Returns the content of a region in pages.
+    fn pages(&self, sequence: u64) -> impl Iterator<Item = io::Result<Vec<row::Content>>> {
+        let mut next = Some(0);
+        std::iter::from_fn(move || {
+            let _operation = self.health.start("reading the index", self.tuning.write_limit);
+            let page = self.index.page(sequence, next.take()?, index::PAGE_ROWS);
+            if let Ok(page) = &page {
+                next = page.last()?.offset.checked_add(1);
+            }
+            Some(page)
+        })
+    }
+
+    fn index_condition(&self) -> MutexGuard<'_, index::Condition> {
+        self.index_condition.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Bypasses the disk after an error.
     fn fail(&self, problem: &io::Error) {
         self.counting.disk_errors.add(1);
-        self.index_is_damaged.fetch_or(index::is_corruption(problem), Ordering::SeqCst);
+        let mut condition = self.index_condition();
+        *condition = index::Condition::after(problem).max(*condition);
+        drop(condition);
         self.health.fail(problem);
     }
 }
@@ -303,6 +298,22 @@ impl Running {
         &self,
         job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
+        self.call_within(self.disk.tuning.read_limit, job).await
+    }
+
+    /// The same as [`call`](Self::call) for a job with thousands of rows. It may take as long as a write.
+    pub(crate) async fn call_bulk<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        self.call_within(self.disk.tuning.write_limit, job).await
+    }
+
+    async fn call_within<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
         if !self.disk.health.is_well() {
             return None;
         }
@@ -311,7 +322,7 @@ impl Running {
             if reply.is_closed() {
                 return;
             }
-            let operation = disk.health.start("reading", disk.tuning.read_limit);
+            let operation = disk.health.start("reading", limit);
             let result = job(disk);
             drop(operation);
             // The receiver may have given up.
@@ -323,7 +334,7 @@ impl Running {
             return None;
         }
         drop(jobs);
-        match tokio::time::timeout(self.disk.tuning.read_limit, answer).await {
+        match tokio::time::timeout(limit, answer).await {
             Ok(result) => result.ok().flatten(),
             Err(_) => {
                 self.disk.counting.busy.add(1);
@@ -367,7 +378,7 @@ impl Running {
         }
         self.disk.index.close();
         // The lock goes with the process in any case.
-        _ = self.disk.file.unlock();
+        _ = self.disk.storage().and_then(|storage| storage.file.unlock());
     }
 }
 

@@ -11,12 +11,13 @@
 //! | `store` | [`Store`]: memory in front of the disk |
 //! | `chunk` | [`Chunk`], and where it is kept |
 //! | `settings`, `status` | what can be set, and what can be observed |
-//! | [`space`] | allocates files |
+//! | [`space`] | how much of a filesystem a cache may take, and its allocation |
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
 //! | `buffer`, `pages` | the memory of chunks: a [`Buffer`] to fill, and the [`Lender`] of its pages |
 //! | `hashing` | computes digests beside transfers |
 //! | `disk` | the chunks on disk: threads, and what they share |
+//! | `disk::attach` | opens file and index, and throws away a damaged index |
 //! | `disk::file` | the file of regions, and the trait for disks |
 //! | `disk::index`, `disk::row` | which chunk is where, in RocksDB |
 //! | `disk::regions` | which regions are free, written and read |

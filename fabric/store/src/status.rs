@@ -36,6 +36,8 @@ pub struct DiskStatus {
     pub capacity: u64,
     /// The length of all chunks.
     pub bytes: u64,
+    /// The part of `capacity` that is not free. It includes the index rows of small chunks.
+    pub used_bytes: u64,
     /// The number of chunks.
     pub chunks: u64,
     /// The space that pinned chunks take.
@@ -46,7 +48,7 @@ pub struct DiskStatus {
     pub regions: u64,
     /// The number of regions that are free.
     pub free_regions: u64,
-    /// Whether the filesystem had less space than the setting allows.
+    /// Whether the filesystem had less usable space than the setting.
     pub is_short_of_space: bool,
     /// Why the disk is not used at the moment.
     pub bypassed: Option<String>,
@@ -100,6 +102,8 @@ counters! {
     busy,
     /// Operations of the disk that failed.
     disk_errors,
+    /// Times that the index was damaged, and the disk began empty.
+    index_resets,
 }
 
 #[derive(Debug, Default)]

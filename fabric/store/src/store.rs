@@ -9,15 +9,14 @@ use std::{future, io, thread};
 use naming::{Name, NameRef};
 use tokio::sync::oneshot;
 
-use crate::disk::{Change, Device, Disk, Running, Tuning, Why};
+use crate::disk::{Change, Disk, Running, Tuning, Why, Wrap};
 use crate::hashing::hash_beside;
 use crate::late::Late;
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
 use crate::status::Counting;
 use crate::{
-    Chunk, DiskStatus, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings, Status,
-    Stored, Tier,
+    Chunk, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings, Status, Stored, Tier,
 };
 
 /// The pause before a question to a disk that is bypassed or busy is asked again.
@@ -44,7 +43,6 @@ struct Inner {
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
     late: Late,
-    /// `None` without a disk, or without space on it.
     disk: Option<Running>,
     counting: Arc<Counting>,
     /// Removals so far.
@@ -52,19 +50,15 @@ struct Inner {
 }
 
 impl Store {
-    /// Opens a store. What is damaged on disk is thrown away.
+    /// Opens a store. What is damaged on disk is thrown away. A disk that fails is [bypassed](crate::DiskStatus::bypassed) until it works.
     ///
     /// # Errors
-    /// If the capacity is too small, or the folder is in use or cannot be written.
+    /// If the capacity is too small, or the folder is in use.
     pub async fn open(settings: Settings) -> Result<Self, OpenError> {
-        Self::open_with(settings, Tuning::default(), |device| device).await
+        Self::open_with(settings, Tuning::default(), Box::new(|device| device)).await
     }
 
-    pub(crate) async fn open_with(
-        settings: Settings,
-        tuning: Tuning,
-        wrap: impl FnOnce(Box<dyn Device>) -> Box<dyn Device> + Send + 'static,
-    ) -> Result<Self, OpenError> {
+    pub(crate) async fn open_with(settings: Settings, tuning: Tuning, wrap: Wrap) -> Result<Self, OpenError> {
         let counting = Arc::new(Counting::default());
         let capacity = settings.disk.as_ref().map_or(0, |disk| disk.capacity).max(settings.memory);
         let history = Arc::new(History::new(capacity));
@@ -73,22 +67,20 @@ impl Store {
             Some(disk) => {
                 let (reply, opened) = oneshot::channel();
                 let (counting, history) = (Arc::clone(&counting), Arc::clone(&history));
-                let failed = move |path, problem| OpenError::Io { path, problem };
+                let failed = move |path, problem| OpenError::Threads { path, problem };
                 let path = disk.path.clone();
                 // Takes a while if there are many chunks.
                 let open = move || {
-                    let running = Disk::open(&disk, tuning, wrap, counting).and_then(|disk_or_none| {
-                        disk_or_none
-                            .map(|disk| Running::start(disk, history))
-                            .transpose()
-                            .map_err(|problem| failed(disk.path, problem))
+                    let path = disk.path.clone();
+                    let running = Disk::open(disk, tuning, wrap, counting).and_then(|disk| {
+                        Running::start(disk, history).map_err(|problem| failed(path, problem))
                     });
                     // Whoever wanted the store may be gone.
                     _ = reply.send(running);
                 };
                 let thread = thread::Builder::new().name("store-open".to_owned()).spawn(open);
                 thread.map_err(|problem| failed(path.clone(), problem))?;
-                opened.await.map_err(|problem| failed(path, io::Error::other(problem)))??
+                Some(opened.await.map_err(|problem| failed(path, io::Error::other(problem)))??)
             }
         };
         let memory = Memory::new(settings.memory);
@@ -172,7 +164,7 @@ impl Store {
         if self.is_in_memory(name) {
             return Some(true);
         }
-        let Some(running) = &self.0.disk else { return Some(false) };
+        let Some(running) = self.0.disk() else { return Some(false) };
         let name = name.to_name();
         running.call(move |disk| disk.has(name.as_name())).await
     }
@@ -201,7 +193,7 @@ impl Store {
         self.0.memory.put(key, name.clone(), chunk.clone(), used);
         if keep == Keep::Disk && !self.0.write(&name, chunk) {
             if fits {
-                self.0.late.add(name);
+                self.0.late.names().insert(name);
             }
             self.0.counting.not_kept.add(1);
         }
@@ -216,9 +208,9 @@ impl Store {
     /// Keeps the chunks below `prefix` from being evicted from the disk, also those that are put later. They have `length` bytes.
     ///
     /// # Errors
-    /// Without a disk, or if pins would take more than [their share](DiskStatus::max_pinned_bytes).
+    /// Without a disk, or if pins would take more than [their share](crate::DiskStatus::max_pinned_bytes).
     pub async fn pin(&self, prefix: Name, length: u64) -> Result<Pin, PinError> {
-        let running = self.0.disk.as_ref().ok_or(PinError::NoDisk)?;
+        let running = self.0.disk().ok_or(PinError::NoDisk)?;
         running.call(move |disk| disk.pin(prefix, length)).await.ok_or(PinError::Unavailable)?
     }
 
@@ -227,7 +219,7 @@ impl Store {
     /// # Errors
     /// If the disk does not answer, or the pin has ended in that way.
     pub async fn keep_pin(&self, pin: Pin, time: Duration) -> Result<(), PinError> {
-        let running = self.0.disk.as_ref().ok_or(PinError::NoDisk)?;
+        let running = self.0.disk().ok_or(PinError::NoDisk)?;
         // The clock of pins has whole seconds.
         let keep = move |disk: &Disk| disk.keep_pin(&pin.prefix, time.as_secs().saturating_add(1));
         (running.call(keep).await == Some(true)).then_some(()).ok_or(PinError::Unavailable)
@@ -262,8 +254,8 @@ impl Store {
         self.0.history.forget(key);
         self.0.memory.remove(key);
         let mut late = self.0.late.names();
-        late.remove(name.as_bytes());
-        if let Some(Running { disk, .. }) = &self.0.disk {
+        late.remove(name);
+        if let Some(Running { disk, .. }) = self.0.disk() {
             disk.queue.remove(name.to_name());
         }
         drop(late);
@@ -288,10 +280,10 @@ impl Store {
         let prefixes: Vec<&Name> = prefixes.iter().filter(is_outermost).collect();
         let mut names: BTreeSet<Name> = self.names_in_memory().filter(&is_below).collect();
         names.iter().for_each(|name| self.remove(name.as_name()));
-        if let Some(running) = &self.0.disk {
+        if let Some(running) = self.0.disk() {
             running.call(move |disk| disk.unpin(is_below)).await?;
         }
-        while let Some(running) = &self.0.disk {
+        while let Some(running) = self.0.disk() {
             let mut stored = Vec::new();
             for prefix in &prefixes {
                 stored.extend(self.try_list(prefix.as_name(), usize::MAX).await?);
@@ -332,7 +324,7 @@ impl Store {
             let news = running.disk.news.notified();
             tokio::pin!(news);
             news.as_mut().enable();
-            match running.call(move |disk| disk.unpublished(limit.max(1))).await {
+            match running.call_bulk(move |disk| disk.unpublished(limit.max(1))).await {
                 Some(stored) if !stored.is_empty() => return stored,
                 Some(_) => news.await,
                 None => tokio::time::sleep(RETRY).await,
@@ -346,7 +338,7 @@ impl Store {
         let names: Arc<[Name]> = names.into();
         while running.disk.health.is_well() {
             let names = Arc::clone(&names);
-            if running.call(move |disk| disk.mark_published(&names)).await.is_some() {
+            if running.call_bulk(move |disk| disk.mark_published(&names)).await.is_some() {
                 return;
             }
             tokio::time::sleep(RETRY).await;
@@ -369,7 +361,7 @@ impl Store {
 
     /// The same as [`list`](Self::list), but `None` if the disk is bypassed or does not answer.
     pub async fn try_list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
-        let Some(running) = &self.0.disk else { return Some(Vec::new()) };
+        let Some(running) = self.0.disk() else { return Some(Vec::new()) };
         let mut all: Vec<Stored> = Vec::new();
         loop {
             let (prefix, after) = (prefix.to_name(), all.last().map(|stored| stored.name.clone()));
@@ -393,7 +385,7 @@ impl Store {
                 let name = |Stored { name, .. }| Ok(disk.is_published(name.as_name())?.then_some(name));
                 page.into_iter().map(name).collect::<io::Result<Vec<_>>>()
             };
-            published.extend(self.0.disk.as_ref()?.call(filter).await?.into_iter().flatten());
+            published.extend(self.0.disk.as_ref()?.call_bulk(filter).await?.into_iter().flatten());
         }
         Some(published)
     }
@@ -406,15 +398,7 @@ impl Store {
     /// Returns the state of the store.
     pub fn status(&self) -> Status {
         let Inner { settings, memory, disk, counting, .. } = &*self.0;
-        let disk = settings.disk.as_ref().map(|settings| {
-            let full = || DiskStatus {
-                is_short_of_space: true,
-                bypassed: Some("the filesystem is full".to_owned()),
-                ..DiskStatus::default()
-            };
-            let status = disk.as_ref().map_or_else(full, |running| running.disk.status());
-            DiskStatus { path: settings.path.clone(), ..status }
-        });
+        let disk = disk.as_ref().map(|running| running.disk.status());
         let memory =
             MemoryStatus { capacity: settings.memory, bytes: memory.bytes(), chunks: memory.chunks() };
         Status { memory, disk, counters: counting.read() }
@@ -430,6 +414,11 @@ impl Store {
 }
 
 impl Inner {
+    /// Returns the disk, unless it has no space and so is known to be empty.
+    fn disk(&self) -> Option<&Running> {
+        self.disk.as_ref().filter(|running| !running.disk.has_no_space())
+    }
+
     /// Makes a chunk hot in the history. `None` if no prefetch is under way.
     fn note_prefetch(&self, key: Key) -> Option<Use> {
         (Arc::strong_count(&self.prefetches) > 1).then(|| self.history.prefetch(key))

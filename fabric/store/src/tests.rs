@@ -1,9 +1,12 @@
 //! A store on small regions, over disks that can hang, fail and lie.
 
+mod damage;
+mod small;
+
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +17,7 @@ use std::time::{Duration, Instant};
 use naming::Name;
 use tempfile::TempDir;
 
-use crate::disk::{Device, Tuning};
+use crate::disk::{Device, Tuning, Wrap};
 use crate::{Chunk, DiskSettings, Keep, OpenError, PinError, Settings, Status, Store, Tier};
 
 /// The smallest capacity with the regions of [`tuning`].
@@ -31,6 +34,8 @@ enum Fault {
     None,
     Hangs,
     ReadsHang,
+    /// Each operation takes 5 ms.
+    IsSlow,
     Fails,
     FlipsBits,
 }
@@ -57,6 +62,10 @@ impl Faults {
         self.hanging.fetch_sub(1, Ordering::SeqCst);
         match now {
             Fault::Fails => Err(io::Error::other("the disk is broken")),
+            Fault::IsSlow => {
+                std::thread::sleep(Duration::from_millis(5));
+                Ok(now)
+            }
             other => Ok(other),
         }
     }
@@ -99,9 +108,16 @@ fn tuning() -> Tuning {
 
 async fn open(folder: &Path, tuning: Tuning) -> (Store, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
-    let wrapped = Arc::clone(&faults);
-    let store = Store::open_with(settings(folder), tuning, |disk| Box::new(Faulty(disk, wrapped))).await;
-    (store.unwrap(), faults)
+    (Store::open_with(settings(folder), tuning, faulty(&faults)).await.unwrap(), faults)
+}
+
+fn faulty(faults: &Arc<Faults>) -> Wrap {
+    let faults = Arc::clone(faults);
+    Box::new(move |disk| Box::new(Faulty(disk, Arc::clone(&faults))))
+}
+
+fn plain() -> Wrap {
+    Box::new(|disk| disk)
 }
 
 /// Without memory, so that everything comes from disk.
@@ -297,7 +313,7 @@ async fn content_and_what_is_published_survive_a_restart() {
 
     let refused = Store::open(settings(folder.path())).await.err().unwrap();
     assert!(matches!(refused, OpenError::TooSmall { .. }), "{refused}");
-    let refused = Store::open_with(settings(folder.path()), tuning(), |disk| disk).await.err().unwrap();
+    let refused = Store::open_with(settings(folder.path()), tuning(), plain()).await.err().unwrap();
     assert!(matches!(refused, OpenError::InUse { .. }), "{refused}");
     store.close().await;
     assert_eq!(get(&store, 5).await, None, "it is closed");
@@ -412,40 +428,6 @@ async fn a_damaged_or_foreign_index_is_thrown_away() {
 }
 
 #[tokio::test]
-async fn an_index_that_becomes_damaged_is_thrown_away() {
-    let folder = TempDir::new().unwrap();
-    let (store, _) = open(folder.path(), tuning()).await;
-    let small = Chunk::of(&b"small"[..]);
-    for number in 0..1000 {
-        store.put(name(number), small.clone(), Keep::Disk);
-    }
-    until(&store, |status| status.counters.written == 1000).await;
-    store.close().await;
-    // From now on the rows are in a table of their own.
-    let (store, _) = open(folder.path(), tuning()).await;
-    for file in fs::read_dir(folder.path().join("smartswitch-index")).unwrap().map(Result::unwrap) {
-        if file.path().extension().is_some_and(|extension| extension == "sst") {
-            let length = file.metadata().unwrap().len() as usize;
-            fs::OpenOptions::new()
-                .write(true)
-                .open(file.path())
-                .unwrap()
-                .write_all(&vec![7; length])
-                .unwrap();
-        }
-    }
-    assert_eq!(get(&store, 500).await, None);
-    until(&store, |status| status.disk.as_ref().unwrap().bypasses == 1).await;
-    until(&store, |status| status.disk.as_ref().unwrap().bypassed.is_none()).await;
-    fill(&store, 0..10).await;
-    assert_eq!(get(&store, 5).await, Some(chunk(5)));
-    assert_eq!(get(&store, 500).await, None);
-    store.close().await;
-    let (store, _) = open(folder.path(), tuning()).await;
-    assert_eq!(get(&store, 5).await, Some(chunk(5)));
-}
-
-#[tokio::test]
 async fn root_a_full_filesystem_is_used_as_far_as_it_goes() {
     // A filesystem that only this thread and its children see.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
@@ -456,23 +438,46 @@ async fn root_a_full_filesystem_is_used_as_far_as_it_goes() {
     run(&format!("mount -t tmpfs -o size=120m none {path}"));
     let disk = Some(DiskSettings { path: folder.path().to_owned(), capacity: 10 * CAPACITY });
     let settings = Settings { memory: 0, disk };
-    let store = Store::open_with(settings.clone(), tuning(), |disk| disk).await.unwrap();
+    let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
     let status = store.status().disk.unwrap();
-    assert!(status.is_short_of_space && status.regions >= 8, "{status:?}");
+    assert!(status.is_short_of_space && status.regions == 12, "the floor takes one: {status:?}");
+    assert!(settings.disk.as_ref().unwrap().check_space().unwrap_err().contains("has only 114 MiB"));
     fill(&store, 0..60).await;
     assert_eq!(get(&store, 59).await, Some(chunk(59)));
     assert_eq!(store.status().counters.disk_errors, 0);
     store.close().await;
     drop(store);
-    let store = Store::open_with(settings.clone(), tuning(), |disk| disk).await.unwrap();
+    let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
     assert_eq!(store.status().disk.unwrap().regions, status.regions);
     store.close().await;
     drop(store);
 
+    // Another program has taken space. Regions with chunks stay.
+    run(&format!("fallocate -l 40m {path}/other"));
+    let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
+    assert!(store.status().disk.unwrap().regions >= 10, "{:?}", store.status());
+    assert!(get(&store, 59).await == Some(chunk(59)));
+    drop(store);
+
+    // A cache that has taken the floor gives its empty regions back.
+    run(&format!("rm -r {path}/* && mount -o remount,size=200m {path}"));
+    let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
+    fill(&store, 0..6).await;
+    drop(store);
+    run(&format!("mount -o remount,size=150m {path}"));
+    let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
+    assert_eq!((store.status().disk.unwrap().regions, get(&store, 5).await), (19, Some(chunk(5))));
+    drop(store);
+
     run(&format!("rm -r {path}/* && mount -o remount,size=50m {path}"));
-    let store = Store::open_with(settings, tuning(), |disk| disk).await.unwrap();
+    let store = Store::open_with(settings, tuning(), plain()).await.unwrap();
     store.put(name(0), chunk(0), Keep::Disk);
     assert!(store.status().disk.unwrap().bypassed.is_some());
+    assert_eq!(store.remove_below(name(0).as_name()).await, Some(0), "such a disk is known to be empty");
+    run(&format!("mount -o remount,size=120m {path}"));
+    until(&store, |status| status.disk.as_ref().unwrap().bypassed.is_none()).await;
+    fill(&store, [1]).await;
+    assert_eq!(get(&store, 1).await, Some(chunk(1)));
     drop(store);
     run(&format!("umount {path}"));
 }
@@ -512,7 +517,7 @@ async fn a_disk_that_hangs_or_fails_is_bypassed_and_taken_back() {
     drop(store);
     faults.set(Fault::None);
     let start = Instant::now();
-    while let Err(refused) = Store::open_with(settings(folder.path()), tuning(), |disk| disk).await {
+    while let Err(refused) = Store::open_with(settings(folder.path()), tuning(), plain()).await {
         assert!(matches!(refused, OpenError::InUse { .. }) && start.elapsed() < DEADLINE, "{refused}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -522,10 +527,10 @@ async fn a_disk_that_hangs_or_fails_is_bypassed_and_taken_back() {
 async fn a_chunk_that_came_while_the_disk_hung_is_written_later() {
     let folder = TempDir::new().unwrap();
     let faults = Arc::new(Faults::default());
-    let (wrapped, settings) = (Arc::clone(&faults), Settings { memory: 64 << 20, ..settings(folder.path()) });
+    let settings = Settings { memory: 64 << 20, ..settings(folder.path()) };
     let limit = Duration::from_millis(300);
     let impatient = Tuning { read_limit: limit, write_limit: limit, sync_limit: limit, ..tuning() };
-    let store = Store::open_with(settings, impatient, |disk| Box::new(Faulty(disk, wrapped))).await.unwrap();
+    let store = Store::open_with(settings, impatient, faulty(&faults)).await.unwrap();
     let is_bypassed = |status: &Status| status.disk.as_ref().unwrap().bypassed.is_some();
     faults.set(Fault::Hangs);
     store.put(name(1), chunk(1), Keep::Disk);

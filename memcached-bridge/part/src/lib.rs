@@ -167,6 +167,14 @@ impl Part for Memcached {
         embedded.chain(pools).chain(kernel::serves(&self.kernel)).collect()
     }
 
+    fn faults(&self) -> Vec<String> {
+        self.embedded.iter().filter_map(|embedded| embedded.disk_fault()).collect()
+    }
+
+    fn details(&self) -> Vec<String> {
+        self.embedded.iter().filter_map(|embedded| embedded.disk_detail()).collect()
+    }
+
     fn status(&self, status: &mut Status) {
         status.set("pools", &self.pools());
         kernel::describe(&self.kernel, status);

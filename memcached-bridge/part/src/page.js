@@ -51,7 +51,9 @@ function embeddedTiles({ embedded }) {
   return [
     tile("Hit ratio", percent(embedded.hits, reads), `${short(embedded.hits)} of ${short(reads)} reads`, { part: share(embedded.hits, reads) }),
     tile("Memory", bytes(embedded.bytes), `of ${bytes(embedded.limit_bytes)}, ${short(embedded.curr_items)} items`, { part: share(embedded.bytes, embedded.limit_bytes) }),
-    ...(embedded.disk ? [tile("On disk", `${short(embedded.disk.items)} items`, `in up to ${bytes(embedded.disk.limit_bytes)}; ${short(embedded.disk.read)} were read`)] : []),
+    ...(embedded.disk ? [tile("On disk", `${short(embedded.disk.items)} items`,
+      `${bytes(embedded.disk.used_bytes)} of ${bytes(embedded.disk.limit_bytes)}; ${short(embedded.disk.read)} read, ${short(embedded.disk.evicted)} evicted, ${short(embedded.disk.lost)} lost`,
+      { part: share(embedded.disk.used_bytes, embedded.disk.limit_bytes) })] : []),
     tile("Evictions", short(embedded.evictions), "to make room"),
     tile("Connections", short(embedded.connections), `on ${embedded.listen}`),
   ];

@@ -72,6 +72,17 @@ pub trait Part: Send + Sync {
     /// Adds the part's counters and gauges.
     fn metrics(&self, metrics: &mut Metrics);
 
+    /// Describes the part's resources for people, one line for each, such as the fill of a disk. `status` shows the lines.
+    fn details(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Names what has failed without keeping the part from serving, such as the disk of a cache, each with a remedy. `status` then ends
+    /// with 1, but the health check for load balancers passes. Must not block.
+    fn faults(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Names what works, but worse than it could, each with a remedy. `status` shows the notes, and the node still counts as healthy.
     fn notes(&self) -> Vec<String> {
         Vec::new()

@@ -123,13 +123,18 @@ function graph(withHits) {
 
 // Sections of the page.
 
+function stateOf(part) {
+  if (part.troubles.length) return "waits";
+  return part.faults.length ? "serves with a fault" : "serves";
+}
+
 function troubleCards({ parts }) {
-  return parts.filter(part => part.troubles.length).map(part =>
-    tile(part.name, part.runs ? "waits" : "not started", part.troubles.join(". "), { alarm: true }));
+  return parts.filter(part => stateOf(part) !== "serves").map(part =>
+    tile(part.name, part.runs ? stateOf(part) : "not started", [...part.troubles, ...part.faults].join(". "), { alarm: true }));
 }
 
 function partSection({ parts }) {
-  const rows = parts.map(part => [part.name, part.troubles.length ? "waits" : "serves", part.serves.join(", ")]);
+  const rows = parts.map(part => [part.name, stateOf(part), part.serves.join(", ")]);
   return [node("h2", {}, "Parts"), table("What this node serves", ["Part", "State", "~Where"], rows)];
 }
 

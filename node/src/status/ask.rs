@@ -10,12 +10,12 @@ use super::{NodeStatus, PartStatus};
 
 /// Options of `status`.
 #[derive(Debug, Args)]
-#[command(after_help = "Ends with 1 if a part waits for something.")]
+#[command(after_help = "Ends with 1 if a part waits for something, or has a fault such as a failed disk.")]
 pub struct StatusOptions {
     /// The node's admin server.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
     admin: String,
-    /// Print JSON: {"node": {...}, "parts": [{"name", "runs", "serves", "troubles"}]}.
+    /// Print JSON: {"node": {...}, "parts": [{"name", "runs", "serves", "troubles", "faults"}]}.
     #[arg(long)]
     json: bool,
 }
@@ -31,7 +31,7 @@ struct Status {
 /// Asks the node and prints what it says.
 ///
 /// # Errors
-/// If the node cannot be asked, or a part waits.
+/// If the node cannot be asked, or a part waits or has a fault.
 pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
     let status: Status = Admin::new(&options.admin).get("/api/status", &[])?;
     if options.json {
@@ -40,7 +40,11 @@ pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
         say(format_args!("node {}, version {}", status.node.name, status.node.version));
         status.parts.iter().flat_map(PartStatus::lines).for_each(|line| say(format_args!("{line}")));
     }
-    let waiting: Vec<&str> =
-        status.parts.iter().filter(|part| !part.troubles.is_empty()).map(|part| &*part.name).collect();
-    if waiting.is_empty() { Ok(()) } else { Err(format!("parts that wait: {}", waiting.join(", ")).into()) }
+    let named = |what: &str, has: fn(&PartStatus) -> bool| {
+        let names: Vec<&str> = status.parts.iter().filter(|part| has(part)).map(|part| &*part.name).collect();
+        (!names.is_empty()).then(|| format!("parts {what}: {}", names.join(", ")))
+    };
+    let unwell = named("that wait", |part| !part.troubles.is_empty())
+        .or_else(|| named("with a fault", |part| !part.faults.is_empty()));
+    unwell.map_or(Ok(()), |message| Err(message.into()))
 }

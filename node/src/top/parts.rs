@@ -57,13 +57,7 @@ mod tests {
     #[test]
     fn a_part_without_troubles_and_figures_is_shown() {
         let serves = vec!["function wall".to_owned()];
-        let part = PartStatus {
-            name: "functions".to_owned(),
-            runs: true,
-            serves,
-            troubles: Vec::new(),
-            notes: Vec::new(),
-        };
+        let part = PartStatus { name: "functions".to_owned(), runs: true, serves, ..PartStatus::default() };
         let status = Status { parts: vec![part], ..Status::default() };
         assert_eq!(lines(&status, &BTreeMap::new()), ["functions  function wall"]);
     }

@@ -11,6 +11,7 @@ mod certificates;
 mod cli;
 mod directory;
 mod discovery;
+mod disks;
 mod embedded;
 mod figures;
 mod files;

@@ -14,12 +14,13 @@ fn metrics(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
-    let pki = fresh_directory().join("pki");
+    let disk = fresh_directory();
+    let pki = disk.join("pki");
     make_authority(&pki);
     let pki = pki.display();
     let config = format!(
-        "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n\
-         [content]\nlisten = \"127.0.0.1:0\"\n[directory]\n\
+        "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\ndisk = {disk:?}\ncapacity = \"128MiB\"\n\
+         [content]\nlisten = \"127.0.0.1:0\"\ndisk = {disk:?}\ncapacity = \"1GiB\"\n[directory]\n\
          [fabric]\nlisten = \"127.0.0.1:0\"\nca = \"{pki}/ca.crt\"\n\
          certificate = \"{pki}/0000000000000001.crt\"\nkey = \"{pki}/0000000000000001.key\"\n\
          [kafka]\nlisten = \"127.0.0.1:0\"\nbrokers = [\"127.0.0.1:1\"]\n\
@@ -30,6 +31,8 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
     node.wait_metric("smartswitch_directory_leads", 1.0);
     node.ask("get a\r\n");
     let exist = metrics(&node.http("/metrics").1);
+    drop(node);
+    std::fs::remove_dir_all(&disk).unwrap();
 
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ops/monitoring");
     for file in ["rules.yml", "dashboard.json"] {

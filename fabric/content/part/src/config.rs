@@ -102,8 +102,11 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     if let Some(memory) = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX) {
         config.memory = memory.value.0;
     }
-    config.disk = disk(&mut table, LEAST_CAPACITY, "/var/lib/smartswitch/content")
+    config.disk = disk(&mut table, LEAST_CAPACITY, LEAST_CAPACITY, "/var/lib/smartswitch/content")
         .map(|(path, capacity)| DiskSettings { path, capacity: capacity.0 });
+    if let Some(disk) = config.disk.clone() {
+        table.advise("capacity", move || disk.check_space());
+    }
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
     config.peer_bandwidth = bandwidth(&mut table, "peer_bandwidth");
     config.tls = tls(&mut table, "content.");

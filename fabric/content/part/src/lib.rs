@@ -292,6 +292,14 @@ impl Part for ContentPart {
         self.files.own().values().filter_map(|own| origin::probe(&own.place).err()).collect()
     }
 
+    fn faults(&self) -> Vec<String> {
+        status::disk::fault(&self.store.status()).into_iter().collect()
+    }
+
+    fn details(&self) -> Vec<String> {
+        status::disk::detail(&self.store.status()).into_iter().collect()
+    }
+
     fn notes(&self) -> Vec<String> {
         self.transport_notes()
     }

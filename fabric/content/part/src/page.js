@@ -10,8 +10,14 @@ function contentTiles({ content }) {
   const disk = content.store.disk;
   const tiles = [tile("Files from copies", percent(saved, all), `${bytes(saved)} that no origin had to send`, { part: share(saved, all) })];
   if (disk) {
-    tiles.push(tile("Disk for files", bytes(disk.bytes), disk.bypassed ? `not used: ${disk.bypassed}` : `of ${bytes(disk.capacity)}`,
-      { part: share(disk.bytes, disk.capacity), alarm: Boolean(disk.bypassed) }));
+    const { evicted, damaged, disk_errors, index_resets } = content.store.counters;
+    const fill = `of ${bytes(disk.capacity)}; ${short(evicted)} chunks evicted`;
+    tiles.push(tile("Disk for files", bytes(disk.used_bytes), disk.bypassed ? `bypassed: ${disk.bypassed}` : fill,
+      { part: share(disk.used_bytes, disk.capacity), alarm: Boolean(disk.bypassed) }));
+    if (damaged + disk_errors + index_resets + disk.bypasses > 0) {
+      tiles.push(tile("Disk errors", short(disk_errors),
+        `damaged chunks: ${short(damaged)}, bypasses: ${short(disk.bypasses)}, index resets: ${short(index_resets)}`));
+    }
   }
   return tiles;
 }

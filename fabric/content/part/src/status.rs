@@ -1,5 +1,7 @@
 //! Status, metrics, and the routes of the admin server.
 
+pub(crate) mod disk;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -179,14 +181,7 @@ impl ContentPart {
         }
         let help = "Bytes that HTTP origins sent to this node, headers included.";
         metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.sites.received());
-        if let Some(disk) = self.store.status().disk {
-            metrics.gauge(
-                "smartswitch_content_pinned_bytes",
-                "Space on disk that pins take.",
-                &[],
-                disk.pinned_bytes as f64,
-            );
-        }
+        disk::collect(&self.store.status(), metrics);
         self.web.sites.collect(metrics);
     }
 

@@ -1,15 +1,20 @@
 //! Empties the regions that the [policy](crate::policy) chooses, so that the writer finds free ones.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::time::Duration;
 
 use naming::Name;
 
+use super::index::PAGE_ROWS;
 use super::row::{Content, RegionId, index_bytes};
-use super::{Change, Disk, Why, file};
+use super::{Change, Disk, Why, queue};
 use crate::policy::{History, Item, Key, Rotation};
 
+/// The policy's description of a region of the smallest chunks, and some pages of the index.
+pub(super) const MAX_MEMORY: u64 = 10 << 20;
+/// The bytes of rescued chunks that wait for the writer at a time.
+const RESCUE_BYTES: u64 = 4 << 20;
 /// The pause between two looks at a hot chunk that waits for the writer.
 const POLL: Duration = Duration::from_millis(1);
 /// A region stays if pinned chunks take more than this share of it. So emptying a region always gains space.
@@ -22,9 +27,15 @@ type Held = HashMap<u64, Name>;
 /// Keeps regions free until the store is closed.
 pub(super) fn run(disk: &Disk, history: &History) {
     let (mut rotation, mut held) = (Rotation::new(disk.tuning.region), Held::new());
-    while let Some(missing) = disk.regions.missing() {
+    while disk.health.wait()
+        && let Some(missing) = disk.regions.missing()
+    {
         let (mut regions, mut is_rescued) = (Vec::new(), true);
         let chosen = (0..missing).try_for_each(|_| {
+            // A writer that has no region gets one at once, so that the pinned chunks of only one region wait for it.
+            if !regions.is_empty() && disk.regions.are_exhausted() {
+                return Ok(());
+            }
             let Some(region) = choose(disk, &mut rotation, &mut held, history)? else { return Ok(()) };
             regions.push(region);
             rescue_region(disk, region, &rotation, history).map(|is_done| is_rescued &= is_done)
@@ -36,9 +47,6 @@ pub(super) fn run(disk: &Disk, history: &History) {
         if let Err(problem) = chosen.and_then(|()| evict(disk, &regions)) {
             disk.regions.stay(&regions);
             disk.fail(&problem);
-        }
-        if !disk.health.wait() {
-            break;
         }
     }
     disk.regions.stop();
@@ -56,89 +64,108 @@ fn choose(
     let mut is_fresh = held.is_empty();
     loop {
         let sequences = full.iter().map(|region| region.sequence).filter(|region| !held.contains_key(region));
-        let items_of = |region| contents(disk, region).map(|chunks| items(disk, &chunks));
+        let items_of = |region| items(disk, region);
         let Some(chosen) = rotation.choose(&sequences.collect::<Vec<_>>(), history, items_of)? else {
             if is_fresh {
                 // Pins take more than their share, as after the capacity was lowered. The writer must not wait for ever.
                 let Some(&oldest) = full.first() else { return Ok(None) };
-                let lost = pinned(disk, oldest.sequence)?;
-                tracing::warn!(
-                    chunks = lost.len(),
-                    "the disk is too small for its pins: some have ended early"
-                );
-                let is_lost = |prefix: &Name| {
-                    lost.iter().any(|chunk| chunk.name.as_name().starts_with(prefix.as_name()))
-                };
-                return disk.unpin(is_lost).map(|()| Some(oldest));
+                return unpin(disk, oldest.sequence).map(|()| Some(oldest));
             }
             // Other pins of a held region may have ended.
             held.clear();
             is_fresh = true;
             continue;
         };
-        let pinned = pinned(disk, chosen)?;
-        let bytes: u64 = items(disk, &pinned).iter().map(|item| item.bytes).sum();
-        match pinned.into_iter().min_by_key(|chunk| disk.pinned_until(chunk.name.as_name())) {
-            Some(first) if bytes * 100 > disk.tuning.region * HELD_PERCENT => held.insert(chosen, first.name),
+        match pinned(disk, chosen)? {
+            (bytes, Some(first)) if bytes * 100 > disk.tuning.region * HELD_PERCENT => {
+                held.insert(chosen, first)
+            }
             _ => return Ok(full.into_iter().find(|region| region.sequence == chosen)),
         };
     }
 }
 
-/// Rescues the hot and the pinned chunks of a region, and marks it as leaving. Returns what [`rescue`] does.
-fn rescue_region(disk: &Disk, region: RegionId, rotation: &Rotation, history: &History) -> io::Result<bool> {
-    let mut chunks = contents(disk, region.sequence)?;
-    let survivors = rotation.survivors(items(disk, &chunks), history);
-    chunks.retain(|chunk| {
-        survivors.contains(&Key::of(chunk.name.as_name()))
-            || disk.pinned_until(chunk.name.as_name()).is_some()
-    });
-    rescue(disk, &chunks)?;
-    disk.regions.leave(region);
-    // Whoever has pinned a chunk meanwhile has seen it in a region that stays.
-    rescue(disk, &pinned(disk, region.sequence)?)
-}
-
-fn contents(disk: &Disk, sequence: u64) -> io::Result<Vec<Content>> {
-    let _operation = disk.health.start("reading the index", disk.tuning.write_limit);
-    disk.index.region(sequence)
-}
-
-fn pinned(disk: &Disk, sequence: u64) -> io::Result<Vec<Content>> {
-    let mut chunks = contents(disk, sequence)?;
-    chunks.retain(|chunk| disk.pinned_until(chunk.name.as_name()).is_some());
-    Ok(chunks)
-}
-
-/// Describes chunks for the policy. A small chunk takes a greater part of its region's index than of the region.
-fn items(disk: &Disk, chunks: &[Content]) -> Vec<Item> {
-    let scale = file::index_scale(disk.tuning.region);
-    let item = |Content { name, length, .. }: &Content| Item {
-        key: Key::of(name.as_name()),
-        bytes: u64::from(*length).max(index_bytes(name) * scale),
-    };
-    chunks.iter().map(item).collect()
-}
-
-/// Has chunks written again, and waits for that. If the writer itself waits for this eviction, hot chunks are given up, and pinned
-/// ones wait in its queue. Returns `false` if the store is closing, and takes a pinned chunk no more.
-fn rescue(disk: &Disk, chunks: &[Content]) -> io::Result<bool> {
-    let can_write = || disk.health.is_well() && !disk.regions.are_exhausted();
-    for Content { name, .. } in chunks {
-        let why = if disk.pinned_until(name.as_name()).is_some() { Why::Pinned } else { Why::Hot };
-        let _operation = disk.health.start("reading a hot chunk", disk.tuning.write_limit);
-        if (why == Why::Pinned || can_write())
-            && let Some(chunk) = disk.read(name.as_name())?
-            && !disk.queue.put(name.clone(), chunk, why)
-            && why == Why::Pinned
-        {
-            return Ok(false);
+/// Returns the space that the pinned chunks of a region take, and the chunk whose pin ends first.
+fn pinned(disk: &Disk, sequence: u64) -> io::Result<(u64, Option<Name>)> {
+    let (mut bytes, mut first) = (0, None);
+    for page in disk.pages(sequence) {
+        for chunk in page? {
+            if let Some(until) = disk.pinned_until(chunk.name.as_name()) {
+                bytes += space(&chunk);
+                first = first.into_iter().chain([(until, chunk.name)]).min();
+            }
         }
     }
-    for Content { name, .. } in chunks {
+    Ok((bytes, first.map(|(_, name)| name)))
+}
+
+/// Ends the pins of the chunks in a region.
+fn unpin(disk: &Disk, sequence: u64) -> io::Result<()> {
+    tracing::warn!("the disk is too small for its pins: some have ended early");
+    disk.pages(sequence).try_for_each(|page| {
+        let page = page?;
+        let names = page.iter().map(|chunk| chunk.name.as_name());
+        let prefixes: HashSet<_> =
+            names.flat_map(|name| (0..=name.len()).map(move |len| name.prefix(len))).collect();
+        disk.unpin(|prefix| prefixes.contains(&prefix.as_name()))
+    })
+}
+
+/// Describes the chunks of a region for the policy.
+fn items(disk: &Disk, sequence: u64) -> io::Result<Vec<Item>> {
+    let mut items = Vec::new();
+    for page in disk.pages(sequence) {
+        items.extend(
+            page?.iter().map(|chunk| Item { key: Key::of(chunk.name.as_name()), bytes: space(chunk) }),
+        );
+    }
+    Ok(items)
+}
+
+fn space(chunk: &Content) -> u64 {
+    u64::from(chunk.length) + index_bytes(&chunk.name)
+}
+
+/// Rescues the hot and the pinned chunks of a region, and marks it as leaving. Returns what [`rescue`] does.
+fn rescue_region(disk: &Disk, region: RegionId, rotation: &Rotation, history: &History) -> io::Result<bool> {
+    rescue(disk, region, &rotation.survivors(items(disk, region.sequence)?, history))?;
+    disk.regions.leave(region);
+    // Whoever has pinned a chunk meanwhile has seen it in a region that stays.
+    rescue(disk, region, &HashSet::new())
+}
+
+/// Has the `hot` and the pinned chunks of a region written again, and waits for that. If the writer itself waits for this eviction, hot
+/// chunks are given up, and pinned ones wait in its queue. Returns `false` if the store is closing, and takes a pinned chunk no more.
+fn rescue(disk: &Disk, region: RegionId, hot: &HashSet<Key>) -> io::Result<bool> {
+    let can_write = || disk.health.is_well() && !disk.regions.are_exhausted();
+    let wait_for = |name: Name| {
         let waits = || matches!(disk.queue.get(name.as_name()), Some(Change::Put(_, why)) if why.is_rescue());
         while waits() && can_write() && disk.health.pause(POLL) {}
+    };
+    let (mut queued, mut bytes) = (Vec::new(), 0);
+    for page in disk.pages(region.sequence) {
+        for Content { name, length, .. } in page? {
+            let why = match disk.pinned_until(name.as_name()) {
+                Some(_) => Why::Pinned,
+                None if hot.contains(&Key::of(name.as_name())) && can_write() => Why::Hot,
+                None => continue,
+            };
+            let operation = disk.health.start("reading a hot chunk", disk.tuning.write_limit);
+            let Some(chunk) = disk.read(name.as_name())? else { continue };
+            drop(operation);
+            if !disk.queue.put(name.clone(), chunk, why) && why == Why::Pinned {
+                return Ok(false);
+            }
+            disk.counting.not_kept.add(disk.queue.shed());
+            bytes += u64::from(length) + queue::entry_bytes(&name);
+            queued.push(name);
+            if bytes >= RESCUE_BYTES {
+                queued.drain(..).for_each(wait_for);
+                bytes = 0;
+            }
+        }
     }
+    queued.into_iter().for_each(wait_for);
     Ok(true)
 }
 
@@ -146,14 +173,27 @@ fn rescue(disk: &Disk, chunks: &[Content]) -> io::Result<bool> {
 /// written again.
 fn evict(disk: &Disk, regions: &[RegionId]) -> io::Result<()> {
     let working = || disk.health.start("emptying a region", disk.tuning.write_limit);
-    let operation = working();
-    let names = disk.index.leave(regions)?;
-    drop(operation);
-    disk.counting.evicted.add(names.len() as u64);
+    let pages = || regions.iter().flat_map(|region| disk.pages(region.sequence));
+    let mut names = Vec::new();
+    for page in pages() {
+        let page = page?;
+        if names.len() + page.len() > PAGE_ROWS {
+            disk.leaving.tell_and_wait(std::mem::take(&mut names), disk.tuning.leaving_limit);
+        }
+        let _operation = working();
+        let leaving = disk.index.leave(page)?;
+        disk.counting.evicted.add(leaving.len() as u64);
+        names.extend(leaving);
+    }
     disk.leaving.tell_and_wait(names, disk.tuning.leaving_limit);
     if disk.regions.close(regions) {
+        for page in pages() {
+            let _operation = working();
+            disk.index.forget(&page?)?;
+        }
         let _operation = working();
-        disk.index.forget(regions)?;
+        // No row may lead to content of a later time.
+        disk.index.sync()?;
         disk.regions.free(regions);
     }
     Ok(())

@@ -2,6 +2,9 @@
 //!
 //! A header comes first. It has an id that the index repeats, so that one disk's index is not used with the content
 //! of another. Next comes a block that probes write. The regions begin at [`START`].
+//!
+//! The index has files of its own, and a share of the capacity that suffices for large chunks. A region of small chunks needs more. Its
+//! chunks then [end early](chunk_limit), and a hole behind them gives the space to the index.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -12,17 +15,17 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 
 use super::buffer::{BLOCK, Buffer};
-use crate::{OpenError, space};
+use crate::{DiskSettings, OpenError, space};
 
 /// The first byte of the first region.
 pub(super) const START: u64 = 1 << 20;
 /// The index gets this part of a region's length for each region, and [`INDEX_BASE`] once.
 const INDEX_PART: u64 = 64;
-const INDEX_BASE: u64 = 64 << 20;
+pub(super) const INDEX_BASE: u64 = 64 << 20;
 /// Fewer regions would turn over too fast.
-const MIN_REGIONS: u64 = 8;
+pub(super) const MIN_REGIONS: u64 = 8;
 
-const NAME: &str = "smartswitch-chunks";
+pub(super) const NAME: &str = "smartswitch-chunks";
 const MAGIC: [u8; 16] = *b"smartswitch-sto1";
 
 /// A disk, as far as the store needs one. Offsets, lengths and memory are whole blocks.
@@ -49,44 +52,44 @@ impl Device for File {
     }
 }
 
-/// An open file of regions.
-pub(super) struct Regions {
-    pub(super) file: File,
-    /// How many regions there is space for. Zero if the filesystem is full.
-    pub(super) count: u32,
-    /// Whether the filesystem had less space than the capacity.
-    pub(super) is_short: bool,
+/// Returns the end of the space for chunks in a region whose rows need `index` bytes.
+pub(super) fn chunk_limit(region: u64, index: u64) -> u64 {
+    let share = region / INDEX_PART;
+    region.saturating_sub(index.saturating_sub(share).next_multiple_of(share))
 }
 
-/// The bytes of index rows that a region may have. RocksDB needs up to twice as much while it compacts.
-pub(super) fn index_budget(region: u64) -> u64 {
-    region / INDEX_PART / 2
+/// Returns how many regions fit into some bytes, beside the header and the index.
+pub(super) fn regions_in(bytes: u64, region: u64) -> u64 {
+    bytes.saturating_sub(START + INDEX_BASE) / (region + region / INDEX_PART)
 }
 
-/// The bytes of a region that one byte of its index rows stands for.
-pub(super) fn index_scale(region: u64) -> u64 {
-    region / index_budget(region)
-}
-
-/// Opens the file in `folder`, and gives it as many regions as `capacity` and the filesystem allow. The lock on it
-/// belongs to the store.
-pub(super) fn open(folder: &Path, capacity: u64, region: u64) -> Result<Regions, OpenError> {
-    let with_index = region + region / INDEX_PART;
-    let wanted = capacity.saturating_sub(START + INDEX_BASE) / with_index;
-    if wanted < MIN_REGIONS {
-        let least = START + INDEX_BASE + MIN_REGIONS * with_index;
-        return Err(OpenError::TooSmall { path: folder.to_owned(), capacity, least });
+/// Checks that a capacity has [`MIN_REGIONS`].
+pub(super) fn check_capacity(settings: &DiskSettings, region: u64) -> Result<(), OpenError> {
+    let least = START + INDEX_BASE + MIN_REGIONS * (region + region / INDEX_PART);
+    match settings.capacity {
+        capacity if capacity < least => {
+            Err(OpenError::TooSmall { path: settings.path.clone(), capacity, least })
+        }
+        _ => Ok(()),
     }
-    let failed = |problem| OpenError::Io { path: folder.to_owned(), problem };
-    fs::create_dir_all(folder).map_err(failed)?;
-    let file = open_direct(&folder.join(NAME)).map_err(failed)?;
+}
+
+/// Opens the file in `folder`, and locks it. The error is `ResourceBusy` if another store has the lock.
+pub(super) fn open(folder: &Path) -> io::Result<File> {
+    fs::create_dir_all(folder)?;
+    let path = folder.join(NAME);
+    if path.is_dir() {
+        // Fails unless it is empty.
+        fs::remove_dir(&path)?;
+    }
+    let file = open_direct(&path)?;
     match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Err(OpenError::InUse { path: folder.to_owned() }),
-        Err(TryLockError::Error(problem)) => return Err(failed(problem)),
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::new(ErrorKind::ResourceBusy, "another store uses it"))
+        }
+        Err(TryLockError::Error(problem)) => Err(problem),
     }
-    let count = allocate(&file, folder, wanted, region).map_err(failed)?;
-    Ok(Regions { file, count: count as u32, is_short: count < wanted })
 }
 
 /// Opens a file without the page cache, if the filesystem can do that.
@@ -103,22 +106,18 @@ fn open_direct(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Allocates up to `wanted` regions, and leaves space for the index. Returns 0 if there is no space for [`MIN_REGIONS`].
-fn allocate(file: &File, folder: &Path, wanted: u64, region: u64) -> io::Result<u64> {
-    let available = space::available(file)? + used(&folder.join(super::INDEX));
-    let possible = available.saturating_sub(START + INDEX_BASE) / (region + region / INDEX_PART);
-    if possible < MIN_REGIONS {
-        file.set_len(0)?;
-        return Ok(0);
+/// Gives the file `usable` regions. It keeps those that it has beyond that, up to `wanted`. Returns their number, or 0 if there is no
+/// space for [`MIN_REGIONS`].
+pub(super) fn resize(file: &File, region: u64, usable: u64, wanted: u64) -> io::Result<u64> {
+    // These are not allocated again, because the index may need their holes.
+    let mut count = (file.metadata()?.len().saturating_sub(START) / region).min(wanted);
+    if usable >= MIN_REGIONS {
+        count = space::allocate(file, START, region, count..usable)?;
     }
-    let count = space::allocate(file, START, region, wanted.min(possible))?;
-    file.set_len(START + count * region)?;
-    Ok(if count < MIN_REGIONS { 0 } else { count })
-}
-
-fn used(folder: &Path) -> u64 {
-    let files = fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
-    files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+    if count < MIN_REGIONS {
+        return file.set_len(0).map(|()| 0);
+    }
+    file.set_len(START + count * region).map(|()| count)
 }
 
 /// Reads the id from the header. Returns `None` if the file is new, damaged, or has regions of another length.
@@ -140,9 +139,9 @@ pub(super) fn write_id(device: &dyn Device, region: u64, id: u64) -> io::Result<
 }
 
 /// Writes a block, and reads it again.
-pub(super) fn probe(device: &dyn Device, number: u64) -> io::Result<()> {
+pub(super) fn probe(device: &dyn Device) -> io::Result<()> {
     let (mut written, mut read) = (Buffer::new(BLOCK), Buffer::new(BLOCK));
-    written.as_mut_slice()[..8].copy_from_slice(&number.to_be_bytes());
+    written.as_mut_slice()[..8].copy_from_slice(&fastrand::u64(..).to_be_bytes());
     device.write_at(written.as_slice(), BLOCK as u64)?;
     device.sync()?;
     device.read_at(read.as_mut_slice(), BLOCK as u64)?;

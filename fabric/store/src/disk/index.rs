@@ -10,61 +10,98 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use naming::{Name, NameRef};
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, Options, ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IterateBounds as _,
+    LruCacheOptions, Options, PrefixRange, ReadOptions, WriteBatch,
 };
 
-use super::row::{CONTENT, Content, NAME, PIN, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
-use crate::Stored;
+use super::row::{CONTENT, Content, PIN, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
+use crate::{Stored, space};
 
 /// Memory for rows before they are written to a file. Also decides how long the write-ahead log becomes.
 const WRITE_BUFFER: usize = 4 << 20;
 const MAX_WAL: u64 = 16 << 20;
-const CACHE: usize = 32 << 20;
+/// The least and the greatest size of the block cache. It also holds the filters and the indexes of RocksDB's files.
+const CACHE: (u64, u64) = (16 << 20, 32 << 20);
+/// The length of RocksDB's files, and how many of them are open.
+const TABLE: u64 = 32 << 20;
+const MAX_OPEN_FILES: i32 = 256;
+/// The memory of a compaction and of the open files, roughly.
+const WORKING_MEMORY: u64 = 12 << 20;
+/// The rows of a region that are handled at a time, and the bytes of their names. A region may have 150,000 rows.
+pub(super) const PAGE_ROWS: usize = 4096;
+const PAGE_BYTES: usize = 1 << 20;
 /// The number of RocksDB's own log files, and their length.
 const INFO_LOGS: (usize, usize) = (2, 1 << 20);
 /// Errors that do not mean that the index is damaged.
-const NOT_DAMAGE: [&str; 7] = [
+const NOT_DAMAGE: [&str; 8] = [
     // A thread still uses it.
     "lock hold by current process",
     "While lock file",
     "Too many open files",
     "Permission denied",
     "No space left",
+    "Disk quota exceeded",
     "Read-only file system",
     "Cannot allocate memory",
 ];
 
 pub(crate) struct Index {
     path: PathBuf,
+    /// The capacity of the store.
+    capacity: u64,
     /// `None` once it is closed.
     db: Mutex<Option<Arc<DB>>>,
     /// Held by whoever changes rows after reading others. Has the first place that may be unpublished.
     changing: Mutex<Vec<u8>>,
 }
 
-/// Whether the index must be thrown away after this error of [`Index::reopen`].
+/// What errors have shown about the index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Condition {
+    #[default]
+    Sound,
+    /// An operation failed. The disk or one of the index's files may be the cause.
+    Suspect,
+    Damaged,
+}
+
+impl Condition {
+    pub(super) fn after(problem: &io::Error) -> Self {
+        match problem.get_ref().and_then(|problem| problem.downcast_ref::<rocksdb::Error>()) {
+            Some(cause) if cause.kind() == rocksdb::ErrorKind::Corruption => Self::Damaged,
+            Some(_) if is_damage(problem) => Self::Suspect,
+            _ => Self::Sound,
+        }
+    }
+}
+
+/// Whether the index must be thrown away after this error on a disk that works.
 pub(super) fn is_damage(problem: &io::Error) -> bool {
     let text = problem.to_string();
     !NOT_DAMAGE.iter().any(|known| text.contains(known))
 }
 
-/// Whether an error says that rows are damaged.
-pub(super) fn is_corruption(problem: &io::Error) -> bool {
-    let problem = problem.get_ref().and_then(|problem| problem.downcast_ref::<rocksdb::Error>());
-    problem.is_some_and(|problem| problem.kind() == rocksdb::ErrorKind::Corruption)
+/// Returns the most memory that RocksDB takes for a store of this capacity.
+pub(super) fn max_memory(capacity: u64) -> u64 {
+    // One write buffer is filled while another is written, and a write may exceed either.
+    cache_bytes(capacity) + 3 * WRITE_BUFFER as u64 + WORKING_MEMORY
+}
+
+fn cache_bytes(capacity: u64) -> u64 {
+    (capacity >> 13).clamp(CACHE.0, CACHE.1)
 }
 
 impl Index {
     /// Returns an index that is still closed.
-    pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, db: Mutex::default(), changing: Mutex::default() }
+    pub(super) fn new(path: PathBuf, capacity: u64) -> Self {
+        Self { path, capacity, db: Mutex::default(), changing: Mutex::default() }
     }
 
     /// Opens the index, or opens it again: after some errors RocksDB writes no more, even if the disk is well.
     pub(super) fn reopen(&self) -> io::Result<()> {
         let mut db = self.db.lock().unwrap_or_else(PoisonError::into_inner);
         drop(db.take());
-        *db = Some(Arc::new(DB::open(&options(), &self.path).map_err(io::Error::other)?));
+        *db = Some(Arc::new(self.open()?));
         Ok(())
     }
 
@@ -72,14 +109,27 @@ impl Index {
     pub(super) fn clear(&self, id: u64) -> io::Result<()> {
         let mut db = self.db.lock().unwrap_or_else(PoisonError::into_inner);
         drop(db.take());
-        match fs::remove_dir_all(&self.path) {
-            Err(problem) if problem.kind() != io::ErrorKind::NotFound => return Err(problem),
-            _ => {}
-        }
-        let new = DB::open(&options(), &self.path).map_err(io::Error::other)?;
+        space::remove(&self.path)?;
+        let new = self.open()?;
         new.put(STORE, id.to_be_bytes()).map_err(io::Error::other)?;
         *db = Some(Arc::new(new));
         self.change().clear();
+        Ok(())
+    }
+
+    fn open(&self) -> io::Result<DB> {
+        fs::create_dir_all(&self.path)?;
+        DB::open(&options(self.capacity), &self.path).map_err(io::Error::other)
+    }
+
+    /// Reads all rows.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        range(&*self.db()?, Vec::new(), vec![u8::MAX]).try_for_each(|row| row.map(drop))
+    }
+
+    /// Frees the space of deleted rows.
+    pub(super) fn compact(&self) -> io::Result<()> {
+        self.db()?.compact_range(None::<&[u8]>, None::<&[u8]>);
         Ok(())
     }
 
@@ -151,42 +201,34 @@ impl Index {
         Ok(row)
     }
 
-    /// Returns the names in regions that are about to go. They need not be published any more.
-    pub(super) fn leave(&self, regions: &[RegionId]) -> io::Result<Vec<Name>> {
+    /// Returns the names of a [page](Self::page) that is about to go. They need not be published any more.
+    pub(super) fn leave(&self, page: Vec<Content>) -> io::Result<Vec<Name>> {
         let db = self.db()?;
         let _changing = self.change();
         let (mut batch, mut names) = (WriteBatch::default(), Vec::new());
-        for region in regions {
-            for content in contents(&db, region.sequence, 0, region.sequence) {
-                let content = content?;
-                if row_of(&db, content.name.as_name())?.is_some_and(|row| content.is_at(&row)) {
-                    batch.delete(place(UNPUBLISHED, region.sequence, content.offset));
-                    names.push(content.name);
-                }
+        for content in page {
+            if row_of(&db, content.name.as_name())?.is_some_and(|row| content.is_at(&row)) {
+                batch.delete(place(UNPUBLISHED, content.region.sequence, content.offset));
+                names.push(content.name);
             }
         }
         db.write(batch).map_err(io::Error::other)?;
         Ok(names)
     }
 
-    /// Deletes the rows of regions, and syncs that, so that no row leads to content of a later time.
-    pub(super) fn forget(&self, regions: &[RegionId]) -> io::Result<()> {
+    /// Deletes the rows of a [page](Self::page).
+    pub(super) fn forget(&self, page: &[Content]) -> io::Result<()> {
         let db = self.db()?;
         let _changing = self.change();
         let mut batch = WriteBatch::default();
-        for region in regions {
-            for content in contents(&db, region.sequence, 0, region.sequence) {
-                let content = content?;
-                if row_of(&db, content.name.as_name())?.is_some_and(|row| content.is_at(&row)) {
-                    batch.delete(named(content.name.as_name()));
-                }
-                batch.delete(place(CONTENT, region.sequence, content.offset));
-                batch.delete(place(UNPUBLISHED, region.sequence, content.offset));
+        for content in page {
+            if row_of(&db, content.name.as_name())?.is_some_and(|row| content.is_at(&row)) {
+                batch.delete(named(content.name.as_name()));
             }
+            batch.delete(place(CONTENT, content.region.sequence, content.offset));
+            batch.delete(place(UNPUBLISHED, content.region.sequence, content.offset));
         }
-        let mut synced = WriteOptions::default();
-        synced.set_sync(true);
-        db.write_opt(batch, &synced).map_err(io::Error::other)
+        db.write(batch).map_err(io::Error::other)
     }
 
     /// Returns the oldest chunks that are not published.
@@ -238,14 +280,14 @@ impl Index {
         let db = self.db()?;
         let from = after.map_or_else(|| named(prefix), |after| [named(after.as_name()), vec![0]].concat());
         let mut stored = Vec::new();
-        for item in range(&db, from, vec![NAME + 1]) {
+        // Without this end, RocksDB would pass all deleted rows behind the prefix.
+        let end = PrefixRange(named(prefix)).into_bounds().1.unwrap_or_default();
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(from..end);
+        for item in rows(&db, options).take(limit) {
             let (key, value) = item?;
-            let name = NameRef::from_bytes(&key[1..]).map_err(io::Error::other)?;
-            if stored.len() == limit || !name.starts_with(prefix) {
-                break;
-            }
-            if let Some(Row { digest, length, .. }) = Row::from_bytes(&value) {
-                stored.push(Stored { name: name.to_name(), digest, length });
+            if let Some((name, row)) = NameRef::from_bytes(&key[1..]).ok().zip(Row::from_bytes(&value)) {
+                stored.push(Stored { name: name.to_name(), digest: row.digest, length: row.length });
             }
         }
         Ok(stored)
@@ -258,24 +300,23 @@ impl Index {
         Ok(db.get_pinned(row.key(UNPUBLISHED)).map_err(io::Error::other)?.is_none())
     }
 
-    /// Calls `each` with the content of all regions from a place on, in order, until it returns `false`.
-    pub(super) fn contents(
-        &self,
-        (sequence, offset): (u64, u32),
-        mut each: impl FnMut(Content) -> bool,
-    ) -> io::Result<()> {
-        let db = self.db()?;
-        for content in contents(&db, sequence, offset, u64::MAX) {
-            if !each(content?) {
+    /// Calls `each` with the content of all regions, in order.
+    pub(super) fn contents(&self, mut each: impl FnMut(Content)) -> io::Result<()> {
+        contents(&*self.db()?, 0, 0, u64::MAX).try_for_each(|content| content.map(&mut each))
+    }
+
+    /// Returns the first chunks of a region from an offset on: at most `limit`, and none only at the region's end.
+    pub(super) fn page(&self, sequence: u64, offset: u32, limit: usize) -> io::Result<Vec<Content>> {
+        let (db, mut page, mut bytes) = (self.db()?, Vec::new(), 0);
+        for content in contents(&db, sequence, offset, sequence).take(limit) {
+            let content = content?;
+            bytes += content.name.as_bytes().len();
+            page.push(content);
+            if bytes >= PAGE_BYTES {
                 break;
             }
         }
-        Ok(())
-    }
-
-    /// Returns the content of one region. Does not pass the deleted rows of the regions behind it.
-    pub(super) fn region(&self, sequence: u64) -> io::Result<Vec<Content>> {
-        contents(&*self.db()?, sequence, 0, sequence).collect()
+        Ok(page)
     }
 
     /// Notes the space that a pin takes, and its end.
@@ -301,8 +342,8 @@ impl Index {
     }
 
     /// Writes a row that means nothing.
-    pub(super) fn probe(&self, number: u64) -> io::Result<()> {
-        self.db()?.put(PROBE, number.to_be_bytes()).map_err(io::Error::other)?;
+    pub(super) fn probe(&self) -> io::Result<()> {
+        self.db()?.put(PROBE, []).map_err(io::Error::other)?;
         self.sync()
     }
 
@@ -332,19 +373,39 @@ fn contents(db: &DB, sequence: u64, offset: u32, last: u64) -> impl Iterator<Ite
 
 type KeyValue = (Box<[u8]>, Box<[u8]>);
 
+/// Returns rows that are read once, and so stay out of the cache.
 fn range(db: &DB, from: Vec<u8>, end: Vec<u8>) -> impl Iterator<Item = io::Result<KeyValue>> {
     let mut options = ReadOptions::default();
     options.set_iterate_range(from..end);
+    options.fill_cache(false);
+    rows(db, options)
+}
+
+fn rows(db: &DB, options: ReadOptions) -> impl Iterator<Item = io::Result<KeyValue>> {
     db.iterator_opt(rocksdb::IteratorMode::Start, options).map(|item| item.map_err(io::Error::other))
 }
 
-fn options() -> Options {
+fn options(capacity: u64) -> Options {
+    let mut cache = LruCacheOptions::default();
+    cache.set_capacity(cache_bytes(capacity) as usize);
+    // The files of earlier releases have filters and indexes in one piece, and a shard must hold those.
+    cache.set_num_shard_bits(1);
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(CACHE));
+    blocks.set_block_cache(&Cache::new_lru_cache_opts(&cache));
     blocks.set_bloom_filter(10.0, false);
+    // Filters and indexes would otherwise take memory for each chunk.
+    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    blocks.set_partition_filters(true);
+    blocks.set_cache_index_and_filter_blocks(true);
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
+    options.set_max_open_files(MAX_OPEN_FILES);
+    options.set_max_file_opening_threads(2);
+    options.set_target_file_size_base(TABLE);
+    options.set_max_bytes_for_level_base(2 * TABLE);
+    options.set_compaction_readahead_size(256 << 10);
+    options.set_max_manifest_file_size(WRITE_BUFFER);
     options.set_write_buffer_size(WRITE_BUFFER);
     options.set_max_total_wal_size(MAX_WAL);
     options.set_compression_type(DBCompressionType::None);

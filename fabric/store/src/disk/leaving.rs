@@ -8,9 +8,11 @@ use std::time::Duration;
 use naming::Name;
 use tokio::sync::Notify;
 
-/// Batches that wait to be taken at most. Beyond, the oldest is lost: a node that is asked for its names says that it
+/// The memory for names that wait to be taken. Beyond it, the oldest batch is lost: a node that is asked for its names says that it
 /// lacks them.
-const MAX_BATCHES: usize = 4096;
+pub(super) const MAX_BYTES: u64 = 8 << 20;
+/// The memory that a batch needs for a name, beside its bytes.
+const OVERHEAD: u64 = 64;
 /// Names that are gone already are told together, up to so many.
 const MAX_GONE: usize = 4096;
 
@@ -35,8 +37,34 @@ impl Drop for Held {
 }
 
 #[derive(Default)]
+struct Batches {
+    waiting: VecDeque<Leaving>,
+    bytes: u64,
+}
+
+impl Batches {
+    fn push(&mut self, leaving: Leaving) {
+        self.bytes += memory(&leaving);
+        let is_gone = |leaving: &Leaving| leaving.held.is_none() && leaving.names.len() < MAX_GONE;
+        match self.waiting.back_mut() {
+            Some(last) if is_gone(last) && is_gone(&leaving) => last.names.extend(leaving.names),
+            _ => self.waiting.push_back(leaving),
+        }
+        while self.bytes > MAX_BYTES && self.pop().is_some() {}
+    }
+
+    fn pop(&mut self) -> Option<Leaving> {
+        self.waiting.pop_front().inspect(|leaving| self.bytes -= memory(leaving))
+    }
+}
+
+fn memory(leaving: &Leaving) -> u64 {
+    leaving.names.iter().map(|name| name.as_bytes().len() as u64 + OVERHEAD).sum()
+}
+
+#[derive(Default)]
 pub(crate) struct Departures {
-    batches: Mutex<VecDeque<Leaving>>,
+    batches: Mutex<Batches>,
     arrived: Notify,
     /// Whether anybody has ever asked.
     has_listener: AtomicBool,
@@ -69,16 +97,7 @@ impl Departures {
     }
 
     fn push(&self, leaving: Leaving) {
-        let mut batches = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_gone = |leaving: &Leaving| leaving.held.is_none() && leaving.names.len() < MAX_GONE;
-        match batches.back_mut() {
-            Some(last) if is_gone(last) && is_gone(&leaving) => last.names.extend(leaving.names),
-            _ => batches.push_back(leaving),
-        }
-        if batches.len() > MAX_BATCHES {
-            batches.pop_front();
-        }
-        drop(batches);
+        self.batches.lock().unwrap_or_else(PoisonError::into_inner).push(leaving);
         self.arrived.notify_one();
     }
 
@@ -87,7 +106,7 @@ impl Departures {
         self.has_listener.store(true, Ordering::SeqCst);
         loop {
             let arrived = self.arrived.notified();
-            if let Some(batch) = self.batches.lock().unwrap_or_else(PoisonError::into_inner).pop_front() {
+            if let Some(batch) = self.batches.lock().unwrap_or_else(PoisonError::into_inner).pop() {
                 return batch;
             }
             arrived.await;

@@ -9,15 +9,24 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use naming::{Name, NameRef};
 
+use super::Disk;
 use super::row::index_bytes;
-use super::{Disk, file};
 
 /// The share of the disk that pins may take. The regions that are kept free or open do not count as a part of the disk.
 const PINNED_PERCENT: u64 = 50;
-/// Pins at most. Each takes memory, and a row of the index.
-const MAX_PINS: usize = 1 << 18;
-/// The bytes by which a chunk's name is longer than its pin's, roughly.
-const SUFFIX: u64 = 32;
+/// The memory that the table needs for a pin, beside its prefix.
+const OVERHEAD: u64 = 128;
+/// The space that a pin takes beside its length and its rows: the longer names of its chunks, or an HTTP record.
+const EXTRA_BYTES: u64 = 1024;
+
+/// Returns the memory for the table of a disk with this capacity.
+pub(super) fn max_memory(capacity: u64) -> u64 {
+    (capacity / 512).clamp(4 << 20, 64 << 20)
+}
+
+fn memory(prefix: &Name) -> u64 {
+    prefix.as_bytes().len() as u64 + OVERHEAD
+}
 
 /// A pin is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +38,7 @@ pub enum PinError {
     Unavailable,
     #[error("pins may take {} MiB of the disk, and this one does not fit: raise `capacity`, or forget pinned files", limit >> 20)]
     TooLarge { limit: u64 },
-    #[error("there are {MAX_PINS} pins already: forget pinned files")]
+    #[error("the table of pins is full: forget pinned files")]
     TooMany,
 }
 
@@ -56,24 +65,36 @@ impl Entry {
 }
 
 #[derive(Default)]
-pub(super) struct Pins(Mutex<Table>);
+pub(super) struct Pins {
+    /// Never held during I/O, so that the status answers while the disk hangs.
+    table: Mutex<Table>,
+    /// Held while the table and its rows change, so that the rows change in the same order.
+    writing: Mutex<()>,
+}
 
 #[derive(Default)]
 struct Table {
     entries: HashMap<Name, Entry>,
     /// The sum over all entries, also those that have ended since the last sweep.
     bytes: u64,
+    /// The memory of all entries.
+    memory: u64,
 }
 
 impl Pins {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn writing(&self) -> MutexGuard<'_, ()> {
+        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a pin from the index.
     pub(super) fn restore(&self, prefix: Name, bytes: u64, until: u64) {
         let mut table = self.table();
         table.bytes = table.bytes.saturating_add(bytes);
+        table.memory += memory(&prefix);
         table.entries.insert(prefix, Entry { bytes, until, ..Entry::default() });
     }
 
@@ -104,23 +125,25 @@ impl Disk {
 
     /// Pins the chunks below `prefix`, which have `length` bytes.
     pub(crate) fn pin(&self, prefix: Name, length: u64) -> io::Result<Result<Pin, PinError>> {
-        // A short chunk takes a greater part of its region's index than of the region.
-        let last_chunk = (index_bytes(&prefix) + 3 * SUFFIX) * file::index_scale(self.tuning.region);
-        let (bytes, limit) = (length.saturating_add(last_chunk), self.pin_limit());
+        let (bytes, limit) = (length.saturating_add(index_bytes(&prefix) + EXTRA_BYTES), self.pin_limit());
         let refusal = |table: &Table| {
             let known = table.entries.get(&prefix).map_or(0, |entry| entry.bytes);
             match bytes.saturating_sub(known) {
                 0 => None,
                 more if table.bytes.saturating_add(more) > limit => Some(PinError::TooLarge { limit }),
-                _ => (table.entries.len() >= MAX_PINS).then_some(PinError::TooMany),
+                _ => (table.memory >= max_memory(self.settings.capacity)).then_some(PinError::TooMany),
             }
         };
-        let (mut table, now) = (self.pins.table(), now());
-        if refusal(&table).is_some() {
-            self.remove_pins(&mut table, |_, entry| !entry.holds(now))?;
+        let (is_refused, now) = (refusal(&self.pins.table()).is_some(), now());
+        if is_refused {
+            self.remove_pins(|_, entry| !entry.holds(now))?;
         }
+        let mut table = self.pins.table();
         if let Some(refusal) = refusal(&table) {
             return Ok(Err(refusal));
+        }
+        if !table.entries.contains_key(&prefix) {
+            table.memory += memory(&prefix);
         }
         let entry = table.entries.entry(prefix.clone()).or_default();
         let (more, _holder) = (bytes.saturating_sub(entry.bytes), Arc::clone(&entry.holders));
@@ -131,15 +154,17 @@ impl Disk {
 
     /// Lets a pin hold for at least `seconds` from now. Returns `false` if it has been removed.
     pub(crate) fn keep_pin(&self, prefix: &Name, seconds: u64) -> io::Result<bool> {
-        let mut table = self.pins.table();
+        let (_writing, mut table) = (self.pins.writing(), self.pins.table());
         let Some(entry) = table.entries.get_mut(prefix) else { return Ok(false) };
         entry.until = entry.until.max(now().saturating_add(seconds));
-        self.index.put_pin(prefix, entry.bytes, entry.until).map(|()| true)
+        let Entry { bytes, until, .. } = *entry;
+        drop(table);
+        self.index.put_pin(prefix, bytes, until).map(|()| true)
     }
 
     /// Removes the pins whose prefixes are `chosen`.
     pub(crate) fn unpin(&self, chosen: impl Fn(&Name) -> bool) -> io::Result<()> {
-        self.remove_pins(&mut self.pins.table(), |prefix, _| chosen(prefix))
+        self.remove_pins(|prefix, _| chosen(prefix))
     }
 
     pub(crate) fn pinned_until(&self, name: NameRef<'_>) -> Option<u64> {
@@ -151,9 +176,12 @@ impl Disk {
         Ok(self.index.get(name)?.is_some_and(|row| self.regions.stays(row.region)))
     }
 
-    fn remove_pins(&self, table: &mut Table, chosen: impl Fn(&Name, &Entry) -> bool) -> io::Result<()> {
+    fn remove_pins(&self, chosen: impl Fn(&Name, &Entry) -> bool) -> io::Result<()> {
+        let (_writing, mut table) = (self.pins.writing(), self.pins.table());
         let gone: Vec<_> = table.entries.extract_if(|prefix, entry| chosen(prefix, entry)).collect();
         table.bytes = gone.iter().fold(table.bytes, |bytes, (_, entry)| bytes.saturating_sub(entry.bytes));
+        table.memory -= gone.iter().map(|(prefix, _)| memory(prefix)).sum::<u64>();
+        drop(table);
         self.index.remove_pins(gone.iter().map(|(prefix, _)| prefix))
     }
 }

@@ -8,10 +8,14 @@ use naming::{Name, NameRef};
 
 use crate::Chunk;
 
-/// Content that waits at most. When the disk is further behind, chunks are kept in memory only.
-const MAX_BYTES: u64 = 64 << 20;
-/// Changes that wait at most.
-const MAX_CHANGES: usize = 65_536;
+/// The memory for new chunks that wait. When the disk is further behind, chunks are kept in memory only.
+const NEW_BYTES: u64 = 64 << 20;
+/// The memory for all changes. Removals and rescued chunks also find room while new chunks do not.
+pub(super) const MAX_BYTES: u64 = NEW_BYTES + (8 << 20);
+/// The memory that the tables need for a change, beside its name and its content.
+const OVERHEAD: u64 = 512;
+/// The changes for which the tables of an empty queue keep their memory.
+const IDLE_CHANGES: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Queue {
@@ -25,6 +29,7 @@ struct State {
     changes: HashMap<Name, (u64, Change)>,
     /// What the writer has not taken yet. Numbers that are not the newest of their name are void.
     order: VecDeque<(u64, Name)>,
+    /// The content in `changes`, and the [`entry_bytes`] of `order`.
     bytes: u64,
     last: u64,
     stopped: bool,
@@ -43,9 +48,9 @@ pub(crate) enum Why {
     New,
     /// Written in any case: what the disk has is wrong.
     Wrong,
-    /// Is hot, and its region is about to leave. Written again if it is still there, before other chunks and also if the queue is full.
+    /// Is hot, and its region is about to leave. Written again if it is still there, before other chunks.
     Hot,
-    /// Is pinned, and its region is about to leave. As a hot chunk, but written also if the region has left meanwhile.
+    /// Is pinned, and its region is about to leave. As a hot chunk, but never refused, and written also if the region has left meanwhile.
     Pinned,
 }
 
@@ -73,6 +78,18 @@ impl Change {
     }
 }
 
+impl State {
+    /// Returns the change that an entry of `order` stands for. `None` if the entry is void.
+    fn current(&self, number: u64, name: &Name) -> Option<&Change> {
+        self.changes.get(name.as_bytes()).filter(|(newest, _)| *newest == number).map(|(_, change)| change)
+    }
+}
+
+/// Returns the memory that a change takes beside its content.
+pub(super) fn entry_bytes(name: &Name) -> u64 {
+    2 * name.as_bytes().len() as u64 + OVERHEAD
+}
+
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -90,8 +107,34 @@ impl Queue {
             Some((_, Change::Remove | Change::Put(_, Why::Wrong))) => Why::Wrong,
             _ => why,
         };
-        let full = !why.is_rescue() && state.bytes + chunk.bytes.len() as u64 > MAX_BYTES;
-        !full && self.add(state, name, Change::Put(chunk, why))
+        self.add(state, name, Change::Put(chunk, why))
+    }
+
+    /// Drops the newest of the new chunks, until the queue is within its limit again after a pinned chunk. Returns their number.
+    pub(crate) fn shed(&self) -> u64 {
+        let (mut state, mut dropped) = (self.state(), 0);
+        for _ in 0..state.order.len() {
+            if state.bytes <= MAX_BYTES {
+                break;
+            }
+            let Some((number, name)) = state.order.pop_back() else { break };
+            match state.current(number, &name) {
+                // Only rescued chunks come before it.
+                Some(Change::Put(_, why)) if why.is_rescue() => {
+                    state.order.push_back((number, name));
+                    break;
+                }
+                Some(Change::Put(_, Why::New)) => {
+                    let content =
+                        state.changes.remove(name.as_bytes()).map_or(0, |(_, change)| change.bytes());
+                    state.bytes -= content + entry_bytes(&name);
+                    dropped += 1;
+                }
+                Some(_) => state.order.push_front((number, name)),
+                None => state.bytes -= entry_bytes(&name),
+            }
+        }
+        dropped
     }
 
     /// Adds the removal of a chunk. Returns `false` if the queue is full.
@@ -100,13 +143,18 @@ impl Queue {
     }
 
     fn add(&self, mut state: MutexGuard<'_, State>, name: Name, change: Change) -> bool {
-        let is_pinned = matches!(change, Change::Put(_, Why::Pinned));
-        if state.stopped || state.order.len() >= MAX_CHANGES && !is_pinned {
+        let limit = match change {
+            Change::Put(_, Why::New | Why::Wrong) => NEW_BYTES,
+            Change::Put(_, Why::Hot) | Change::Remove => MAX_BYTES,
+            Change::Put(_, Why::Pinned) => u64::MAX,
+        };
+        let bytes = state.bytes + change.bytes() + entry_bytes(&name);
+        if state.stopped || bytes > limit {
             return false;
         }
         state.last += 1;
         let number = state.last;
-        state.bytes += change.bytes();
+        state.bytes = bytes;
         match change {
             Change::Put(_, why) if why.is_rescue() => state.order.push_front((number, name.clone())),
             _ => state.order.push_back((number, name.clone())),
@@ -129,7 +177,7 @@ impl Queue {
         self.state().changes.get(name.as_bytes()).map(|(_, change)| change.clone())
     }
 
-    /// Waits for changes, and returns the oldest: `bytes` of content, and at least one. Returns `None` when the
+    /// Waits for changes, and returns the oldest: `bytes` of memory, and at least one. Returns `None` when the
     /// queue is empty and stopped.
     pub(crate) fn take(&self, bytes: u64) -> Option<Vec<Taken>> {
         let mut state = self.state();
@@ -138,10 +186,9 @@ impl Queue {
             while sum < bytes
                 && let Some((number, name)) = state.order.pop_front()
             {
-                if let Some((newest, change)) = state.changes.get(name.as_bytes())
-                    && *newest == number
-                {
-                    sum += change.bytes().max(1);
+                state.bytes -= entry_bytes(&name);
+                if let Some(change) = state.current(number, &name) {
+                    sum += change.bytes() + entry_bytes(&name);
                     taken.push(Taken { number, change: change.clone(), name });
                 }
             }
@@ -151,6 +198,8 @@ impl Queue {
             if state.stopped {
                 return None;
             }
+            state.changes.shrink_to(IDLE_CHANGES);
+            state.order.shrink_to(IDLE_CHANGES);
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
@@ -159,11 +208,12 @@ impl Queue {
     pub(crate) fn done(&self, taken: &[Taken], failed: bool) {
         let mut state = self.state();
         for Taken { number, name, change } in taken {
-            if state.changes.get(name.as_bytes()).is_none_or(|(newest, _)| newest != number) {
+            if state.current(*number, name).is_none() {
                 continue;
             }
             if failed && *change == Change::Remove {
                 state.order.push_back((*number, name.clone()));
+                state.bytes += entry_bytes(name);
             } else {
                 state.changes.remove(name.as_bytes());
                 state.bytes -= change.bytes();
@@ -220,8 +270,24 @@ mod tests {
         let queue = Queue::default();
         let chunk = Chunk::of(vec![1; 1 << 20]);
         let accepted = (0..100).filter(|number| queue.put(name(*number), chunk.clone(), Why::New)).count();
-        assert_eq!(accepted, 64);
+        assert_eq!(accepted, 63);
         queue.done(&queue.take(1 << 20).unwrap(), false);
         assert!(queue.put(name(100), chunk, Why::New));
+    }
+
+    #[test]
+    fn pinned_chunks_replace_new_ones_but_no_removal() {
+        let (queue, chunk) = (Queue::default(), Chunk::of(vec![1; 1 << 20]));
+        assert!(
+            (0..63).all(|number| queue.put(name(number), chunk.clone(), Why::New)) && queue.remove(name(63))
+        );
+        assert!((100..148).all(|number| queue.put(name(number), chunk.clone(), Why::Pinned)));
+        assert_eq!(queue.shed(), 40);
+        let mut names = queue.names();
+        let mut expected: Vec<Name> = (0..23).chain([63]).chain(100..148).map(name).collect();
+        [&mut names, &mut expected].into_iter().for_each(|names| names.sort());
+        assert_eq!(names, expected);
+        queue.done(&queue.take(u64::MAX).unwrap(), false);
+        assert_eq!(queue.state().bytes, 0);
     }
 }

@@ -34,7 +34,7 @@ impl Disk {
             // A lack of memory is no fault of the disk.
             let Ok(mut buffer) = Pages::take() else { return Ok(None) };
             let from = self.offset(row.region.slot, (start - skipped) as u64);
-            let result = self.device.read_at(&mut buffer.as_mut()[..read], from);
+            let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
             let range = skipped..skipped + length;
             if result.is_ok() && row.digest.matches(&buffer.as_ref()[range.clone()]) {
                 let bytes = match pages::LENGTHS.contains(&length) {
@@ -43,7 +43,10 @@ impl Disk {
                 };
                 return Ok(Some(Chunk::checked(bytes, row.digest)));
             }
-            if let Err(problem) = result {
+            // A file that was truncated is no reason to bypass the disk.
+            if let Err(problem) = result
+                && problem.kind() != io::ErrorKind::UnexpectedEof
+            {
                 self.remove_damaged(name, row)?;
                 return Err(problem);
             }

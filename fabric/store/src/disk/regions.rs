@@ -62,6 +62,18 @@ impl Regions {
         Self { table: Mutex::new(table), changed: Condvar::new() }
     }
 
+    /// Replaces all regions by `count` free ones. Nobody may use a region yet.
+    pub(crate) fn reset(&self, count: u64) {
+        self.table().slots = vec![Slot::default(); count as usize];
+    }
+
+    /// Drops free regions from the end while there are more than `count`. Returns how many are left.
+    pub(crate) fn trim(&self, count: u64) -> u64 {
+        let slots = &mut self.table().slots;
+        while slots.len() as u64 > count && slots.pop_if(|slot| slot.state == State::Free).is_some() {}
+        slots.len() as u64
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -181,6 +193,13 @@ impl Regions {
     /// Returns all regions that the writer is done with, the oldest first.
     pub(crate) fn full(&self) -> Vec<RegionId> {
         self.table().full()
+    }
+
+    /// Returns the sequence of the oldest region from `sequence` on. It may be the open one.
+    pub(crate) fn first_from(&self, sequence: u64) -> Option<u64> {
+        let table = self.table();
+        let used = table.slots.iter().filter(|slot| slot.state != State::Free);
+        used.map(|slot| slot.sequence).filter(|found| *found >= sequence).min()
     }
 
     /// Lets nobody wait any more.

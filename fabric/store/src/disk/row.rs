@@ -7,7 +7,7 @@
 //! | `u`, place | name: not published yet |
 //! | `k`, prefix | bytes, time: the chunks below the prefix are pinned until then |
 //! | `s` | the id of the store |
-//! | `p` | the number of the last probe |
+//! | `p` | nothing: probes write it |
 //!
 //! A place is the region's sequence and the offset.
 
@@ -41,16 +41,16 @@ pub(crate) struct Content {
     pub(crate) name: Name,
 }
 
-pub(super) const NAME: u8 = b'n';
+const NAME: u8 = b'n';
 pub(super) const CONTENT: u8 = b'c';
 pub(super) const UNPUBLISHED: u8 = b'u';
 pub(super) const PIN: u8 = b'k';
 pub(super) const STORE: [u8; 1] = *b"s";
 pub(super) const PROBE: [u8; 1] = *b"p";
 
-/// The bytes that a chunk takes in the index, roughly: its rows and what RocksDB adds.
+/// The space that a chunk needs in the index, roughly: twice its rows, because RocksDB rewrites them.
 pub(super) fn index_bytes(name: &Name) -> u64 {
-    3 * name.as_bytes().len() as u64 + 150
+    2 * (3 * name.as_bytes().len() as u64 + 150)
 }
 
 impl Row {

@@ -2,6 +2,8 @@
 //!
 //! A row is added when its bytes are written. A region is synced when it is full. So a power failure can damage the
 //! last region, and digests reveal that.
+//!
+//! A write ends with a whole block. The next write begins with that block again, so small chunks waste no space.
 
 use std::io;
 
@@ -11,16 +13,20 @@ use super::buffer::{BLOCK, Buffer};
 use super::queue::Taken;
 use super::row::{RegionId, Row, index_bytes};
 use super::{Change, Disk, Why, file};
-use crate::{Chunk, MAX_CHUNK};
+use crate::{Chunk, MAX_CHUNK, space};
 
 /// The bytes that are written at once, if as many wait.
 const WRITE: usize = 4 << 20;
+/// The buffer, and the changes of one write with their rows.
+pub(super) const MAX_MEMORY: u64 = (WRITE + MAX_CHUNK + 2 * WRITE) as u64;
 
 struct Writer<'a> {
     disk: &'a Disk,
     region: Option<RegionId>,
-    /// The bytes of the region that are written. Whole blocks.
+    /// The offset in the region where `buffer` belongs. Whole blocks.
     written: usize,
+    /// The bytes of the region that have their space. The rest is a hole.
+    allocated: u64,
     /// The bytes that the rows of the region take in the index.
     index: u64,
     /// What is written next, with the rows for it.
@@ -33,20 +39,20 @@ struct Writer<'a> {
 
 /// Writes until the store is closed, and nothing waits.
 pub(super) fn run(disk: &Disk) {
-    let buffer = Buffer::new(WRITE + MAX_CHUNK);
-    let rows = Vec::new();
-    let mut writer = Writer { disk, region: None, written: 0, index: 0, buffer, filled: 0, rows, left: 0 };
-    while let Some(taken) = disk.queue.take(WRITE as u64) {
+    let (buffer, rows) = (Buffer::new(BLOCK + WRITE + MAX_CHUNK), Vec::new());
+    let mut writer =
+        Writer { disk, region: None, written: 0, allocated: 0, index: 0, buffer, filled: 0, rows, left: 0 };
+    while disk.health.wait()
+        && let Some(taken) = disk.queue.take(WRITE as u64)
+    {
         let result = writer.write(&taken);
         disk.queue.done(&taken, result.is_err());
         if let Err(problem) = result {
             disk.fail(&problem);
             disk.counting.not_kept.add(writer.left);
             writer.rows.clear();
-            writer.filled = 0;
-        }
-        if !disk.health.wait() {
-            break;
+            // The first block may have chunks of earlier writes, and the others may be bad.
+            writer.written += std::mem::take(&mut writer.filled).next_multiple_of(BLOCK);
         }
     }
     if let Err(problem) = writer.seal() {
@@ -91,36 +97,52 @@ impl Writer<'_> {
     fn append(&mut self, name: &Name, chunk: &Chunk) -> io::Result<()> {
         let Disk { tuning, .. } = self.disk;
         let (length, index) = (chunk.bytes.len(), index_bytes(name));
-        let end = (self.written + self.filled + length) as u64;
-        let fits = end <= tuning.region && self.index + index <= file::index_budget(tuning.region);
+        // The offset is a key of the index, so an empty chunk needs one of its own.
+        let step = length.max(1);
+        let fits = (self.written + self.filled + step) as u64
+            <= file::chunk_limit(tuning.region, self.index + index);
         let region = match self.region {
             Some(region) if fits => region,
-            _ => {
-                self.flush()?;
-                self.seal()?;
-                let closed = || io::Error::other("the store is closed");
-                (self.written, self.index) = (0, 0);
-                *self.region.insert(self.disk.regions.open().ok_or_else(closed)?)
-            }
+            _ => self.begin_region()?,
         };
         let offset = (self.written + self.filled) as u32;
         self.buffer.as_mut_slice()[self.filled..][..length].copy_from_slice(&chunk.bytes);
-        self.filled += length;
+        self.filled += step;
         self.index += index;
         self.rows.push((name.clone(), Row { region, offset, length: length as u32, digest: chunk.digest() }));
         Ok(())
     }
 
+    fn begin_region(&mut self) -> io::Result<RegionId> {
+        let Disk { regions, tuning, health, .. } = self.disk;
+        self.flush()?;
+        self.seal()?;
+        (self.written, self.filled, self.index, self.allocated) = (0, 0, 0, tuning.region);
+        let region =
+            *self.region.insert(regions.open().ok_or_else(|| io::Error::other("the store is closed"))?);
+        // Fills the hole that small chunks may have left.
+        let (_operation, slot) = (health.start("allocating", tuning.write_limit), u64::from(region.slot));
+        space::allocate(&self.disk.storage()?.file, file::START, tuning.region, slot..slot + 1)?;
+        Ok(region)
+    }
+
     /// Writes what was appended, and then its rows.
     fn flush(&mut self) -> io::Result<()> {
-        let Disk { device, index, regions, counting, .. } = self.disk;
+        let Disk { index, regions, counting, tuning, .. } = self.disk;
         let Some(region) = self.region.filter(|_| !self.rows.is_empty()) else { return Ok(()) };
         let _operation = self.disk.health.start("writing", self.disk.tuning.write_limit);
-        let (start, length) = (self.written, self.filled.next_multiple_of(BLOCK));
-        // If this fails, the place is not used again.
-        self.written += length;
-        self.filled = 0;
-        device.write_at(&self.buffer.as_slice()[..length], self.disk.offset(region.slot, start as u64))?;
+        let (storage, start) = (self.disk.storage()?, self.disk.offset(region.slot, 0));
+        let blocks = &self.buffer.as_slice()[..self.filled.next_multiple_of(BLOCK)];
+        storage.device.write_at(blocks, start + self.written as u64)?;
+        let whole = self.filled - self.filled % BLOCK;
+        self.buffer.as_mut_slice().copy_within(whole..self.filled, 0);
+        self.written += whole;
+        self.filled -= whole;
+        let limit = file::chunk_limit(tuning.region, self.index);
+        if limit < self.allocated {
+            space::release(&storage.file, start + limit..start + self.allocated)?;
+            self.allocated = limit;
+        }
         for old in index.add(&self.rows, |region| regions.stays(region))? {
             regions.subtract(old.region, old.length.into());
         }
@@ -138,7 +160,7 @@ impl Writer<'_> {
         let Some(region) = self.region.take() else { return Ok(()) };
         self.disk.regions.seal(region);
         let _operation = self.disk.health.start("syncing", self.disk.tuning.sync_limit);
-        self.disk.device.sync()?;
+        self.disk.storage()?.device.sync()?;
         self.disk.index.sync()
     }
 }

@@ -1,4 +1,4 @@
-//! The last use of chunks, also of evicted ones, in a table of fixed size.
+//! The last use of chunks, also of evicted ones, in a table that grows with their number up to a limit.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,12 +8,14 @@ use naming::NameRef;
 
 use crate::Tier;
 
-/// Bytes of capacity for each record: the table remembers four times as many whole chunks as the store holds.
+/// Bytes of capacity for each record of a full table: it remembers four times as many whole chunks as the store holds.
 const BYTES_PER_RECORD: u64 = 256 << 10;
 /// Records in a bucket. A new one replaces the least recently used.
 const WAYS: usize = 8;
-/// The least and the greatest number of buckets: 68 KiB and 544 MiB.
-const BUCKETS: (u64, u64) = (512, 4 << 20);
+/// Parts of the table. Each has its own lock, and grows by itself.
+const SHARDS: u64 = 256;
+/// The least and the greatest number of buckets in a shard: 80 KiB and 320 MiB for the table.
+const BUCKETS: (u64, u64) = (2, 8192);
 /// Reads of a chunk within so many ticks are one use. A reader may take a chunk in several pieces.
 const BURST: Tick = 32;
 /// Evictions on disk that a chunk outlives without another use, at most.
@@ -45,13 +47,14 @@ pub(crate) struct Use {
 
 /// The uses of one chunk.
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(Rust, packed(4))]
 pub(super) struct Record {
     /// The last use. 0: none is remembered.
     pub(super) last: Tick,
     /// Ticks between the last two uses, if the chunk had to be fetched for the last one. Else 0.
     absence: u32,
-    /// The high bits of the key. Two chunks with one tag share a record, which costs a hit at worst.
-    tag: u16,
+    /// Bits of the key, which also choose the bucket. Two chunks with one tag share a record, which costs a hit at worst.
+    tag: u32,
     /// One for each repeated use, less one for each eviction that the chunk outlived.
     pub(super) credits: u8,
     /// The way by which the chunk came, if nobody has read it since. It may have been fetched ahead, so its first read is no new use.
@@ -71,21 +74,67 @@ impl Record {
     }
 
     fn begin_use(&mut self, now: Tick) -> Use {
-        let previous = std::mem::replace(&mut self.last, now);
+        let previous = self.last;
+        self.last = now;
         Use { now, previous: (previous > 0).then_some(previous), is_repeated: false }
     }
 }
 
+type Bucket = [Record; WAYS];
+
+struct Shard {
+    buckets: Vec<Bucket>,
+    /// Records that were added so far.
+    added: usize,
+}
+
+impl Shard {
+    fn bucket(&mut self, tag: u32) -> &mut Bucket {
+        let index = tag as usize % self.buckets.len();
+        &mut self.buckets[index]
+    }
+
+    /// Returns the record of a tag, or else the one that it would replace.
+    fn way(&mut self, tag: u32) -> &mut Record {
+        let bucket = self.bucket(tag);
+        let way = (0..WAYS).min_by_key(|way| (bucket[*way].tag != tag, bucket[*way].last));
+        &mut bucket[way.unwrap_or_default()]
+    }
+
+    /// Doubles a shard that is a third full, so that few buckets overflow before the table has its full size.
+    fn grow(&mut self, max_buckets: usize) {
+        let buckets = self.buckets.len();
+        if buckets < max_buckets && 3 * self.added > buckets * WAYS {
+            let larger = vec![Bucket::default(); max_buckets.min(2 * buckets)];
+            let records = std::mem::replace(&mut self.buckets, larger).into_iter().flatten();
+            records.filter(|record| record.last > 0).for_each(|record| *self.way(record.tag) = record);
+        }
+    }
+}
+
 pub(crate) struct History {
-    buckets: Box<[Mutex<[Record; WAYS]>]>,
+    shards: Box<[Mutex<Shard>]>,
+    /// The limit for each shard.
+    max_buckets: usize,
     clock: AtomicU64,
 }
 
 impl History {
     /// Makes the history of a store that holds `capacity` bytes.
     pub(crate) fn new(capacity: u64) -> Self {
-        let buckets = (capacity / BYTES_PER_RECORD / WAYS as u64).clamp(BUCKETS.0, BUCKETS.1);
-        Self { buckets: (0..buckets).map(|_| Mutex::default()).collect(), clock: AtomicU64::new(BURST) }
+        let shard = |_| Mutex::new(Shard { buckets: vec![Bucket::default(); BUCKETS.0 as usize], added: 0 });
+        let (shards, max_buckets) = ((0..SHARDS).map(shard).collect(), max_buckets(capacity) as usize);
+        Self { shards, max_buckets, clock: AtomicU64::new(BURST) }
+    }
+
+    /// Returns the bytes of the full table.
+    pub(crate) fn max_memory(capacity: u64) -> u64 {
+        SHARDS * max_buckets(capacity) * size_of::<Bucket>() as u64
+    }
+
+    #[cfg(test)]
+    pub(super) fn memory(&self) -> usize {
+        self.shards.iter().map(|shard| size_of_val(&*shard.lock().unwrap().buckets)).sum()
     }
 
     /// Notes that a chunk was fetched.
@@ -139,26 +188,33 @@ impl History {
     }
 
     fn with<T>(&self, key: Key, visit: impl FnOnce(&mut Record) -> T) -> Option<T> {
-        let (mut bucket, tag) = self.bucket(key);
-        bucket.iter_mut().find(|record| record.tag == tag).map(visit)
+        let (mut shard, tag) = self.shard(key);
+        shard.bucket(tag).iter_mut().find(|record| record.tag == tag).map(visit)
     }
 
     /// Advances the clock, and calls `change` with the chunk's record, which may be a new one.
     fn tick(&self, key: Key, change: impl FnOnce(&mut Record, Tick) -> Use) -> Use {
-        let (mut bucket, tag) = self.bucket(key);
-        let way = (0..WAYS).min_by_key(|way| (bucket[*way].tag != tag, bucket[*way].last));
-        let record = &mut bucket[way.unwrap_or_default()];
-        if record.tag != tag {
+        let (mut shard, tag) = self.shard(key);
+        let record = shard.way(tag);
+        let is_new = record.tag != tag;
+        if is_new {
             *record = Record { tag, ..Record::default() };
         }
         // The clock is read under the lock, so the ticks of a record only grow.
-        change(record, self.clock.fetch_add(1, Ordering::Relaxed))
+        let used = change(record, self.clock.fetch_add(1, Ordering::Relaxed));
+        shard.added += usize::from(is_new);
+        shard.grow(self.max_buckets);
+        used
     }
 
-    fn bucket(&self, Key(key): Key) -> (MutexGuard<'_, [Record; WAYS]>, u16) {
-        let bucket = &self.buckets[(key % self.buckets.len() as u64) as usize];
-        (bucket.lock().unwrap_or_else(PoisonError::into_inner), (key >> 48) as u16)
+    fn shard(&self, Key(key): Key) -> (MutexGuard<'_, Shard>, u32) {
+        let shard = &self.shards[(key % SHARDS) as usize];
+        (shard.lock().unwrap_or_else(PoisonError::into_inner), (key / SHARDS) as u32)
     }
+}
+
+fn max_buckets(capacity: u64) -> u64 {
+    (capacity / BYTES_PER_RECORD / WAYS as u64 / SHARDS).clamp(BUCKETS.0, BUCKETS.1)
 }
 
 fn ticks(from: Tick, to: Tick) -> u32 {

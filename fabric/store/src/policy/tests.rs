@@ -176,3 +176,15 @@ fn a_chunk_that_is_read_late_and_in_pieces_is_used_once() {
     others();
     assert!(history.read(key, Tier::Memory).is_repeated);
 }
+
+#[test]
+fn the_history_grows_with_use_up_to_its_limit() {
+    let [large, small] = [4 << 40, 3 << 30].map(History::new);
+    assert!(large.memory() < 100 << 10);
+    for history in [&large, &small] {
+        (0..50_000).for_each(|chunk| _ = history.put(key(chunk)));
+    }
+    let remembered = (0..50_000).filter(|chunk| large.record(key(*chunk)).last > 0).count();
+    assert!(remembered > 49_800 && large.memory() <= 50_000 * 120, "{remembered} in {}", large.memory());
+    assert_eq!(small.memory() as u64, History::max_memory(3 << 30));
+}

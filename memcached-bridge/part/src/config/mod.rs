@@ -108,7 +108,11 @@ fn embedded(document: &Document<'_>, mut table: Reader<'_, '_>, places: &mut Pla
     // A small store without `max_item` takes smaller items.
     embedded.max_item.0 = embedded.max_item.0.min(embedded.memory.0 / 2);
     embedded.max_item = max_item.as_ref().map_or(embedded.max_item, |size| size.value);
-    embedded.disk = disk(&mut table, MIN_DISK_BYTES, "/var/lib/smartswitch/keys");
+    let least_share = MIN_DISK_BYTES.max(embedded.memory.0.saturating_mul(2));
+    embedded.disk = disk(&mut table, MIN_DISK_BYTES, least_share, "/var/lib/smartswitch/keys");
+    if let Some((folder, capacity)) = embedded.disk.clone() {
+        table.advise("capacity", move || crate::embedded::check_space(&folder, capacity));
+    }
     if let Some((_, capacity)) = &embedded.disk
         && capacity.0 < 2 * embedded.memory.0
     {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_dataplane::counters::Counters as _;
 use memcached_server::store::StoreCounters;
+use memcached_server::store::disk::DiskUsage;
 use node_part::metrics::Metrics;
 
 use super::Shared;
@@ -63,6 +64,23 @@ impl Shared {
         }
     }
 
+    /// Says what is wrong with the disk.
+    pub(crate) fn disk_fault(&self) -> Option<String> {
+        self.disk_health.as_ref()?.fault()
+    }
+
+    /// Describes the fill of the disk, and what has happened to it since the start.
+    pub(crate) fn disk_detail(&self) -> Option<String> {
+        let DiskUsage { used_bytes, limit_bytes, items, evicted, lost, .. } =
+            self.server.store.disk_usage()?;
+        Some(format!(
+            "disk: {} of {} MiB used, items: {items}, evicted: {evicted}, lost: {lost}, I/O errors: {}",
+            used_bytes >> 20,
+            limit_bytes >> 20,
+            self.disk_health.as_ref()?.errors()
+        ))
+    }
+
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
         let usage = self.server.store.usage();
         let mut gauge = |name: &str, help: &str, value: f64| {
@@ -78,6 +96,7 @@ impl Shared {
         if let Some(disk) = &disk {
             gauge("disk_items", "Items on disk.", disk.items as f64);
             gauge("disk_limit_bytes", "Bytes that items can have on disk.", disk.limit_bytes as f64);
+            gauge("disk_used_bytes", "Bytes on disk that are in use.", disk.used_bytes as f64);
         }
 
         for (name, count) in usage.counters.commands() {
@@ -99,6 +118,10 @@ impl Shared {
                 disk.not_kept,
             );
             counter("disk_lost", "Items that were lost because the disk failed.", disk.lost);
+            counter("disk_evicted", "Items that left the disk to make space.", disk.evicted);
+        }
+        if let Some(health) = &self.disk_health {
+            counter("disk_errors", "Operations of the disk that failed or timed out.", health.errors());
         }
         let Counters {
             refused_clients,

@@ -5,11 +5,14 @@
 //! |---|---|
 //! | `keys-write` | writes segments, and empties the oldest |
 //! | `keys-read` | reads items for workers of the packet path |
+//! | `keys-probe` | finds out whether the disk works |
 //!
 //! Tasks of connections read for themselves: at once if the kernel has the bytes in its page cache, else on a thread that may block.
 //!
 //! A disk that fails or hangs costs hits. After a read that took longer than [`PATIENCE`], only what is in the page cache is read for a second.
-//! Other items count as missing.
+//! Other items count as missing. A disk that cannot be opened is not used until the next start.
+
+mod health;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufReader, BufWriter, IoSliceMut};
@@ -27,6 +30,8 @@ use memcached_server::store::disk::{Job, Reading, Stretch, Wanted};
 use node_part::config::ByteSize;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tokio::sync::Semaphore;
+
+pub(crate) use health::Health;
 
 use super::StoreClock;
 
@@ -56,12 +61,23 @@ pub enum DiskError {
     /// Another program holds the file.
     #[error("`disk` in [embedded]: another node uses {0}")]
     InUse(PathBuf),
+    /// The node would change items while their old values stay valid on disk.
+    #[error(
+        "`disk` in [embedded]: {0}; a later start would serve the old items there, so repair the disk, delete the folder, or wait an hour"
+    )]
+    KeepsItems(String),
+}
+
+/// Checks that the filesystem has the capacity. The error is a warning of the form `problem; remedy`.
+pub(crate) fn check_space(folder: &Path, capacity: ByteSize) -> Result<(), String> {
+    space::check(folder, &[ITEMS], capacity.0)
 }
 
 /// The open file of a store.
 pub(crate) struct Disk {
     folder: PathBuf,
     file: File,
+    health: Arc<Health>,
     /// Until when the disk is not waited for, in nanoseconds of the store's clock.
     slow_until: AtomicU64,
     /// Permits for reads that are under way.
@@ -72,48 +88,55 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Gives `store` a disk, with the items of the last run if that ended in order. `None` if the disk is full.
+    /// Gives `store` a disk, with the items of the last run if that ended in order. `None` if the disk is full or fails; the health
+    /// then says why.
     pub(super) fn open(
         (folder, capacity): &(PathBuf, ByteSize),
         store: Store,
-    ) -> Result<(Option<Self>, Store), DiskError> {
-        let folder = folder.clone();
-        let failed = |problem| DiskError::Io { path: folder.clone(), problem };
-        fs::create_dir_all(&folder).map_err(failed)?;
-        let mut options = OpenOptions::new();
-        let options = options.read(true).write(true).create(true).truncate(false);
-        let file = options.open(folder.join(ITEMS)).map_err(failed)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(DiskError::InUse(folder)),
-            Err(TryLockError::Error(problem)) => return Err(failed(problem)),
+    ) -> Result<(Option<Self>, Arc<Health>, Store), DiskError> {
+        let (folder, health) = (folder.clone(), Arc::new(Health::new(folder.clone())));
+        let (file, length) = match allocate(&folder, *capacity) {
+            Ok(allocated) => allocated,
+            Err(problem) if problem.kind() == io::ErrorKind::ResourceBusy => {
+                return Err(DiskError::InUse(folder));
+            }
+            Err(problem) => {
+                let index = folder.join(INDEX);
+                if space::remove(&index).is_err() && age(&index).is_ok_and(|age| age <= MAX_ABSENCE) {
+                    return Err(DiskError::KeepsItems(format!("{}: {problem}", folder.display())));
+                }
+                health.fail(format_args!("{problem}; it is opened again at the next start"));
+                return Ok((None, health, store));
+            }
+        };
+        let mut store = store.with_disk(length);
+        if let Err(error) = restore(&mut store, &folder) {
+            tracing::warn!("{}: {error}; the disk begins empty", folder.join(INDEX).display());
         }
-        let (wanted, available) = (capacity.0 / STEP, space::available(&file).map_err(failed)?);
-        // Other programs need some of the filesystem, too.
-        let possible = wanted.min(available / 16 * 15 / STEP);
-        let count = space::allocate(&file, 0, STEP, possible).map_err(failed)?;
-        if count < wanted {
-            let space = ByteSize(count * STEP);
-            tracing::warn!("{} has less space than `capacity`: {space} are used", folder.display());
-        }
-        file.set_len(count * STEP).map_err(failed)?;
-        if count == 0 {
-            return Ok((None, store));
-        }
-        let mut store = store.with_disk(count * STEP);
-        restore(&mut store, &folder).map_err(failed)?;
         let (slow_until, threads) = (AtomicU64::new(0), Mutex::default());
         let (reads, waiting) = (Arc::new(Semaphore::new(MAX_READS)), Semaphore::new(MAX_WAITING));
-        Ok((Some(Self { folder, file, slow_until, reads, waiting, threads }), store))
+        let disk = Self { folder, file, health: Arc::clone(&health), slow_until, reads, waiting, threads };
+        Ok((Some(disk), health, store))
     }
 
     /// Lets the store answer requests, and starts the threads, which end when it is closed.
     pub(super) fn begin(self: &Arc<Self>, server: &Arc<Server>, clock: StoreClock) -> Result<(), DiskError> {
         let failed = |problem| DiskError::Io { path: self.folder.clone(), problem };
         // The index is out of date as soon as an item changes.
-        match fs::remove_file(self.folder.join(INDEX)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => File::open(&self.folder).and_then(|folder| folder.sync_all()).map_err(failed)?,
+        let index = self.folder.join(INDEX);
+        let is_valid = age(&index).is_ok_and(|age| age <= MAX_ABSENCE);
+        match space::remove(&index).and_then(|()| File::open(&self.folder)?.sync_all()) {
+            Err(error) if is_valid => return Err(failed(error)),
+            Err(error) => self.health.fail(error),
+            Ok(()) => {}
+        }
+        let (health, file) = (Arc::downgrade(&self.health), File::open(self.folder.join(ITEMS)));
+        match file {
+            Ok(file) => {
+                let probes = thread::Builder::new().name("keys-probe".to_owned());
+                probes.spawn(move || health::watch(&health, &file)).map_err(failed)?;
+            }
+            Err(error) => self.health.fail(error),
         }
         server.store.begin(clock.now());
         let spawn = |name: &str, run: fn(&Self, &Store, StoreClock)| {
@@ -147,7 +170,7 @@ impl Disk {
                 }
             };
             if let Err(error) = result {
-                tracing::warn!(%error, "{}: some items on disk are lost", self.folder.display());
+                self.health.fail(error);
                 thread::sleep(PAUSE);
             }
         }
@@ -193,9 +216,8 @@ impl Disk {
             return true;
         }
         let until = clock.now().at + PAUSE;
-        if self.slow_until.fetch_max(until.0, Ordering::Relaxed) < clock.now().at.0 {
-            tracing::warn!("{} takes too long: items there count as missing for now", self.folder.display());
-        }
+        self.slow_until.fetch_max(until.0, Ordering::Relaxed);
+        self.health.fail("reading takes too long");
         false
     }
 
@@ -215,7 +237,7 @@ impl Disk {
         match tokio::time::timeout(PATIENCE, read).await {
             Ok(Ok(Ok(records))) => Some(records),
             Ok(Ok(Err(error))) => {
-                tracing::warn!(%error, "{}: cannot list the items", self.folder.display());
+                self.health.fail(error);
                 None
             }
             Ok(Err(_)) | Err(_) => None,
@@ -231,7 +253,11 @@ impl Disk {
 
     fn fill(&self, reading: &mut Reading) {
         self.fill_with(reading, |bytes, offset| {
-            preadv2(&self.file, &mut [IoSliceMut::new(bytes)], offset, ReadWriteFlags::empty())
+            let read = preadv2(&self.file, &mut [IoSliceMut::new(bytes)], offset, ReadWriteFlags::empty());
+            if let Some(error) = read.err().filter(|error| *error != Errno::INTR) {
+                self.health.fail(error);
+            }
+            read
         });
     }
 
@@ -275,6 +301,7 @@ impl Disk {
     fn save(&self, store: &Store) -> io::Result<()> {
         self.file.sync_data()?;
         let (new, index) = (self.folder.join(INDEX).with_extension("new"), self.folder.join(INDEX));
+        space::remove(&new)?;
         let mut out = BufWriter::new(File::create(&new)?);
         store.save(&mut out)?;
         out.get_ref().sync_data()?;
@@ -283,28 +310,50 @@ impl Disk {
     }
 }
 
+/// Opens and locks the file, and gives it its space. Returns it with its length. The error is `ResourceBusy` if another node has it.
+fn allocate(folder: &Path, capacity: ByteSize) -> io::Result<(File, u64)> {
+    fs::create_dir_all(folder)?;
+    let file =
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(folder.join(ITEMS))?;
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::ResourceBusy.into()),
+        Err(TryLockError::Error(problem)) => return Err(problem),
+    }
+    // Saved items stay, even if the filesystem is below its floor.
+    let saved = if folder.join(INDEX).exists() { file.metadata()?.len() } else { 0 };
+    let (wanted, usable) = (capacity.0 / STEP, space::usable(folder, &[ITEMS])?.max(saved) / STEP);
+    let count = space::allocate(&file, 0, STEP, 0..wanted.min(usable))?;
+    file.set_len(count * STEP)?;
+    if count == 0 {
+        return Err(io::Error::other("the filesystem is full"));
+    }
+    if count < wanted {
+        tracing::warn!(
+            "{} has less space than `capacity`: {} are used",
+            folder.display(),
+            ByteSize(count * STEP)
+        );
+    }
+    Ok((file, count * STEP))
+}
+
+/// Returns the time since the index was saved.
+fn age(index: &Path) -> io::Result<Duration> {
+    Ok(fs::metadata(index)?.modified()?.elapsed().unwrap_or_default())
+}
+
 /// Reads what the last run has saved.
 fn restore(store: &mut Store, folder: &Path) -> io::Result<()> {
     let index = folder.join(INDEX);
-    let file = match File::open(&index) {
-        Ok(file) => file,
+    let age = match age(&index) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
+        age => age?,
     };
-    let age = file.metadata()?.modified()?.elapsed().unwrap_or_default();
     if age > MAX_ABSENCE {
-        tracing::warn!(
-            "{}: the node was stopped for {} minutes, so the items on disk are dropped",
-            folder.display(),
-            age.as_secs() / 60
-        );
-        return Ok(());
+        return Err(io::Error::other(format!("the node was stopped for {} minutes", age.as_secs() / 60)));
     }
-    match store.load(BufReader::new(file)) {
-        Ok(()) => {
-            tracing::info!(items = store.disk_usage().map_or(0, |usage| usage.items), "found keys on disk");
-        }
-        Err(error) => tracing::warn!("{}: {error}; the disk begins empty", index.display()),
-    }
+    store.load(BufReader::new(File::open(&index)?)).map_err(io::Error::other)?;
+    tracing::info!(items = store.disk_usage().map_or(0, |usage| usage.items), "found keys on disk");
     Ok(())
 }

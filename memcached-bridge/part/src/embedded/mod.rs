@@ -33,7 +33,8 @@ use tokio::task::JoinSet;
 use crate::config::Embedded;
 use crate::passwords::{self, PasswordError};
 use counters::Counters;
-use disk::{Disk, DiskError};
+pub(crate) use disk::check_space;
+use disk::{Disk, DiskError, Health};
 
 /// How often a part of the store is swept.
 const SWEEP_PERIOD: Duration = Duration::from_millis(100);
@@ -60,6 +61,8 @@ pub struct Backing {
     /// The server.
     pub server: Arc<Server>,
     disk: Option<Arc<Disk>>,
+    /// `None` if no disk is configured.
+    disk_health: Option<Arc<Health>>,
 }
 
 /// memcached cannot be served.
@@ -86,6 +89,8 @@ pub(crate) struct Shared {
     listen: SocketAddr,
     server: Arc<Server>,
     disk: Option<Arc<Disk>>,
+    /// `None` if no disk is configured.
+    disk_health: Option<Arc<Health>>,
     counters: Counters,
     clients: Arc<Clients>,
     acceptor: Option<Acceptor>,
@@ -165,11 +170,17 @@ pub fn server(config: &Embedded, threads: usize) -> Result<Backing, StoreError> 
         max_connections: config.max_connections,
         ..ServerFacts::default()
     };
-    let (mut store, mut disk) = (Store::new(limits), None);
+    let (mut store, mut disk, mut disk_health) = (Store::new(limits), None, None);
     if let Some(place) = &config.disk {
-        (disk, store) = Disk::open(place, store)?;
+        let health;
+        (disk, health, store) = Disk::open(place, store)?;
+        disk_health = Some(health);
     }
-    Ok(Backing { server: Arc::new(Server { store, facts, credentials }), disk: disk.map(Arc::new) })
+    Ok(Backing {
+        server: Arc::new(Server { store, facts, credentials }),
+        disk: disk.map(Arc::new),
+        disk_health,
+    })
 }
 
 impl Opened {
@@ -179,7 +190,7 @@ impl Opened {
     /// [`OpenError`] if an address or one of the files cannot be had.
     pub async fn open(
         config: Embedded,
-        Backing { server, disk }: Backing,
+        Backing { server, disk, disk_health }: Backing,
         clock: Clock,
         sampling: Sampling,
         kernel: Arc<KernelPath>,
@@ -204,6 +215,7 @@ impl Opened {
             listen,
             server,
             disk,
+            disk_health,
             counters,
             clients,
             acceptor,

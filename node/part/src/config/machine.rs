@@ -56,6 +56,12 @@ pub(super) fn check(problems: &mut Problems<'_>) {
             problems.error(&span, message, remedy);
         }
     }
+    for Probe { span, run, .. } in std::mem::take(&mut problems.advice) {
+        if let Err(warning) = run() {
+            let (message, remedy) = warning.rsplit_once("; ").unwrap_or((&warning, "change the value"));
+            problems.warn(&span, message, remedy);
+        }
+    }
 }
 
 /// Tries whether this process could write to `folder`, after making it if need be.

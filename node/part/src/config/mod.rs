@@ -10,9 +10,10 @@
 //! | [`problem`] | problems and their remedies |
 //! | `file`, `merge`, `variables` | a file with its `conf.d`, and environment variables |
 //! | [`machine`] | files, folders and addresses that a configuration needs |
-//! | [`size`] | byte sizes |
+//! | [`size`], `capacity` | byte sizes, and shares of a filesystem |
 //! | [`difference`] | what a changed file changes |
 
+mod capacity;
 pub mod difference;
 mod file;
 pub mod machine;

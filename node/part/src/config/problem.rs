@@ -53,6 +53,8 @@ pub(super) struct Problems<'a> {
     /// Files that the configuration names.
     pub(super) files: Vec<NamedFile>,
     pub(super) probes: Vec<Probe>,
+    /// Probes whose errors are only warnings.
+    pub(super) advice: Vec<Probe>,
 }
 
 /// One file of the configuration.

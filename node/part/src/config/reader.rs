@@ -10,6 +10,7 @@ use std::str::FromStr;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::capacity::Capacity;
 use super::machine::{NamedFile, Probe};
 use super::problem::{Problems, nearest};
 use super::size::{ByteSize, NotASize};
@@ -142,10 +143,19 @@ impl<'a, 't> Reader<'a, 't> {
 
     /// Notes a [probe](super::machine) for `key`, which was read before.
     pub fn probe<T, E: Display>(&self, key: &str, open: impl FnOnce() -> Result<T, E> + 'static) {
+        self.problems.borrow_mut().probes.push(self.probe_of(key, open));
+    }
+
+    /// The same as [`probe`](Self::probe), but a failure is only a warning.
+    pub fn advise<E: Display>(&self, key: &str, check: impl FnOnce() -> Result<(), E> + 'static) {
+        self.problems.borrow_mut().advice.push(self.probe_of(key, check));
+    }
+
+    fn probe_of<T, E: Display>(&self, key: &str, open: impl FnOnce() -> Result<T, E> + 'static) -> Probe {
         let span =
             self.present.iter().find(|(present, _)| *present == key).map_or(&self.span, |(_, span)| span);
         let run = Box::new(move || open().map(drop).map_err(|error| error.to_string()));
-        self.problems.borrow_mut().probes.push(Probe { span: span.clone(), table: self.span.clone(), run });
+        Probe { span: span.clone(), table: self.span.clone(), run }
     }
 
     /// Reads a text and parses it as a `T`.
@@ -162,6 +172,22 @@ impl<'a, 't> Reader<'a, 't> {
         self.read(key, "a size such as \"64MiB\"", |value| match value {
             DeValue::Integer(_) => integer(value, &(0..=u64::MAX)).map(ByteSize),
             value => text(value)?.parse().map_err(|error: NotASize| error.to_string()),
+        })
+    }
+
+    /// Reads a size of at least `least` bytes, or a share such as `"80%"`.
+    pub(super) fn capacity(&mut self, key: &'static str, least: u64) -> Option<Located<Capacity>> {
+        let expected =
+            format!("a size of at least {}, or a share of the filesystem such as \"80%\"", ByteSize(least));
+        self.read(key, &expected, |value| {
+            let capacity = match value {
+                DeValue::Integer(_) => Capacity::Size(ByteSize(integer(value, &(0..=u64::MAX))?)),
+                value => text(value)?.parse()?,
+            };
+            match capacity {
+                Capacity::Size(size) if size.0 < least => Err(format!("{size} is too small")),
+                capacity => Ok(capacity),
+            }
         })
     }
 

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::capacity::{Capacity, share_of};
 use super::size::ByteSize;
 use super::{Located, Reader, Span, machine};
 use crate::limits::{MAX_PER_SECOND, Rate};
@@ -148,14 +149,31 @@ pub fn absolute(table: &mut Reader<'_, '_>, key: &'static str) -> Option<PathBuf
 }
 
 /// Reads `disk` and `capacity`: a folder, and the space that may be used there. `None` without them.
-pub fn disk(table: &mut Reader<'_, '_>, least: u64, example: &str) -> Option<(PathBuf, ByteSize)> {
+///
+/// A size below `least` is an error. A share depends on the machine, so one below `least_share` bytes is raised, with a warning.
+pub fn disk(
+    table: &mut Reader<'_, '_>,
+    least: u64,
+    least_share: u64,
+    example: &str,
+) -> Option<(PathBuf, ByteSize)> {
     let disk = absolute(table, "disk");
     if let Some(folder) = disk.clone() {
         table.probe("disk", move || machine::writable(&folder));
     }
-    let capacity = size(table, "capacity", least..=u64::MAX);
+    let capacity = table.capacity("capacity", least);
     match (disk, capacity) {
-        (Some(path), Some(capacity)) => return Some((path, capacity.value)),
+        (Some(path), Some(Located { value: Capacity::Size(size), .. })) => return Some((path, size)),
+        (Some(path), Some(Located { value: Capacity::Percent(percent), .. })) => {
+            let (share, least) = (share_of(&path, percent), ByteSize(least_share));
+            if share < least.0 {
+                let warning = format!(
+                    "{percent}% of the filesystem is less than {least}, which the cache takes at least; raise `capacity`"
+                );
+                table.advise("capacity", || Err(warning));
+            }
+            return Some((path, least.max(ByteSize(share))));
+        }
         (Some(_), None) if !table.has("capacity") => {
             let span = table.span.clone();
             table.error(&span, "`disk` needs a limit", "add `capacity`, such as \"200GiB\"");

@@ -136,6 +136,10 @@ impl Log {
         self.written.iter().map(|segment| (*segment, self.segments[segment.0 as usize].used))
     }
 
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.segments.len().saturating_sub(self.free.len()) as u64 * self.segment_bytes
+    }
+
     pub(super) fn bytes_of(&self, segment: SegmentId) -> Range<u64> {
         let start = u64::from(segment.0) * self.segment_bytes;
         start..start + self.segment_bytes

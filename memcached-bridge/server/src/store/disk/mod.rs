@@ -97,6 +97,12 @@ pub struct DiskUsage {
     pub items: u64,
     /// Bytes that the log can have.
     pub limit_bytes: u64,
+    /// Bytes of the segments that are not free.
+    #[serde(default)]
+    pub used_bytes: u64,
+    /// Items that left the disk to make space.
+    #[serde(default)]
+    pub evicted: u64,
     /// Items read from disk.
     pub read: u64,
     /// Items written to disk.
@@ -124,6 +130,7 @@ pub(super) struct Disk {
     written: AtomicU64,
     pub(super) not_kept: AtomicU64,
     lost: AtomicU64,
+    evicted: AtomicU64,
 }
 
 impl Disk {
@@ -144,6 +151,7 @@ impl Disk {
             written: AtomicU64::new(0),
             not_kept: AtomicU64::new(0),
             lost: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
         }
     }
 
@@ -201,9 +209,12 @@ impl Store {
     pub fn disk_usage(&self) -> Option<DiskUsage> {
         let disk = self.disk.as_ref()?;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let used_bytes = disk.log().used_bytes();
         Some(DiskUsage {
             items: self.shards.iter().map(|shard| lock(shard).places.len() as u64).sum(),
             limit_bytes: disk.limit_bytes,
+            used_bytes,
+            evicted: read(&disk.evicted),
             read: read(&disk.read),
             written: read(&disk.written),
             not_kept: read(&disk.not_kept),
@@ -342,10 +353,13 @@ impl Store {
                 let is_in_memory = shard.table.find(key_hash as u32, record.key).is_some();
                 let stays = if is_in_memory { self.is_closed() } else { was_read };
                 let item = record.item(Expiry::from_unix(record.ends, disk.unix_at_zero()));
-                let stays = stays && !item.is_dead(flushed_below, now);
-                match stays.then(|| disk.append(&mut disk.log(), &item, true)).flatten() {
+                let is_alive = !item.is_dead(flushed_below, now);
+                match (stays && is_alive).then(|| disk.append(&mut disk.log(), &item, true)).flatten() {
                     Some(place) => shard.places.set(key, place),
-                    None => shard.places.remove(key),
+                    None => {
+                        shard.places.remove(key);
+                        disk.evicted.fetch_add((is_alive && !is_in_memory).into(), Ordering::Relaxed);
+                    }
                 }
             }
             drop(shard);

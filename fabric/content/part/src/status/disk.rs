@@ -1,0 +1,65 @@
+//! The disk of the store, for people and for Prometheus.
+
+use fabric_store::{Counters, DiskStatus, Status};
+use node_part::metrics::Metrics;
+
+/// Says why the disk is not used.
+pub(crate) fn fault(store: &Status) -> Option<String> {
+    let DiskStatus { path, bypassed, .. } = store.disk.as_ref()?;
+    Some(format!(
+        "the disk {} is bypassed, and files are cached in memory only: {}; check `dmesg`, `df` and the folder's owner",
+        path.display(),
+        bypassed.as_ref()?
+    ))
+}
+
+/// Describes the fill of the disk, and what has happened to it since the start.
+pub(crate) fn detail(store: &Status) -> Option<String> {
+    let DiskStatus { capacity, used_bytes, chunks, bypasses, is_short_of_space, .. } =
+        *store.disk.as_ref()?;
+    let Counters { evicted, disk_errors, damaged, index_resets, .. } = store.counters;
+    Some(format!(
+        "disk: {} of {} MiB used{}, chunks: {chunks}, evicted: {evicted}, damaged: {damaged}, I/O errors: {disk_errors}, \
+         bypasses: {bypasses}, index resets: {index_resets}",
+        used_bytes >> 20,
+        capacity >> 20,
+        if is_short_of_space { " (the filesystem has less than `capacity`)" } else { "" }
+    ))
+}
+
+pub(super) fn collect(store: &Status, metrics: &mut Metrics) {
+    let Some(disk) = &store.disk else { return };
+    for (name, help, value) in [
+        ("pinned_bytes", "Space on disk that pins take.", disk.pinned_bytes),
+        ("disk_capacity_bytes", "Space on disk for chunks.", disk.capacity),
+        (
+            "disk_used_bytes",
+            "Space on disk that is in use. Eviction keeps 128 to 256 MiB free.",
+            disk.used_bytes,
+        ),
+        ("disk_chunks", "Chunks on disk.", disk.chunks),
+        (
+            "disk_bypassed",
+            "1 while the disk is not used, because it fails, is slow or has no space.",
+            disk.bypassed.is_some().into(),
+        ),
+    ] {
+        metrics.gauge(&format!("smartswitch_content_{name}"), help, &[], value as f64);
+    }
+    let counters = &store.counters;
+    for (name, help, value) in [
+        ("written_chunks", "Chunks written to disk.", counters.written),
+        ("evicted_chunks", "Chunks that left the disk to make space.", counters.evicted),
+        ("not_kept_chunks", "Chunks that the disk could not take at once.", counters.not_kept),
+        ("damaged_chunks", "Chunks on disk whose bytes were wrong or unreadable.", counters.damaged),
+        ("errors", "Operations of the disk that failed.", counters.disk_errors),
+        ("bypasses", "Times that the disk was bypassed.", disk.bypasses),
+        (
+            "index_resets",
+            "Times that the index was damaged, and all chunks and pins were lost.",
+            counters.index_resets,
+        ),
+    ] {
+        metrics.counter(&format!("smartswitch_content_disk_{name}_total"), help, &[], value);
+    }
+}

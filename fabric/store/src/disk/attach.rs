@@ -1,0 +1,125 @@
+//! Opens the file and the index, and finds the chunks of earlier runs. A disk that cannot be opened is bypassed, and each probe tries again.
+
+use std::fs::File;
+use std::io;
+use std::sync::atomic::Ordering;
+
+use super::index::{self, Condition};
+use super::{Device, Disk, FILES, file, pins};
+use crate::space;
+
+/// The open file of regions.
+pub(super) struct Storage {
+    /// For its lock and its space.
+    pub(super) file: File,
+    /// For its bytes.
+    pub(super) device: Box<dyn Device>,
+}
+
+impl Disk {
+    pub(super) fn storage(&self) -> io::Result<&Storage> {
+        self.storage.get().ok_or_else(|| io::Error::other("the disk is not open"))
+    }
+
+    /// Opens the disk. After an error, none of its files is open.
+    pub(super) fn attach(&self) -> io::Result<()> {
+        let file = file::open(&self.settings.path)?;
+        let storage = Storage { device: (self.wrap)(Box::new(file.try_clone()?)), file };
+        if let Err(problem) = self.restore(&storage) {
+            self.index.close();
+            self.regions.reset(0);
+            self.pins.clear();
+            return Err(problem);
+        }
+        // Only one thread attaches at a time.
+        _ = self.storage.set(storage);
+        self.has_no_space.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Sizes the file, and reads the index. Regions that hold chunks stay, even if the filesystem is below its floor.
+    fn restore(&self, Storage { file, device }: &Storage) -> io::Result<()> {
+        let (path, region) = (&self.settings.path, self.tuning.region);
+        let wanted = file::regions_in(self.settings.capacity, region);
+        let usable = file::regions_in(space::usable(path, &FILES)?, region).min(wanted);
+        let count = file::resize(file, region, usable, wanted)?;
+        if count == 0 {
+            self.has_no_space.store(true, Ordering::SeqCst);
+            return Err(io::Error::other("the filesystem is full"));
+        }
+        self.regions.reset(count);
+        match self.open_index(&**device).and_then(|()| self.read_index()) {
+            Err(problem) if index::is_damage(&problem) => {
+                // If the whole disk fails, the index may be sound.
+                file::probe(&**device)?;
+                self.discard(&**device, &problem)?;
+            }
+            result => result?,
+        }
+        let count = self.regions.trim(usable.max(file::MIN_REGIONS));
+        if count < wanted {
+            tracing::warn!(
+                "{} has less space than `capacity`: {} MiB are used",
+                path.display(),
+                (count * region) >> 20
+            );
+        }
+        file.set_len(file::START + count * region)
+    }
+
+    /// Opens the index, and checks that it belongs to the file. Gives both an id if they are new.
+    pub(super) fn open_index(&self, device: &dyn Device) -> io::Result<()> {
+        self.index.reopen()?;
+        match (file::read_id(device, self.tuning.region)?, self.index.id()?) {
+            (None, None) => self.clear(device),
+            (file, index) if file == index => Ok(()),
+            _ => Err(io::Error::other("index and content do not belong together")),
+        }
+    }
+
+    /// Finds out which regions have content, and which chunks are pinned.
+    fn read_index(&self) -> io::Result<()> {
+        // Regions that the capacity has no space for any more, or that are older than another in their slot.
+        let mut void = Vec::new();
+        self.index.contents(|content| {
+            let gone = self.regions.restore(content.region);
+            self.regions.add(content.region, 1, content.length.into());
+            void.extend(gone.filter(|gone| void.last() != Some(gone)));
+        })?;
+        for page in void.iter().flat_map(|region| self.pages(region.sequence)) {
+            let page = page?;
+            self.leaving.tell(self.index.leave(page.clone())?);
+            self.index.forget(&page)?;
+        }
+        self.index.sync()?;
+        let (kept, ended): (Vec<_>, Vec<_>) =
+            self.index.pins()?.into_iter().partition(|(_, _, until)| *until > pins::now());
+        kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(prefix, bytes, until));
+        self.index.remove_pins(ended.iter().map(|(prefix, ..)| prefix))
+    }
+
+    /// Throws away a damaged index, and with it all chunks and pins.
+    pub(super) fn discard(&self, device: &dyn Device, problem: &io::Error) -> io::Result<()> {
+        *self.index_condition() = Condition::Damaged;
+        self.clear(device)?;
+        *self.index_condition() = Condition::Sound;
+        tracing::warn!(
+            "{}: {problem}; the disk begins empty, and without pins",
+            self.settings.path.display()
+        );
+        self.counting.index_resets.add(1);
+        Ok(())
+    }
+
+    fn clear(&self, device: &dyn Device) -> io::Result<()> {
+        let (regions, id) = (self.regions.full(), fastrand::u64(1..));
+        self.regions.close(&regions);
+        self.pins.clear();
+        let cleared = self.index.clear(id).and_then(|()| file::write_id(device, self.tuning.region, id));
+        match cleared {
+            Ok(()) => self.regions.free(&regions),
+            Err(_) => self.regions.stay(&regions),
+        }
+        cleared
+    }
+}
