@@ -7,84 +7,135 @@
 //! | `alone` | a directory of one node |
 //! | `monday.backup` | a backup of the directory of the three nodes |
 //! | `expected.json` | the names and shards that the release showed |
+//!
+//! That of 0.2.0 also has:
+//!
+//! | path | contents |
+//! |---|---|
+//! | `node1/content` | records of URLs, and bodies that are named by an ETag, a digest, a date, a login, a variant and a range |
+//! | `node2/content` | copies of node 1's folder and of its HTTP origin, and the note of that origin |
 
 use std::fs;
-use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::Command;
 
-use axum::Router;
-use axum::http::{Method, StatusCode};
-use axum::routing::any;
 use cluster_tests::loopback::free_address;
 use serde_json::Value;
-use tokio::runtime::Runtime;
 
+use super::origin::{self, FILES, File, PRIVATE, SMALL, TAGGED, WEIGHTS, content};
 use super::{download, json, released, run, start, stores, wait};
-use crate::support::{Node, fresh_directory, said};
+use crate::support::{Node, agent, fresh_directory, said};
 
-/// Path, length and ETag.
-const FILES: [(&str, usize, &str); 2] =
-    [("models/weights.txt", 2_600_000, "\"w-1\""), ("models/small.txt", 700, "\"s-1\"")];
 const ALONE: &str = "listen = \"127.0.0.1:0\"\n";
 
 #[test]
-fn all_released_data_opens() {
-    let folder = fresh_directory();
-    // The files get the time of now, because items are dropped after an hour.
-    said(Command::new("tar").arg("-xzmf").arg(released("data.tar.gz")).current_dir(&folder), 0);
-    let expected: Value = serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap();
-    (1..=3).for_each(|id| _ = run(&folder, &format!("pki node pki --id {id} --renew --days 1")));
-    assert_directory(&start(&folder, "alone", 1, ALONE), &expected["alone"]);
-
-    let runtime = Runtime::new().unwrap();
-    let origin =
-        format!("[[origin]]\nname = \"web\"\nurl = \"http://{}/files/\"\n", runtime.block_on(origin()));
-    let addresses = [(); 3].map(|()| free_address().unwrap());
-    let nodes = [1, 2, 3].map(|id| {
-        let mut text = format!("listen = \"{}\"\n", addresses[id - 1]);
-        for peer in (1..=3).filter(|peer| *peer != id) {
-            text += &format!("[[fabric.peer]]\nid = \"{peer}\"\naddress = \"{}\"\n", addresses[peer - 1]);
-        }
-        if id == 1 {
-            text += &(stores(&folder.join("node1"), "127.0.0.1:0") + &origin);
-        }
-        start(&folder, &format!("node{id}"), id, &text)
-    });
-    assert_directory(&nodes[1], &expected);
-    for number in 0..1000 {
-        let length = if number % 100 == 0 { 3000 } else { 20 + number % 50 };
-        let (key, value) = (format!("key:{number:04}"), &format!("value {number} ").repeat(length)[..length]);
-        assert_eq!(
-            nodes[0].ask(&format!("get {key}\r\n")),
-            format!("VALUE {key} {number} {length}\r\n{value}\r\nEND\r\n")
-        );
-    }
-    for (path, length, _) in FILES {
-        let bytes = (0..).flat_map(|line| format!("{path} {:06}\n", line / 4096).into_bytes()).take(length);
-        assert!(bytes.eq(download(&nodes[0], &format!("web/{path}"))), "{path}");
+fn the_data_of_0_1_0_opens() {
+    let (data, (_origin, address)) = (Data::unpack("0.1.0"), origin::start());
+    let nodes = data.start_all(&format!("[[origin]]\nname = \"web\"\nurl = \"http://{address}/files/\"\n"));
+    for File(path, length, ..) in [WEIGHTS, SMALL] {
+        assert!(download(&nodes[0], &format!("web/{path}")) == content(path, length), "{path}");
     }
     drop(nodes);
-
-    run(&folder, "directory restore monday.backup --data restored");
-    wait_names(&start(&folder, "restored", 1, ALONE), &expected);
-    fs::remove_dir_all(folder).unwrap();
+    data.assert_other_directories();
 }
 
-/// Starts an origin that describes the files, and sends none of them.
-async fn origin() -> SocketAddr {
-    let router = FILES.into_iter().fold(Router::new(), |router, (path, length, tag)| {
-        let answer = move |method: Method| async move {
-            let headers = [("etag", tag), ("accept-ranges", "bytes")];
-            (method == Method::HEAD)
-                .then(|| (headers, vec![0; length]))
-                .ok_or(StatusCode::SERVICE_UNAVAILABLE)
-        };
-        router.route(&format!("/files/{path}"), any(answer))
-    });
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(axum::serve(listener, router).into_future());
-    address
+#[test]
+fn the_data_of_0_2_0_opens() {
+    let (data, (origin, address)) = (Data::unpack("0.2.0"), origin::start());
+    // Without the directory and without node 1, node 2 has only its disk.
+    let alone = data.start(2, "");
+    let copies =
+        [("folder", "note.txt", 900), ("folder", "deep/table.txt", 1_300_000), ("web", SMALL.0, SMALL.1)];
+    for (origin, path, length) in copies {
+        let url = format!("http://{}/{origin}/{path}", alone.address("files http://"));
+        let mut response = wait(path, || ureq::get(&url).call().ok());
+        assert!(response.body_mut().read_to_vec().unwrap() == content(path, length), "{path}");
+    }
+    drop(alone);
+
+    // Stored bodies are named by the origin's URL. A proxy lets the origin have any free port.
+    let (port, folder) = (&data.expected["origin_port"], data.folder.join("folder"));
+    fs::create_dir(&folder).unwrap();
+    let nodes = data.start_all(&format!(
+        "[[origin]]\nname = \"web\"\nurl = \"http://127.0.0.1:{port}/files/\"\nproxy = \"http://{address}\"\n\
+         [[origin]]\nname = \"folder\"\npath = {folder:?}\n"
+    ));
+    FILES.iter().for_each(|file| assert_eq!(read(&nodes[0], file).as_deref(), Some("disk"), "{}", file.0));
+    // During an outage, a public body stays public and a private one private.
+    drop(origin);
+    assert!(read(&nodes[0], &TAGGED).is_some() && read(&nodes[0], &PRIVATE).is_none());
+    drop(nodes);
+    data.assert_other_directories();
+}
+
+/// Reads a file of the HTTP origin, and checks its bytes and headers. Returns where it came from, or `None` if it is refused.
+fn read(node: &Node, &File(path, length, headers, asked): &File) -> Option<String> {
+    let request = agent().get(format!("http://{}/web/{path}", node.address("files http://")));
+    let mut response =
+        asked.iter().fold(request, |request, &(name, value)| request.header(name, value)).call().unwrap();
+    let range = match response.status().as_u16() {
+        200 => 0..length,
+        206 => 100_000..200_000,
+        _ => return None,
+    };
+    assert!(response.body_mut().read_to_vec().unwrap() == content(path, length)[range], "{path}");
+    headers.iter().for_each(|&(name, value)| assert_eq!(response.headers()[name], value, "{path}"));
+    Some(response.headers()["x-cache"].to_str().unwrap().to_owned())
+}
+
+/// The unpacked data of a release.
+struct Data {
+    folder: PathBuf,
+    expected: Value,
+    addresses: [String; 3],
+}
+
+impl Data {
+    fn unpack(release: &str) -> Self {
+        let (folder, archive) = (fresh_directory(), released(release).join("data.tar.gz"));
+        // The files get the time of now, because items are dropped after an hour.
+        said(Command::new("tar").arg("-xzmf").arg(archive).current_dir(&folder), 0);
+        let expected = serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap();
+        (1..=3).for_each(|id| _ = run(&folder, &format!("pki node pki --id {id} --renew --days 1")));
+        Self { folder, expected, addresses: [(); 3].map(|()| free_address().unwrap().to_string()) }
+    }
+
+    /// Starts one of the three nodes, with the stores that it had.
+    fn start(&self, id: usize, more: &str) -> Node {
+        let (name, mut text) = (format!("node{id}"), format!("listen = \"{}\"\n", self.addresses[id - 1]));
+        for peer in (1..=3).filter(|peer| *peer != id) {
+            text +=
+                &format!("[[fabric.peer]]\nid = \"{peer}\"\naddress = \"{}\"\n", self.addresses[peer - 1]);
+        }
+        if self.folder.join(&name).join("content").exists() {
+            text += &stores(&self.folder.join(&name), "127.0.0.1:0");
+        }
+        start(&self.folder, &name, id, &(text + more))
+    }
+
+    /// Starts the three nodes, the first with `origins`. Checks their directory and the items of memcached.
+    fn start_all(&self, origins: &str) -> [Node; 3] {
+        let nodes = [1, 2, 3].map(|id| self.start(id, if id == 1 { origins } else { "" }));
+        assert_directory(&nodes[1], &self.expected);
+        for number in 0..1000 {
+            let length = if number % 100 == 0 { 3000 } else { 20 + number % 50 };
+            let (key, value) =
+                (format!("key:{number:04}"), &format!("value {number} ").repeat(length)[..length]);
+            assert_eq!(
+                nodes[0].ask(&format!("get {key}\r\n")),
+                format!("VALUE {key} {number} {length}\r\n{value}\r\nEND\r\n")
+            );
+        }
+        nodes
+    }
+
+    /// Checks the directory of one node, and the backup. Then removes the data.
+    fn assert_other_directories(self) {
+        assert_directory(&start(&self.folder, "alone", 1, ALONE), &self.expected["alone"]);
+        run(&self.folder, "directory restore monday.backup --data restored");
+        wait_names(&start(&self.folder, "restored", 1, ALONE), &self.expected);
+        fs::remove_dir_all(self.folder).unwrap();
+    }
 }
 
 /// Checks that the shards are the same, and that none of them began anew.

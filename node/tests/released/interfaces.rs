@@ -12,7 +12,7 @@ use crate::support::{Node, ask, fresh_directory};
 
 #[test]
 fn all_released_interfaces_are_there() {
-    let text = fs::read_to_string(released("interfaces.txt")).unwrap();
+    let text = fs::read_to_string(released("0.1.0/interfaces.txt")).unwrap();
     let of_kind = |kind: &'static str| text.lines().filter_map(move |line| line.strip_prefix(kind));
     let folder = fresh_directory();
     let node = node_with_all_parts(&folder);

@@ -1,7 +1,9 @@
-//! What was released goes on to work. The folder `0.1.0` has what that release offered and stored. Its files never change.
+//! What was released goes on to work. The folders `0.1.0` and `0.2.0` have what these releases offered and stored. Their files never
+//! change.
 
 mod data;
 mod interfaces;
+mod origin;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +13,7 @@ use serde_json::Value;
 use crate::support::{DEADLINE, Node, SMARTSWITCH, said};
 
 fn released(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0.1.0").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(file)
 }
 
 /// Runs a command in a folder. Spaces part its words.
