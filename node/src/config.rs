@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
 use node_part::config::values::{hosts, identity, listen, loopback, networks};
-use node_part::config::{Document, File, Problem, Reader, Severity};
+use node_part::config::{Document, File, Problem, Reader, Severity, quote};
 use node_part::node::Node;
 use node_part::sampling::{Sampling, TracedKeys};
 use node_part::tls::Tls;
@@ -175,7 +175,7 @@ pub fn default_file(serve: Option<&Path>) -> Result<File, String> {
         let path = folder.canonicalize().map_err(failed)?;
         let name = path.file_name().ok_or("the root folder has no name: serve a folder in it")?;
         let [name, path] =
-            [name, path.as_os_str()].map(|text| toml::Value::from(text.to_string_lossy().into_owned()));
+            [name, path.as_os_str()].map(|text| quote(&text.to_string_lossy().into_owned().into()));
         text += &format!("[content]\n[[origin]]\nname = {name}\npath = {path}\n");
     }
     Ok(File::new("the default configuration", &text))

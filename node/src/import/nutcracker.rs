@@ -14,6 +14,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
 use memcached_proxy::MAX_LANES;
+use node_part::config::quote;
 use toml::Value;
 
 use self::file::{Pool, number, truth};
@@ -231,8 +232,7 @@ impl Writer<'_> {
     }
 
     fn value(&mut self, key: &str, value: impl Into<Value>) {
-        let value: Value = value.into();
-        self.line(&format!("{key} = {value}"));
+        self.line(&format!("{key} = {}", quote(&value.into())));
     }
 
     fn line(&mut self, line: &str) {

@@ -1,10 +1,10 @@
 //! The files of a configuration: one that is named, and those in the folder `conf.d` beside it.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
-use super::Document;
+use super::{ByteSize, Document};
 
 /// The texts of a configuration.
 #[derive(Clone, Debug)]
@@ -23,20 +23,17 @@ pub enum Unreadable {
     File { name: String, source: io::Error },
     #[error("cannot read {name}: it is no text; a configuration is TOML in UTF-8")]
     NoText { name: String },
-}
-
-impl Unreadable {
-    fn new(path: &Path, source: io::Error) -> Self {
-        let name = path.display().to_string();
-        if source.kind() == ErrorKind::InvalidData {
-            Self::NoText { name }
-        } else {
-            Self::File { name, source }
-        }
-    }
+    #[error(
+        "cannot read {name}: a configuration has at most {}, with the files in conf.d; check the path",
+        File::MAX_SIZE
+    )]
+    TooLarge { name: String },
 }
 
 impl File {
+    /// The limit for all files of a configuration together. A pool with 10,000 servers takes a fifth of it.
+    pub const MAX_SIZE: ByteSize = ByteSize(4 << 20);
+
     /// A configuration of one text. `name` is its name in messages.
     pub fn new(name: &str, text: &str) -> Self {
         Self { texts: vec![(name.to_owned(), text.to_owned())], options: Vec::new() }
@@ -47,14 +44,12 @@ impl File {
     /// # Errors
     /// [`Unreadable`]
     pub fn open(path: &Path) -> Result<Self, Unreadable> {
-        let read = |path: &Path| match fs::read_to_string(path) {
-            Ok(text) => Ok((path.display().to_string(), text)),
-            Err(source) => Err(Unreadable::new(path, source)),
-        };
-        let mut texts = vec![read(path)?];
+        let mut left = Self::MAX_SIZE.0;
+        let mut texts = vec![read(path, &mut left)?];
         let folder = path.with_file_name("conf.d");
-        for path in additions(&folder).map_err(|source| Unreadable::new(&folder, source))? {
-            texts.push(read(&path)?);
+        let failed = |source| Unreadable::File { name: folder.display().to_string(), source };
+        for path in additions(&folder).map_err(failed)? {
+            texts.push(read(&path, &mut left)?);
         }
         Ok(Self { texts, options: Vec::new() })
     }
@@ -65,6 +60,20 @@ impl File {
             Document::parse_all(self.texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         self.options.iter().for_each(|(section, key, value)| document.set(section, key, value));
         document
+    }
+}
+
+/// Returns the name and the text of a file, and subtracts its length from `left`. A pipe or a device has no length to look at first.
+fn read(path: &Path, left: &mut u64) -> Result<(String, String), Unreadable> {
+    let (name, mut bytes) = (path.display().to_string(), Vec::new());
+    if let Err(source) = fs::File::open(path).and_then(|file| file.take(*left + 1).read_to_end(&mut bytes)) {
+        return Err(Unreadable::File { name, source });
+    }
+    let Some(rest) = left.checked_sub(bytes.len() as u64) else { return Err(Unreadable::TooLarge { name }) };
+    *left = rest;
+    match String::from_utf8(bytes) {
+        Ok(text) => Ok((name, text)),
+        Err(_) => Err(Unreadable::NoText { name }),
     }
 }
 

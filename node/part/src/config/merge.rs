@@ -49,7 +49,7 @@ impl<'t> Parsed<'_, 't> {
                     let message =
                         format!("the environment variable `{name}` is not set, so `${{{name}}}` stays");
                     let remedy = format!(
-                        "set it, give a default as in `${{{name}:-value}}`, or use 'single quotes' if the text is meant"
+                        "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` if the text is meant"
                     );
                     self.problems.warn(&span, message, remedy);
                 }

@@ -34,6 +34,7 @@ pub use file::{File, Unreadable};
 pub use problem::{Problem, Severity};
 pub use reader::{Located, Reader, Span};
 pub use size::ByteSize;
+pub use variables::quote;
 
 use crate::listen::Address;
 use machine::{NamedFile, Probe};
