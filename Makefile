@@ -10,6 +10,7 @@ PREFIX ?= /usr/local
 JSON ?=
 NAMES ?=
 ONLY ?=
+MINUTES ?= 30
 
 # `make run` serves over kernel sockets, which needs no DPDK.
 RUN := cargo run --profile fast -p smartswitch --no-default-features --
@@ -24,7 +25,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run top install package quick test-without-root test test-all check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hdfs bench-stream fuzz
+.PHONY: help env run top install package quick test-without-root test test-all soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -62,6 +63,10 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs, the
 	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
 	ops/nextest $(TESTS) --features cluster-tests/bench --ignore-default-filter
 	ops/linux-6.1
+
+soak: $(if $(SMARTSWITCH_BIN),,setup-test) ## Three nodes under load and faults for MINUTES=30. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
+	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)
+	python3 -B cluster-tests/soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
 check: setup-test ## Format, the linters of all languages, docs, licenses and bans.
 	cargo fmt --check

@@ -8,6 +8,7 @@
 //! | `disks` | killed nodes, flipped bits and full disks |
 //! | `racks` | what passes the links between racks |
 //! | `site` | nodes with content, their files and their readers |
+//! | `soak` | three nodes under load, with each fault once |
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod bulk;
@@ -16,6 +17,7 @@ mod crowd;
 mod disks;
 mod racks;
 mod site;
+mod soak;
 
 use std::process::Command;
 use std::thread;

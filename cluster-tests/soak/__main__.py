@@ -1,0 +1,127 @@
+"""A soak test: three nodes under load, with one fault after the other. It needs root, and 4 GiB of memory for the nodes' disks.
+
+It fails on a wrong byte, a hang or a crash, if service is not back 30 s after a fault, or if memory, threads or descriptors keep growing.
+"""
+
+import argparse
+import itertools
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from clients import HANG_S, Client, start_clients
+from faults import FAULTS, Scene
+from nodes import Node, start_nodes
+from origins import Origins
+from report import Report
+
+RECOVERY_S = 30
+# The duration of a fault and of the calm after it. In later rounds a fault takes up to LONGEST_FAULT_S.
+FAULT_S, CALM_S = 6, 3
+LONGEST_FAULT_S = 25
+# The limit for filling the caches, and the time beyond --minutes after which the soak itself counts as hung.
+FILL_S, OVERTIME_S = 300, 1200
+
+
+def isolate(minutes: float) -> int:
+    """Runs this program again in namespaces without names. All processes, mounts and interfaces end with it, however it ends."""
+    folder = tempfile.mkdtemp(prefix="smartswitch-soak-")
+    unshare = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    # Ctrl-C reaches the soak too, which then prints its report.
+    signal.signal(signal.SIGINT, lambda *_: None)
+    command = [*unshare, sys.executable, "-uB", *sys.argv, "--folder", folder]
+    status = subprocess.run(command, check=False, timeout=minutes * 60 + OVERTIME_S).returncode
+    if status:
+        print(f"The configurations, the logs and the file `events` are in {folder}")
+    else:
+        shutil.rmtree(folder)
+    return status
+
+
+def wait_for_service(clients: list[Client], since: float, calm_s: float, report: Report) -> tuple[float, str]:
+    """Waits until each client has been served without a failure for `calm_s`.
+
+    Returns the seconds from `since` until that began, and the client that was the last."""
+    for client in clients:
+        client.forget_service(since)
+    while True:
+        served = [client.served_since for client in clients]
+        now = time.monotonic()
+        if None not in served and now >= max(served) + calm_s:
+            return max(served) - since, str(clients[served.index(max(served))])
+        if now > since + HANG_S + calm_s or report.has_crash:
+            waiting = [f"{client}: {client.failure}" for client in clients if client.served_since is None]
+            raise TimeoutError(f"no steady service after {now - since:.0f} s: {'; '.join(waiting[:3])}")
+        time.sleep(0.1)
+
+
+def fill(origins: Origins, nodes: list[Node], report: Report) -> None:
+    """Waits until the disk of each node evicts, and then lowers the rate of new files."""
+    deadline = time.monotonic() + FILL_S
+    while not all(report.counter("evicted", [node]) for node in nodes):
+        if time.monotonic() > deadline or report.has_crash:
+            raise TimeoutError("the caches do not evict")
+        time.sleep(0.5)
+    origins.is_filling = False
+
+
+def soak(binary: Path, folder: Path, minutes: float, seed: int, report: Report) -> None:
+    end = time.monotonic() + minutes * 60
+    nodes, origins = start_nodes(binary, folder)
+    report.watch(nodes)
+    clients = start_clients(nodes, origins, report)
+    wait_for_service(clients, time.monotonic(), 1, report)
+    fill(origins, nodes, report)
+    report.begin_faults()
+    choices = random.Random(seed)
+    for turn, fault in enumerate(itertools.cycle(FAULTS)):
+        is_first_round = turn < len(FAULTS)
+        if not is_first_round and time.monotonic() > end:
+            break
+        seconds = FAULT_S if is_first_round else choices.uniform(FAULT_S, LONGEST_FAULT_S)
+        report.begin(fault.__name__)
+        fault(Scene(nodes, origins, choices, seconds, report.note))
+        report.note("the fault has ended")
+        recovery, last = wait_for_service(clients, time.monotonic(), CALM_S if is_first_round else 3 * CALM_S, report)
+        for node in nodes:
+            node.is_cut_off = False
+        report.recovered(recovery, last)
+        if recovery > RECOVERY_S:
+            report.fail(f"service was back only after {recovery:.0f} s, for {last}")
+    report.judge_growth()
+    report.begin("the end")
+    for node in nodes:
+        node.stop()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python3 cluster-tests/soak", description=__doc__)
+    parser.add_argument("binary", type=Path, help="the smartswitch binary")
+    parser.add_argument("--minutes", type=float, default=30, help="its length; each fault happens at least once (default: 30)")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="repeats the nodes and durations of the faults")
+    parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if os.geteuid() != 0:
+        parser.error("the soak needs root for its namespaces and disks")
+    if not options.folder:
+        return isolate(options.minutes)
+    report = Report(options.folder / "events")
+    try:
+        # A build may replace the binary while the soak runs.
+        binary = Path(shutil.copy(options.binary, options.folder / "smartswitch"))
+        print(f"{subprocess.check_output([binary, '--version'], text=True).strip()}, seed {options.seed}")
+        soak(binary, options.folder, options.minutes, options.seed, report)
+    except (OSError, subprocess.SubprocessError, KeyboardInterrupt) as error:
+        report.fail(str(error) or "interrupted")
+    finally:
+        (options.folder / "smartswitch").unlink(missing_ok=True)
+    return report.conclude()
+
+
+sys.exit(main())

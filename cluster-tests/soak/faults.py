@@ -1,0 +1,188 @@
+"""The faults. Each is a function that returns when its fault has ended."""
+
+import errno
+import fcntl
+import os
+import random
+import signal
+import struct
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from nodes import ADMIN_PORT, Node, run
+from origins import HOST, MIB, Origins
+
+# EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH, from linux/ext4.h.
+SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, struct.pack("I", 2)
+
+
+@dataclass
+class Scene:
+    nodes: list[Node]
+    origins: Origins
+    choices: random.Random
+    seconds: float
+    note: Callable[[str], None]
+
+    def victim(self, *, is_restarted: bool = False) -> Node:
+        node = self.choices.choice([node for node in self.nodes if node.is_restarted or not is_restarted])
+        self.note(f"the victim is {node}")
+        return node
+
+    def peers(self, node: Node) -> list[Node]:
+        return [peer for peer in self.nodes if peer is not node]
+
+    def drop(self, rules: dict[Node, str]) -> None:
+        """Drops the packets that arrive at nodes and match their rules of nftables."""
+        for node, rule in rules.items():
+            run(*node.inside, "nft", "-f-", text=f"table ip soak {{\nchain in {{\ntype filter hook input priority 0\n{rule} drop\n}}\n}}\n")
+        time.sleep(self.seconds)
+        for node in rules:
+            run(*node.inside, "nft", "delete table ip soak")
+
+
+def kill_9(scene: Scene) -> None:
+    node = scene.victim(is_restarted=True)
+    node.stop(signal.SIGKILL)
+    time.sleep(scene.seconds)
+    node.start()
+
+
+def pause(scene: Scene) -> None:
+    node = scene.victim()
+    node.send(signal.SIGSTOP)
+    time.sleep(scene.seconds)
+    node.send(signal.SIGCONT)
+
+
+def partition(scene: Scene) -> None:
+    """A node reaches its clients and the origins, but no other node."""
+    node = scene.victim()
+    node.is_cut_off = True
+    scene.drop({node: f"ip saddr != {{ {HOST}, {node.address} }}"} | {peer: f"ip saddr {node.address}" for peer in scene.peers(node)})
+
+
+def partial_partition(scene: Scene) -> None:
+    """A node receives nothing from one peer. All other packets arrive."""
+    node = scene.victim()
+    peer = scene.choices.choice(scene.peers(node))
+    # If one of the two leads the directory, the other loses its registration.
+    node.is_cut_off = peer.is_cut_off = True
+    scene.drop({node: f"ip saddr {peer.address}"})
+
+
+def loss(scene: Scene) -> None:
+    scene.drop({node: 'iifname "eth0" numgen random mod 100 < 10' for node in scene.nodes})
+
+
+def origin_resets(scene: Scene) -> None:
+    scene.origins.reset_share = 0.3
+    time.sleep(scene.seconds)
+    scene.origins.reset_share = 0
+
+
+def starved_cpus(scene: Scene) -> None:
+    """All nodes run for a twentieth of the time, as under a tight CPU quota. Busy loops would slow the whole machine."""
+    end = time.monotonic() + scene.seconds
+    while time.monotonic() < end:
+        for number, seconds in ((signal.SIGSTOP, 0.38), (signal.SIGCONT, 0.02)):
+            for node in scene.nodes:
+                node.send(number)
+            time.sleep(seconds)
+
+
+def reloads(scene: Scene) -> None:
+    for variant in reversed(range(int(scene.seconds))):
+        for node in scene.nodes:
+            node.configure(variant)
+            run(*node.inside, node.binary, "reload", "--admin", f"{node.address}:{ADMIN_PORT}")
+        time.sleep(0.7)
+
+
+def full_disk(scene: Scene) -> None:
+    """Another program takes all free space beside the cache and beside the directory."""
+    node = scene.victim()
+    fillers = [node.disk / "filler", node.data / "filler"]
+    for path in fillers:
+        take_free_space(path)
+    time.sleep(scene.seconds)
+    for path in fillers:
+        path.unlink()
+
+
+def take_free_space(path: Path) -> None:
+    with path.open("wb") as file:
+        length, step = 0, 1 << 30
+        while step >= 4096:
+            try:
+                os.posix_fallocate(file.fileno(), length, step)
+                length += step
+            except OSError as error:
+                if error.errno != errno.ENOSPC:
+                    raise
+                step //= 2
+
+
+def flipped_bits(scene: Scene) -> None:
+    """Bits flip in the chunks of a running node."""
+    chunks = max(cache_files(scene.victim()), key=lambda path: path.stat().st_size)
+    flip(chunks, 300, MIB)
+    time.sleep(scene.seconds)
+
+
+def failing_disk(scene: Scene) -> None:
+    """The cache's disk fails all operations and loses its last writes. Then an operator stops the node and mounts the disk again."""
+    node = scene.victim(is_restarted=True)
+    disk = os.open(node.disk, os.O_RDONLY)
+    fcntl.ioctl(disk, SHUTDOWN, WITHOUT_FLUSH)
+    os.close(disk)
+    time.sleep(scene.seconds)
+    node.stop()
+    run("umount", node.disk)
+    node.mount()
+    node.start()
+
+
+def damaged_index(scene: Scene) -> None:
+    """Bits flip in all files of a cache, and the node starts with them."""
+    node = scene.victim(is_restarted=True)
+    for path in cache_files(node):
+        flip(path, 3, 0)
+    time.sleep(scene.seconds)
+    node.stop(signal.SIGKILL)
+    node.start()
+
+
+def cache_files(node: Node) -> list[Path]:
+    return [path for path in (node.disk / "cache").rglob("*") if path.is_file()]
+
+
+def flip(path: Path, bits: int, start: int) -> None:
+    """Flips bits from the offset `start` on. The node may delete or shorten the file meanwhile."""
+    try:
+        file = os.open(path, os.O_RDWR)
+    except FileNotFoundError:
+        return
+    length = os.fstat(file).st_size
+    for at in random.sample(range(start, length), min(bits, length - start)):
+        os.pwrite(file, bytes(byte ^ 1 << random.randrange(8) for byte in os.pread(file, 1, at)), at)
+    os.fsync(file)
+    os.close(file)
+
+
+FAULTS = [
+    kill_9,
+    pause,
+    partition,
+    loss,
+    flipped_bits,
+    reloads,
+    starved_cpus,
+    partial_partition,
+    origin_resets,
+    full_disk,
+    failing_disk,
+    damaged_index,
+]

@@ -1,0 +1,135 @@
+"""What the soak observes, and its verdict."""
+
+import os
+import statistics
+import threading
+import time
+from collections import Counter, defaultdict
+from pathlib import Path
+
+from nodes import Node
+
+# A resource has leveled off if its median in the last third of the faults exceeds that in the middle third by at most a tenth and this.
+SLACK = {"memory (MiB)": 16, "threads": 8, "descriptors": 16}
+# Buffers and tables still fill during the first minutes, so a shorter run may grow by a quarter.
+SHORT_RUN_S = 600
+SHOWN_VIOLATIONS = 10
+
+
+class Report:
+    def __init__(self, events: Path) -> None:
+        self.events = events.open("w", buffering=1)
+        self.lock = threading.RLock()
+        self.began = time.monotonic()
+        self.phase = "the start"
+        self.nodes: list[Node] = []
+        self.requests = self.bytes = 0
+        self.failures: Counter[str] = Counter()
+        self.recoveries: dict[str, list[tuple[float, str]]] = defaultdict(list)
+        self.violations: list[str] = []
+        self.has_crash = False
+        # For each node, the store's counters of each of its processes. The last also has the uptime.
+        self.counters: dict[Node, list[dict[str, float]]] = defaultdict(lambda: [{"uptime": 0}])
+        # One sample a second, in the order of SLACK.
+        self.samples: dict[Node, list[tuple[int, int, int]]] = defaultdict(list)
+
+    def note(self, text: str) -> None:
+        """Adds a line to the file of events. Its time is UTC, as in the nodes' logs."""
+        with self.lock:
+            print(time.strftime("%H:%M:%S", time.gmtime()), f"{self.phase}: {text}", file=self.events)
+
+    def fail(self, violation: str) -> None:
+        self.note(f"VIOLATION: {violation}")
+        self.violations.append(f"{self.phase}: {violation}")
+
+    def begin_faults(self) -> None:
+        self.samples.clear()
+
+    def begin(self, phase: str) -> None:
+        self.phase = phase.replace("_", " ")
+        self.note("begins")
+
+    def recovered(self, seconds: float, last_client: str) -> None:
+        self.note(f"service was back after {seconds:.1f} s")
+        self.recoveries[self.phase].append((seconds, last_client))
+
+    def count(self, checked: int) -> None:
+        with self.lock:
+            self.requests += 1
+            self.bytes += checked
+
+    def count_failure(self, failure: str) -> None:
+        with self.lock:
+            self.failures[self.phase] += 1
+            self.note(failure)
+
+    def note_counters(self, node: Node, uptime: float, counters: dict[str, int]) -> None:
+        processes = self.counters[node]
+        if uptime < processes[-1]["uptime"]:
+            processes.append({})
+        processes[-1] = counters | {"uptime": uptime}
+
+    def counter(self, name: str, nodes: list[Node]) -> int:
+        return sum(process.get(name, 0) for node in nodes for process in self.counters[node])
+
+    def watch(self, nodes: list[Node]) -> None:
+        self.nodes = nodes
+        threading.Thread(target=self.keep_sampling, daemon=True).start()
+
+    def keep_sampling(self) -> None:
+        while not self.has_crash:
+            time.sleep(1)
+            for node in self.nodes:
+                self.sample(node)
+
+    def sample(self, node: Node) -> None:
+        process = node.process
+        if not process:
+            return
+        if process.poll() is not None and process is node.process:
+            self.has_crash = True
+            self.fail(f"{node} has ended by itself with {process.returncode}")
+        try:
+            pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
+            threads, descriptors = (len(os.listdir(f"/proc/{process.pid}/{folder}")) for folder in ("task", "fd"))
+        except OSError:
+            return
+        self.samples[node].append((pages * os.sysconf("SC_PAGESIZE") >> 20, threads, descriptors))
+
+    def levels(self, node: Node) -> dict[str, list[int]]:
+        """Returns for each resource its median in each third of the samples, and its peak."""
+        samples = list(self.samples[node])
+        if len(samples) < 3:
+            return {}
+        thirds = [slice(len(samples) * third // 3, len(samples) * (third + 1) // 3) for third in range(3)]
+        series = dict(zip(SLACK, zip(*samples, strict=True), strict=True))
+        return {name: [*(statistics.median_low(values[third]) for third in thirds), max(values)] for name, values in series.items()}
+
+    def judge_growth(self) -> None:
+        for node in (node for node in self.nodes if not node.is_restarted):
+            factor = 1.25 if len(self.samples[node]) < SHORT_RUN_S else 1.1
+            for name, (_, middle, last, _) in self.levels(node).items():
+                if last > middle * factor + SLACK[name]:
+                    self.fail(f"{name} of {node} did not level off: {middle}, then {last}")
+
+    def conclude(self) -> int:
+        """Prints the report, and returns the exit status."""
+        for node in self.nodes:
+            with node.log.open(errors="replace") as log:
+                self.violations += [f"{node}: {line.strip()}" for line in log if "panicked" in line]
+        minutes, failed = (time.monotonic() - self.began) / 60, self.failures.total()
+        print(f"{minutes:.1f} minutes, {self.requests:,} good requests, {failed:,} failed, {self.bytes / (1 << 30):.1f} GiB checked")
+        print("chunks:", ", ".join(f"{self.counter(name, self.nodes):,} {name}" for name in ("evicted", "damaged", "disk_hits")))
+        print(f"\n{'fault':18} times  failed requests  slowest recovery")
+        for fault, recoveries in self.recoveries.items():
+            seconds, client = max(recoveries)
+            print(f"{fault:18} {len(recoveries):5}  {self.failures[fault]:15,}  {seconds:4.1f} s, {client}")
+        print("\nmedians of each third of the run, and the peak")
+        for node in self.nodes:
+            levels = [f"{name} {a} {b} {c}, peak {peak}" for name, (a, b, c, peak) in self.levels(node).items()]
+            print(f"{node}{'' if node.is_restarted else ', never restarted'}: {'; '.join(levels)}")
+        print()
+        for violation in self.violations[:SHOWN_VIOLATIONS]:
+            print(violation)
+        print(f"FAILED, violations: {len(self.violations)}" if self.violations else "PASSED")
+        return 1 if self.violations else 0
