@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, ValueHint};
-use node_part::admin::say;
 use node_part::config::{File, Severity};
+use node_part::terminal::{say, say_lines};
 
 use crate::{config, memory, parts, service};
 
@@ -60,6 +60,9 @@ pub struct CheckOptions {
     /// Try files and folders as this user, which needs root. Default for root: `smartswitch` if the configuration is in /etc/smartswitch.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    /// Check only the text, and not this machine's addresses, files, folders and interfaces. For CI.
+    #[arg(long, conflicts_with = "user")]
+    text_only: bool,
     /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}], "notes": [...],
     /// "memory": {"total", "caches", "buffers", "connections", "other"}}. Memory is in bytes.
     #[arg(long)]
@@ -77,17 +80,18 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     user.as_deref().map(service::become_user).transpose()?;
     let as_user = user.map(|user| format!(" (as the user {user})")).unwrap_or_default();
     let file = File::open(path).map_err(|error| format!("{error}{as_user}"))?;
-    let problems = config::check(&file);
+    let problems = if options.text_only { config::check_text(&file) } else { config::check(&file) };
     let ok = !config::has_errors(&problems);
+    let has_notes = ok && !options.text_only;
     let notes: Vec<String> =
-        parts::all().iter().filter(|_| ok).flat_map(|kind| kind.notes(&file.document())).collect();
+        parts::all().iter().filter(|_| has_notes).flat_map(|kind| kind.notes(&file.document())).collect();
     let footprint = ok.then(|| memory::footprint(&file.document()));
     if options.json {
         let memory = footprint.map(memory::to_json);
         let report = serde_json::json!({ "ok": ok, "problems": problems, "notes": notes, "memory": memory });
         say(format_args!("{report}"));
     } else {
-        problems.iter().for_each(|problem| say(format_args!("{problem}")));
+        problems.iter().for_each(say_lines);
         notes.iter().for_each(|note| say(format_args!("note: {note}")));
         footprint.into_iter().for_each(|footprint| say(format_args!("{}", memory::describe(footprint))));
         let count = |severity| problems.iter().filter(|problem| problem.severity == severity).count();

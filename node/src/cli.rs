@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use std::str::FromStr;
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
 
 use memcached_server::store::MIN_MEMORY_BYTES;
-use node_part::admin::say;
 use node_part::config::ByteSize;
 use node_part::config::size::NotASize;
 use node_part::kind::Commands;
+use node_part::terminal::{Escaped, say_lines};
 
 use crate::check::{CheckOptions, check};
 use crate::generate::{GenerateOptions, generate};
@@ -169,12 +169,21 @@ fn or_variable<T: FromStr<Err = String>>(option: Option<T>, name: &str) -> Resul
     }
 }
 
-/// Does what the command line says.
+/// Parses the command line, or ends the process with the help or an error.
+fn parse(version: &'static str) -> ArgMatches {
+    command_line().version(version).try_get_matches().unwrap_or_else(|error| {
+        // clap repeats a wrong argument as it is, and the shell may have made it from the name of a file.
+        let escaped = std::env::args_os().map(|argument| Escaped(argument.display()).to_string());
+        command_line().version(version).try_get_matches_from(escaped).err().unwrap_or(error).exit()
+    })
+}
+
+/// Does what the command line says. `version` is that of the binary, with its commit.
 ///
 /// # Errors
 /// If the command fails. The message says what to do.
-pub fn execute() -> Result<ExitCode, Box<dyn Error>> {
-    let matches = command_line().get_matches();
+pub fn execute(version: &'static str) -> Result<ExitCode, Box<dyn Error>> {
+    let matches = parse(version);
     let cli = Cli::from_arg_matches(&matches)?;
     let refuse = |kind, message: &str| -> ! { command_line().error(kind, message).exit() };
     let filter = or_variable(cli.log, "SMARTSWITCH_LOG")
@@ -194,7 +203,7 @@ pub fn execute() -> Result<ExitCode, Box<dyn Error>> {
         },
     };
     match command {
-        Command::Run(options) => match (run(&options, telemetry), format) {
+        Command::Run(options) => match (run(&options, telemetry, version), format) {
             (Ok(()), _) => {}
             (Err(error), Some(Format::Json)) => {
                 tracing::error!("{error}");
@@ -203,7 +212,7 @@ pub fn execute() -> Result<ExitCode, Box<dyn Error>> {
             (Err(error), _) => return Err(error),
         },
         Command::Check(options) => return check(&options),
-        Command::Config => say(format_args!("{}", CONFIGURATION.trim_end())),
+        Command::Config => say_lines(CONFIGURATION),
         Command::Status(options) => status(&options)?,
         Command::Top(options) => top(&options)?,
         Command::Reload(options) => reload(&options)?,

@@ -7,11 +7,12 @@
 mod nutcracker;
 
 use std::error::Error;
+use std::io::Read as _;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
-use node_part::admin::say;
 use node_part::config::{File, Severity};
+use node_part::terminal::{say, say_error, say_lines};
 
 use crate::config::check_text;
 
@@ -51,20 +52,29 @@ struct Imported {
 /// If the file cannot be read, or has no pool that a node can serve.
 pub fn import(options: &ImportOptions) -> Result<(), Box<dyn Error>> {
     let file = options.file.display();
-    let text = std::fs::read_to_string(&options.file).map_err(|error| {
+    let mut text = String::new();
+    let read = |opened: std::fs::File| opened.take(File::MAX_SIZE.0 + 1).read_to_string(&mut text);
+    let length = std::fs::File::open(&options.file).and_then(read).map_err(|error| {
         let remedy = match error.kind() {
             std::io::ErrorKind::InvalidData => "save it as UTF-8",
             _ => "check the path and its permissions",
         };
         format!("cannot read {file}: {error}; {remedy}")
     })?;
+    if length as u64 > File::MAX_SIZE.0 {
+        return Err(format!(
+            "cannot read {file}: a configuration has at most {}; check the path",
+            File::MAX_SIZE
+        )
+        .into());
+    }
     let imported = nutcracker::convert(&text).map_err(|error| format!("{file}: {error}"))?;
     if options.json {
         say(format_args!("{}", serde_json::json!(imported)));
         return Ok(());
     }
     match &options.output {
-        None => say(format_args!("{}", imported.toml.trim_end())),
+        None => say_lines(&imported.toml),
         Some(output) => {
             write_new(output, &imported.toml)?;
             let output = output.display();
@@ -72,7 +82,7 @@ pub fn import(options: &ImportOptions) -> Result<(), Box<dyn Error>> {
         }
     }
     for note in &imported.notes {
-        eprintln!("note: {note}");
+        say_error(format_args!("note: {note}"));
     }
     Ok(())
 }

@@ -214,7 +214,7 @@ impl Reloader {
     pub(crate) async fn log_reload(self: Arc<Self>) {
         match self.reload(false).await {
             Ok(report) => {
-                report.problems.iter().for_each(|problem| tracing::warn!("{problem}"));
+                report.problems.iter().for_each(|problem| tracing::warn!("{problem:#}"));
                 if !report.applied {
                     tracing::error!("the configuration has errors; the node goes on with the one it has");
                 }

@@ -8,6 +8,7 @@ use memcached_part::config::default_threads;
 use node_budget::Budget;
 use node_part::config::{File, Problem};
 use node_part::kind::{Shared, Wiring};
+use node_part::terminal::Escaped;
 use node_part::{BoxError, GRACE, Part, listen, systemd, tls};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,7 +28,7 @@ use crate::{admin, capabilities, memory, upkeep};
 ///
 /// # Errors
 /// If the node cannot start, or a part ends by itself. The message says what to do.
-pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxError> {
+pub fn run(options: &RunOptions, mut telemetry: Telemetry, version: &'static str) -> Result<(), BoxError> {
     let started = Instant::now();
     systemd::inherit();
     listen::raise_open_files();
@@ -35,10 +36,10 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry) -> Result<(), BoxErro
     let (file, problems) = configure(options)?;
     capabilities::drop_unneeded(&file.document());
     let config = Config::read(&file.document());
-    let tracer = telemetry.configure(&config.telemetry, &config.node.name)?;
+    let tracer = telemetry.configure(&config.telemetry, &config.node.name, version)?;
 
     let budget = Budget::new(memory::footprint(&file.document()).buffers);
-    let registry = Registry::new(config.node.name.clone(), started, budget.clone());
+    let registry = Registry::new(config.node.name.clone(), version, started, budget.clone());
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
     let wiring = Wiring {
         node: config.node,
@@ -81,7 +82,7 @@ fn configure(options: &RunOptions) -> Result<(File, Vec<Problem>), BoxError> {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
         return Err(format!("the configuration has errors\n{}", problems.join("\n")).into());
     }
-    problems.iter().for_each(|problem| tracing::warn!("{problem}"));
+    problems.iter().for_each(|problem| tracing::warn!("{problem:#}"));
     Ok((file, problems))
 }
 
@@ -199,6 +200,6 @@ fn failure(ended: Result<Result<(), BoxError>, JoinError>) -> Option<BoxError> {
 fn announce(registry: &Registry, admin: &str) -> std::io::Result<()> {
     let serves: Vec<String> = registry.parts().iter().flat_map(|part| part.serves()).collect();
     let mut out = std::io::stdout().lock();
-    writeln!(out, "ready: {}, admin {admin}", serves.join(", "))?;
+    writeln!(out, "ready: {}, admin {admin}", Escaped(serves.join(", ")))?;
     out.flush()
 }

@@ -18,6 +18,7 @@ use crate::memory;
 /// The parts of the running node, for the admin server.
 pub(crate) struct Registry {
     name: String,
+    version: &'static str,
     started: Instant,
     budget: Budget,
     entries: Mutex<Vec<Entry>>,
@@ -73,7 +74,7 @@ impl PartStatus {
 pub struct NodeStatus {
     /// Name of the node.
     pub name: String,
-    /// Version of the program.
+    /// Version of the binary with its commit, such as `0.3.0+1a2b3c4d`.
     pub version: String,
     /// Seconds since the start.
     pub uptime_seconds: f64,
@@ -81,8 +82,8 @@ pub struct NodeStatus {
 
 impl Registry {
     /// A registry without parts. `name` is the node's.
-    pub(crate) fn new(name: String, started: Instant, budget: Budget) -> Self {
-        Self { name, started, budget, entries: Mutex::default(), certificates: Mutex::default() }
+    pub(crate) fn new(name: String, version: &'static str, started: Instant, budget: Budget) -> Self {
+        Self { name, version, started, budget, entries: Mutex::default(), certificates: Mutex::default() }
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
@@ -167,7 +168,7 @@ impl Registry {
         let mut status = Status::default();
         let node = NodeStatus {
             name: self.name.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: self.version.to_owned(),
             uptime_seconds: self.started.elapsed().as_secs_f64(),
         };
         status.set("node", &node);
@@ -180,8 +181,8 @@ impl Registry {
     /// Returns all counters and gauges.
     pub(crate) fn metrics(&self) -> Metrics {
         let mut metrics = Metrics::default();
-        let labels = [("node", self.name.as_str()), ("version", env!("CARGO_PKG_VERSION"))];
-        let help = "Always 1; its labels name the node and the version.";
+        let labels = [("node", self.name.as_str()), ("version", self.version)];
+        let help = "Always 1; its labels name the node, and the version with its commit.";
         metrics.gauge("smartswitch_info", help, &labels, 1.0);
         let uptime = self.started.elapsed().as_secs_f64();
         metrics.gauge("smartswitch_uptime_seconds", "Seconds since the node started.", &[], uptime);

@@ -9,6 +9,8 @@
 //! A thread of the exporter's own sends them in batches. When the collector does not take them they are dropped: no
 //! request waits for a trace.
 
+mod escape;
+
 use std::io::{self, IsTerminal};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 use crate::{config, journal};
+use escape::{EscapedFields, EscapedJson};
 
 /// What the instrumentation is called in traces.
 const SCOPE: &str = "smartswitch";
@@ -116,8 +119,9 @@ impl Telemetry {
         let (filter, level) = reload::Layer::new(EnvFilter::new(filter.unwrap_or_default().0));
         let (traces, handle) = reload::Layer::new(Traces::None);
         let log = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+        let log = log.fmt_fields(EscapedFields);
         let log = match format {
-            Format::Json => log.json().flatten_event(true).boxed(),
+            Format::Json => log.json().flatten_event(true).with_writer(|| EscapedJson).boxed(),
             Format::Text if journal::is_journal() => log.event_format(journal::Journal::default()).boxed(),
             Format::Text => log.boxed(),
         };
@@ -144,6 +148,7 @@ impl Telemetry {
         &mut self,
         config: &config::Telemetry,
         node: &str,
+        version: &'static str,
     ) -> Result<Option<SdkTracer>, ExportError> {
         if !self.has_filter {
             self.log.set(&config.log);
@@ -159,6 +164,7 @@ impl Telemetry {
         let resource = Resource::builder()
             .with_service_name("smartswitch")
             .with_attribute(opentelemetry::KeyValue::new("service.instance.id", node.to_owned()))
+            .with_attribute(opentelemetry::KeyValue::new("service.version", version))
             .build();
         let provider =
             SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build();

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use fabric_switch::status::{PortStatus, WorkerStatus};
 use memcached_part::status::{EmbeddedStatus, PoolStatus, RouteStatus};
-use node_part::admin::{Admin, say};
+use node_part::admin::Admin;
+use node_part::terminal::{say, say_lines};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::TopOptions;
@@ -63,7 +64,7 @@ fn print_once(options: &TopOptions, before: &Status, after: &Status) -> Result<(
     let rates = Rates::between(before, after);
     if options.json {
         let json = serde_json::to_string_pretty(&serde_json::json!({ "rates": rates, "status": after }))?;
-        say(format_args!("{json}"));
+        say_lines(json);
     } else {
         view::lines(after, &rates).iter().for_each(|line| say(format_args!("{line}")));
     }

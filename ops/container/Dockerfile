@@ -1,9 +1,11 @@
 # A node without the packet path. From the root of the repository:
-#   docker build -f ops/container/Dockerfile -t smartswitch .
+#   docker build -f ops/container/Dockerfile --build-arg SMARTSWITCH_COMMIT="$(git rev-parse --short=8 HEAD)" -t smartswitch .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN ops/setup run
+# For `--version`: the image is built without .git.
+ARG SMARTSWITCH_COMMIT
 RUN ROCKSDB_LIB_DIR="$(ops/rocksdb)" ROCKSDB_STATIC=1 cargo install --locked --no-default-features --path node --root /usr/local \
  && strip /usr/local/bin/smartswitch
 

@@ -5,6 +5,7 @@ use std::error::Error;
 use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::{Admin, say};
+use node_part::terminal::Escaped;
 use serde::Deserialize;
 
 use crate::prefetch::Progress;
@@ -75,7 +76,7 @@ fn prefetch(admin: &Admin, path: &str, user: String) -> Result<(), Box<dyn Error
         last = serde_json::from_str(line)?;
         bar.set_length(last.listed);
         bar.set_position(last.bytes);
-        bar.set_message(last.file.clone());
+        bar.set_message(Escaped(&last.file).to_string());
         Ok(())
     })?;
     bar.finish_and_clear();

@@ -1,12 +1,14 @@
 //! The client of a node's admin server, for the commands of `smartswitch`.
 
 use std::error::Error;
-use std::io::{BufRead, BufReader, Read, Write as _};
+use std::io::{BufRead, BufReader, Read};
 use std::time::Duration;
 
 use reqwest::blocking::{Client, Response};
 use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
+
+pub use crate::terminal::say;
 
 /// Header that every request has that changes something. Pages of other sites cannot send it.
 pub const CHANGE_HEADER: &str = "x-smartswitch";
@@ -20,11 +22,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A node's admin server.
 pub struct Admin {
     url: String,
-}
-
-/// Writes a line to standard output. Ignores that the reader has gone, as `head` does.
-pub fn say(line: std::fmt::Arguments<'_>) {
-    _ = writeln!(std::io::stdout(), "{line}");
 }
 
 impl Admin {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`kind`] | how the program makes a part, and what it shows of it |
 //! | [`admin`] | the client of the admin server, for commands |
+//! | [`terminal`] | the output of commands, with control characters escaped |
 //! | [`config`] | the configuration file: sections, keys, problems with their line and a remedy |
 //! | [`node`] | the node's name, id, rack and data folder |
 //! | [`status`] | the state of all parts as JSON |
@@ -34,6 +35,7 @@ pub mod node;
 pub mod sampling;
 pub mod status;
 pub mod systemd;
+pub mod terminal;
 pub mod tls;
 
 use std::error::Error;

@@ -4,8 +4,9 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use clap::Args;
-use node_part::admin::{Admin, say};
+use node_part::admin::Admin;
 use node_part::config::difference::TakesEffect;
+use node_part::terminal::{say, say_lines};
 
 use super::{Report, socket};
 
@@ -60,7 +61,7 @@ pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn show(report: &Report, dry_run: bool) {
-    report.problems.iter().for_each(|problem| say(format_args!("{problem}")));
+    report.problems.iter().for_each(say_lines);
     report.changes.iter().for_each(|change| say(format_args!("{change}")));
     if !report.is_good() {
         return;

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::support::{Node, SMARTSWITCH, assert_has, refusal, wait, write_config};
+use crate::support::{Node, SMARTSWITCH, assert_has, fresh_directory, refusal, wait, write_config};
 use serde_json::Value;
 
 /// A command's standard output and standard error.
@@ -39,7 +39,20 @@ fn help_teaches_by_example() {
         ],
     );
     assert_has(&run(&["run", "--help"], 0).stdout, &["--listen", "ready:", "SIGTERM"]);
-    assert!(run(&["--version"], 0).stdout.starts_with("smartswitch "));
+}
+
+#[test]
+fn a_node_tells_its_release_and_commit() {
+    let (release, printed) = (env!("CARGO_PKG_VERSION"), run(&["--version"], 0).stdout);
+    let version = printed.trim_end().strip_prefix("smartswitch ").unwrap();
+    assert!(
+        version.split_once('+').is_some_and(|(number, commit)| number == release && commit.len() >= 7),
+        "{version}"
+    );
+    let node = Node::start();
+    assert_eq!(node.status()["node"]["version"], version);
+    assert_has(&node.http("/metrics").1, &[&format!("version=\"{version}\"")]);
+    assert_has(&node.ask("stats\r\n"), &[&format!("STAT smartswitch_version {release}\r\n")]);
 }
 
 /// The examples of `check --help` are configurations without a problem.
@@ -214,4 +227,31 @@ fn check_finds_what_the_packet_path_would_refuse() {
         }
         assert_has(&run(&["check", &file("packet-path", &text)], 1).stdout, &[cause]);
     }
+}
+
+#[test]
+fn check_of_the_text_alone_needs_nothing_of_the_machine() {
+    let text = "[embedded]\nlisten = \"192.0.2.1:11211\"\npassword_file = \"/nonexistent/users\"\n";
+    let path = file("text-only", text);
+    assert_has(&run(&["check", &path], 1).stdout, &["no interface", "cannot read"]);
+    assert_eq!(run(&["check", "--text-only", &path], 0).stdout, format!("{path}: no problems\n"));
+    let path = file("text-only", &format!("{text}memroy = 1\n"));
+    assert_has(&run(&["check", "--text-only", &path], 1).stdout, &["`memroy`", "errors: 1,"]);
+}
+
+#[test]
+fn a_configuration_has_a_limit_with_all_its_files() {
+    let place = fresh_directory();
+    let path = place.join("node.toml").to_str().unwrap().to_owned();
+    std::fs::write(&path, format!("[embedded]\n#{}", " ".repeat((4 << 20) - 12))).unwrap();
+    run(&["check", &path], 0);
+    std::fs::create_dir(place.join("conf.d")).unwrap();
+    std::fs::write(place.join("conf.d/more.toml"), "\n").unwrap();
+    for arguments in [["check", &path], ["--config", &path], ["check", "/dev/zero"], ["import", "/dev/zero"]]
+    {
+        assert_has(&run(&arguments, 1).stderr, &["a configuration has at most 4MiB"]);
+    }
+    let keys: String = (0..1100).map(|number| format!("key{number} = 1\n")).collect();
+    assert_has(&run(&["check", &file("many-errors", &keys)], 1).stdout, &["errors: 1000,"]);
+    std::fs::remove_dir_all(place).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Files over HTTP, as readers and scripts see them.
 
 use crate::support::pair::Pair;
-use crate::support::{Node, agent, assert_has, fresh_directory, said, smartswitch};
+use crate::support::{Node, agent, assert_has, fresh_directory, said, smartswitch, write_config};
 use serde_json::Value;
 
 /// Status, body, and a header of a reply.
@@ -62,4 +62,31 @@ fn a_folder_is_served_without_a_configuration() {
     let (_, page, kind) = get(&format!("{url}here"), &[], "content-type");
     assert!(kind.starts_with("text/html") && page.contains("a&lt;b&gt;.txt"), "{page}");
     assert!(node.metric("smartswitch_content_bytes_total") > 0.0);
+}
+
+#[test]
+fn where_finds_origins_that_are_called_as_the_roots_of_names() {
+    let folder = fresh_directory();
+    std::fs::write(folder.join("one.txt"), "one").unwrap();
+    let origins =
+        ["files", "mc", "docs"].map(|name| format!("[[origin]]\nname = '{name}'\npath = {folder:?}\n"));
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let text = format!(
+        "admin.listen = '127.0.0.1:0'\ncontent.listen = '127.0.0.1:0'\n\
+         pool = [{{ name = 'web', listen = '127.0.0.1:0', server = [{{ name = 'one', address = '{}' }}] }}]\n",
+        server.local_addr().unwrap()
+    );
+    let node = Node::start_file(&write_config("where", &(text + &origins.concat())));
+    for (path, answer) in [
+        ("files/one.txt", "/files/files/one.txt/"),
+        ("mc/one.txt", "/files/mc/one.txt/"),
+        ("files/docs/one.txt", "/files/docs/one.txt/"),
+        ("mc/web/key", "one "),
+    ] {
+        for slash in ["", "/"] {
+            let said = node.run(&format!("where {slash}{path}"), 0);
+            assert!(said.starts_with(answer), "{slash}{path}: {said}");
+        }
+    }
+    node.run("where files/two.txt", 1);
 }

@@ -25,6 +25,7 @@ mod proxy;
 mod proxy_failures;
 mod reload;
 mod systemd;
+mod terminal;
 mod tls;
 mod traces;
 mod troubles;

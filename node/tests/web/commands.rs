@@ -180,3 +180,11 @@ fn long_a_listing_has_all_files_of_a_big_folder() {
         assert_eq!(serde_json::from_slice::<Vec<serde_json::Value>>(&listing.body).unwrap().len(), 100_500);
     }
 }
+
+#[test]
+fn an_origin_learns_the_release_from_requests_without_a_user_agent() {
+    let origin = Origin::start(|request| request.file("1", b"one"));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    nodes.shell.run(&format!("curl -fsS -H User-Agent: {}", nodes.url(0, "web/a")));
+    assert_eq!(origin.requests()[0].header("user-agent"), concat!("smartswitch/", env!("CARGO_PKG_VERSION")));
+}

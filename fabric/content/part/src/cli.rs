@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use node_part::admin::{Admin, say};
+use node_part::admin::Admin;
+use node_part::terminal::{Escaped, say, say_error};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
 
@@ -148,13 +149,6 @@ fn encode(path: &str) -> String {
     format!("/{}", utf8_percent_encode(path.trim_start_matches('/'), ENCODED))
 }
 
-/// Escapes control characters, so that a name stays text in a terminal.
-fn printable(text: &str) -> String {
-    let escape =
-        |sign: char| if sign.is_control() { sign.escape_default().to_string() } else { sign.to_string() };
-    text.chars().map(escape).collect()
-}
-
 fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
     let (name, value) = text.split_once(':').ok_or("give `NAME: VALUE`")?;
     HeaderValue::from_str(value)?;
@@ -202,7 +196,7 @@ pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
         from
     };
     progress.finish_and_clear();
-    eprintln!("{}: {} ({})", options.path, HumanBytes(length), summary(&from));
+    say_error(format_args!("{}: {} ({})", Escaped(&options.path), HumanBytes(length), summary(&from)));
     Ok(())
 }
 
@@ -260,10 +254,27 @@ fn summary(from: &BTreeMap<String, u64>) -> String {
 /// If there is no such file.
 pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     let path = utf8_percent_encode(options.path.trim_start_matches('/'), NAMED).to_string();
-    if path.starts_with("mc/") {
-        return server_of_key(options, format!("/{path}"));
+    let as_path = || copies_of_file(options, format!("/files/{path}"));
+    let as_name = match path.split_once('/') {
+        Some(("mc", _)) => server_of_key,
+        Some(("files", _)) => copies_of_file,
+        _ => return as_path(),
+    };
+    // An origin may be called `files` or `mc`, as the roots of names are. Names begin with a slash, so that decides which is tried first.
+    let as_name = || as_name(options, format!("/{path}"));
+    if options.path.starts_with('/') {
+        as_name().or_else(|error| as_path().map_err(|_| error))
+    } else {
+        as_path().or_else(|first| {
+            as_name().map_err(|second| match first.to_string() == second.to_string() {
+                true => first,
+                false => format!("{first}\nas the name /{path}: {second}").into(),
+            })
+        })
     }
-    let name = if path.starts_with("files/") { format!("/{path}") } else { format!("/files/{path}") };
+}
+
+fn copies_of_file(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
     let found: Whereabouts = Admin::new(&options.node.admin).get("/api/content/where", &[("name", name)])?;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&found)?));

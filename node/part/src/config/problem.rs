@@ -6,6 +6,10 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{NamedFile, Probe};
+use crate::terminal::{Escaped, Indented};
+
+/// Errors that are reported, and also warnings. A large file that is no configuration may have one on each line.
+const MAX_REPORTED: usize = 1000;
 
 /// How bad a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -17,7 +21,7 @@ pub enum Severity {
     Warning,
 }
 
-/// One problem. Displays as `file:line:column: error: ...`.
+/// One problem. Displays as `file:line:column: error: ...`, with the remedy on the next line, or with `{:#}` on the same.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Problem {
     /// Whether the node starts in spite of it.
@@ -40,8 +44,10 @@ impl fmt::Display for Problem {
             Severity::Error => "error",
             Severity::Warning => "warning",
         };
-        write!(f, "{}:{}:{}: {severity}: {}", self.file, self.line, self.column, self.message)?;
-        write!(f, "\n  remedy: {}", self.remedy)
+        let (file, message) = (Escaped(&self.file), Indented(&self.message));
+        let separator = if f.alternate() { "; " } else { "\n  " };
+        write!(f, "{file}:{}:{}: {severity}: {message}", self.line, self.column)?;
+        write!(f, "{separator}remedy: {}", Escaped(&self.remedy))
     }
 }
 
@@ -50,6 +56,9 @@ impl fmt::Display for Problem {
 pub(super) struct Problems<'a> {
     sources: Vec<Source<'a>>,
     found: Vec<(usize, Problem)>,
+    /// The counts include problems beyond [`MAX_REPORTED`].
+    errors: usize,
+    warnings: usize,
     /// Files that the configuration names.
     pub(super) files: Vec<NamedFile>,
     pub(super) probes: Vec<Probe>,
@@ -88,6 +97,9 @@ impl<'a> Problems<'a> {
     }
 
     pub(super) fn syntax_error(&mut self, span: &Range<usize>, message: &str) {
+        if self.errors >= MAX_REPORTED {
+            return;
+        }
         let column = self.split(span.start).1.rsplit('\n').next().map_or(0, str::len);
         self.name_pasted(&(span.start - column..usize::MAX));
         let remedy = "mend the syntax: `key = value`, once for each key; texts stand in quotes, lists in [ ]";
@@ -128,7 +140,7 @@ impl<'a> Problems<'a> {
     }
 
     pub(super) fn errors(&self) -> usize {
-        self.found.iter().filter(|(_, problem)| problem.severity == Severity::Error).count()
+        self.errors
     }
 
     /// Returns the problems in the order of the file. A section that is read twice reports its problems once.
@@ -145,6 +157,11 @@ impl<'a> Problems<'a> {
     }
 
     fn add(&mut self, severity: Severity, span: &Range<usize>, message: String, remedy: String) {
+        let count = if severity == Severity::Error { &mut self.errors } else { &mut self.warnings };
+        *count += 1;
+        if *count > MAX_REPORTED {
+            return;
+        }
         let (file, before, _) = self.split(span.start);
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;

@@ -15,7 +15,7 @@ use fabric_web::Place;
 use node_part::BoxError;
 use percent_encoding::utf8_percent_encode;
 
-use super::{GetOptions, encode, printable, refusal};
+use super::{GetOptions, encode, refusal};
 use crate::UNRESERVED;
 use crate::describe::Description;
 
@@ -142,7 +142,7 @@ impl Origin {
             }
             status => refusal(status, &String::from_utf8_lossy(&response.body)),
         };
-        Err(printable(&format!("{}: {reason}", target.split('?').next().unwrap_or_default())).into())
+        Err(format!("{}: {reason}", target.split('?').next().unwrap_or_default()).into())
     }
 }
 
@@ -173,7 +173,7 @@ pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> 
     let collection =
         collection.unwrap_or_else(|| Collection { files, credentials: Box::new(given(options)) });
     if collection.files.is_empty() {
-        return Err(format!("{} has no files", printable(&options.path)).into());
+        return Err(format!("{} has no files", options.path).into());
     }
     Ok(collection)
 }

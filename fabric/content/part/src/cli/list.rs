@@ -5,9 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::fmt_http_date;
 use indicatif::HumanBytes;
-use node_part::admin::{Admin, say};
+use node_part::admin::Admin;
+use node_part::terminal::{say, say_error};
 
-use super::{PathOptions, answer, encode, printable};
+use super::{PathOptions, answer, encode};
 use crate::describe::Description;
 use crate::http::Listed;
 use crate::web::CachedEntry;
@@ -33,7 +34,7 @@ pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     }
     for entry in entries {
         let size = entry.size.map(|size| HumanBytes(size).to_string()).unwrap_or_default();
-        say(format_args!("{size:>12}  {}", printable(&entry.name)));
+        say(format_args!("{size:>12}  {}", entry.name));
     }
     Ok(())
 }
@@ -43,7 +44,7 @@ fn list_cached(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {
         admin
             .get("/api/content/cached", &query)
-            .inspect(|_| eprintln!("only public files are listed: {refusal}"))
+            .inspect(|_| say_error(format_args!("only public files are listed: {refusal}")))
     })?;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&entries)?));
@@ -55,11 +56,7 @@ fn list_cached(options: &PathOptions) -> Result<(), Box<dyn Error>> {
         let date =
             |seconds: u64| fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(250_000_000_000)));
         let pin = pinned_until.map(|until| format!("  (pinned until {})", date(until))).unwrap_or_default();
-        say(format_args!(
-            "{:>12}  {percent:>3} % cached  {}{pin}",
-            HumanBytes(size).to_string(),
-            printable(&name)
-        ));
+        say(format_args!("{:>12}  {percent:>3} % cached  {name}{pin}", HumanBytes(size).to_string()));
     }
     Ok(())
 }

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use fabric_content::chunk::CHUNK_LEN;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use node_part::admin::say;
+use node_part::terminal::{Escaped, say, say_error};
 
+use super::PROGRESS;
 use super::collections::File;
-use super::{PROGRESS, printable};
 use crate::orders::{Report, UNCACHEABLE};
 
 /// Nodes that get a line each. More nodes share a line if their outcome is the same.
@@ -94,7 +94,7 @@ impl Progress {
         let is_short = self.files > 1 && file.length.is_some_and(|length| length < CHUNK_LEN);
         let error = match report.error {
             Some(error) if is_short && error.starts_with(UNCACHEABLE) => {
-                self.skipped.insert(printable(&file.path));
+                self.skipped.insert(file.path.clone());
                 return;
             }
             Some(error) => error,
@@ -126,7 +126,7 @@ impl Progress {
         if self.skipped.len() < self.files.max(1) {
             self.successes(outcome).iter().for_each(|line| say(format_args!("{line}")));
         }
-        self.failures().iter().for_each(|line| eprintln!("{line}"));
+        self.failures().iter().map(Escaped).for_each(say_error);
         match self.nodes.values().filter(|node| node.has_failed).count() {
             0 if self.nodes.is_empty() => Err("none of these nodes has [content]".into()),
             0 if self.skipped.len() == self.files.max(1) => Err("none of the files can be cached".into()),
@@ -154,11 +154,7 @@ impl Progress {
     fn failures(&self) -> Vec<String> {
         let line = |(error, (nodes, file)): (&String, &(BTreeSet<String>, String))| {
             let file = if self.files > 1 { format!(" (first at {file})") } else { String::new() };
-            printable(&format!(
-                "node{} {}: {error}{file}",
-                if nodes.len() > 1 { "s" } else { "" },
-                some_of(nodes)
-            ))
+            format!("node{} {}: {error}{file}", if nodes.len() > 1 { "s" } else { "" }, some_of(nodes))
         };
         let skipped = (!self.skipped.is_empty())
             .then(|| format!("uncacheable, so readers get them from the origin: {}", some_of(&self.skipped)));
@@ -186,7 +182,7 @@ mod tests {
         for (index, file) in files.iter().enumerate() {
             for node in 0..1000 {
                 let error = match (node, index) {
-                    (0..50, 3..) => Some("it is\x1b down".to_owned()),
+                    (0..50, 3..) => Some("it is down".to_owned()),
                     (_, 19) => Some(UNCACHEABLE.to_owned()),
                     _ => None,
                 };
@@ -201,7 +197,7 @@ mod tests {
         }
         assert_eq!(progress.successes(|bytes, _| format!("have {bytes}")), ["949 nodes have 190"]);
         let failures = progress.failures();
-        assert_eq!(failures[0], "nodes 000, 001, 002 and 47 more: it is\\u{1b} down (first at /a/3)");
+        assert_eq!(failures[0], "nodes 000, 001, 002 and 47 more: it is down (first at /a/3)");
         assert!(
             failures[1].starts_with("node 050: the files are larger") && failures[2].ends_with(": /a/19")
         );

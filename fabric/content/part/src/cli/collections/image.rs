@@ -13,7 +13,7 @@ use fabric_web::rules::may_visit;
 use node_part::BoxError;
 use serde_json::Value;
 
-use super::{Collection, Credentials, File, Headers, Origin, TIMEOUT, encode, printable, variable};
+use super::{Collection, Credentials, File, Headers, Origin, TIMEOUT, encode, variable};
 
 const HINT: &str =
     "check the name, and log in with `docker login`, or give --header 'Authorization: Basic ...'";
@@ -99,9 +99,7 @@ fn choose(offered: &[Option<&str>], wanted: &[String]) -> Result<Vec<bool>, Stri
     };
     if let Some(missing) = wanted.iter().find(|wanted| !offered.iter().any(|offered| fits(offered, wanted))) {
         let offered = offered.iter().flatten().copied().collect::<Vec<_>>().join(", ");
-        return Err(printable(&format!(
-            "the image is not for {missing}: give --platform with one of {offered}"
-        )));
+        return Err(format!("the image is not for {missing}: give --platform with one of {offered}"));
     }
     Ok(offered.iter().map(|offered| wanted.iter().any(|wanted| fits(offered, wanted))).collect())
 }
@@ -135,10 +133,7 @@ impl Login {
         if let Some(Challenge { token_url }) = challenge {
             let is_at_node = token_url.starts_with(&format!("{}/", login.origin.node));
             if !is_at_node && !may_visit(place, &token_url.parse()?) {
-                return Err(printable(&format!(
-                    "the registry's token server is not safe to ask: {token_url}"
-                ))
-                .into());
+                return Err(format!("the registry's token server is not safe to ask: {token_url}").into());
             }
             login.token_url = Some(token_url);
         }
@@ -152,7 +147,7 @@ impl Login {
                 self.origin.get(target, &Headers::from_iter(headers), HINT)?.body
             }
             None => self.request_directly(url).map_err(|error| {
-                printable(&format!("the registry's token server fails: {}", crate::web::with_causes(&*error)))
+                format!("the registry's token server fails: {}", crate::web::with_causes(&*error))
             })?,
         };
         let issued: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -1,0 +1,72 @@
+//! Text of others stays text in the output of commands and in the log.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::support::{Node, assert_has, fresh_directory, said, smartswitch, wait};
+
+/// Sets a color, clears the screen, reverses the line, and begins another.
+const ODD: &str = "a\x1b[31m\u{9b}2J\u{202e}\r\nforged";
+
+#[track_caller]
+fn assert_text(output: &str) {
+    assert_has(output, &["[31m", "forged"]);
+    assert!(!output.contains(['\x1b', '\u{9b}', '\u{202e}', '\r']), "{output:?}");
+    assert!(!output.contains("\nforged"), "{output:?}");
+}
+
+#[test]
+fn commands_show_names_as_text() {
+    let place = fresh_directory();
+    fs::write(place.join(ODD), "one").unwrap();
+    let (file, missing) = (place.join("node.toml"), Value::from(format!("/{ODD}")));
+    let text = format!(
+        "admin.listen = '127.0.0.1:0'\ncontent.listen = '127.0.0.1:0'\n\
+         origin = [{{ name = 'here', path = {place:?} }}, {{ name = 'gone', path = {missing} }}]"
+    );
+    fs::write(&file, text).unwrap();
+    let node = Node::start_file(&file);
+    assert_text(&node.run("ls here", 0));
+    let json = node.run("ls here --json", 0);
+    assert_text(&json);
+    assert_eq!(serde_json::from_str::<Value>(&json).unwrap()[0]["name"], ODD);
+    assert_text(&said(node.command("get -o /dev/null").arg(format!("here/{ODD}")), 0));
+    wait("the missing folder", || (node.metric("smartswitch_part_troubles") > 0.0).then_some(()));
+    assert_text(&node.run("status", 1));
+    assert_text(&node.run("top --once --interval 0.05", 0));
+    assert_text(&node.run("top --once --interval 0.05 --json", 0));
+    let odd = place.join(ODD);
+    for command in ["check", "import"] {
+        assert_text(&smartswitch(&[command, odd.to_str().unwrap()], 1));
+    }
+    assert_text(&smartswitch(&["check", "a", ODD], 2));
+}
+
+#[test]
+fn the_log_has_one_line_of_text_for_each_event() {
+    for format in ["text", "json"] {
+        let place = fresh_directory();
+        let (file, log) = (place.join(ODD), place.join("log"));
+        fs::write(&file, "admin.listen = '127.0.0.1:0'\nembedded = { listen = '127.0.0.1:0', clients = [] }")
+            .unwrap();
+        let options = ["--config", file.to_str().unwrap(), "--log-format", format];
+        let node = Node::start_logging(&options, fs::File::create(&log).unwrap().into());
+        // The name is in the message of a warning, and then in a field of an error.
+        fs::remove_file(file).unwrap();
+        node.signal(Signal::SIGHUP);
+        let is_complete = |text: &String| text.contains("not reloaded") && text.ends_with('\n');
+        let log = wait("the error", || fs::read_to_string(&log).ok().filter(is_complete));
+        assert_text(&log);
+        assert_eq!(
+            log.lines().filter(|line| line.contains("[31m") && line.contains("forged")).count(),
+            2,
+            "{log}"
+        );
+        assert!(
+            format == "text" || log.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()),
+            "{log}"
+        );
+    }
+}
