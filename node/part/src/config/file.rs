@@ -31,7 +31,7 @@ pub enum Unreadable {
 }
 
 impl File {
-    /// The limit for all files of a configuration together. A pool with 10,000 servers takes a fifth of it.
+    /// The limit for all files of a configuration together.
     pub const MAX_SIZE: ByteSize = ByteSize(4 << 20);
 
     /// A configuration of one text. `name` is its name in messages.
