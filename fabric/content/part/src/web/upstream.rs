@@ -92,6 +92,9 @@ impl Upstream {
         if let Some(fetched) = Box::pin(self.follow(route, tunneled, wanted)).await {
             return Ok(fetched);
         }
+        // The arbiter does not know that this request may pass a peer, and may have made that peer a child of this node. Its cache
+        // would then wait for this very request.
+        let tunneled = Tunneled { role: Role::Relay, ..tunneled };
         let (_waiting, is_routed) = (route.waiting(&Stripe::BOTH), route.uses(None, &Stripe::BOTH));
         let (mut response, from) = self.toward_origin(tunneled, Body::empty()).await?;
         if is_routed {
