@@ -33,10 +33,11 @@ const MIN_STRIPED: u64 = 4 * CHUNK_LEN;
 const STRIPE_AHEAD: u64 = 2;
 /// Reads at a time from each origin. Each holds a chunk in memory. Further ones wait.
 const MAX_FETCHES: usize = 256;
-/// Origins share so many [lanes](Lane), by a hash of their names. One that hangs then holds up few others, and only while the budget is
-/// used up.
+/// Origins share so many [lanes](Lane), by a hash of their names. One that hangs then holds up few others.
 const LANES: usize = 8;
 const LANE_SLOTS: usize = 4;
+/// A lane may take this fraction of the budget.
+const LANE_DIVISOR: u64 = 4;
 /// The memory of the lanes' slots. Reads of this node's disk alone have a lane of their own.
 pub const LANE_BYTES: u64 = ((LANES + 1) * LANE_SLOTS * fabric_store::MAX_CHUNK) as u64;
 /// Names that are to be withdrawn, at most. Further ones are withdrawn when they are asked for again.
@@ -173,7 +174,9 @@ impl Content {
             routes: fabric.map(Routes::new),
             fetches: Mutex::default(),
             slots: Mutex::default(),
-            lanes: std::array::from_fn(|_| Lane::new(&budget, LANE_SLOTS)),
+            lanes: std::array::from_fn(|_| {
+                Lane::new(&budget, LANE_SLOTS).with_share(budget.capacity() / LANE_DIVISOR)
+            }),
             disk_lane: Lane::new(&budget, LANE_SLOTS),
             budget,
             counts,
@@ -209,9 +212,19 @@ impl Content {
         if let Some(fetched) = self.in_memory(name) {
             return Ok(fetched);
         }
-        let is_new = !self.0.fetches().contains_key(name);
+        let (lane, mut permit) = (self.0.lane(name, &**origin), None);
+        if !self.0.fetches().contains_key(name) {
+            permit = lane.try_acquire(CHUNK_LEN);
+            if permit.is_none() {
+                // The lane may be full because its origin hangs. A chunk on the disk need not wait for that.
+                if let Some(fetched) = Box::pin(self.local(name)).await {
+                    return Ok(fetched);
+                }
+                permit = Some(wait_in(lane).await?);
+            }
+        }
         // Both the fetch and this reader hold the permit, because either may end first.
-        let permit = if is_new { Some(self.0.permit(name).await?) } else { None };
+        let permit = permit.map(Arc::new);
         let (fetch, is_own) = self.begin(name, index, origin, permit.clone());
         let fetched = fetch.await;
         if is_own {
@@ -222,7 +235,7 @@ impl Content {
             // Boxed, because a hit would otherwise move this large future around.
             Err(_) if !origin.is_shared() => {
                 drop(permit);
-                let _permit = self.0.permit(name).await?;
+                let _permit = wait_in(lane).await?;
                 Box::pin(self.0.fetch(name, index, origin)).await
             }
             fetched => fetched,
@@ -283,7 +296,7 @@ impl Content {
         if self.0.store.is_in_memory(name.as_name()) {
             return None;
         }
-        let permit = Permit::Reserved(self.0.budget.try_reserve(CHUNK_LEN, Priority::Speed)?);
+        let permit = self.0.lane(name, &**origin).try_reserve(CHUNK_LEN, Priority::Speed)?;
         Some(self.begin(name, index, origin, Some(Arc::new(permit))).0)
     }
 
@@ -394,12 +407,12 @@ impl Inner {
         self.fetches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the memory of a chunk.
-    async fn permit(&self, chunk: &Name) -> Result<Arc<Permit>, OriginError> {
+    /// Returns the lane of a chunk's origin. This node's own folders have half of the lanes. Peers read through these, and must not
+    /// queue behind readers that wait for those peers.
+    fn lane(&self, chunk: &Name, origin: &dyn OriginObject) -> &Lane {
         let hash =
             BuildHasherDefault::<DefaultHasher>::default().hash_one(chunk.as_name().prefix(2).as_bytes());
-        let permit = timeout(DEADLINE, self.lanes[hash as usize % LANES].acquire(CHUNK_LEN)).await;
-        permit.map(Arc::new).map_err(|_| late())
+        &self.lanes[hash as usize % (LANES / 2) * 2 + usize::from(origin.at() == OriginAt::ThisNode)]
     }
 
     fn slots(&self, origin: NameRef<'_>) -> Arc<Semaphore> {
@@ -551,6 +564,11 @@ fn checked(PeerChunk { bytes, digest }: PeerChunk, len: usize) -> Option<Chunk> 
         Some(digest) => digest.matches(&bytes).then(|| Chunk::checked(bytes, digest)),
         None => Some(Chunk::of(bytes)),
     }
+}
+
+/// Waits for the memory of a chunk.
+async fn wait_in(lane: &Lane) -> Result<Permit, OriginError> {
+    timeout(DEADLINE, lane.acquire(CHUNK_LEN)).await.map_err(|_| late())
 }
 
 fn late() -> OriginError {

@@ -45,7 +45,9 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
         )
         .await;
     }
-    let _memory = if header.has_body { Some(pipe::reserve(&uploads).await?) } else { None };
+    let upload = header.has_body.then(|| fields::decode(header.fields.clone())).flatten();
+    let _memory =
+        pipe::reserve(&uploads, upload.as_ref().map_or(0, pipe::memory_for), pipe::UPLOAD_TIMEOUT).await?;
     let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
     let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
     let body =

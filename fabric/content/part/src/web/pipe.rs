@@ -9,10 +9,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use fabric_quic::{ChunkReceiver, ChunkSender, StreamError};
 use futures_util::{Stream, StreamExt as _, stream};
-use node_budget::{Lane, Permit};
+use headers::{ContentLength, HeaderMapExt as _};
+use node_budget::{Lane, PIECE_BYTES, Permit};
 use node_part::BoxError;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -22,11 +24,13 @@ const STEP: usize = 256 << 10;
 /// Bytes that may be sent and not read yet.
 const WINDOW: usize = 12 * STEP;
 /// The memory of a pipe whose body is not read.
-pub(super) const PIPE_BYTES: u64 = (WINDOW + STEP) as u64;
+const PIPE_BYTES: u64 = (WINDOW + STEP) as u64;
 /// Pipes in each direction while the budget is used up.
 pub(super) const LANE_SLOTS: usize = 4;
-/// How long a request waits for the memory of its pipe.
-const LANE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an upload waits for the memory of its pipe. Most clients give up after a minute.
+pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(50);
+/// The same for a download, which may find another source.
+pub(super) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const CREDIT: &[u8] = b"c";
 const END: &[u8] = b"e";
 
@@ -116,9 +120,15 @@ impl Pipe {
     }
 }
 
+/// Returns the bytes of the budget that a pipe needs for the body with these headers.
+pub(super) fn memory_for(headers: &HeaderMap) -> u64 {
+    let length = headers.typed_get().map_or(u64::MAX, |ContentLength(length)| length);
+    if length > PIECE_BYTES as u64 { length.min(PIPE_BYTES) } else { 0 }
+}
+
 /// Waits for the memory of a pipe.
-pub(super) async fn reserve(lane: &Lane) -> Result<Permit, BoxError> {
-    let permit = timeout(LANE_TIMEOUT, lane.acquire(PIPE_BYTES)).await;
+pub(super) async fn reserve(lane: &Lane, bytes: u64, within: Duration) -> Result<Permit, BoxError> {
+    let permit = timeout(within, lane.acquire(bytes)).await;
     permit.map_err(|_| {
         "slow clients hold all buffers for transfers between nodes; raise `buffers` in [node]".into()
     })

@@ -134,7 +134,11 @@ impl Reader {
         }
         for attempt in 0..=ATTEMPTS {
             if let Some(incoming) = &mut self.relayed {
-                return Box::pin(relay(&source, incoming)).await.ok_or(ReadError::Broken);
+                match Box::pin(relay(&source, incoming)).await {
+                    Some(segment) => return Ok(segment),
+                    None => self.relayed = None,
+                }
+                self.position.set(Some(position));
             }
             if let Some(segment) = source.download.wait(position).await {
                 return Ok(segment);

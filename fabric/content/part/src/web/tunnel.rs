@@ -15,16 +15,15 @@ use fabric_web::Sha256;
 use fabric_web::fields::{self, Field};
 use fabric_web::record::FORMAT;
 use futures_util::TryStreamExt as _;
-use headers::{ContentLength, HeaderMapExt as _};
 use naming::NodeId;
-use node_budget::{Lane, PIECE_BYTES};
+use node_budget::Lane;
 use node_part::BoxError;
 use prost::Message;
 
 use super::client::after_continue;
 use super::error::UpstreamError;
 use super::feed;
-use super::pipe::{self, PIPE_BYTES, Pipe, Side};
+use super::pipe::{self, Pipe, Side};
 use super::request::{Request, Role};
 use super::response::{counted, respond};
 use crate::neighbours::Neighbours;
@@ -161,7 +160,8 @@ impl<'a> Tunneled<'a> {
                 (response.map(|body| counted(body, memory)), format)
             };
             if !method.is_safe() || header.has_body {
-                let memory = pipe::reserve(pipes).await?;
+                let bytes = if header.has_body { pipe::memory_for(headers) } else { 0 };
+                let memory = pipe::reserve(pipes, bytes, pipe::UPLOAD_TIMEOUT).await?;
                 return Ok(hold(exchange(body).await?, memory));
             }
             if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await? {
@@ -169,22 +169,17 @@ impl<'a> Tunneled<'a> {
             }
             // Most responses are short, so they are not held up by a reservation for the longest.
             let exchanged = exchange(body).await?;
-            if let Some(memory) = pipes.try_acquire(buffered(method, &exchanged.0)) {
+            let has_body = method != Method::HEAD && exchanged.0.status() != StatusCode::NOT_MODIFIED;
+            let bytes = if has_body { pipe::memory_for(exchanged.0.headers()) } else { 0 };
+            if let Some(memory) = pipes.try_acquire(bytes) {
                 return Ok(hold(exchanged, memory));
             }
             drop(exchanged);
-            let memory = pipe::reserve(pipes).await?;
+            let memory = pipe::reserve(pipes, bytes, pipe::DOWNLOAD_TIMEOUT).await?;
             Ok(hold(exchange(Body::empty()).await?, memory))
         };
         response.await.map_err(|error| UpstreamError::Peer { node, error })
     }
-}
-
-/// Returns the bytes of the budget that the pipe of a response needs.
-fn buffered(method: &Method, response: &Response) -> u64 {
-    let length = response.headers().typed_get().map_or(u64::MAX, |ContentLength(length)| length);
-    let has_body = method != Method::HEAD && response.status() != StatusCode::NOT_MODIFIED;
-    if has_body && length > PIECE_BYTES as u64 { length.min(PIPE_BYTES) } else { 0 }
 }
 
 async fn receive(mut reply: TcpReply, stripe: Option<Stripe>) -> Result<(Response, u32), BoxError> {
