@@ -173,8 +173,12 @@ impl Reloader {
 
     /// Returns the problems of a file. An error that a part already waits with is only a warning: it must not hold up other changes.
     fn check(&self, file: &File) -> Vec<Problem> {
-        let troubles: Vec<String> =
-            self.registry.describe().into_iter().flat_map(|part| part.troubles).collect();
+        let troubles: Vec<String> = self
+            .registry
+            .describe()
+            .into_iter()
+            .flat_map(|part| part.troubles.into_iter().chain(part.faults))
+            .collect();
         let mut problems = config::check(file);
         for problem in &mut problems {
             // A part may name a problem of the start in other words than the check does.

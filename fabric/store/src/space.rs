@@ -38,6 +38,10 @@ fn floor(size: u64, available: u64) -> u64 {
 /// # Errors
 /// A warning of the form `problem; remedy`.
 pub fn check(folder: &Path, files: &[&str], capacity: u64) -> Result<(), String> {
+    // A folder below a file is an error of its own.
+    if !folder.ancestors().find(|path| path.exists()).is_some_and(Path::is_dir) {
+        return Ok(());
+    }
     match usable(folder, files) {
         Ok(usable) if usable < capacity => Err(format!(
             "`capacity` is {} MiB, but {} has only {} MiB for the cache, which leaves some space free; \

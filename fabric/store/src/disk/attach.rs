@@ -54,9 +54,18 @@ impl Disk {
                 file::probe(&**device)?;
                 self.discard(&**device, &problem)?;
             }
+            // The index needs space to open. Each attempt gives one region back. RocksDB's errors have only a text.
+            Err(problem)
+                if problem.to_string().contains("No space left") && count > usable.max(file::MIN_REGIONS) =>
+            {
+                file.set_len(file::START + (count - 1) * region)?;
+                return Err(problem);
+            }
             result => result?,
         }
-        let count = self.regions.trim(usable.max(file::MIN_REGIONS));
+        // Without the four free regions and the open one, eviction would begin at once.
+        let needed = self.regions.full().len() as u64 + 5;
+        let count = self.regions.trim(usable.max(file::MIN_REGIONS).max(needed));
         if count < wanted {
             tracing::warn!(
                 "{} has less space than `capacity`: {} MiB are used",

@@ -38,7 +38,7 @@ pub enum PinError {
     Unavailable,
     #[error("pins may take {} MiB of the disk, and this one does not fit: raise `capacity`, or forget pinned files", limit >> 20)]
     TooLarge { limit: u64 },
-    #[error("the table of pins is full: forget pinned files")]
+    #[error("the table of pins is full: forget pinned files, or raise `capacity` if it is below 32GiB")]
     TooMany,
 }
 

@@ -102,7 +102,9 @@ impl Disk {
             }
             Err(problem) => {
                 let index = folder.join(INDEX);
-                if space::remove(&index).is_err() && age(&index).is_ok_and(|age| age <= MAX_ABSENCE) {
+                let is_hidden = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+                let may_be_valid = age(&index).map_or_else(is_hidden, |age| age <= MAX_ABSENCE);
+                if space::remove(&index).is_err() && may_be_valid {
                     return Err(DiskError::KeepsItems(format!("{}: {problem}", folder.display())));
                 }
                 health.fail(format_args!("{problem}; it is opened again at the next start"));
