@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_tests::RackError;
 use cluster_tests::loopback::{Service, free_address};
+use cluster_tests::memcached::TcpClient;
 use cluster_tests::proxied::Proxied;
 use cluster_tests::rack::{Process, find_program, smartswitch_binary};
 use cluster_tests::scratch::Scratch;
@@ -82,6 +83,30 @@ fn php_memcached_binary() {
 #[test]
 fn pymemcache() {
     serves(&PYTHON, "python/client.py", "text");
+}
+
+#[test]
+fn a_multi_get_has_the_values_of_the_servers_that_are_up() {
+    let mut pool = Proxied::start("clients-dead-server", 3, "hash = \"md5\"").unwrap();
+    let mut client = TcpClient::connect(pool.address()).unwrap();
+    for number in 10..70 {
+        let set = format!("set key-{number} 0 0 15\r\nvalue-of-key-{number}\r\n");
+        assert_eq!(client.ask_text(&set, "\r\n").unwrap(), "STORED\r\n");
+    }
+    let lost = pool.servers[0].stat("curr_items").unwrap().unwrap();
+    assert!((1..60).contains(&lost), "{lost}");
+    pool.servers[0].kill();
+    let (address, left) = (pool.address().to_string(), (60 - lost).to_string());
+    for (language, script, protocol) in [
+        (RUBY, "ruby/multiget.rb", "binary"),
+        (PHP, "php/multiget.php", "text"),
+        (PHP, "php/multiget.php", "binary"),
+        (PYTHON, "python/multiget.py", "text"),
+    ] {
+        let variables =
+            [("MEMCACHED_ADDRESS", &*address), ("MEMCACHED_PROTOCOL", protocol), ("MEMCACHED_FOUND", &left)];
+        language.run(script, &variables, pool.directory());
+    }
 }
 
 #[test]

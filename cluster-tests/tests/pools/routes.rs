@@ -64,7 +64,7 @@ fn a_get_of_keys_of_three_pools_finds_all_of_them() {
 
 #[test]
 fn no_request_fails_while_copies_die_one_after_another() {
-    let route = "pool = \"a\"\nreplicas = [\"b\", \"c\"]";
+    let route = "pool = \"a\"\nreplicas = [\"b\", \"c\"]\nmiss_on_error = \"never\"";
     let pools = [("a", 1, BARE), ("b", 1, BARE), ("c", 1, BARE)];
     let mut routed = Proxied::routed("copies", &pools, route).unwrap();
     under_load(routed.address(), |load| {
@@ -82,6 +82,45 @@ fn no_request_fails_while_copies_die_one_after_another() {
     let held: Vec<u64> = routed.servers.iter().map(items).collect();
     assert_eq!(held, [(CLIENTS * KEYS) as u64; 3], "all copies have all keys");
     assert!(counter(&routed, "copies_missing") > 0.0 && counter(&routed, "failed_over") > 0.0);
+}
+
+#[test]
+fn values_survive_the_restart_of_the_first_replica() {
+    let route = "pool = \"a\"\nreplicas = [\"b\"]\nfailover_on_miss = true";
+    let keys = "probe_interval_ms = 50";
+    let mut routed = Proxied::routed("refill", &[("a", 1, keys), ("b", 1, keys)], route).unwrap();
+    let mut client = client(routed.address());
+    for number in 0..KEYS {
+        assert_eq!(ask(&mut client, &format!("set {number}-key 0 1000 2\r\nok\r\n"), "\r\n"), "STORED\r\n");
+    }
+    let get =
+        format!("get {}\r\n", (0..KEYS).map(|number| format!("{number}-key")).collect::<Vec<_>>().join(" "));
+    let mut found = || ask(&mut client, &get, "END\r\n").matches("VALUE").count();
+    routed.servers[0].kill();
+    routed.servers[0].restart().unwrap();
+    wait::until_true("the first replica to be refilled", IN_TIME, || {
+        assert_eq!(found(), KEYS);
+        items(&routed.servers[0]) == KEYS as u64
+    })
+    .unwrap();
+    routed.servers[1].kill();
+    assert_eq!(found(), KEYS);
+}
+
+#[test]
+fn a_write_with_an_older_cas_value_is_stale_in_all_replicas() {
+    let route = "pool = \"a\"\nreplicas = [\"b\"]";
+    let routed = Proxied::routed("stale", &[("a", 1, ""), ("b", 1, "")], route).unwrap();
+    let mut writer = client(routed.address());
+    assert_eq!(ask(&mut writer, "set k 0 0 1\r\n1\r\n", "\r\n"), "STORED\r\n");
+    let cas = ask(&mut writer, "mg k c\r\n", "\r\n")["HD c".len()..].trim().to_owned();
+    for (value, marks) in [(2, ""), (3, " X W")] {
+        assert_eq!(ask(&mut writer, &format!("ms k 1 I C{cas}\r\n{value}\r\n"), "\r\n"), "HD\r\n");
+        for server in &routed.servers {
+            let reply = ask(&mut client(server.address()), "mg k v\r\nmn\r\n", "MN\r\n");
+            assert_eq!(reply, format!("VA 1{marks}\r\n{value}\r\nMN\r\n"));
+        }
+    }
 }
 
 /// Clients of two threads write and read few keys, some of which are hot. One register for each key must explain every outcome.
@@ -108,7 +147,7 @@ fn reads_of_the_fastest_copy_are_linearizable() {
 
 #[test]
 fn no_request_fails_while_another_pool_stands_in() {
-    let route = "pool = \"home\"\nfailover = [\"spare\"]";
+    let route = "pool = \"home\"\nfailover = [\"spare\"]\nmiss_on_error = \"never\"";
     let pools = [("home", 2, BARE), ("spare", 1, BARE)];
     let mut routed = Proxied::routed("failover", &pools, route).unwrap();
     under_load(routed.address(), |load| {

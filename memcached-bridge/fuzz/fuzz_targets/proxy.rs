@@ -60,6 +60,7 @@ fn route() -> Route {
                 Destination { failover: vec![1], failover_ttl: ttl, failover_on_miss: true, ..to(0) },
             ),
             (b"p".to_vec(), to(1)),
+            (b"r".to_vec(), Destination { replicas: vec![1, 2], failover_on_miss: true, ..to(0) }),
             (b"w".to_vec(), Destination { warm_from: Some(1), shadow, ..to(0) }),
         ],
         limits: ClientLimits::default(),

@@ -74,7 +74,14 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 self.install(&fill, reply, view, context.now());
                 self.give_token_back(&fill, reply, context);
             }
-            Some(Purpose::Token) => _ = self.upstream.close(id),
+            Some(Purpose::Token { .. }) => {
+                if let Purpose::Token { key, cas, keeps_cas: true } = self.upstream.close(id)
+                    && body.starts_with(b"CLIENT_ERROR")
+                {
+                    // The server is too old to keep a CAS. Replies go straight to clients, so the node cannot hand the token over itself.
+                    self.mark_stale(key, cas, false, context);
+                }
+            }
             Some(Purpose::Probe { server }) => {
                 let server = *server;
                 self.upstream.close(id);
@@ -189,7 +196,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 Purpose::Fill(_) => self.counters.fills_lost += 1,
                 Purpose::Probe { server } | Purpose::Flush { server, .. } => self.probe_lost(server),
                 // The gathered request has a deadline of its own.
-                Purpose::Part { .. } | Purpose::Token | Purpose::Free => {}
+                Purpose::Part { .. } | Purpose::Token { .. } | Purpose::Free => {}
             }
         }
     }

@@ -21,8 +21,8 @@ use super::upstream::Purpose;
 
 /// How long a server has for the reply to a fill.
 const FILL_PATIENCE: Duration = Duration::from_millis(100);
-/// `md `, a key, ` I C`, twenty digits, and the end of the line.
-const MAX_MARK_STALE_LEN: usize = 32 + MAX_KEY_LEN;
+/// `md `, a key, ` I C` and ` E` with twenty digits each, and the end of the line.
+const MAX_MARK_STALE_LEN: usize = 56 + MAX_KEY_LEN;
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Counts a get that its server answers, and asks for the value if its key is hot now.
@@ -144,23 +144,30 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) {
         let MetaGetReply::Hit { won: true, cas, key, .. } = reply else { return };
-        let now = context.now();
-        // It changes the CAS: a write, whose reply nobody waits for.
-        if key != Some(&fill.key) || self.state.coherence().begin_write_without_reply(fill.hash, now).is_err()
-        {
-            return;
+        if key == Some(&fill.key) && self.mark_stale(fill.key.clone(), cas, true, context) {
+            self.counters.tokens_given_back += 1;
         }
-        let server = self.ring.locate(&fill.key);
-        let Some(id) = self.upstream.open(now + FILL_PATIENCE, server) else { return };
+    }
+
+    /// Marks the item with this CAS stale again. That is no write for caches, because they hold no stale item. Returns whether it was sent.
+    pub(super) fn mark_stale(
+        &mut self,
+        key: KeyBytes,
+        cas: u64,
+        keeps_cas: bool,
+        context: &mut dyn Context<P>,
+    ) -> bool {
+        let server = self.ring.locate(&key);
+        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, server) else { return false };
         let mut line = [0; MAX_MARK_STALE_LEN];
         let mut out = Fixed::new(&mut line);
-        render::mark_stale(&mut out, &fill.key, cas);
+        render::mark_stale(&mut out, &key, cas, keeps_cas);
         let sent = out.finish().is_some_and(|len| self.send_upstream(server, id, &[&line[..len]], context));
-        if !sent {
+        if sent {
+            self.upstream.assign(id, Purpose::Token { key, cas, keeps_cas });
+        } else {
             self.upstream.close(id);
-            return;
         }
-        self.upstream.assign(id, Purpose::Token);
-        self.counters.tokens_given_back += 1;
+        sent
     }
 }

@@ -26,8 +26,8 @@ pub(super) enum Purpose {
     Fill(Fill),
     /// One part of a gathered request; `write` if the part is of a write class, `key` if it asks for a value.
     Part { gather: GatherId, part: u16, write: Option<WriteId>, key: Option<KeyBytes> },
-    /// A recache token given back: nothing follows from the reply.
-    Token,
+    /// The recache token of the item with this CAS is given back. `keeps_cas` says whether the request asks to keep the CAS.
+    Token { key: KeyBytes, cas: u64, keeps_cas: bool },
     /// Whether the server at this index lives.
     Probe { server: usize },
     /// `flush_all` to the server at this index, which was dead. `write` if it is counted.

@@ -22,7 +22,7 @@ use crate::in_flight::{InFlight, Owner, Tag};
 use crate::servers::backend::{Arriving, BackendId};
 use crate::servers::server::PoolPart;
 use crate::servers::{Home, Servers};
-use crate::token::give_token_back;
+use crate::token;
 
 /// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
 const MAX_FILL: usize = 1 << 20;
@@ -302,7 +302,7 @@ impl Caches {
                 Filled::Overtaken => part.counters.fills_overtaken += 1,
             }
         }
-        give_token_back(servers, id, &fill, parsed);
+        token::give_back(servers, pool, &fill.key, parsed);
         self.spares.put(reply);
     }
 }

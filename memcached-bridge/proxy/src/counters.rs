@@ -29,6 +29,8 @@ fabric_dataplane::counters! {
         replies_timed_out,
         /// Connections on which a server sent what is no reply.
         replies_garbled,
+        /// Failed reads that were reported as misses (`miss_on_error`). A get of several keys counts once for each 64 KiB of its line.
+        misses_on_error,
         /// Gets answered from the hot table, by key.
         hits,
         /// Fills sent to servers for keys that turned hot or stay hot.
@@ -43,7 +45,7 @@ fabric_dataplane::counters! {
         fills_unfit,
         /// Fills that no server answered.
         fills_lost,
-        /// Recache tokens of stale items that a fill won, and the node gave back.
+        /// Recache tokens of stale items that a fill won, and the node gave back to the server or to a client.
         tokens_given_back,
         /// Writes refused because the table of writes in flight was full.
         refused_writes_in_flight_full,

@@ -25,6 +25,8 @@ pub(crate) enum Failure {
     StatsTooLong,
     #[error("too few copies of this key can be written")]
     TooFewCopies,
+    #[error("the replicas of this key that are up may have missed a write")]
+    InDoubt,
     #[error("this client sends too many requests")]
     ClientRate,
     #[error("the pool gets too many requests")]

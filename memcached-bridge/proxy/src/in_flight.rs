@@ -26,6 +26,8 @@ pub(crate) enum Owner {
     Fill,
     /// The node, which wants to know whether the server answers.
     Probe,
+    /// The node, which gives a recache [token](crate::token) back.
+    Token,
     /// Nobody any more.
     Nobody,
 }

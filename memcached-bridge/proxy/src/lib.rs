@@ -64,6 +64,7 @@
 //! | a line of gets that is held until it has arrived | [`MAX_HELD_LINE`] | the keys of a longer one are asked for part by part |
 //! | connections with a value under way, by server | [`MAX_UPLOADS`] | clients with one more are not read |
 //! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | others are missed |
+//! | keys fetched from one replica to refill another | 256, of up to 1 MiB | others wait for as long as a reply may take, and are then missed |
 //! | bytes on their way to a server of a shadow | 256 KiB | not sent: `shadow_dropped` |
 //!
 //! What operators limit besides, pool by pool, is in [`limits`].
@@ -80,8 +81,8 @@
 //! no request. One thread probes each server, with a jittered pause, over a connection of its own. A server that takes no
 //! connection is down at once, any other after so many failures in a row; after so many it is also ejected, if it may be. An
 //! answered probe brings it back, or the flush after it if the pool has `flush_on_return`. While a server takes connections but answers no
-//! probe, requests for it fail at once. In a reply to several keys the values that could be had come first, and `SERVER_ERROR` in place of
-//! `END`: a key that could not be asked for is not reported as missing.
+//! probe, requests for it fail at once. A multi-get has the values of the other servers, and
+//! [`MissOnError`](limits::MissOnError) says whether the failed keys are reported as missing.
 //!
 //! Requests of a [`route`] whose key several pools may have are asked of the next one before their client is told.
 //!
@@ -382,10 +383,12 @@ impl Proxy {
         for pool in 0..self.servers.pools.len() {
             if !self.clients.commons.retired {
                 self.servers.watch(pool);
+                token::give_back_unclaimed(&mut self.servers, pool);
             }
             let part = &mut self.servers.pools[pool];
             part.adopt_ring();
             self.caches.tick(pool, part, now);
+            part.counters.misses_on_error = self.clients.commons.misses_on_error[pool];
             part.view.counters.publish(&part.counters);
         }
         self.routes.settle_doubts(&mut self.servers);
@@ -404,6 +407,8 @@ impl Proxy {
                 self.go_on_reading(id, sink);
             } else if let Some(id) = self.clients.commons.resumable.pop_front() {
                 self.resume_client(id, sink);
+            } else if self.routes.refills.is_due(self.servers.now) {
+                self.router(sink).begin_refill();
             } else {
                 break;
             }

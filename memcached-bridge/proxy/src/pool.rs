@@ -1,13 +1,12 @@
 //! A pool of memcached servers behind an address of the node's own, and what its threads share.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
+use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking};
 use memcached_bridge::hashing::{Placement, RingError};
 use memcached_bridge::hot::{CacheLimits, WorkerStatus};
 use memcached_bridge::login::credentials::Credentials;
@@ -20,6 +19,7 @@ use crate::latency;
 use crate::latency::Latencies;
 use crate::limits::ClientLimits;
 use crate::servers::health::Health;
+use crate::token::Tokens;
 
 /// One memcached server of a pool.
 #[derive(Clone, Debug)]
@@ -84,6 +84,7 @@ pub struct SharedPool {
     health: Health,
     threads: Vec<ThreadView>,
     frontend: Arc<Frontend>,
+    tokens: Arc<Tokens>,
     /// Whether servers are probed by the binary protocol.
     probes_binary: AtomicBool,
 }
@@ -109,7 +110,7 @@ impl SharedPool {
     /// If no ring can be built over the pool's servers.
     pub fn new(pool: Pool, threads: usize, seed: u64) -> Result<Arc<Self>, RingError> {
         let (tracking, health) = (Self::own_tracking(&pool, seed), Health::new(&pool));
-        Self::with(pool, threads, tracking, health)
+        Self::with(pool, threads, tracking, health, Arc::default())
     }
 
     fn own_tracking(pool: &Pool, seed: u64) -> Tracking {
@@ -133,10 +134,10 @@ impl SharedPool {
         let lease = |pool: &Pool| pool.cache.map(|cache| cache.lease);
         let (was_shared, keeps_lease) = (self.coherence().is_shared(), lease(&pool) == lease(&self.pool));
         if lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease) {
-            return Self::with(pool, threads, self.tracking.clone(), health);
+            return Self::with(pool, threads, self.tracking.clone(), health, Arc::clone(&self.tokens));
         }
         let tracking = Self::own_tracking(&pool, seed);
-        let successor = Self::with(pool, threads, tracking, health)?;
+        let successor = Self::with(pool, threads, tracking, health, Arc::clone(&self.tokens))?;
         successor.coherence().close(now, apart);
         Ok(successor)
     }
@@ -148,10 +149,16 @@ impl SharedPool {
     /// If no ring can be built over the pool's servers.
     pub fn tracked(pool: Pool, threads: usize, tracking: Tracking) -> Result<Arc<Self>, RingError> {
         let health = Health::new(&pool);
-        Self::with(pool, threads, tracking, health)
+        Self::with(pool, threads, tracking, health, Arc::default())
     }
 
-    fn with(pool: Pool, threads: usize, tracking: Tracking, health: Health) -> Result<Arc<Self>, RingError> {
+    fn with(
+        pool: Pool,
+        threads: usize,
+        tracking: Tracking,
+        health: Health,
+        tokens: Arc<Tokens>,
+    ) -> Result<Arc<Self>, RingError> {
         let ends = latency::ends(pool.deadlines.reply);
         let view = |_| ThreadView {
             counters: Published::new::<ProxyCounters>(),
@@ -165,6 +172,7 @@ impl SharedPool {
             members,
             health,
             tracking,
+            tokens,
             threads: (0..threads).map(view).collect(),
             frontend: Frontend::new(pool.limits, pool.credentials.clone()),
             probes_binary: AtomicBool::new(false),
@@ -218,14 +226,21 @@ impl SharedPool {
         &self.frontend
     }
 
+    /// Puts `key` in doubt. If there is no room to remember it, its server is emptied instead.
+    pub(crate) fn doubt_or_flush(&self, server: usize, key: &[u8]) {
+        if self.tracking.doubts.is_full() {
+            self.health.demand_flush(server);
+        } else {
+            self.tracking.doubts.add(self.hash(key), key);
+        }
+    }
+
+    pub(crate) fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> u64 {
         self.tracking.hasher.hash(0, key)
-    }
-
-    /// The id of a write by its number, in a thread. No UDP request has an id of the same protocol.
-    pub(crate) fn write_id(&self, thread: u16, number: u64) -> WriteId {
-        const PROTOCOL: u8 = 1;
-        self.coherence().write_id(IpAddr::V4(Ipv4Addr::UNSPECIFIED), thread, number, PROTOCOL)
     }
 }

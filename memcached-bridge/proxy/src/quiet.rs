@@ -18,7 +18,8 @@ pub(crate) enum Quiet {
     Status(u16),
 }
 
-const KEY_NOT_FOUND: u16 = 1;
+/// The status of a miss in the binary protocol.
+pub(crate) const KEY_NOT_FOUND: u16 = 1;
 
 impl Quiet {
     /// What is not to be told of `request`. As memcached 1.6.18 does it.

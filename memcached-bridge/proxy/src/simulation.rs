@@ -27,7 +27,7 @@ fn seeds() -> Vec<u64> {
 /// Runs each seed, and says which one failed.
 fn run(faults: Faults, shape: Shape, check: impl Fn(&History) -> Result<(), String>) -> (u64, u64) {
     let (mut hits, mut read, mut set_apart) = (0, 0, 0);
-    let (mut elsewhere, mut again) = (0, 0);
+    let (mut elsewhere, mut again, mut refilled) = (0, 0, 0);
     for seed in seeds() {
         let mut world = World::new(seed, faults, shape);
         world.run(EVENTS);
@@ -38,10 +38,14 @@ fn run(faults: Faults, shape: Shape, check: impl Fn(&History) -> Result<(), Stri
         }
         hits += world.hits();
         read += world.history.reads();
+        refilled += world.refilled();
         set_apart += world.set_apart();
         (elsewhere, again) = (elsewhere + world.elsewhere().0, again + world.elsewhere().1);
     }
-    eprintln!("APART {set_apart} ELSEWHERE {elsewhere} AGAIN {again}");
+    eprintln!("APART {set_apart} ELSEWHERE {elsewhere} AGAIN {again} REFILLED {refilled}");
+    if let Shape::Refilled { .. } = shape {
+        assert!(refilled > read / 200, "{refilled} refills in {read} reads say little");
+    }
     if let Shape::Copies { reads: Reads::Fastest, .. } = shape {
         assert!(elsewhere > read / 20 && again < elsewhere, "{elsewhere} of {read} reads, {again} again");
     }
@@ -52,6 +56,7 @@ const NO_FAULTS: Faults = Faults { network: false, ejection: false };
 const FAULTS: Faults = Faults { network: true, ejection: false };
 const COPIES: Shape = Shape::Copies { require_all: false, reads: Reads::Nearest };
 const BALANCED: Shape = Shape::Copies { require_all: false, reads: Reads::Fastest };
+const REFILLED: Shape = Shape::Refilled { reads: Reads::Nearest, spares_first: false };
 
 fn nothing_failed(history: &History) -> Result<(), String> {
     history.check()?;
@@ -77,6 +82,36 @@ fn without_one_of_the_rules_the_fastest_copy_returns_old_values() {
     for rule in [Rule::Agreement, Rule::Doubts] {
         let is_wrong = |seed: u64| {
             let mut world = World::new(seed, NO_FAULTS, BALANCED);
+            world.switch_off(rule);
+            world.run(EVENTS);
+            world.heal();
+            world.history.check().is_err()
+        };
+        assert!((1..=SEEDS).any(is_wrong), "nobody misses {rule:?}");
+    }
+}
+
+#[test]
+fn reads_are_linearizable_while_replicas_lose_items_and_are_refilled() {
+    run(NO_FAULTS, REFILLED, nothing_failed);
+    run(NO_FAULTS, Shape::Refilled { reads: Reads::Fastest, spares_first: false }, nothing_failed);
+}
+
+#[test]
+fn a_replica_that_misses_writes_refills_no_old_value() {
+    run(FAULTS, Shape::Refilled { reads: Reads::Nearest, spares_first: true }, History::check_acknowledged);
+}
+
+#[test]
+fn no_acknowledged_write_is_undone_while_replicas_fail_restart_and_are_refilled() {
+    run(FAULTS, REFILLED, History::check_acknowledged);
+}
+
+#[test]
+fn without_one_of_the_rules_a_refill_brings_old_values_back() {
+    for rule in [Rule::Doubts, Rule::Overtaking] {
+        let is_wrong = |seed: u64| {
+            let mut world = World::new(seed, NO_FAULTS, REFILLED);
             world.switch_off(rule);
             world.run(EVENTS);
             world.heal();

@@ -1,34 +1,135 @@
-//! Recache tokens that a fill has won.
+//! Recache tokens that the node's own reads have won.
 //!
-//! Of the readers of a stale item (`md ... I`) memcached tells one that it should make the item anew, and the others that somebody
-//! does. A fill reads like any of them and cannot ask not to be told; but it makes nothing anew. So the token goes back:
-//! the item is marked stale once more, and the next client that asks is told. Between the two it is a loser like others.
+//! memcached tells the first `mg` of a stale item to renew it (`W`), and the others to wait (`Z`). The node's reads cannot opt out, and
+//! the node renews nothing. So it passes the token on, without changing the item's CAS value:
+//!
+//! 1. It marks the item stale again, and names the CAS value that the item keeps (`md KEY I C7 E7`).
+//! 2. Older servers, such as memcached 1.6.18, refuse the flag `E`. The node then keeps the token, and turns the next `Z` for the key into `W`.
+//! 3. If no client asks for [`MAX_HELD`], the clients that renew the item may use another node. The node then marks the item stale
+//!    without `E`. This is the only step that changes the CAS value. Without it the item would stay stale until it expires.
 
-use memcached_bridge::hot::Fill;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::reply::MetaGetReply;
-use memcached_bridge::protocol::{Verb, render};
+use memcached_bridge::protocol::{Head, Protocol, Verb, ascii, render};
 
-use crate::in_flight::{InFlight, Owner, Writes};
-use crate::servers::Servers;
+use crate::in_flight::{InFlight, Owner};
 use crate::servers::backend::BackendId;
+use crate::servers::{Home, Servers};
 
-/// Gives back what `fill` has won by its reply, over the connection that it came by.
-pub(crate) fn give_token_back(servers: &mut Servers, id: BackendId, fill: &Fill, reply: MetaGetReply<'_>) {
-    let MetaGetReply::Hit { won: true, cas, .. } = reply else { return };
-    let Some(to) = servers.backends.get_mut(id) else { return };
-    let pool = usize::from(to.server.pool);
-    // It changes the CAS: a write like any other.
-    if servers.begin_numbered_write(pool, servers.writes, fill.hash).is_err() {
+/// How long the node keeps a token for its own clients.
+pub(crate) const MAX_HELD: Duration = Duration::from_secs(10);
+/// Tokens that the node keeps for a pool. Further ones go back to their servers at once, as in step 3.
+const MAX_TOKENS: usize = 4096;
+
+/// The tokens that the node keeps for the clients of a pool. All threads share them.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens {
+    by_key: Mutex<BTreeMap<Vec<u8>, Token>>,
+    /// Whether there are any, so that replies need no lock.
+    has_any: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Token {
+    cas: u64,
+    until: Nanos,
+}
+
+impl Tokens {
+    fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Relaxed)
+    }
+
+    fn change<R>(&self, change: impl FnOnce(&mut BTreeMap<Vec<u8>, Token>) -> R) -> R {
+        let mut by_key = self.by_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut by_key);
+        self.has_any.store(!by_key.is_empty(), Ordering::Relaxed);
+        result
+    }
+}
+
+/// Gives the token back if the node's own read of `key` has won it.
+pub(crate) fn give_back(servers: &mut Servers, pool: usize, key: &[u8], reply: MetaGetReply<'_>) {
+    let MetaGetReply::Hit { stale: true, won, cas, .. } = reply else { return };
+    if won {
+        servers.pools[pool].counters.tokens_given_back += 1;
+        return mark_stale(servers, pool, key, cas, true);
+    }
+    // `ms` with `I` changes the CAS value of an item whose token the node may have.
+    servers.pools[pool].shared.tokens().change(|by_key| by_key.get_mut(key).map(|token| token.cas = cas));
+}
+
+/// Gives back the tokens of a pool that no client has asked for in time.
+pub(crate) fn give_back_unclaimed(servers: &mut Servers, pool: usize) {
+    let (now, tokens) = (servers.now, servers.pools[pool].shared.tokens());
+    if !tokens.has_any() {
         return;
     }
-    servers.pools[pool].shared.coherence().recall(fill.hash, servers.now);
-    let writes = Writes { first: servers.writes, count: 1, hash: Some(fill.hash) };
-    servers.writes += 1;
-    let Some(to) = servers.backends.get_mut(id) else { return };
-    render::mark_stale(to.outgoing.tail(), &fill.key, cas);
-    let mut in_flight = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
-    in_flight.writes = Some(writes);
-    servers.post(id, in_flight);
-    servers.pools[pool].counters.tokens_given_back += 1;
+    let due: Vec<_> = tokens.change(|by_key| by_key.extract_if(.., |_, token| token.until <= now).collect());
+    for (key, token) in due {
+        mark_stale(servers, pool, &key, token.cas, false);
+    }
+}
+
+/// Keeps a token if the `reply` to `front` says that its server did not take it back.
+pub(crate) fn keep_if_refused(servers: &mut Servers, id: BackendId, front: &InFlight, reply: &[u8]) {
+    if !reply.starts_with(b"CLIENT_ERROR") {
+        return;
+    }
+    let Some((pool, key, Some(cas))) = request_of(servers, id, front) else { return };
+    let token = Token { cas, until: servers.now + MAX_HELD };
+    let is_kept = servers.pools[pool].shared.tokens().change(|by_key| {
+        let has_room = by_key.len() < MAX_TOKENS;
+        if has_room {
+            by_key.insert(key.clone(), token);
+        }
+        has_room
+    });
+    if !is_kept {
+        mark_stale(servers, pool, &key, cas, false);
+    }
+}
+
+/// Returns the first piece of the reply to a client's `mg` with `W` in place of `Z`, if the node has the token of its key.
+pub(crate) fn hand_over(servers: &Servers, id: BackendId, front: &InFlight, reply: &[u8]) -> Option<Vec<u8>> {
+    let tokens = servers.pools[usize::from(servers.backends.get(id)?.server.pool)].shared.tokens();
+    if !tokens.has_any() {
+        return None;
+    }
+    let line = ascii::line_of(reply);
+    let words = || line.split(|byte| *byte == b' ');
+    if !words().any(|word| word == b"X") {
+        return None;
+    }
+    let (_, key, _) = request_of(servers, id, front)?;
+    // With `W` the item was marked stale again, and the node's token is obsolete.
+    tokens.change(|by_key| by_key.remove(&key)).filter(|_| words().any(|word| word == b"Z"))?;
+    let words: Vec<&[u8]> = words().filter(|word| *word != b"Z").chain([&b"W"[..]]).collect();
+    Some([&words.join(&b' '), &reply[line.len()..]].concat())
+}
+
+/// Returns the pool, the key and the CAS value of the oldest request of a connection.
+fn request_of(servers: &Servers, id: BackendId, front: &InFlight) -> Option<(usize, Vec<u8>, Option<u64>)> {
+    let backend = servers.backends.get(id)?;
+    let Head::Complete { request, .. } = Protocol::Text.parse_head(backend.outgoing.range(0, front.end)?)
+    else {
+        return None;
+    };
+    Some((usize::from(backend.server.pool), request.key()?.to_vec(), request.cas))
+}
+
+/// Marks the item with this CAS value stale again. That is no write for caches, because they hold no stale item.
+fn mark_stale(servers: &mut Servers, pool: usize, key: &[u8], cas: u64, keeps_cas: bool) {
+    let Ok(backend) = servers.lane_of(Home { pool: pool as u16, lane: 0 }, key, Protocol::Text) else {
+        return;
+    };
+    let owner = if keeps_cas { Owner::Token } else { Owner::Nobody };
+    let in_flight = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, servers.now);
+    servers.send(backend, in_flight, |out| render::mark_stale(out, key, cas, keeps_cas));
 }

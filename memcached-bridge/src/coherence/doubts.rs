@@ -46,7 +46,12 @@ impl Doubts {
         }
     }
 
-    /// The value of a key with this hash may be old, and nobody knows the key: its group stays in doubt.
+    /// Whether no further key can wait to be deleted.
+    pub fn is_full(&self) -> bool {
+        self.keys().waiting.len() >= MAX_KEYS
+    }
+
+    /// The value of a key with this hash may be old, and nobody knows the key: its group stays in doubt, unless it is [settled](Self::settled).
     pub fn add_unknown(&self, hash: u64) {
         self.mark(hash);
     }

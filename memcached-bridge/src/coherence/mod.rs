@@ -183,6 +183,18 @@ impl PoolView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct WriteId(u64);
 
+impl WriteId {
+    /// Returns the id of a write that a thread of the node numbers itself. No client chooses it, so it needs no secret. Consecutive writes
+    /// get consecutive sets of the table of writes in flight, which the processor prefetches.
+    #[inline]
+    pub fn numbered(thread: u16, number: u64) -> Self {
+        const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+        const SET_BITS: u64 = u32::MAX as u64;
+        let position = number.wrapping_add(u64::from(thread).wrapping_mul(GOLDEN));
+        Self(position.wrapping_mul(GOLDEN) & !SET_BITS | position & SET_BITS)
+    }
+}
+
 /// There is no room to track one more write: it must not be forwarded (its client will retry).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

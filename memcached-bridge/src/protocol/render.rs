@@ -143,8 +143,9 @@ pub fn meta_get(out: &mut impl Sink, key: &[u8]) {
 }
 
 /// What gives a recache token back that the node has won: `md <key> I C<cas>\r\n` marks the item stale again if it is still the
-/// one with this CAS, and so the next client that asks wins.
-pub fn mark_stale(out: &mut impl Sink, key: &[u8], cas: u64) {
+/// one with this CAS, and so the next client that asks wins. The item gets a new CAS, unless `keeps_cas` adds `E<cas>`. memcached 1.6.18
+/// refuses that flag with `CLIENT_ERROR`.
+pub fn mark_stale(out: &mut impl Sink, key: &[u8], cas: u64, keeps_cas: bool) {
     out.put(b"md ");
     let plain = is_plain(key);
     match plain {
@@ -153,6 +154,10 @@ pub fn mark_stale(out: &mut impl Sink, key: &[u8], cas: u64) {
     }
     out.put(b" I C");
     decimal(out, cas);
+    if keeps_cas {
+        out.put(b" E");
+        decimal(out, cas);
+    }
     out.put(if plain { b"\r\n" } else { b" b\r\n" });
 }
 

@@ -638,6 +638,21 @@ fn replicas_are_read_and_checked() {
     let text = text.replace("name = \"web\"", "name = \"web\"\ncache = 0");
     let expected = "f:20:13: error: pool `web` has `cache = 0`, and `reads = \"fastest\"` leads to it\n  remedy: give it a cache: it counts the writes that a read must not miss";
     assert_whole_problem(&text, expected);
+    let refilled = "replicas = [\"web\"]\nfailover_on_miss = true";
+    assert!(destination(refilled).failover_on_miss);
+    for (key, remedy) in [
+        ("cache = 0", "give it a cache: it counts the writes that a read must not miss"),
+        (
+            "auto_eject = true",
+            "remove `auto_eject`: an ejected server returns with old values, and replicas stand in for each other",
+        ),
+    ] {
+        let text = with_prefix(refilled).replace("name = \"web\"", &format!("name = \"web\"\n{key}"));
+        let expected = format!(
+            "f:20:13: error: pool `web` has `{key}`, and `failover_on_miss = true` leads to it\n  remedy: {remedy}"
+        );
+        assert_whole_problem(&text, &expected);
+    }
     for (keys, expected) in [
         (
             "reads = \"fastest\"",

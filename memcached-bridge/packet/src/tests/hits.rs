@@ -135,7 +135,7 @@ fn icmp_from_a_server_leaves_the_cache_open() {
 #[test]
 fn a_fill_gives_the_right_to_make_a_stale_item_anew_back() {
     let mut rig = Rig::new(1, true);
-    for (win, back) in [(" X W", Some("md k I C7\r\n")), (" Z X", None)] {
+    for (win, back) in [(" X W", Some("md k I C7 E7\r\n")), (" Z X", None)] {
         let fill = rig.cause_fill("k").expect("a fill");
         rig.sent(server_port(0));
         rig.reply(0, &fill, &format!("VA 1 f0 c7 t-1 kk{win}\r\nv\r\n"));
@@ -150,4 +150,18 @@ fn a_fill_gives_the_right_to_make_a_stale_item_anew_back() {
         rig.pass(2 * LEASE);
     }
     assert_eq!((rig.counter("tokens_given_back"), rig.counter("drop_reply_unexpected")), (1, 0));
+}
+
+#[test]
+fn a_server_that_cannot_keep_a_cas_gets_its_token_back_all_the_same() {
+    let mut rig = Rig::new(1, true);
+    let fill = rig.cause_fill("k").expect("a fill");
+    rig.sent(server_port(0));
+    rig.reply(0, &fill, "VA 1 f0 c7 t-1 kk X W\r\nv\r\n");
+    for expected in ["md k I C7 E7\r\n", "md k I C7\r\n"] {
+        let sent = rig.sent(server_port(0));
+        assert_eq!(sent[0].text(), expected);
+        rig.reply(0, &sent[0], "CLIENT_ERROR invalid flag\r\n");
+    }
+    assert!(rig.sent(server_port(0)).is_empty());
 }

@@ -201,7 +201,7 @@ fn destination(config: &Config, to: &Destination, places: &DestinationPlaces, do
         }
     }
     routes::same_servers(config, to, places, document);
-    routes::fastest_copy(config, to, places, document);
+    routes::tracked_copies(config, to, places, document);
     let has_no_cache = |pool: &&Pool| pool.name == to.pool && pool.cache.is_none();
     if let (Some(_), Some(pool)) = (&to.warm_from, config.pools.iter().find(has_no_cache)) {
         let message = format!("pool `{}` has `cache = 0` and is to be warmed up", pool.name);

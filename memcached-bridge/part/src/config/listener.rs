@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use memcached_bridge::protocol::MAX_TTL_SECONDS;
 use memcached_proxy::MAX_STALL;
-use memcached_proxy::limits::MaxTtl;
+use memcached_proxy::limits::{MaxTtl, MissOnError};
 use node_part::config::values::{integer, loopback, rate, size, tls};
 use node_part::config::{Document, Located, Reader, Span};
 use node_part::limits::PerClient;
@@ -23,6 +23,8 @@ const CONNECTIONS: RangeInclusive<u64> = 1..=1_000_000;
 /// Permissions of a Unix socket: the node's user and group may connect.
 const SOCKET_MODE: u32 = 0o660;
 const STALL_SECONDS: RangeInclusive<u64> = 1..=86_400;
+const MISS_ON_ERROR: [(&str, MissOnError); 3] =
+    [("never", MissOnError::Never), ("multi_get", MissOnError::MultiGet), ("always", MissOnError::Always)];
 /// Keys that the packet path cannot honour: a pool with one of them must not be on it.
 const NOT_ON_PATH: [&str; 2] = ["password_file", "tls"];
 
@@ -48,6 +50,8 @@ pub(super) fn frontend(
     let max_ttl = table.integer("max_ttl_s", 1..=MAX_TTL_SECONDS.into());
     let max_ttl = max_ttl.map(|ttl| MaxTtl { seconds: ttl.value as u32 });
     let stall_timeout = stall_timeout(table);
+    let miss_on_error =
+        table.word("miss_on_error", &MISS_ON_ERROR).map(|word| word.value).unwrap_or_default();
     let password_file = password_file(table);
     let tls = tls(table, owner);
     listen.map(|Located { value: listen, span }| Located {
@@ -60,6 +64,7 @@ pub(super) fn frontend(
             max_value,
             max_ttl,
             stall_timeout,
+            miss_on_error,
             password_file,
             tls,
         },
@@ -130,7 +135,7 @@ pub(super) fn is_nowhere_open(
 }
 
 /// Keys that mean nothing in a pool without an address for clients.
-const OF_A_DOOR: [&str; 10] = [
+const OF_A_DOOR: [&str; 11] = [
     "clients",
     "max_connections",
     "max_connections_per_client",
@@ -141,6 +146,7 @@ const OF_A_DOOR: [&str; 10] = [
     "max_value",
     "max_ttl_s",
     "stall_timeout_s",
+    "miss_on_error",
 ];
 
 /// Refuses limits for clients in a pool that clients reach only by a route.

@@ -104,13 +104,17 @@ fn destination(
     }
     let ttl = table.integer("failover_ttl_s", 0..=MAX_TTL_SECONDS.into());
     let on_miss = table.boolean("failover_on_miss");
-    for (key, span) in
-        [("failover_ttl_s", ttl.as_ref().map(span)), ("failover_on_miss", on_miss.as_ref().map(span))]
-    {
-        if let (Some(span), true) = (span, failover.is_empty()) {
-            let message = format!("`{key}` without `failover` means nothing");
-            table.error(&span, message, format!("add `failover = [\"spare\"]`, or remove `{key}`"));
-        }
+    if let (Some(ttl), true) = (&ttl, failover.is_empty()) {
+        let remedy = "add `failover = [\"spare\"]`, or remove `failover_ttl_s`";
+        table.error(&ttl.span, "`failover_ttl_s` without `failover` means nothing", remedy);
+    }
+    if let (Some(on_miss), true) = (&on_miss, failover.is_empty() && replicas.is_empty()) {
+        let remedy = "add one of them, or remove `failover_on_miss`";
+        table.error(
+            &on_miss.span,
+            "`failover_on_miss` without `failover` or `replicas` means nothing",
+            remedy,
+        );
     }
     let seconds = ttl.map_or(FAILOVER_TTL_S, |ttl| ttl.value as u32);
     let warm_from = table.text("warm_from");
@@ -180,28 +184,35 @@ pub(super) fn same_servers(
     }
 }
 
-/// Checks that the node knows of all writes to copies whose reads go to the fastest one.
-pub(super) fn fastest_copy(
+/// Checks that the node knows of all writes to copies whose reads go to the fastest one, or that are refilled from each other.
+pub(super) fn tracked_copies(
     config: &Config,
     to: &Destination,
     places: &DestinationPlaces,
     document: &Document<'_>,
 ) {
-    if to.reads != Reads::Fastest {
-        return;
-    }
+    let refills = to.failover_on_miss && !to.replicas.is_empty();
+    let (key, setting) = match to.reads {
+        _ if refills => ("failover_on_miss", "failover_on_miss = true"),
+        Reads::Fastest => ("reads", "reads = \"fastest\""),
+        Reads::Nearest => return,
+    };
     let copies = std::iter::once(&to.pool).chain(&to.replicas);
     for (name, place) in copies.zip(std::iter::once(&places.pool).chain(&places.others)) {
         let Some(pool) = config.pools.iter().find(|pool| pool.name == *name) else { continue };
         if pool.cache.is_none() {
-            let message = format!("pool `{name}` has `cache = 0`, and `reads = \"fastest\"` leads to it");
+            let message = format!("pool `{name}` has `cache = 0`, and `{setting}` leads to it");
             let remedy = "give it a cache: it counts the writes that a read must not miss";
             document.error(place, message, remedy);
         } else if pool.shared {
-            let message =
-                format!("`reads = \"fastest\"` leads to pool `{name}`, which other nodes may serve, too");
-            let remedy =
-                "set `coherence = \"node\"` in [[pool]] if only this node writes to it, or remove `reads`";
+            let message = format!("`{setting}` leads to pool `{name}`, which other nodes may serve, too");
+            let remedy = format!(
+                "set `coherence = \"node\"` in [[pool]] if only this node writes to it, or remove `{key}`"
+            );
+            document.error(place, message, remedy);
+        } else if refills && pool.auto_eject {
+            let message = format!("pool `{name}` has `auto_eject = true`, and `{setting}` leads to it");
+            let remedy = "remove `auto_eject`: an ejected server returns with old values, and replicas stand in for each other";
             document.error(place, message, remedy);
         }
     }

@@ -11,7 +11,7 @@ use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Probing;
 use memcached_kernel::Mode;
 use memcached_proxy::MAX_STALL;
-use memcached_proxy::limits::MaxTtl;
+use memcached_proxy::limits::{MaxTtl, MissOnError};
 use memcached_proxy::route::Reads;
 use node_part::config::ByteSize;
 use node_part::config::values::loopback;
@@ -275,6 +275,8 @@ pub struct Frontend {
     pub max_ttl: Option<MaxTtl>,
     /// How long a client may leave a request unfinished or a reply unread.
     pub stall_timeout: Duration,
+    /// The reads that get a miss instead of an error when they fail.
+    pub miss_on_error: MissOnError,
     /// `user:password` lines: whom it serves after they have authenticated themselves.
     pub password_file: Option<PathBuf>,
     /// TLS to clients, if it is spoken.
@@ -326,7 +328,7 @@ pub struct Destination {
     pub failover: Vec<String>,
     /// How long at most an item lives that is stored in one of these.
     pub failover_ttl: Option<MaxTtl>,
-    /// Whether a key that one does not have is asked of the next, too.
+    /// Whether a key that one does not have is asked of the next, too. A replica is refilled with it.
     pub failover_on_miss: bool,
 }
 

@@ -243,6 +243,7 @@ fn limits(frontend: &Frontend, now: Nanos) -> ClientLimits {
         max_value: frontend.max_value.map(|size| size.0 as usize),
         max_ttl: frontend.max_ttl,
         stall: frontend.stall_timeout,
+        miss_on_error: frontend.miss_on_error,
         unix_at_zero: unix.saturating_sub(now.0 / 1_000_000_000),
     }
 }

@@ -162,6 +162,8 @@ pub(crate) struct Commons {
     pub(crate) draining: bool,
     /// Another proxy reads the clients' next requests.
     pub(crate) retired: bool,
+    /// Failed reads that were reported as misses, by the pool of their client.
+    pub(crate) misses_on_error: Vec<u64>,
     /// What became of a sample of requests.
     pub(crate) tracer: Tracer,
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use memcached_bridge::protocol::Verb;
 
-use super::client::Client;
+use super::client::{Client, Commons};
 
 pub(crate) const END: &[u8] = b"END\r\n";
 
@@ -32,7 +32,12 @@ impl LongGet {
 
 impl Client {
     /// The last line of a reply with values, which would be `end`. Empty if more keys of the same request follow.
-    pub(crate) fn end_of_items(&mut self, end: Cow<'static, [u8]>) -> Cow<'static, [u8]> {
+    pub(crate) fn end_of_items(
+        &mut self,
+        end: Cow<'static, [u8]>,
+        commons: &mut Commons,
+    ) -> Cow<'static, [u8]> {
+        let end = if self.hides_error(&end, commons) { Cow::Borrowed(END) } else { end };
         let Some(long) = &mut self.long_get else { return end };
         if *end != *END {
             long.failure.get_or_insert(end.into_owned());

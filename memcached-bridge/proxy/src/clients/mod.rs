@@ -5,9 +5,11 @@
 pub(crate) mod client;
 pub(crate) mod gather;
 pub(crate) mod long_get;
+pub(crate) mod misses;
 mod queue;
 pub(crate) mod sasl;
 
+use std::borrow::Cow;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,6 @@ use crate::asked::{Asked, Taken};
 use crate::counters::{Outcome, RequestCounts};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Place};
-use crate::quiet::Quiet;
 use crate::servers::backend::BackendId;
 use crate::{Action, MAX_HELD_REPLIES};
 use client::{Client, ClientId, Commons, Flow, Reading, Transmit, Wait};
@@ -75,7 +76,8 @@ impl IndexMut<ClientId> for Clients {
 
 impl Clients {
     pub(crate) fn new(requests: Vec<Arc<RequestCounts>>) -> Self {
-        Self { requests, ..Self::default() }
+        let commons = Commons { misses_on_error: vec![0; requests.len()], ..Commons::default() };
+        Self { requests, commons, ..Self::default() }
     }
 
     pub(crate) fn get(&self, id: ClientId) -> Option<&Client> {
@@ -194,11 +196,17 @@ impl Clients {
         client.deliver(id, place, &[bytes], true, &mut self.commons, sink);
     }
 
+    /// Returns the last line of a reply with values in which nothing has failed.
+    pub(crate) fn end_of_items(&mut self, id: ClientId) -> Cow<'static, [u8]> {
+        self.table[id].end_of_items(Cow::Borrowed(long_get::END), &mut self.commons)
+    }
+
     /// Tells the client why `asked` has no reply of a server.
     pub(crate) fn refuse(&mut self, asked: &Asked<'_>, failure: Failure, sink: &mut dyn Transmit) -> Taken {
         self.count_failed(asked, self.table[asked.client].next_place(), failure.outcome());
-        let is_quiet = Quiet::of(&asked.request) == Quiet::Always;
-        self.reply(asked.client, &if is_quiet { Vec::new() } else { failure.reply(asked.tag()) }, sink);
+        let entry = asked.in_flight(Owner::Nobody, self.now);
+        let reply = self.table[asked.client].failure_reply(&entry, asked.head, failure, &mut self.commons);
+        self.reply(asked.client, &reply, sink);
         Taken::Yes
     }
 
@@ -221,18 +229,27 @@ impl Clients {
         self.requests[usize::from(self.table[asked.client].pool)].count(asked.request.verb, outcome);
     }
 
-    /// Tells the client of a request why it is not answered.
-    pub(crate) fn tell_failure(&mut self, entry: &InFlight, failure: Failure, sink: &mut dyn Transmit) {
-        let reply = if entry.quiet == Quiet::Always { Vec::new() } else { failure.reply(entry.tag) };
+    /// Tells the client of a request why it is not answered, or that its key is missing. `head` is the beginning of the request, and may
+    /// be empty for all but `mg` and binary gets.
+    pub(crate) fn tell_failure(
+        &mut self,
+        entry: &InFlight,
+        head: &[u8],
+        failure: Failure,
+        sink: &mut dyn Transmit,
+    ) {
         match entry.owner {
             Owner::Client { client, place } => {
                 self.commons.tracer.failed(client, place, Outcome::Unavailable);
                 if entry.begun && !entry.hidden && !self.take_back(client, place) {
                     return self.cut(client, Some(Cut::HalfReply));
                 }
+                let Some(to) = self.table.get(client) else { return };
+                let reply = to.failure_reply(entry, head, failure, &mut self.commons);
                 self.deliver(client, place, &[&reply], true, sink);
             }
             Owner::Part(part) => {
+                let reply = failure.reply(entry.tag);
                 let Some(gather) = self.gathers.get(part.gather) else { return };
                 let (client, place) = (gather.client, gather.place);
                 if !gather.needs_acks() {
@@ -242,7 +259,7 @@ impl Clients {
                 match self.gathers.failed(part, reply.clone(), to, &mut self.commons, sink) {
                     Ok(()) => {}
                     Err(HalfItem) if self.take_back(client, place) => {
-                        let last = self.table[client].end_of_items(reply.into());
+                        let last = self.table[client].end_of_items(reply.into(), &mut self.commons);
                         self.deliver(client, place, &[&last], true, sink);
                     }
                     Err(HalfItem) => self.cut(client, Some(Cut::HalfReply)),

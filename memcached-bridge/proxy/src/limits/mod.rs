@@ -22,6 +22,7 @@ use crate::clients::client::Client;
 use crate::failure::Failure;
 use crate::servers::Servers;
 
+pub use crate::clients::misses::MissOnError;
 pub use progress::{ENOUGH_BYTES, FIRST_REQUEST, Progress};
 pub use ttl::MaxTtl;
 
@@ -36,13 +37,16 @@ pub struct ClientLimits {
     pub max_ttl: Option<MaxTtl>,
     /// How long a client may leave a request unfinished or a reply unread.
     pub stall: Duration,
+    /// The reads that get a miss instead of an error when they fail.
+    pub miss_on_error: MissOnError,
     /// The Unix time in seconds when [`Nanos`] was 0; what expires at a point in time is measured by it.
     pub unix_at_zero: u64,
 }
 
 impl Default for ClientLimits {
     fn default() -> Self {
-        Self { rate: None, max_value: None, max_ttl: None, stall: MAX_STALL, unix_at_zero: 0 }
+        let miss_on_error = MissOnError::default();
+        Self { rate: None, max_value: None, max_ttl: None, stall: MAX_STALL, miss_on_error, unix_at_zero: 0 }
     }
 }
 

@@ -239,7 +239,10 @@ impl Apart<'_> {
         match self.asker(entry.owner) {
             Some((other, before)) if other == client => before.is_before(place),
             Some((other, _)) if self.clients.table.contains_key(other) => true,
-            _ => !entry.begun && !entry.repeatable && !matches!(entry.owner, Owner::Fill | Owner::Probe),
+            _ => {
+                let writes = entry.writes.is_some() || !entry.repeatable;
+                !entry.begun && writes && !matches!(entry.owner, Owner::Fill | Owner::Probe)
+            }
         }
     }
 }

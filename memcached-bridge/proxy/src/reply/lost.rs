@@ -88,7 +88,7 @@ impl Proxy {
                 || entry.splits && !entry.begun && self.split(&backend, entry, begins, failure, sink);
             if !is_asked {
                 self.routes.doubt_lost(&self.servers, &backend, entry, begins);
-                self.fail(&mut backend, entry, failure, sink);
+                self.fail(&mut backend, entry, begins, failure, sink);
             }
         }
     }
@@ -112,25 +112,33 @@ impl Proxy {
     }
 
     /// A request will not be answered.
-    fn fail(&mut self, backend: &mut Backend, entry: &InFlight, failure: Failure, sink: &mut dyn Transmit) {
+    fn fail(
+        &mut self,
+        backend: &mut Backend,
+        entry: &InFlight,
+        begins: u64,
+        failure: Failure,
+        sink: &mut dyn Transmit,
+    ) {
         self.trace_loss(backend.server, entry);
         let pool = usize::from(backend.server.pool);
         if matches!(entry.owner, Owner::Client { .. } | Owner::Part(_) | Owner::Attempt(_)) {
             self.servers.pools[pool].view.requests.count(entry.verb, Outcome::Unavailable);
         }
         let told = if self.servers.awaits_servers(backend.server) { Failure::NoServers } else { failure };
+        let head = backend.outgoing.range(begins, entry.end).unwrap_or_default();
         match entry.owner {
-            Owner::Client { .. } | Owner::Part(_) => self.clients.tell_failure(entry, told, sink),
+            Owner::Client { .. } | Owner::Part(_) => self.clients.tell_failure(entry, head, told, sink),
             Owner::Attempt(attempt) => {
                 if let Err(owner) = self.router(sink).attempt_failed(attempt, entry, failure) {
-                    self.clients.tell_failure(&InFlight { owner, ..*entry }, told, sink);
+                    self.clients.tell_failure(&InFlight { owner, ..*entry }, head, told, sink);
                 }
             }
             Owner::Fill => {
                 backend.fills.pop_front();
                 self.servers.pools[pool].counters.fills_lost += 1;
             }
-            Owner::Probe | Owner::Nobody => {}
+            Owner::Probe | Owner::Token | Owner::Nobody => {}
         }
     }
 

@@ -3,9 +3,9 @@
 pub(crate) mod apart;
 mod lost;
 
-use memcached_bridge::protocol::Protocol;
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::delimit::{Garbled, Kind, Piece, Shape, is_asked_for};
+use memcached_bridge::protocol::{Protocol, Verb};
 
 use crate::clients::Clients;
 use crate::clients::client::{ClientId, Flow, Transmit};
@@ -15,7 +15,7 @@ use crate::in_flight::{InFlight, Owner, Place, renamed};
 use crate::quiet::Quiet;
 use crate::route::{Arrived, Routes};
 use crate::servers::backend::{Backend, BackendId};
-use crate::{Action, Proxy};
+use crate::{Action, Proxy, token};
 
 /// What memcached says to a connection beyond its limit, whatever it asks, before it closes it.
 const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
@@ -162,6 +162,8 @@ impl Proxy {
         if begins && bytes == TOO_MANY_CONNECTIONS {
             return self.lose(id, Failure::Unreachable, sink);
         }
+        let with_token = if begins { self.pass_token(id, &front, bytes) } else { None };
+        let bytes = with_token.as_deref().unwrap_or(bytes);
         if begins {
             self.reply_begins(id, &mut front, piece, bytes);
         }
@@ -189,6 +191,21 @@ impl Proxy {
         if flow != Flow::Go {
             self.apart().heed(id, &front, piece.len, flow);
         }
+    }
+
+    /// Returns the first piece of a reply with a recache token that the node has kept, if the reply is to have one.
+    #[inline]
+    fn pass_token(&mut self, id: BackendId, front: &InFlight, bytes: &[u8]) -> Option<Vec<u8>> {
+        if front.owner == Owner::Token {
+            token::keep_if_refused(&mut self.servers, id, front, bytes);
+        }
+        let is_of_client = match front.owner {
+            _ if front.verb != Verb::MetaGet => false,
+            Owner::Attempt(attempt) => self.routes.answers_client(attempt),
+            Owner::Client { client, .. } => self.clients.table.contains_key(client),
+            _ => false,
+        };
+        if is_of_client { token::hand_over(&self.servers, id, front, bytes) } else { None }
     }
 
     /// The first piece: the server has carried the request out.
@@ -234,7 +251,7 @@ pub(crate) fn asker(routes: &Routes, clients: &Clients, owner: Owner) -> Option<
         Owner::Client { client, place } => Some((client, place)),
         Owner::Part(part) => clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place)),
         Owner::Attempt(attempt) => asker(routes, clients, routes.attempt_owner(attempt)?),
-        Owner::Fill | Owner::Probe | Owner::Nobody => None,
+        Owner::Fill | Owner::Probe | Owner::Token | Owner::Nobody => None,
     }
 }
 

@@ -51,6 +51,15 @@ impl Broadcast<'_> {
                 Err(full) => failure = Some(full),
             }
         }
+        if flushes && failure.is_some() {
+            let is_sent = |server: &ServerId| {
+                in_flight.iter().any(|(lane, _)| self.servers.backends[*lane].server == *server)
+            };
+            servers
+                .iter()
+                .filter(|server| !is_sent(server))
+                .for_each(|server| self.routes.flush_missed(self.servers, *server));
+        }
         if let Some((from, until)) = self.flushed_later(&asked).filter(|_| flushes) {
             for pool in pools {
                 self.servers.pools[usize::from(pool)].shared.coherence().close_for_flush(from, until);

@@ -3,10 +3,8 @@
 //! memcached takes a `get` of any length, and clients make use of it: a thousand keys or a hundred thousand are one line. Of such a line
 //! the node asks servers for the keys that have come, waits for their values, and goes on with the next keys. `END` comes behind the last.
 //!
-//! What goes wrong on the way, such as a server that is down, is said in place of `END`. After a key that is too long nothing more is
+//! An error on the way stands in place of `END`, unless it is [reported as a miss](crate::clients::misses). After a key that is too long nothing more is
 //! asked for.
-
-use std::borrow::Cow;
 
 use memcached_bridge::protocol::{
     Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render,
@@ -14,7 +12,7 @@ use memcached_bridge::protocol::{
 
 use crate::asked::{Asked, Taken};
 use crate::clients::client::{ClientId, Reading, Transmit, Wait};
-use crate::clients::long_get::{END, LongGet};
+use crate::clients::long_get::LongGet;
 use crate::{MAX_HELD_LINE, Proxy};
 
 /// Bytes of a line of `gat` or `gats` that are asked for at a time. Each key is a write, and the table of writes in flight is bounded.
@@ -86,7 +84,7 @@ impl Proxy {
             // memcached reads a line up to its first NUL.
             long.is_refused |= list.len() < part.len();
             if long.is_refused && long.is_last && client.waiting() == 0 {
-                let last = client.end_of_items(Cow::Borrowed(END));
+                let last = self.clients.end_of_items(id);
                 self.clients.reply(id, &last, sink);
             }
         }

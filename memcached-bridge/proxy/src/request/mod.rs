@@ -119,6 +119,11 @@ impl Proxy {
                 None => return self.refuse_invalid(id, protocol, rest, invalid, sink),
             },
         };
+        if block.is_some()
+            && let Some(key) = request.key()
+        {
+            self.servers.prefetch_write(self.clients[id].pool, &key);
+        }
         let value = block.map_or(0, |block| block.wire_len());
         let asked = Asked { client: id, request, head: &rest[..head], block: &rest[head..] };
         self.sample(&asked, value);

@@ -79,7 +79,7 @@ impl Proxy {
             line.end(&mut self.servers);
         }
         let is_answered = to.lines.is_empty() && to.attempts.is_empty() && to.failure.is_none();
-        let end = is_answered.then(|| self.clients[asked.client].end_of_items(b"END\r\n"[..].into()));
+        let end = is_answered.then(|| self.clients.end_of_items(asked.client));
         self.pass_items(asked.client, place, &mut to.hits, end.as_deref(), sink);
         if !is_answered {
             self.post_lines(&asked, place, asked_for, &mut to, sink);
@@ -118,7 +118,8 @@ impl Proxy {
         }
         let part = &self.servers.pools[home.index()];
         let hash = part.cache.is_some().then(|| part.shared.hash(key));
-        if let Some(hash) = hash.filter(|_| !writes) {
+        let is_barred = several.is_some_and(|id| self.routes.is_barred(&self.servers, id, key, home.pool));
+        if let Some(hash) = hash.filter(|_| !writes && !is_barred) {
             if self.retrieve_hit(asked, place, Lookup { home, verb: request.verb, key, hash }, to, sink) {
                 return;
             }
@@ -235,7 +236,7 @@ impl Proxy {
             self.clients.count_failed(asked, place, Outcome::Unavailable);
             if to.lines.is_empty() && to.attempts.is_empty() {
                 let like = InFlight::new(owner(0), asked.request.verb, Shape::Items, self.servers.now);
-                self.clients.tell_failure(&like, failure, sink);
+                self.clients.tell_failure(&like, &[], failure, sink);
             }
         }
     }

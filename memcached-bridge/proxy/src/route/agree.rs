@@ -1,4 +1,5 @@
-//! Copies that may differ, and how they agree again. Only for destinations whose reads are [balanced](super::balance).
+//! Copies that may differ, and how they agree again. Only for *tracked* destinations: those that [balance](super::balance) reads or
+//! [refill](super::refill) replicas.
 //!
 //! A key is in doubt in a copy that may have an old value of it:
 //!
@@ -7,7 +8,8 @@
 //! - after a write that creates the key if it is missing, in all copies but the deciding one: each copy evicts keys by itself;
 //! - after a `flush_all` while the key was written, in all copies but the deciding one.
 //!
-//! The copy is not read while the key is in doubt. The node deletes the key there, as soon as nobody writes it.
+//! The copy is not read while the key is in doubt. The node deletes the key there, as soon as nobody writes it. A replica that is
+//! refilled from is emptied if it has missed a `flush_all`, or more writes than the node can remember.
 //!
 //! **No two writes overlap unseen.** A write is counted in the pools of all copies before it leaves for any, and a copy's count ends with its
 //! answer. If two copies carry two writes out in different order, then both writes were counted in one of the pools at the same time: the
@@ -27,7 +29,7 @@ use super::{RoutePart, Router, Routes, form};
 use crate::clients::client::ClientId;
 use crate::in_flight::{InFlight, Owner, Writes};
 use crate::servers::Servers;
-use crate::servers::backend::Backend;
+use crate::servers::backend::{Backend, Role, ServerId};
 
 /// Keys that a thread deletes in a copy at each tick.
 const DELETED_AT_A_TICK: usize = 256;
@@ -62,31 +64,34 @@ impl Router<'_> {
         sent: &[u16],
         replaces: bool,
     ) {
-        if !self.routes.is_balanced(id) || self.routes.is_without(id, Rule::Doubts) {
+        if !self.routes.is_tracked(id) || self.routes.is_without(id, Rule::Doubts) {
             return;
         }
         let copies = self.routes.copies_of(self.servers, id, key);
-        let under_way = |pool: u16| {
-            let shared = &self.servers.pools[usize::from(pool)].shared;
-            let own = begun.iter().filter(|other| **other == pool).count() as u64;
-            shared.coherence().writes_under_way(shared.hash(key)) > own
-        };
-        let is_contested = copies.iter().any(|pool| under_way(*pool));
+        let is_contested = self.is_contested(&copies, key, begun);
         for pool in copies {
-            let shared = &self.servers.pools[usize::from(pool)].shared;
-            let (doubts, hash) = (&shared.tracking().doubts, shared.hash(key));
             if !sent.contains(&pool) || is_contested && pool != decides {
-                doubts.add(hash, key);
+                self.routes.doubt(self.servers, pool, key);
             } else if replaces {
-                doubts.overwritten(hash, key);
+                let shared = &self.servers.pools[usize::from(pool)].shared;
+                shared.tracking().doubts.overwritten(shared.hash(key), key);
             }
         }
     }
 
+    /// Whether `copies` have more writes of `key` in flight than the one that was `begun` in these pools.
+    fn is_contested(&self, copies: &[u16], key: &[u8], begun: &[u16]) -> bool {
+        copies.iter().any(|pool| {
+            let shared = &self.servers.pools[usize::from(*pool)].shared;
+            let own = begun.iter().filter(|other| *other == pool).count() as u64;
+            shared.coherence().writes_under_way(shared.hash(key)) > own
+        })
+    }
+
     /// Marks the key of a write that has just been sent as doubtful in each copy that may differ afterwards.
-    pub(super) fn doubt_attempt(&self, id: AttemptId) {
+    pub(super) fn doubt_attempt(&mut self, id: AttemptId) {
         let Some(attempt) =
-            self.routes.attempts.get(id).filter(|attempt| self.routes.is_balanced(attempt.destination))
+            self.routes.attempts.get(id).filter(|attempt| self.routes.is_tracked(attempt.destination))
         else {
             return;
         };
@@ -106,6 +111,12 @@ impl Router<'_> {
             attempt.protocol.parse_head(&attempt.bytes),
             Head::Complete { request, .. } if form::creates_if_missing(&request)
         );
+        if !may_differ && self.routes.destination(destination).refills() {
+            // The deciding replica may lack the key, and then the others have the only copy. A write that it decides puts them in doubt when
+            // they follow. A read that touches changes only the TTL, and the longest of two concurrent TTLs is as right as the other.
+            self.routes.attempts[id].is_contested = self.is_contested(&copies, &key, &begun);
+            return;
+        }
         let alike = if may_differ { &[decides][..] } else { &copies[..] };
         self.doubt_others(destination, &key, decides, &begun, alike, false);
     }
@@ -118,7 +129,7 @@ impl Router<'_> {
             self.clients[client].is_apart = true;
         }
         let shared = &self.routes.table[usize::from(route)].shared;
-        if shared.is_balanced() {
+        if shared.is_tracked() {
             shared.flushes.fetch_add(1, Ordering::AcqRel);
             self.routes.heed_flushes(self.servers);
         }
@@ -146,27 +157,65 @@ impl Routes {
 
     /// Whether the copy in `pool` may have an old value of `key`.
     pub(super) fn is_in_doubt(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
-        let shared = &servers.pools[usize::from(pool)].shared;
-        self.is_balanced(id) && shared.tracking().doubts.has(shared.hash(key))
+        let part = &servers.pools[usize::from(pool)];
+        let shared = &part.shared;
+        let needs_flush = || shared.health().needs_flush(usize::from(part.ring.locate(key).0));
+        self.is_tracked(id) && (shared.tracking().doubts.has(shared.hash(key)) || needs_flush())
+    }
+
+    /// Whether the copy in `pool` must not answer for `key`, even if no other one can.
+    pub(crate) fn is_barred(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
+        self.destination(id).refills() && self.is_in_doubt(servers, id, key, pool)
+    }
+
+    /// Whether the node tracks the keys in which the copies of a destination may differ.
+    pub(super) fn is_tracked(&self, id: DestinationId) -> bool {
+        self.destination(id).is_tracked()
+    }
+
+    fn is_refilled(&self, pool: u16) -> bool {
+        self.table.iter().any(|route| route.shared.refilled.contains(&pool))
+    }
+
+    /// Puts `key` in doubt in `pool`.
+    pub(super) fn doubt(&self, servers: &Servers, pool: u16, key: &[u8]) {
+        let part = &servers.pools[usize::from(pool)];
+        if self.is_refilled(pool) {
+            part.shared.doubt_or_flush(usize::from(part.ring.locate(key).0), key);
+        } else {
+            part.shared.tracking().doubts.add(part.shared.hash(key), key);
+        }
+    }
+
+    /// Notes that a server may have missed a client's `flush_all`. If it is a source of refills, it is emptied before it is used again.
+    pub(crate) fn flush_missed(&self, servers: &Servers, server: ServerId) {
+        if self.is_refilled(server.pool) {
+            servers.pools[usize::from(server.pool)].shared.health().demand_flush(usize::from(server.server));
+        }
     }
 
     /// Begins to hold a write that one copy decides.
-    pub(super) fn hold(
-        &mut self,
-        servers: &mut Servers,
-        id: DestinationId,
-        request: &Request<'_>,
-    ) -> Option<Writes> {
-        if !self.is_balanced(id) {
+    pub(super) fn hold(&self, servers: &mut Servers, id: DestinationId, key: &[u8]) -> Option<Writes> {
+        if !self.is_tracked(id) {
             return None;
         }
-        let pool = usize::from(self.destination(id).pool);
-        let key = request.key()?;
-        servers.begin_write_anyway(pool, request, &key).ok().flatten()
+        let request = Request::new(Verb::MetaSet, Dialect::Meta(MetaFlags::default()));
+        servers.begin_write_anyway(usize::from(self.destination(id).pool), &request, key).ok().flatten()
+    }
+
+    /// Ends the hold of an attempt, if it has one.
+    pub(super) fn release(&mut self, servers: &mut Servers, id: AttemptId) {
+        let Some(attempt) = self.attempts.get_mut(id) else { return };
+        if let (Some(held), destination) = (attempt.held.take(), attempt.destination) {
+            servers.end_writes(usize::from(self.destination(destination).pool), held);
+        }
     }
 
     /// A write was lost on its way to a server, or its answer was: its key is in doubt there.
     pub(crate) fn doubt_lost(&self, servers: &Servers, from: &Backend, entry: &InFlight, begins: u64) {
+        if entry.verb == Verb::FlushAll && entry.owner != Owner::Probe {
+            self.flush_missed(servers, from.server);
+        }
         self.doubt_write(servers, from, entry, begins, |_, _| true);
     }
 
@@ -181,16 +230,21 @@ impl Routes {
     ) {
         let pool = from.server.pool;
         let Some(Writes { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
-        let is_balanced = |(_, route): &(u16, &RoutePart)| route.shared.balanced.contains(&pool);
-        let Some((route, _)) = (0..).zip(&self.table).find(is_balanced) else { return };
-        let doubts = &servers.pools[usize::from(pool)].shared.tracking().doubts;
-        let request = from.outgoing.range(begins, entry.end).map(|bytes| from.protocol.parse_head(bytes));
-        match request {
+        let is_tracked = |(_, route): &(u16, &RoutePart)| route.shared.tracked.contains(&pool);
+        let Some((route, _)) = (0..).zip(&self.table).find(is_tracked) else { return };
+        // A connection does not keep the bytes of a large value.
+        let head = match from.role {
+            Role::Upload => Some(&from.upload_head[..]),
+            _ => from.outgoing.range(begins, entry.end),
+        };
+        match head.map(|bytes| from.protocol.parse_head(bytes)) {
             Some(Head::Complete { request, .. }) if request.key().is_some() => {
                 let key = request.key();
-                key.iter().filter(|key| is_doubtful(route, key)).for_each(|key| doubts.add(hash, key));
+                key.iter()
+                    .filter(|key| is_doubtful(route, key))
+                    .for_each(|key| self.doubt(servers, pool, key));
             }
-            _ => doubts.add_unknown(hash),
+            _ => servers.pools[usize::from(pool)].shared.tracking().doubts.add_unknown(hash),
         }
     }
 
@@ -221,7 +275,7 @@ impl Routes {
     /// Deletes keys in copies that may have old values of them.
     pub(crate) fn settle_doubts(&mut self, servers: &mut Servers) {
         for route in 0..self.table.len() as u16 {
-            for pool in self.table[usize::from(route)].shared.balanced.clone() {
+            for pool in self.table[usize::from(route)].shared.tracked.clone() {
                 let shared = &servers.pools[usize::from(pool)].shared;
                 for key in shared.tracking().doubts.take(DELETED_AT_A_TICK) {
                     let index = self.table[usize::from(route)].shared.destination_of(&key) as u16;
@@ -263,7 +317,9 @@ impl Routes {
             && !doubt.is_contested
         {
             servers.pools[usize::from(doubt.pool)].shared.tracking().doubts.settled(doubt.hash);
+            let (destination, pool, key) = (attempt.destination, doubt.pool, Arc::clone(&doubt.key));
             attempt.step = Step::Ask;
+            self.refill_deleted(servers, destination, pool, key);
         }
         self.forget_attempt(servers, id);
     }

@@ -14,6 +14,7 @@ use super::agree::keep_doubt;
 use super::balance::Elsewhere;
 use super::counters::RouteCounters;
 use super::form::Effect;
+use super::stale::Stale;
 use super::warm::Step;
 use super::{Destination, Router, Routes, form};
 use crate::asked::Asked;
@@ -61,6 +62,9 @@ pub(crate) struct Attempt {
     pub(super) elsewhere: Option<Elsewhere>,
     /// What keeps others from taking the key for unwritten until all copies follow.
     pub(super) held: Option<Writes>,
+    /// Another write of its key was in flight when it left. That matters only if it succeeds.
+    pub(super) is_contested: bool,
+    pub(super) stale: Stale,
 }
 
 /// What a reply's piece is to an attempt.
@@ -89,6 +93,8 @@ impl Attempt {
             step,
             elsewhere: None,
             held: None,
+            is_contested: false,
+            stale: Stale::No,
         }
     }
 
@@ -129,7 +135,10 @@ impl Router<'_> {
     pub(super) fn attempt(&mut self, asked: &Asked<'_>, destination: DestinationId, to: Owner) -> AttemptId {
         let mut bytes = self.routes.spares.take();
         asked.push(&mut bytes);
-        self.attempt_of(asked, destination, to, bytes, asked.in_flight(Owner::Nobody, self.servers.now))
+        let id =
+            self.attempt_of(asked, destination, to, bytes, asked.in_flight(Owner::Nobody, self.servers.now));
+        self.compare_first(id, asked);
+        id
     }
 
     /// The same with `bytes` in place of the request's own.
@@ -144,7 +153,8 @@ impl Router<'_> {
         let lane = self.clients[asked.client].lane;
         let (client, protocol) = (asked.client, asked.protocol());
         let decides = self.routes.has_legs(destination) && Effect::of(&asked.request) == Effect::Decides;
-        let held = if decides { self.routes.hold(self.servers, destination, &asked.request) } else { None };
+        let key = asked.request.key().filter(|_| decides);
+        let held = key.and_then(|key| self.routes.hold(self.servers, destination, &key));
         let new = Attempt::new(destination, like, Step::Ask);
         self.routes.attempts.insert(Attempt { to, client, lane, protocol, bytes, decides, held, ..new })
     }
@@ -155,6 +165,12 @@ impl Router<'_> {
         if attempt.step.is_warming() {
             return self.warming_goes_on(id);
         }
+        if matches!(attempt.step, Step::Refill(_)) {
+            return self.refill_goes_on(id, true);
+        }
+        if attempt.stale.is_mismatch(&attempt.reply) {
+            return self.store_stale(id);
+        }
         if matches!(attempt.step, Step::Settle(_)) {
             return self.routes.doubt_answered(self.servers, id);
         }
@@ -164,6 +180,9 @@ impl Router<'_> {
         let Some(attempt) = self.routes.attempts.get(id) else { return };
         if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
             return self.follow(id);
+        }
+        if self.routes.destination(attempt.destination).refills() {
+            return self.refill_missed(id);
         }
         if self.routes.destination(attempt.destination).warm_from.is_some() {
             if !self.routes.fetch(self.servers, id) {
@@ -176,6 +195,23 @@ impl Router<'_> {
             Ok(_) => self.routes.counters(destination).missed_over += 1,
             Err(_) => self.settle_for_kept(id),
         }
+    }
+
+    /// Sends the request of an attempt again, as if it had just come. An attempt of the node's own has none, and ends.
+    pub(super) fn ask_once_more(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        (attempt.step, attempt.leads_on) = (Step::Again, false);
+        let (to, destination, needs_hold) =
+            (attempt.to, attempt.destination, attempt.decides && attempt.held.is_none());
+        let Some(key) = attempt.key() else {
+            self.routes.forget_attempt(self.servers, id);
+            return;
+        };
+        if needs_hold {
+            let held = self.routes.hold(self.servers, destination, &key);
+            self.routes.attempts[id].held = held;
+        }
+        self.begin_attempt(id, to);
     }
 
     /// The reply that was kept is the answer after all.
@@ -205,6 +241,10 @@ impl Router<'_> {
         let nobody_waits = !self.clients.table.contains_key(client);
         if attempt.step.is_warming() {
             self.warming_failed(id);
+            return Ok(());
+        }
+        if matches!(attempt.step, Step::Refill(_)) {
+            self.refill_goes_on(id, false);
             return Ok(());
         }
         // What may have been done is not done twice: the next copy would pass it on to this one.
@@ -252,6 +292,14 @@ impl Routes {
         self.attempts.get(id).map(|attempt| attempt.to)
     }
 
+    /// Whether the reply that an attempt waits for is meant for its client, and not for the node.
+    pub(crate) fn answers_client(&self, id: AttemptId) -> bool {
+        let is_final = |attempt: &Attempt| {
+            matches!(attempt.step, Step::Ask | Step::Again) && attempt.elsewhere.is_none()
+        };
+        self.attempts.get(id).is_some_and(is_final)
+    }
+
     /// Asks the destination's pools in turn until one can be: from the one at `from` on, or from the first that is not known
     /// to be down. Returns which it was; if there is none the attempt is left as it was.
     pub(super) fn ask_from(
@@ -290,6 +338,10 @@ impl Routes {
             // The first is asked even if all are down: somebody has to find out that it is back.
             let is_known_to_be_down = (at > first || from.is_some()) && servers.is_down(pool, &key);
             if is_known_to_be_down || self.is_repeated(servers, destination, &key, at) {
+                continue;
+            }
+            if self.is_barred(servers, destination, &key, pool) {
+                why = Failure::InDoubt;
                 continue;
             }
             let to = Leg { pool, lane, protocol, at };
@@ -390,8 +442,11 @@ impl Routes {
         if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, bytes) {
             return true;
         }
+        if attempt.stale.is_mismatch(bytes) {
+            return true;
+        }
         let destination = self.destination(attempt.destination);
-        if destination.warm_from.is_some() {
+        if destination.warm_from.is_some() || destination.refills() {
             return matches!(attempt.step, Step::Ask) && form::is_unmet(front, piece, bytes);
         }
         destination.failover_on_miss
@@ -401,13 +456,13 @@ impl Routes {
     }
 
     pub(crate) fn forget_attempt(&mut self, servers: &mut Servers, id: AttemptId) -> Option<Attempt> {
+        self.release(servers, id);
         let mut attempt = self.attempts.remove(id)?;
         self.warming -= usize::from(attempt.step.is_warming());
-        if let Some(held) = attempt.held.take() {
-            servers.end_writes(usize::from(self.destination(attempt.destination).pool), held);
-        }
-        if let Step::Settle(doubt) = std::mem::take(&mut attempt.step) {
-            keep_doubt(servers, doubt);
+        match std::mem::take(&mut attempt.step) {
+            Step::Settle(doubt) => keep_doubt(servers, doubt),
+            Step::Refill(_) => self.refills.running -= 1,
+            _ => {}
         }
         self.spares.put(std::mem::take(&mut attempt.bytes));
         Some(attempt)

@@ -21,7 +21,8 @@
 //! # The order of a client's requests
 //!
 //! A read may be asked twice, so a later request for the same key could overtake it. Hence a request waits while an earlier one for its
-//! key is at another copy, and a key with a request under way is not read from another copy.
+//! key is at another copy, and a key with a request under way is not read from another copy. A request that may have to wait
+//! for a [refill](super::refill) holds later ones up in the same way.
 
 use std::time::Duration;
 
@@ -89,9 +90,16 @@ pub(crate) struct Balance {
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     place: Place,
-    key: u64,
-    /// It is a read, and went to another copy than the one that decides.
-    is_elsewhere: bool,
+    /// `None` for a request with several keys.
+    key: Option<u64>,
+    /// It may be sent again: it went to another copy than the one that decides, or may have to wait for a refill.
+    may_repeat: bool,
+}
+
+impl Outstanding {
+    fn may_be_for(&self, key: u64) -> bool {
+        self.key.is_none_or(|own| own == key)
+    }
 }
 
 /// A read that is answered by another copy than the one that decides.
@@ -103,13 +111,15 @@ pub(super) struct Elsewhere {
     agreement: u64,
 }
 
-/// What keeps reads of the fastest copy right. Tests switch one off, to see that it is missed.
+/// The rules that keep reads of the fastest copy and refills right. Tests switch one off, to see that it is missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// An answer counts only if no write has begun meanwhile.
     Agreement,
     /// Copies that may differ are not read.
     Doubts,
+    /// A refill that a write has overtaken is deleted.
+    Overtaking,
 }
 
 impl Balance {
@@ -156,7 +166,8 @@ impl Router<'_> {
         let waiting = self.clients[asked.client].waiting();
         let outstanding = self.outstanding(asked.client, id.route);
         // Requests that are not listed may be for this key, too.
-        let may_overtake = outstanding.len() < waiting || outstanding.iter().any(|other| other.key == number);
+        let may_overtake =
+            outstanding.len() < waiting || outstanding.iter().any(|other| other.may_be_for(number));
         if copies.len() < 2 || may_overtake {
             return None;
         }
@@ -181,11 +192,11 @@ impl Router<'_> {
 
     /// Whether a client's request for `key` has to wait until an earlier one is answered.
     pub(super) fn must_wait_for_copy(&mut self, client: ClientId, id: DestinationId, key: &[u8]) -> bool {
-        if !self.routes.is_balanced(id) {
+        if !self.routes.is_tracked(id) {
             return false;
         }
         let key = self.routes.key_number(self.servers, id, key);
-        self.must_wait_for(client, id.route, |other| other.key == key)
+        self.must_wait_for(client, id.route, |other| other.may_be_for(key))
     }
 
     /// The same for a request for many keys or all.
@@ -195,12 +206,12 @@ impl Router<'_> {
         if route.is_none() || request.class() != Class::WriteAll && request.keys().nth(1).is_none() {
             return false;
         }
-        let balanced = route.filter(|route| self.routes.table[usize::from(*route)].shared.is_balanced());
-        balanced.is_some_and(|route| self.must_wait_for(client, route, |_| true))
+        let tracked = route.filter(|route| self.routes.table[usize::from(*route)].shared.is_tracked());
+        tracked.is_some_and(|route| self.must_wait_for(client, route, |_| true))
     }
 
     fn must_wait_for(&mut self, client: ClientId, route: u16, is_for: impl Fn(&Outstanding) -> bool) -> bool {
-        let waits = self.outstanding(client, route).iter().any(|other| other.is_elsewhere && is_for(other));
+        let waits = self.outstanding(client, route).iter().any(|other| other.may_repeat && is_for(other));
         if waits {
             self.clients[client].wait = Wait::Turn;
         }
@@ -214,11 +225,20 @@ impl Router<'_> {
         place: Place,
         id: DestinationId,
         key: &[u8],
-        is_elsewhere: bool,
+        may_repeat: bool,
     ) {
-        if self.routes.is_balanced(id) {
-            let key = self.routes.key_number(self.servers, id, key);
-            self.outstanding(client, id.route).push(Outstanding { place, key, is_elsewhere });
+        if self.routes.is_tracked(id) {
+            let key = Some(self.routes.key_number(self.servers, id, key));
+            self.outstanding(client, id.route).push(Outstanding { place, key, may_repeat });
+        }
+    }
+
+    /// The client's latest request has several keys, and one of them may have to wait for a refill.
+    pub(super) fn note_outstanding_keys(&mut self, client: ClientId, id: DestinationId) {
+        let place = Place(self.clients[client].next_place().0.wrapping_sub(1));
+        let outstanding = self.outstanding(client, id.route);
+        if outstanding.last().is_none_or(|last| last.place != place) {
+            outstanding.push(Outstanding { place, key: None, may_repeat: true });
         }
     }
 
@@ -237,7 +257,7 @@ impl Router<'_> {
 
 impl Routes {
     /// Whether reads of a destination go to the copy that answers fastest.
-    pub(super) fn is_balanced(&self, id: DestinationId) -> bool {
+    fn is_balanced(&self, id: DestinationId) -> bool {
         self.destination(id).reads == Reads::Fastest
     }
 

@@ -9,6 +9,7 @@ use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Ve
 
 use super::attempt::{AttemptId, DestinationId, Leg};
 use super::form::Effect;
+use super::stale::{self, Stale};
 use super::{Lead, Router, Routes, form};
 use crate::asked::{Asked, Taken, push_head, shape};
 use crate::clients::client::Client;
@@ -101,7 +102,7 @@ impl Router<'_> {
 
     /// A write of `key` is about to leave for these copies.
     fn doubt_without(&self, id: DestinationId, asked: &Asked<'_>, key: &[u8], copies: &[Copy]) {
-        if self.routes.is_balanced(id) {
+        if self.routes.is_tracked(id) {
             let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
             self.doubt_unsent(id, key, &sent, form::replaces_item(&asked.request, asked.block));
         }
@@ -121,6 +122,7 @@ impl Router<'_> {
         let Owner::Client { client, place } = attempt.to else { return self.settle_for_kept(id) };
         let (bytes, like, is_held) =
             (std::mem::take(&mut attempt.bytes), attempt.like, attempt.held.is_some());
+        let (is_contested, is_stale) = (attempt.is_contested, attempt.stale == Stale::Yes);
         let decided = self.routes.destination(destination).chain_pool(at);
         if let Head::Complete { request, consumed, .. } = protocol.parse_head(&bytes)
             && let Some(key) = request.key()
@@ -131,20 +133,24 @@ impl Router<'_> {
             let needed = needed + deletes(&copies);
             let all_begun = begin_copies(self.servers, &mut copies, &request, &key);
             self.routes.counters(destination).copies_missing += u64::from(copies.len() < legs.len());
-            if let Some(decided) = decided.filter(|_| self.routes.is_balanced(destination)) {
+            if let Some(decided) = decided.filter(|_| self.routes.is_tracked(destination)) {
                 let followers: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
                 let held = is_held.then(|| self.routes.destination(destination).pool);
                 let begun: Vec<u16> = followers.iter().copied().chain(held).collect();
-                let sent = [&followers[..], &[decided]].concat();
+                let alike = if is_contested { &[][..] } else { &followers };
+                let sent = [alike, &[decided]].concat();
                 self.doubt_others(destination, &key, decided, &begun, &sent, false);
             }
             let mut followed = self.routes.spares.take();
-            form::push_followed(&mut followed, &request, &bytes[..consumed], &bytes[consumed..]);
+            form::push_followed(&mut followed, &request, &bytes[..consumed], &bytes[consumed..], is_stale);
             // A copy that is up and does not follow is old: the client is told.
             let needed = if all_begun { needed } else { usize::MAX };
             let owner = self.wait_for_copies(id, client, place, &copies, needed);
             for (part, copy) in (0u16..).zip(&copies) {
                 let owner = owner(part);
+                if is_stale {
+                    stale::mark_before(self.servers, copy.backend, &request);
+                }
                 post_copy(self.servers, copy, &key, &followed, InFlight { owner, quiet: Quiet::No, ..like });
             }
             self.routes.spares.put(followed);
@@ -169,7 +175,7 @@ impl Router<'_> {
         } else if copies.len() < needed {
             if let Some(attempt) = self.routes.forget_attempt(self.servers, id) {
                 let like = InFlight { owner: attempt.to, ..attempt.like };
-                self.clients.tell_failure(&like, Failure::TooFewCopies, self.sink);
+                self.clients.tell_failure(&like, &[], Failure::TooFewCopies, self.sink);
             }
             None
         } else {
@@ -262,14 +268,20 @@ impl Routes {
             && let Some(key) = request.key()
         {
             for (at, pool) in others {
-                if servers.is_down(pool, &key) || self.is_repeated(servers, destination, &key, at) {
+                if self.is_repeated(servers, destination, &key, at) {
                     continue;
                 }
                 let to = Leg { pool, lane, protocol, at };
                 let parts = bytes.split_at(consumed);
-                let posted =
-                    self.post_leg(servers, to, destination, Owner::Nobody, &request, &key, parts, like);
-                self.counters(destination).spread += u64::from(posted.is_ok());
+                let is_posted = !servers.is_down(pool, &key)
+                    && self
+                        .post_leg(servers, to, destination, Owner::Nobody, &request, &key, parts, like)
+                        .is_ok();
+                self.counters(destination).spread += u64::from(is_posted);
+                if !is_posted && self.destination(destination).refills() {
+                    // Its item may outlive the others, and be refilled after they have expired.
+                    self.doubt(servers, pool, &key);
+                }
             }
         }
         match self.attempts.get_mut(id) {

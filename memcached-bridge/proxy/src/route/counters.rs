@@ -7,6 +7,10 @@ fabric_dataplane::counters! {
         failed_over,
         /// Reads asked of another pool since one did not have the key.
         missed_over,
+        /// Items that a replica lacked and got from another one.
+        refilled,
+        /// Refills given up: a server failed, the key was being written, too many waited, or the item is stale, too large or about to expire.
+        refills_skipped,
         /// Requests that no pool was left for.
         out_of_pools,
         /// Deletes and touches sent to pools besides the one that answers.

@@ -3,7 +3,7 @@
 
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::delimit::{Kind, Piece, Shape};
-use memcached_bridge::protocol::{Dialect, MetaFlags, Request, Verb, ascii, base64, render};
+use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Verb, ascii, base64, render};
 
 use crate::in_flight::InFlight;
 
@@ -59,14 +59,27 @@ pub(super) fn creates_if_missing(request: &Request<'_>) -> bool {
     }
 }
 
+/// Whether a request is an `ms` that stores only if its key is missing.
+pub(super) fn is_addition(request: &Request<'_>) -> bool {
+    let Dialect::Meta(flags) = request.dialect else { return false };
+    request.verb == Verb::MetaSet && flags.mode().is_some_and(|mode| mode.eq_ignore_ascii_case(&b'e'))
+}
+
 /// Whether `ms` with these flags stores whatever is there.
 fn mode_stores(flags: MetaFlags<'_>) -> bool {
     flags.mode().is_none_or(|mode| mode.eq_ignore_ascii_case(&b's'))
 }
 
 /// Appends `request`, whose loud form is `head` and `rest`, as a copy gets it when another one has done it: without the
-/// condition that was met there, for what the copy has may be something else.
-pub(super) fn push_followed(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8], rest: &[u8]) {
+/// condition that was met there, for what the copy has may be something else. An `ms` that stored a stale item (`is_stale`) gets the
+/// oldest CAS value instead.
+pub(super) fn push_followed(
+    out: &mut Vec<u8>,
+    request: &Request<'_>,
+    head: &[u8],
+    rest: &[u8],
+    is_stale: bool,
+) {
     match request.dialect {
         Dialect::Binary { opcode, .. } => {
             let start = out.len();
@@ -79,7 +92,16 @@ pub(super) fn push_followed(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8
                 _ => opcode,
             };
         }
-        Dialect::Meta(flags) => push_meta(out, request, flags, head),
+        Dialect::Meta(flags) => {
+            push_meta(out, flags, head, |token| match token[0] {
+                b'C' => false,
+                b'M' if request.verb == Verb::MetaSet => {
+                    !matches!(token.get(1), Some(b'E' | b'e' | b'R' | b'r'))
+                }
+                _ => true,
+            });
+            out.extend_from_slice(if is_stale { b" C1\r\n" } else { b"\r\n" });
+        }
         Dialect::Ascii if matches!(request.verb, Verb::Add | Verb::Replace | Verb::Cas) => {
             push_set(out, head);
         }
@@ -102,21 +124,28 @@ fn push_set(out: &mut Vec<u8>, head: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn push_meta(out: &mut Vec<u8>, request: &Request<'_>, flags: MetaFlags<'_>, head: &[u8]) {
+/// Appends the line of a meta command with the flags that `stays` accepts, without its end.
+fn push_meta(out: &mut Vec<u8>, flags: MetaFlags<'_>, head: &[u8], stays: impl Fn(&[u8]) -> bool) {
     let line = ascii::line_of(head);
     out.extend_from_slice(&line[..line.len() - flags.as_bytes().len()]);
-    for token in flags.tokens() {
-        let stays = match token[0] {
-            b'C' => false,
-            b'M' if request.verb == Verb::MetaSet => !matches!(token.get(1), Some(b'E' | b'e' | b'R' | b'r')),
-            _ => true,
-        };
-        if stays {
-            out.push(b' ');
-            out.extend_from_slice(token);
-        }
+    for token in flags.tokens().filter(|token| stays(token)) {
+        out.push(b' ');
+        out.extend_from_slice(token);
     }
+}
+
+/// Returns the meta command in `bytes`, and what follows it, without a flag.
+pub(super) fn without_flag(bytes: &[u8], flag: u8) -> Vec<u8> {
+    let Head::Complete { request: Request { dialect: Dialect::Meta(flags), .. }, consumed, .. } =
+        Protocol::Text.parse_head(bytes)
+    else {
+        return bytes.to_vec();
+    };
+    let mut out = Vec::with_capacity(bytes.len());
+    push_meta(&mut out, flags, bytes, |token| token[0] != flag);
     out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(&bytes[consumed..]);
+    out
 }
 
 /// Appends a text get like `request` for `key` alone.
@@ -132,6 +161,21 @@ pub(super) fn push_get(out: &mut Vec<u8>, request: &Request<'_>, key: &[u8]) {
 
 /// Appends a delete of `key` in text, of the item with the CAS unique `cas` alone if there is one.
 pub(super) fn push_delete(out: &mut Vec<u8>, key: &[u8], cas: Option<u64>) {
+    push_md(out, key);
+    if let Some(cas) = cas {
+        out.extend_from_slice(b" C");
+        render::decimal(out, cas);
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a request that marks the item of `key` stale.
+pub(super) fn push_invalidate(out: &mut Vec<u8>, key: &[u8]) {
+    push_md(out, key);
+    out.extend_from_slice(b" I\r\n");
+}
+
+fn push_md(out: &mut Vec<u8>, key: &[u8]) {
     out.extend_from_slice(b"md ");
     if render::is_plain(key) {
         out.extend_from_slice(key);
@@ -139,11 +183,6 @@ pub(super) fn push_delete(out: &mut Vec<u8>, key: &[u8], cas: Option<u64>) {
         base64::encode(key, |group| out.extend_from_slice(group));
         out.extend_from_slice(b" b");
     }
-    if let Some(cas) = cas {
-        out.extend_from_slice(b" C");
-        render::decimal(out, cas);
-    }
-    out.extend_from_slice(b"\r\n");
 }
 
 /// Appends an addition of `key` in text, which does nothing if the key is there. Its reply has the CAS unique of the new item.
@@ -212,7 +251,6 @@ pub(super) fn is_unmet(front: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use memcached_bridge::protocol::{Head, Protocol};
 
     fn followed(protocol: Protocol, bytes: &[u8]) -> Vec<u8> {
         let Head::Complete { request, consumed, .. } = protocol.parse_head(bytes) else {
@@ -220,7 +258,7 @@ mod tests {
         };
         let (head, rest) = bytes.split_at(consumed);
         let mut out = Vec::new();
-        push_followed(&mut out, &request, head, rest);
+        push_followed(&mut out, &request, head, rest, false);
         out
     }
 

@@ -16,6 +16,7 @@
 //! and its client is told when all of them have answered or failed; `copies` says which copy decides what. One acknowledgement is
 //! enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Copies differ after one was down, and when two
 //! clients write a key at the same time. While all copies are up no read returns a value from before an acknowledged write.
+//! With `failover_on_miss`, a replica that lacks a key is refilled from the others; see `refill`.
 //!
 //! A destination may name an older pool to be [filled from](Destination::warm_from); `warm` says how, and why nothing comes back
 //! from it that was overwritten.
@@ -32,6 +33,8 @@
 //! | `uploads` | large values to several copies |
 //! | `balance` | reads for the copy that answers fastest |
 //! | `agree` | copies that may differ, and how they agree again |
+//! | `refill` | a replica that lacks a key gets it from another one |
+//! | `stale` | writes that store a stale item on all replicas |
 //! | `overlap` | servers that several pools of a destination have |
 //! | `warm` | a pool that is filled from an older one |
 //! | `shadow` | a sample of requests for another pool |
@@ -45,9 +48,11 @@ mod counters;
 mod form;
 mod overlap;
 mod prefixes;
+mod refill;
 mod several;
 mod shadow;
 mod split;
+mod stale;
 mod uploads;
 mod warm;
 
@@ -70,6 +75,7 @@ use attempt::DestinationId;
 use balance::Balance;
 use overlap::Overlap;
 use prefixes::Prefixes;
+use refill::Refills;
 
 pub(crate) use attempt::{Arrived, Attempt, AttemptId};
 #[cfg(test)]
@@ -112,7 +118,7 @@ pub struct Destination {
     pub failover: Vec<u16>,
     /// How long at most an item lives that is stored in one of these.
     pub failover_ttl: Option<MaxTtl>,
-    /// Whether a key that one does not have is asked of the next, too.
+    /// Whether a key that one does not have is asked of the next, too. A replica then gets the item, and each needs a cache: it counts writes.
     pub failover_on_miss: bool,
 }
 
@@ -152,6 +158,16 @@ impl Destination {
         std::iter::once(self.pool).chain(self.replicas.iter().copied())
     }
 
+    /// Whether a replica that lacks a key gets it from another one.
+    fn refills(&self) -> bool {
+        self.failover_on_miss && !self.replicas.is_empty()
+    }
+
+    /// Whether the node tracks the keys in which its copies may differ: see `agree`.
+    fn is_tracked(&self) -> bool {
+        self.reads == Reads::Fastest || self.refills()
+    }
+
     /// How many of so many copies have to acknowledge a write.
     fn acks_needed(&self, copies: usize) -> usize {
         if self.require_all_copies { copies } else { 1 }
@@ -182,8 +198,10 @@ pub struct SharedRoute {
     pools: Vec<u16>,
     /// The same with shadows.
     all: Vec<u16>,
-    /// Pools whose reads are balanced, none twice.
-    balanced: Vec<u16>,
+    /// The copies of tracked destinations, none twice.
+    tracked: Vec<u16>,
+    /// The copies of destinations that refill, none twice.
+    refilled: Vec<u16>,
     /// How often all threads together have flushed them.
     flushes: AtomicU64,
     frontend: Arc<Frontend>,
@@ -205,10 +223,14 @@ impl SharedRoute {
         let mut all = [&pools[..], &shadows].concat();
         all.sort_unstable();
         all.dedup();
-        let balanced = destinations.iter().filter(|to| to.reads == Reads::Fastest);
-        let mut balanced: Vec<u16> = balanced.flat_map(Destination::copies).collect();
-        balanced.sort_unstable();
-        balanced.dedup();
+        let copies = |is_of_kind: fn(&Destination) -> bool| {
+            let mut copies: Vec<u16> =
+                destinations.iter().filter(|to| is_of_kind(to)).flat_map(Destination::copies).collect();
+            copies.sort_unstable();
+            copies.dedup();
+            copies
+        };
+        let (tracked, refilled) = (copies(Destination::is_tracked), copies(Destination::refills));
         let (prefixes, frontend) = (Prefixes::new(prefixes), Frontend::new(limits, credentials));
         let threads = (0..threads).map(|_| Published::new::<RouteCounters>()).collect();
         Arc::new(Self {
@@ -217,7 +239,8 @@ impl SharedRoute {
             destinations,
             pools,
             all,
-            balanced,
+            tracked,
+            refilled,
             flushes: AtomicU64::new(0),
             frontend,
             threads,
@@ -248,9 +271,9 @@ impl SharedRoute {
         self.destinations[self.destinations.len() - 1].pool
     }
 
-    /// Whether some reads go to the copy that answers fastest.
-    fn is_balanced(&self) -> bool {
-        !self.balanced.is_empty()
+    /// Whether one of its destinations is tracked.
+    fn is_tracked(&self) -> bool {
+        !self.tracked.is_empty()
     }
 
     fn destination_of(&self, key: &[u8]) -> usize {
@@ -313,6 +336,7 @@ pub(crate) struct Routes {
     pub(crate) attempts: SlotMap<AttemptId, Attempt>,
     /// Attempts that wait for an older pool.
     pub(crate) warming: usize,
+    pub(crate) refills: Refills,
     spares: Spares,
 }
 

@@ -24,7 +24,11 @@ impl Router<'_> {
             return self.write_copies(asked, key, destination);
         }
         let home = self.routes.home_up(self.servers, &self.clients[asked.client], destination, key);
-        let missed = match self.caches.look(self.servers, &asked, home, key) {
+        let looked = match self.routes.is_barred(self.servers, destination, key, home.pool) {
+            true => Looked::NotCacheable,
+            false => self.caches.look(self.servers, &asked, home, key),
+        };
+        let missed = match looked {
             Looked::Hit(reply) => {
                 self.clients.reply_cached(asked.client, reply, self.sink);
                 self.caches.fill_wanted(self.servers);
@@ -46,7 +50,8 @@ impl Router<'_> {
         let client = &mut self.clients[asked.client];
         let place = client.ask();
         client.fetches(u32::from(asked.request.verb.fetches()));
-        self.note_outstanding(asked.client, place, destination, key, elsewhere.is_some());
+        let may_repeat = elsewhere.is_some() || self.routes.destination(destination).refills();
+        self.note_outstanding(asked.client, place, destination, key, may_repeat);
         let to = Owner::Client { client: asked.client, place };
         let attempt = self.attempt(&asked, destination, to);
         if let Some(attempt) = self.routes.attempts.get_mut(attempt) {
@@ -72,6 +77,9 @@ impl Router<'_> {
         like.repeatable = request.class() == Class::Read;
         let mut bytes = self.routes.spares.take();
         form::push_get(&mut bytes, request, key);
+        if self.routes.destination(destination).refills() {
+            self.note_outstanding_keys(asked.client, destination);
+        }
         self.attempt_of(asked, destination, Owner::Nobody, bytes, like)
     }
 
@@ -122,8 +130,9 @@ impl Router<'_> {
 
     fn out_of_pools(&mut self, id: AttemptId, destination: DestinationId, like: &InFlight, failure: Failure) {
         self.routes.counters(destination).out_of_pools += 1;
+        let head = self.routes.attempts.get(id).map_or(&[][..], |attempt| &attempt.bytes);
+        self.clients.tell_failure(like, head, failure, self.sink);
         self.routes.forget_attempt(self.servers, id);
-        self.clients.tell_failure(like, failure, self.sink);
     }
 }
 

@@ -49,7 +49,7 @@ impl Router<'_> {
         let Some(client) = self.clients.get(asked.client) else { return };
         let Lead::Several(id) = self.routes.lead_of(self.servers, client, key) else {
             let like = InFlight::new(to, asked.request.verb, Shape::Items, self.servers.now);
-            return self.clients.tell_failure(&like, failure, self.sink);
+            return self.clients.tell_failure(&like, &[], failure, self.sink);
         };
         let attempt = self.attempt_key(asked, id, key);
         let next = self.routes.destination(id).chain().position(|pool| pool == failed).map_or(0, |at| at + 1);

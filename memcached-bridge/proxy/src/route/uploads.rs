@@ -44,7 +44,7 @@ impl Router<'_> {
             return self.clients.refuse_value(asked, len, Failure::TooFewCopies, self.sink);
         }
         self.routes.void_repeated(self.servers, id, key);
-        if self.routes.is_balanced(id) {
+        if self.routes.is_tracked(id) {
             let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
             // The value may never come to its end, and then the old item stays.
             self.doubt_unsent(id, key, &sent, false);

@@ -21,6 +21,7 @@ use memcached_bridge::protocol::{MAX_TTL_SECONDS, Protocol, Verb, render};
 use super::agree::Doubt;
 use super::attempt::{AttemptId, DestinationId};
 use super::copies::delete_in;
+use super::refill::Refill;
 use super::{Router, Routes, form};
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
@@ -44,6 +45,8 @@ pub(super) enum Step {
     Again,
     /// A key that is in doubt is being deleted.
     Settle(Doubt),
+    /// The item is being fetched from another replica, or added.
+    Refill(Box<Refill>),
 }
 
 /// An item on its way.
@@ -59,19 +62,21 @@ pub(super) struct Warming {
 impl Step {
     /// Keeps more of a reply that is for the node. `false` if this is none.
     pub(super) fn keep(&mut self, bytes: &[u8]) -> bool {
-        let warming = match self {
-            Step::Fetch(warming) | Step::Add(warming) => warming,
+        let reply = match self {
+            Step::Fetch(warming) | Step::Add(warming) => &mut warming.reply,
+            Step::Refill(refill) => &mut refill.reply,
             Step::Settle(doubt) => {
                 doubt.answered(bytes);
                 return true;
             }
             Step::Ask | Step::Again => return false,
         };
-        if warming.reply.len() + bytes.len() <= MAX_FETCHED {
-            warming.reply.extend_from_slice(bytes);
+        if reply.len() + bytes.len() <= MAX_FETCHED {
+            reply.extend_from_slice(bytes);
         } else {
-            // Without its beginning it is no reply.
-            warming.reply.clear();
+            // No reply begins so, whatever follows.
+            reply.clear();
+            reply.push(b'-');
         }
         true
     }
@@ -102,7 +107,7 @@ impl Router<'_> {
                 self.routes.spares.put(warming.reply);
                 self.ask_again_here(id);
             }
-            Step::Ask | Step::Again | Step::Settle(_) => {}
+            Step::Ask | Step::Again | Step::Settle(_) | Step::Refill(_) => {}
         }
     }
 
@@ -187,14 +192,8 @@ impl Routes {
         if !is_unwritten {
             self.counters(destination).warm_overtaken += 1;
         }
-        let left = match ttl {
-            None => Some(0),
-            // It is gone before it could be answered.
-            Some(0) => None,
-            Some(ttl) if ttl <= MAX_TTL_SECONDS => Some(u64::from(ttl)),
-            // Beyond this, a number is a point in time.
-            Some(ttl) => Some(self.unix(servers, destination) + u64::from(ttl)),
-        };
+        // With no time left, it is gone before it could be answered.
+        let left = (ttl != Some(0)).then(|| self.exptime(servers, destination, ttl));
         let (Some(attempt), Some(left), true) = (self.attempts.get(id), left, is_unwritten) else {
             self.spares.put(warming.reply);
             return if is_unwritten { Added::No } else { Added::Overtaken };
@@ -214,8 +213,15 @@ impl Routes {
         Added::OnItsWay
     }
 
-    fn unix(&self, servers: &Servers, id: DestinationId) -> u64 {
-        self.table[usize::from(id.route)].shared.frontend().limits.unix(servers.now)
+    /// Returns the expiry time to store with an item that has `ttl` seconds left.
+    pub(super) fn exptime(&self, servers: &Servers, id: DestinationId, ttl: Option<u32>) -> u64 {
+        let limits = &self.table[usize::from(id.route)].shared.frontend().limits;
+        match ttl {
+            None => 0,
+            Some(ttl) if ttl <= MAX_TTL_SECONDS => u64::from(ttl),
+            // Beyond this, a number is a point in time.
+            Some(ttl) => limits.unix(servers.now) + u64::from(ttl),
+        }
     }
 
     /// Deletes the item that was added while somebody wrote the key, and no later one.

@@ -76,6 +76,8 @@ pub(crate) struct Backend {
     pub(crate) waiting: Vec<ClientId>,
     /// The client whose value is under way.
     pub(crate) uploader: Option<ClientId>,
+    /// The head of the last request with a large value.
+    pub(crate) upload_head: Vec<u8>,
     /// When it last received something, or went on after a pause.
     pub(crate) progress: Nanos,
     /// Its end does not count against the server.
@@ -103,6 +105,7 @@ impl Backend {
             announced: false,
             waiting: Vec::new(),
             uploader: None,
+            upload_head: Vec::new(),
             progress: now,
             is_spared: false,
         }

@@ -70,11 +70,10 @@ impl Servers {
         backend.in_use = Some(health.count_connection(usize::from(server.server), Use::GivenUp));
         let mut given_up = Backend::new(server, backend.protocol, role, self.now);
         given_up.uploader = backend.uploader.take();
+        given_up.upload_head = std::mem::take(&mut backend.upload_head);
         given_up.in_flight = backend.in_flight.clone();
         given_up.fills = std::mem::take(&mut backend.fills);
-        if given_up.in_flight.iter().any(|entry| entry.splits || entry.writes.is_some()) {
-            given_up.outgoing = backend.outgoing.clone();
-        }
+        given_up.outgoing = backend.outgoing.clone();
         for entry in &mut backend.in_flight {
             entry.owner = Owner::Nobody;
         }

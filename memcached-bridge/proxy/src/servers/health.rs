@@ -108,6 +108,13 @@ impl Servers {
     pub(crate) fn watch(&mut self, pool: usize) {
         let threads = self.pools[pool].shared.threads().len();
         for index in (usize::from(self.thread)..self.pools[pool].servers.len()).step_by(threads) {
+            let health = self.pools[pool].shared.health();
+            if health.is_up(index) && health.needs_flush(index) {
+                self.server_down(
+                    ServerId { pool: pool as u16, server: index as u16 },
+                    "has missed writes, and is being emptied",
+                );
+            }
             let part = &mut self.pools[pool];
             let seen = &mut part.servers[index];
             let asked = |probe| self.backends.get(probe).is_some_and(|probe| !probe.in_flight.is_empty());

@@ -61,6 +61,7 @@ impl Servers {
         let Some(to) = self.backends.get_mut(backend) else { return };
         self.pools[usize::from(to.server.pool)].counters.uploads += 1;
         to.uploader = Some(asked.client);
+        asked.head.clone_into(&mut to.upload_head);
         push_head(to.outgoing.tail(), asked);
         self.post(backend, in_flight);
     }

@@ -1,6 +1,6 @@
 //! Writes in flight. A pool with a cache counts each write before it leaves, and until its reply begins.
 
-use memcached_bridge::coherence::Ended;
+use memcached_bridge::coherence::{Ended, WriteId};
 use memcached_bridge::protocol::{Class, Request};
 
 use super::Servers;
@@ -9,6 +9,15 @@ use crate::failure::Failure;
 use crate::in_flight::Writes;
 
 impl Servers {
+    /// Begins to load the epoch that a write of `key` will raise. The table is larger than the processor's nearest caches.
+    #[inline]
+    pub(crate) fn prefetch_write(&self, pool: u16, key: &[u8]) {
+        let part = &self.pools[usize::from(pool)];
+        if part.cache.is_some() {
+            part.shared.coherence().prefetch(part.shared.hash(key));
+        }
+    }
+
     /// Counts a write of `key` before it is forwarded, if values are cached at all.
     pub(crate) fn begin_write(
         &mut self,
@@ -22,7 +31,7 @@ impl Servers {
         if let Some(Writes { first, hash: Some(hash), .. }) = writes
             && shared.coherence().is_leased_out(hash, self.now)
         {
-            _ = shared.coherence().end_write(shared.write_id(self.thread, first));
+            _ = shared.coherence().end_write(WriteId::numbered(self.thread, first));
             return Err(Failure::LeasedOut);
         }
         Ok(writes)
@@ -53,7 +62,7 @@ impl Servers {
         hash: u64,
     ) -> Result<(), Failure> {
         let part = &mut self.pools[pool];
-        let id = part.shared.write_id(self.thread, number);
+        let id = WriteId::numbered(self.thread, number);
         part.shared.coherence().begin_write(id, hash, self.now).map_err(|_| {
             part.counters.refused_writes_in_flight_full += 1;
             Failure::TooManyWrites
@@ -67,7 +76,7 @@ impl Servers {
         if part.cache.is_none() {
             return Ok(None);
         }
-        let id = part.shared.write_id(self.thread, self.writes);
+        let id = WriteId::numbered(self.thread, self.writes);
         if part.shared.coherence().begin_write_all(Some(id), self.now).is_err() {
             part.counters.refused_writes_in_flight_full += 1;
             return Err(Failure::TooManyWrites);
@@ -79,7 +88,7 @@ impl Servers {
     pub(crate) fn end_writes(&mut self, pool: usize, writes: Writes) {
         let shared = &self.pools[pool].shared;
         for number in writes.first..writes.first + u64::from(writes.count) {
-            let id = shared.write_id(self.thread, number);
+            let id = WriteId::numbered(self.thread, number);
             if shared.coherence().end_write(id) == Ended::Unknown {
                 shared.coherence().bump_pool();
             }

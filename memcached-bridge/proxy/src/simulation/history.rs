@@ -80,6 +80,21 @@ impl History {
         }
         self.keys.iter().try_for_each(|(key, versions)| check_key(*key, versions))
     }
+
+    /// A weaker check: no read returns a version that was overwritten by a write which was acknowledged before the read began.
+    pub(super) fn check_acknowledged(&self) -> Result<(), String> {
+        for (key, versions) in &self.keys {
+            for (version, old) in versions {
+                let hides = |new: &Version| old.written.1 < new.written.0 && new.written.1 < old.last_begin;
+                if let Some((newer, new)) = versions.iter().find(|(_, new)| hides(new)) {
+                    return Err(format!(
+                        "key {key}: version {version} was read after version {newer} was written\n{old:?}\n{new:?}"
+                    ));
+                }
+            }
+        }
+        self.wrong.clone().map_or(Ok(()), Err)
+    }
 }
 
 fn check_key(key: usize, versions: &BTreeMap<u64, Version>) -> Result<(), String> {
@@ -127,6 +142,7 @@ fn a_stale_read_is_found() {
     history.written(0, 2, 30);
     history.read(0, 1, 29, 40);
     assert_eq!(history.check(), Ok(()));
+    assert_eq!(history.check_acknowledged(), Ok(()));
     history.read(0, 1, 31, 40);
-    assert!(history.check().is_err());
+    assert!(history.check().is_err() && history.check_acknowledged().is_err());
 }

@@ -11,7 +11,8 @@ use memcached_server::session::{Needs, Server, Session};
 use memcached_server::store::{Limits, Now, Store};
 
 use super::history::{History, Moment};
-use crate::limits::ClientLimits;
+use crate::limits::{ClientLimits, MissOnError};
+use crate::pool::Deadlines;
 use crate::route::{Destination, Reads, Route, Rule};
 use crate::tests::rig;
 use crate::{Action, BackendId, ClientId, FrontendId, Proxy, SharedPool, SharedRoute, Transmit};
@@ -39,6 +40,9 @@ pub(super) enum Shape {
     Pool,
     /// A route to two pools with a copy of everything each.
     Copies { require_all: bool, reads: Reads },
+    /// The same with replicas that are refilled from each other. Servers lose their items now and then. With `spares_first`, nothing else
+    /// happens to the servers of the first pool.
+    Refilled { reads: Reads, spares_first: bool },
     /// A route to a pool and one to fail over to.
     Failover,
     /// A route to a pool that is filled from another one.
@@ -50,6 +54,7 @@ impl Shape {
     fn servers(self, seed: u64) -> Vec<Vec<usize>> {
         let first: Vec<usize> = (0..SERVERS).collect();
         let second = match seed % 4 {
+            _ if self.spares_first() => vec![2, 3],
             0 => vec![1, 2],
             1 => vec![1, 0],
             _ => vec![2, 3],
@@ -57,18 +62,24 @@ impl Shape {
         if self == Shape::Pool { vec![first] } else { vec![first, second] }
     }
 
-    fn route(self) -> Option<Route> {
+    fn spares_first(self) -> bool {
+        matches!(self, Shape::Refilled { spares_first: true, .. })
+    }
+
+    fn route(self, limits: ClientLimits) -> Option<Route> {
         let home = Destination::of(0);
         let default = match self {
             Shape::Pool => return None,
             Shape::Copies { require_all, reads } => {
                 Destination { replicas: vec![1], require_all_copies: require_all, reads, ..home }
             }
+            Shape::Refilled { reads, .. } => {
+                Destination { replicas: vec![1], reads, failover_on_miss: true, ..home }
+            }
             Shape::Failover => Destination { failover: vec![1], failover_on_miss: true, ..home },
             Shape::Warm => Destination { warm_from: Some(1), ..home },
         };
-        let (limits, credentials) = (ClientLimits::default(), None);
-        Some(Route { name: "test".to_owned(), default, prefixes: Vec::new(), limits, credentials })
+        Some(Route { name: "test".to_owned(), default, prefixes: Vec::new(), limits, credentials: None })
     }
 }
 
@@ -136,6 +147,7 @@ struct Thread {
 pub(super) struct World {
     random: Random,
     faults: Faults,
+    shape: Shape,
     now: Nanos,
     moment: Moment,
     threads: Vec<Thread>,
@@ -155,6 +167,10 @@ impl World {
     pub(super) fn new(seed: u64, faults: Faults, shape: Shape) -> Self {
         let mut limits = rig::pool(SERVERS, true);
         limits.probing.auto_eject = faults.ejection;
+        // Without faults, no failure may hide behind a miss.
+        if !faults.network || seed.is_multiple_of(3) {
+            limits.limits.miss_on_error = MissOnError::Never;
+        }
         limits.lanes = 1 + (seed % 2) as u8;
         if let Some(cache) = &mut limits.cache {
             (cache.lease, cache.hot_threshold) = (Duration::from_millis(200), 2);
@@ -166,10 +182,14 @@ impl World {
                 server.address = format!("10.0.0.{place}:11211");
                 server.name = server.address.clone();
             }
+            if shape.spares_first() && servers[0] == 0 {
+                let never = Duration::from_secs(3600);
+                limits.deadlines = Deadlines { connect: never, reply: never };
+            }
             SharedPool::new(limits, THREADS, seed).unwrap()
         };
         let shared: Vec<Arc<SharedPool>> = (seed..).zip(&places).map(pool).collect();
-        let route = shape.route().map(|route| SharedRoute::new(route, THREADS));
+        let route = shape.route(limits.limits).map(|route| SharedRoute::new(route, THREADS));
         let servers = places.iter().flatten().max().map_or(0, |last| last + 1);
         let thread = |index: usize| Thread {
             proxy: Proxy::new(shared.clone(), index as u16, seed)
@@ -177,9 +197,6 @@ impl World {
             wires: Wires::default(),
             links: BTreeMap::new(),
         };
-        let limits = Limits { memory_bytes: 32 << 20, item_bytes: 1 << 20 };
-        let server =
-            |_| Server { store: Store::new(limits), facts: ServerFacts::default(), credentials: None };
         let client = |index: usize| Client {
             thread: index % THREADS,
             id: None,
@@ -191,10 +208,11 @@ impl World {
         Self {
             random: Random(seed),
             faults,
+            shape,
             now: Nanos(1_000_000_000),
             moment: 0,
             threads: (0..THREADS).map(thread).collect(),
-            servers: (0..servers).map(server).collect(),
+            servers: (0..servers).map(|_| empty_server()).collect(),
             places,
             frozen: vec![false; servers],
             refusing: vec![false; servers],
@@ -225,7 +243,7 @@ impl World {
         pools.map(|pool| pool.counters.hits).sum()
     }
 
-    /// Switches a rule for reads of the fastest copy off.
+    /// Switches a rule for copies off.
     pub(super) fn switch_off(&mut self, rule: Rule) {
         for route in self.threads.iter_mut().flat_map(|thread| &mut thread.proxy.routes.table) {
             route.balance.without = Some(rule);
@@ -238,6 +256,12 @@ impl World {
         routes.map(|route| &route.counters).fold((0, 0), |(elsewhere, again), counters| {
             (elsewhere + counters.read_elsewhere, again + counters.read_again)
         })
+    }
+
+    /// Items that a replica got from another one.
+    pub(super) fn refilled(&self) -> u64 {
+        let routes = self.threads.iter().flat_map(|thread| &thread.proxy.routes.table);
+        routes.map(|route| route.counters.refilled).sum()
     }
 
     /// How often a server's connection was set apart.
@@ -259,6 +283,7 @@ impl World {
                 175..194 => self.proxy_to_client(),
                 194..199 => self.pass(),
                 _ if self.faults.network && self.below(3) == 0 => self.break_something(),
+                _ if matches!(self.shape, Shape::Refilled { .. }) => self.lose_items(),
                 _ => {}
             }
         }
@@ -319,17 +344,17 @@ impl World {
             self.clients[index].id = Some(thread.proxy.client_opened(self.frontend, self.now));
         }
         let key = self.below(KEYS);
+        let is_refilled = matches!(self.shape, Shape::Refilled { .. });
         let (request, expected) = match self.below(100) {
+            // More deletes, because a refill may undo them.
+            0..6 if is_refilled => self.delete(key),
             0..78 => self.read(vec![key]),
             78..86 => {
                 let keys = (0..2 + self.below(4)).map(|_| self.below(KEYS)).collect();
                 self.read(keys)
             }
             86..93 => self.write(key),
-            93 => {
-                let version = self.begin_write(&[key]);
-                (format!("delete k{key}\r\n"), Expected::Write { keys: vec![key], version })
-            }
+            93 => self.delete(key),
             94 if self.below(4) == 0 => {
                 let keys: Vec<usize> = (0..KEYS).collect();
                 let version = self.begin_write(&keys);
@@ -347,6 +372,11 @@ impl World {
         let names: Vec<String> = keys.iter().map(|key| format!("k{key}")).collect();
         let verb = ["get", "gat 0"][usize::from(self.below(40) == 0)];
         (format!("{verb} {}\r\n", names.join(" ")), Expected::Items { keys, begin: self.moment })
+    }
+
+    fn delete(&mut self, key: usize) -> (String, Expected) {
+        let version = self.begin_write(&[key]);
+        (format!("delete k{key}\r\n"), Expected::Write { keys: vec![key], version })
     }
 
     fn write(&mut self, key: usize) -> (String, Expected) {
@@ -521,10 +551,11 @@ impl World {
         let len = line_of(incoming)?;
         let now = self.moment;
         match &incoming[..len] {
-            b"STORED\r\n" | b"HD\r\n" | b"DELETED\r\n" | b"OK\r\n" | b"TOUCHED\r\n" => {
+            // After a delete the key is gone, whether it was found or not.
+            b"STORED\r\n" | b"HD\r\n" | b"DELETED\r\n" | b"NOT_FOUND\r\n" | b"OK\r\n" | b"TOUCHED\r\n" => {
                 keys.iter().for_each(|key| self.history.written(*key, version, now));
             }
-            b"NOT_STORED\r\n" | b"NOT_FOUND\r\n" => {
+            b"NOT_STORED\r\n" => {
                 keys.iter().for_each(|key| self.history.unwritten(*key, version));
             }
             line if line.starts_with(b"SERVER_ERROR") => self.history.refuse(),
@@ -579,8 +610,28 @@ impl World {
         }
     }
 
+    /// A server evicts all its items, or is restarted. Mostly it is one of the first pool.
+    fn lose_items(&mut self) {
+        let among = if self.below(8) == 0 { self.servers.len() } else { SERVERS };
+        let server = self.below(among);
+        self.servers[server] = empty_server();
+        if !self.faults.network || self.is_spared(server) || self.below(4) > 0 {
+            return;
+        }
+        for Thread { proxy, wires, links } in &mut self.threads {
+            for (id, _) in links.extract_if(.., |_, link| link.server == server) {
+                proxy.backend_closed(id, self.now, wires);
+            }
+        }
+    }
+
+    fn is_spared(&self, server: usize) -> bool {
+        self.shape.spares_first() && server < SERVERS
+    }
+
     fn break_something(&mut self) {
         let server = self.below(self.servers.len());
+        let server = if self.is_spared(server) { server + SERVERS } else { server };
         match self.below(8) {
             0 | 1 => self.frozen[server] = !self.frozen[server],
             2 => self.refusing[server] = !self.refusing[server],
@@ -607,6 +658,9 @@ impl World {
     /// A connection breaks. Its server may have read what was on its way, or not.
     fn reset(&mut self) {
         let Some((thread, id)) = self.link() else { return };
+        if self.is_spared(self.threads[thread].links[&id].server) {
+            return;
+        }
         let most = [0, 10, 100_000][self.below(3)];
         let Thread { proxy, wires, links } = &mut self.threads[thread];
         let Some(mut link) = links.remove(&id) else { return };
@@ -616,6 +670,11 @@ impl World {
         }
         proxy.backend_closed(id, self.now, wires);
     }
+}
+
+fn empty_server() -> Server {
+    let limits = Limits { memory_bytes: 32 << 20, item_bytes: 1 << 20 };
+    Server { store: Store::new(limits), facts: ServerFacts::default(), credentials: None }
 }
 
 /// The server reads up to `most` bytes and answers.

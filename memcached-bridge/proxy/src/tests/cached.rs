@@ -6,6 +6,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::binary::Header;
 
 use super::rig::{OPAQUE, Rig, binary, never_ejecting, pool};
+use crate::token::MAX_HELD;
 use crate::{ClientId, MAX_UNSENT};
 
 const ITEM: &str = "VALUE k 7 2\r\n10\r\n";
@@ -321,4 +322,39 @@ fn a_fill_gives_the_right_to_make_a_stale_item_anew_back() {
     assert_eq!(rig.published("tokens_given_back"), given_back);
     assert_eq!(rig.ask(other, "ms k 2\r\n11\r\n"), "HD\r\n");
     assert_eq!(rig.ask(one, "mg k v\r\n"), "VA 2\r\n11\r\n");
+}
+
+/// Marks `k` stale, and reads it until a fill has won its token. Returns the item with its CAS value from before that fill.
+fn with_token_won(rig: &mut Rig, client: ClientId) -> String {
+    assert_eq!(rig.ask(client, "md k I\r\n"), "HD\r\n");
+    let item = rig.ask_server(0, "gets k\r\n");
+    for _ in 0..10 {
+        assert_eq!(rig.ask(client, "gets k\r\n"), item);
+        rig.pass(Duration::from_millis(100));
+    }
+    assert!(rig.published("tokens_given_back") > 0, "no fill has won");
+    item
+}
+
+#[test]
+fn a_fill_changes_no_cas_value_and_one_client_gets_its_token() {
+    for refuses_new_cas in [false, true] {
+        let (mut rig, one, other) = hot();
+        rig.refuses_new_cas = refuses_new_cas;
+        let item = with_token_won(&mut rig, one);
+        assert_eq!(rig.ask(other, "mg k v\r\nmg k v\r\n"), "VA 2 X W\r\n10\r\nVA 2 Z X\r\n10\r\n");
+        rig.pass(MAX_HELD);
+        assert_eq!(rig.ask(one, "gets k\r\n"), item);
+    }
+}
+
+#[test]
+fn a_token_that_no_client_of_the_node_takes_goes_back_to_an_old_server() {
+    let (mut rig, one, _) = hot();
+    rig.refuses_new_cas = true;
+    with_token_won(&mut rig, one);
+    assert_eq!(rig.ask_server(0, "mg k s\r\n"), "HD s2 Z X\r\n");
+    rig.pass(MAX_HELD);
+    assert_eq!(rig.ask_server(0, "mg k s\r\n"), "HD s2 X W\r\n");
+    assert_eq!(rig.ask(one, "mg k s\r\n"), "HD s2 Z X\r\n");
 }

@@ -85,6 +85,27 @@ fn a_cas_is_decided_where_its_unique_was_read() {
 }
 
 #[test]
+fn a_write_with_an_older_cas_value_is_stale_in_all_copies() {
+    for quiet in ["", " q"] {
+        let (mut rig, client) = copied(3);
+        let done = if quiet.is_empty() { "HD\r\n" } else { "" };
+        assert_eq!(rig.ask(client, "set a 0 100 1\r\n1\r\n"), "STORED\r\n");
+        let older = rig.ask(client, "mg a c\r\n")["HD c".len()..].trim().to_owned();
+        let write = |value: u8| format!("ms a 1 I C{older} T50{quiet}\r\n{value}\r\n");
+        assert_eq!(rig.ask(client, write(2)), done);
+        assert_eq!(each(&mut rig, "mg a v t\r\n"), ["VA 1 t50\r\n2\r\n"; 3], "the CAS value matched");
+        assert_eq!(rig.ask(client, "touch a 70\r\n"), "TOUCHED\r\n");
+        assert_eq!(rig.ask(client, write(3) + "get a\r\n"), format!("{done}VALUE a 0 1\r\n3\r\nEND\r\n"));
+        assert_eq!(each(&mut rig, "mg a v t\r\n"), ["VA 1 t70 X W\r\n3\r\n"; 3]);
+        assert_eq!(
+            rig.ask(client, format!("ms a 1 I C{}\r\n4\r\nms b 1 I C1\r\n4\r\n", u64::MAX)),
+            "EX\r\nNF\r\n"
+        );
+        assert_eq!(each(&mut rig, "get a b\r\n"), ["VALUE a 0 1\r\n3\r\nEND\r\n"; 3]);
+    }
+}
+
+#[test]
 fn a_write_is_acknowledged_when_all_copies_have_answered_or_failed() {
     for (require_all, silent, reply) in [
         (false, vec![], "STORED\r\n2\r\n"),

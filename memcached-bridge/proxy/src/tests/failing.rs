@@ -71,8 +71,7 @@ fn a_server_that_does_not_answer_fails_its_keys_and_no_others() {
     assert_eq!((rig.take(one).as_str(), rig.take(other).as_str()), ("", ""));
     rig.pass(Duration::from_millis(1100));
     assert_eq!(rig.take(one), format!("{TIMED_OUT}{item}END\r\n"));
-    // The values that could be had, and that there are others.
-    assert_eq!(rig.take(other), format!("{item}{TIMED_OUT}"));
+    assert_eq!(rig.take(other), format!("{item}END\r\n"), "the values that could be had");
     assert_eq!(rig.ask(other, "version\r\n"), "VERSION 1.6.18\r\n");
 }
 

@@ -75,8 +75,8 @@ fn keys_of_one_line_are_asked_for_one_by_one_when_it_fails() {
         rig.refusing = vec![HOME, SPARE];
         rig.reset(HOME);
         rig.reset(SPARE);
-        let reply = rig.ask(client, "get a b c\r\nmn\r\n");
-        assert!(reply.starts_with("SERVER_ERROR") && reply.ends_with("\r\nMN\r\n"), "{reply}");
+        assert_eq!(rig.ask(client, "get a b c\r\nmn\r\n"), "END\r\nMN\r\n");
+        assert_eq!(rig.published("misses_on_error"), 1);
         assert!(rig.proxy.routes.attempts.is_empty());
     }
 }
@@ -141,7 +141,7 @@ fn when_no_pool_is_left_the_client_is_told() {
     let (mut rig, client) = spared(false);
     rig.refusing = vec![HOME, SPARE];
     assert_eq!(rig.ask(client, "get a\r\n"), UNREACHABLE);
-    assert_eq!(rig.ask(client, "get a b\r\n"), UNREACHABLE);
+    assert_eq!(rig.ask(client, "get a b\r\n"), "END\r\n");
     assert_eq!(
         rig.ask(client, "set a 0 0 1\r\n1\r\nset a 0 0 1 noreply\r\n2\r\nmn\r\n"),
         format!("{UNREACHABLE}MN\r\n")

@@ -85,12 +85,4 @@ fn what_goes_wrong_is_said_once_at_the_end() {
         rig.ask(client, format!("gat x {}\r\nmn\r\n", "x ".repeat(100_000))),
         "CLIENT_ERROR invalid exptime argument\r\nMN\r\n"
     );
-    let down = rig.home("k3");
-    rig.refusing.push(down);
-    rig.reset(down);
-    let reply = rig.ask(client, line("get", 100_000) + "mn\r\n");
-    assert_eq!(reply.matches("SERVER_ERROR").count(), 1, "{reply}");
-    assert!(reply.ends_with("\r\nMN\r\n") && !reply.contains("END"), "{reply}");
-    let up = (0..5).filter(|number| rig.home(&format!("k{number}")) != down);
-    assert!(up.into_iter().all(|number| reply.contains(&format!("VALUE k{number} "))), "{reply}");
 }

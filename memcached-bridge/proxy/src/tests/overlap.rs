@@ -100,7 +100,12 @@ fn destination(random: &mut Random) -> Destination {
         ..Destination::of(0)
     };
     match random.below(3) {
-        0 => Destination { replicas: vec![1, 2], require_all_copies: random.chance(50), ..to },
+        0 => Destination {
+            replicas: vec![1, 2],
+            require_all_copies: random.chance(50),
+            failover_on_miss: random.chance(50),
+            ..to
+        },
         1 => Destination { failover: vec![1, 2], failover_on_miss: random.chance(50), ..to },
         _ => Destination { warm_from: Some(1), ..to },
     }

@@ -3,8 +3,10 @@
 use memcached_bridge::random::Random;
 
 use super::newer;
-use super::rig::Rig;
+use super::rig::{Rig, pool};
 use crate::ClientId;
+use crate::limits::{ClientLimits, MissOnError};
+use crate::pool::Pool;
 
 const CLIENTS: usize = 5;
 const ROUNDS: usize = 12;
@@ -101,7 +103,9 @@ fn expected(command: &str) -> String {
 }
 
 fn rig(random: &mut Random) -> (Rig, Vec<ClientId>) {
-    let mut rig = Rig::new(1);
+    // So that no failure hides behind a miss.
+    let limits = ClientLimits { miss_on_error: MissOnError::Never, ..ClientLimits::default() };
+    let mut rig = Rig::with(Pool { limits, ..pool(1, false) });
     rig.answer = Some(newer::answer);
     rig.step = [1, 3, 17, 200, usize::MAX][random.below(5) as usize];
     let clients = (0..CLIENTS).map(|_| rig.open()).collect();

@@ -93,6 +93,8 @@ pub(crate) struct Rig {
     pub(crate) now: Nanos,
     /// Connections made so far, by server.
     pub(crate) connected: Vec<usize>,
+    /// Whether servers refuse the flag `E`, as memcached 1.6.18 does.
+    pub(crate) refuses_new_cas: bool,
     /// What all servers are in place of the built-in one.
     pub(crate) answer: Option<Answer>,
 }
@@ -187,6 +189,7 @@ impl Rig {
             step: usize::MAX,
             now: Nanos(1_000_000_000),
             connected: vec![0; count],
+            refuses_new_cas: false,
             answer: None,
         }
     }
@@ -384,7 +387,11 @@ impl Rig {
     }
 
     fn send_to_backend(&mut self, id: BackendId) {
-        let output = self.proxy.backend_output(id).to_vec();
+        let mut output = self.proxy.backend_output(id).to_vec();
+        if self.refuses_new_cas {
+            // No server knows the flag `Y`.
+            output = String::from_utf8_lossy(&output).replace(" E", " Y").into_bytes();
+        }
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.arriving.extend_from_slice(&output);
         self.proxy.backend_sent(id, output.len(), self.now, &mut self.taken);

@@ -248,7 +248,7 @@ impl Gathers {
             (failure, Merge::Items(items)) => {
                 self.put(items, to.commons);
                 let end = failure.map_or(Cow::Borrowed(&b"END\r\n"[..]), Cow::Owned);
-                to.client.end_of_items(end)
+                to.client.end_of_items(end, to.commons)
             }
             (Some(failure), Merge::Lines { has_begun, .. }) => {
                 to.client.ending |= has_begun;

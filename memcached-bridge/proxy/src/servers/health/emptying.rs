@@ -1,4 +1,5 @@
-//! Servers that were down are emptied before they are used again, if the pool has `flush_on_return`: they have missed writes.
+//! Servers that were down are emptied before they are used again, if the pool has `flush_on_return`: they have missed writes. So are
+//! replicas that routes refill from, if they have missed a `flush_all` or too many writes. These count as down until then.
 //!
 //! 1. A server that is down gets no requests of clients.
 //! 2. Connections to it are closed, in all threads. Those with unanswered writes stay open until the server has answered the writes or
@@ -58,8 +59,13 @@ impl Servers {
         self.server_mut(server).answers_since = None;
         let part = &mut self.pools[usize::from(server.pool)];
         let is_done = |reply: Header| reply.magic == MAGIC_RESPONSE && reply.status == 0;
+        part.shared.health().flushed(usize::from(server.server));
         if reply == b"OK\r\n" || Header::parse(reply).is_some_and(is_done) {
             part.counters.servers_emptied += 1;
+            return true;
+        }
+        if !part.shared.pool().probing.flush_on_return {
+            // It would have refused the flush of a client, too.
             return true;
         }
         let before = part.shared.health().set_down(usize::from(server.server), REFUSES.into());

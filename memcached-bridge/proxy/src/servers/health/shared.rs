@@ -21,6 +21,8 @@ struct ServerHealth {
     is_down: AtomicBool,
     /// Whether its last probe got no answer in time, or no connection.
     hangs: AtomicBool,
+    /// Whether it has missed writes that only a flush can make up for.
+    needs_flush: AtomicBool,
     /// Why it is down.
     down: Mutex<Option<Arc<str>>>,
     /// When it last answered a probe, in nanoseconds.
@@ -82,7 +84,23 @@ impl Health {
     /// Whether server `index` gets no requests of clients until it was emptied.
     #[inline]
     pub(crate) fn awaits_flush(&self, index: usize) -> bool {
-        self.flush_on_return && !self.is_up(index)
+        !self.is_up(index) && (self.flush_on_return || self.needs_flush(index))
+    }
+
+    /// Whether server `index` has missed writes that only a flush can make up for.
+    #[inline]
+    pub(crate) fn needs_flush(&self, index: usize) -> bool {
+        self.servers[index].needs_flush.load(Ordering::Acquire)
+    }
+
+    /// Has server `index` emptied, as with `flush_on_return`.
+    pub(crate) fn demand_flush(&self, index: usize) {
+        self.servers[index].needs_flush.store(true, Ordering::Release);
+    }
+
+    /// Notes that server `index` has answered the node's flush.
+    pub(super) fn flushed(&self, index: usize) {
+        self.servers[index].needs_flush.store(false, Ordering::Release);
     }
 
     /// Whether server `index` is down, and clients would wait in vain for a connection to it or for a reply.

@@ -1,0 +1,105 @@
+//! Failed reads that are reported as misses.
+//!
+//! Many clients cannot handle an error inside a multi-get. dalli takes it for the end of a run of quiet gets, and then reads the rest of
+//! the run as the replies to its next requests. pymemcache and libmemcached drop the values that they have received.
+
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Dialect, Head, Keys, Protocol, Request, base64};
+
+use super::client::{Client, Commons};
+use super::long_get::END;
+use crate::binary;
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Tag};
+use crate::quiet::{KEY_NOT_FOUND, Quiet};
+
+/// The reads that get a miss instead of an error when they fail.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MissOnError {
+    /// None.
+    Never,
+    /// Gets of several keys, and quiet gets: the meta and binary protocols make their multi-gets of these.
+    #[default]
+    MultiGet,
+    /// All.
+    Always,
+}
+
+impl Client {
+    /// Returns the reply to a request that has failed. `head` is the beginning of the request, as far as it is known.
+    pub(super) fn failure_reply(
+        &self,
+        entry: &InFlight,
+        head: &[u8],
+        failure: Failure,
+        commons: &mut Commons,
+    ) -> Vec<u8> {
+        let is_quiet = entry.quiet != Quiet::No || entry.shape == Shape::MetaThenNoop;
+        let is_miss = match self.frontend.limits.miss_on_error {
+            // The node is about to delete the key there.
+            _ if failure == Failure::InDoubt => true,
+            MissOnError::Never => false,
+            MissOnError::MultiGet => is_quiet || entry.keys > 0,
+            MissOnError::Always => true,
+        };
+        if !is_miss || !entry.verb.fetches() {
+            return if entry.quiet == Quiet::Always { Vec::new() } else { failure.reply(entry.tag) };
+        }
+        commons.misses_on_error[usize::from(self.pool)] += 1;
+        if is_quiet { Vec::new() } else { miss(entry, head) }
+    }
+
+    /// Returns whether a multi-get that would end with `line` ends with `END` instead, and counts that.
+    pub(super) fn hides_error(&self, line: &[u8], commons: &mut Commons) -> bool {
+        let hides =
+            line.starts_with(b"SERVER_ERROR") && self.frontend.limits.miss_on_error != MissOnError::Never;
+        if hides {
+            commons.misses_on_error[usize::from(self.pool)] += 1;
+        }
+        hides
+    }
+}
+
+/// Returns memcached's reply to a get of a missing key.
+fn miss(entry: &InFlight, head: &[u8]) -> Vec<u8> {
+    let protocol = if entry.tag.is_some() { Protocol::Binary } else { Protocol::Text };
+    let request = match protocol.parse_head(head) {
+        Head::Complete { request, .. } => Some(request),
+        _ => None,
+    };
+    match entry.tag {
+        Some(tag) => binary_miss(tag, request.as_ref()),
+        None if entry.shape == Shape::Items => END.to_vec(),
+        None => [b"EN", &request.as_ref().map(echoed_flags).unwrap_or_default()[..], b"\r\n"].concat(),
+    }
+}
+
+fn binary_miss(tag: Tag, request: Option<&Request<'_>>) -> Vec<u8> {
+    let returns_key =
+        memcached_bridge::protocol::binary::command(tag.opcode).is_some_and(|command| command.returns_key);
+    let mut reply = Vec::new();
+    match request.filter(|_| returns_key).and_then(Request::key) {
+        Some(key) => binary::push_reply(&mut reply, tag, KEY_NOT_FOUND, &key, b""),
+        None => binary::push_reply(&mut reply, tag, KEY_NOT_FOUND, b"", b"Not found"),
+    }
+    reply
+}
+
+/// Returns the opaque and the key of an `mg` that asks for them. Clients match replies to requests by these.
+fn echoed_flags(request: &Request<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    let (Dialect::Meta(flags), Some(key)) = (request.dialect, request.key()) else { return out };
+    for (flag, argument) in flags.iter() {
+        match flag {
+            b'O' => out.extend([b" O", argument].concat()),
+            b'k' if matches!(request.keys, Keys::Base64(_)) => {
+                out.extend_from_slice(b" k");
+                base64::encode(&key, |group| out.extend_from_slice(group));
+                out.extend_from_slice(b" b");
+            }
+            b'k' => out.extend([b" k", &key[..]].concat()),
+            _ => {}
+        }
+    }
+    out
+}

@@ -1,0 +1,324 @@
+//! Refills a replica that lacks a key from another one (`failover_on_miss` with `replicas`).
+//!
+//! A request that misses at its replica, the *target*, is held. The node fetches the item from the other replicas in turn, adds it to the
+//! target with its remaining TTL, and sends the request again. So values and CAS values still come from one replica. The node also
+//! refills a key that it has deleted in a replica because the key was [in doubt](super::agree).
+//!
+//! # No deleted or overwritten value comes back
+//!
+//! 1. A replica that may have missed a write of the key is in doubt. It is no source, and answers no request.
+//! 2. The item is added only if no write of the key was in flight in any replica when the fetch left, and none has begun since.
+//!    Otherwise it is fetched again.
+//! 3. A write can still overtake the addition. So the key is in doubt in the target until the addition is answered, and the source
+//!    answers meanwhile. If a write has begun by then, the key stays in doubt until it is deleted in the target.
+//! 4. Replicas expire an item up to a clock step apart. An item that is so close to its end is not added.
+//!
+//! Stale items are not added either: `ms` cannot create one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::coherence::Stamp;
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::reply::{MetaGetReply, parse_meta_get_reply};
+use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Verb, render};
+
+use super::attempt::{Attempt, AttemptId, DestinationId};
+use super::balance::Rule;
+use super::warm::Step;
+use super::{Router, Routes, form};
+use crate::in_flight::{InFlight, Owner};
+use crate::pool::SharedPool;
+use crate::servers::Servers;
+use crate::token;
+
+/// Refills of a thread that are in flight at a time. Each holds up to 1 MiB. Others wait.
+const MAX_RUNNING: usize = 256;
+/// Waiting refills of a thread beyond which the node starts none of its own. Those of clients are bounded by their pipelines.
+const MAX_WAITING: usize = 4096;
+/// How often an item is fetched while its key is being written.
+const MAX_FETCHES: u8 = 8;
+/// The longest step of memcached's clock, in seconds.
+const CLOCK_STEP_S: u32 = 2;
+
+/// The refills of a thread.
+#[derive(Debug, Default)]
+pub(crate) struct Refills {
+    /// Attempts whose step is [`Step::Refill`].
+    pub(super) running: usize,
+    /// Refills that have not begun, with their deadlines.
+    waiting: VecDeque<(Nanos, Box<Refill>)>,
+}
+
+/// The refill of one key.
+#[derive(Debug)]
+pub(super) struct Refill {
+    attempt: AttemptId,
+    destination: DestinationId,
+    lane: u8,
+    key: Arc<[u8]>,
+    /// The pool that lacks the key.
+    target: u16,
+    /// The index of the source among the destination's copies.
+    source: usize,
+    fetches: u8,
+    /// The result of [`Routes::agreement`] when the fetch left.
+    agreement: Option<u64>,
+    /// The epochs of the key in the source when the fetch left.
+    stamp: Option<Stamp>,
+    /// Present while the addition is in flight.
+    mark: Option<Mark>,
+    /// The part of the awaited reply that has arrived.
+    pub(super) reply: Vec<u8>,
+}
+
+/// Keeps a key in doubt in the target. When it is dropped, the key is queued for deletion there, unless the target is known to be right.
+#[derive(Debug)]
+struct Mark {
+    pool: Arc<SharedPool>,
+    server: usize,
+    key: Arc<[u8]>,
+    is_right: bool,
+}
+
+impl Mark {
+    fn new(servers: &Servers, refill: &Refill) -> Self {
+        let (part, key) = (&servers.pools[usize::from(refill.target)], Arc::clone(&refill.key));
+        part.shared.tracking().doubts.add_unknown(part.shared.hash(&key));
+        Self {
+            pool: Arc::clone(&part.shared),
+            server: usize::from(part.ring.locate(&key).0),
+            key,
+            is_right: true,
+        }
+    }
+}
+
+impl Drop for Mark {
+    fn drop(&mut self) {
+        if !self.is_right {
+            self.pool.doubt_or_flush(self.server, &self.key);
+        }
+        self.pool.tracking().doubts.settled(self.pool.hash(&self.key));
+    }
+}
+
+impl Refills {
+    /// Whether a waiting refill can begin, or has waited too long.
+    #[inline]
+    pub(crate) fn is_due(&self, now: Nanos) -> bool {
+        self.waiting.front().is_some_and(|(deadline, _)| self.running < MAX_RUNNING || *deadline <= now)
+    }
+}
+
+impl Router<'_> {
+    /// Handles an attempt whose replica does not have its key.
+    pub(super) fn refill_missed(&mut self, id: AttemptId) {
+        self.routes.release(self.servers, id);
+        let Some(attempt) = self.routes.attempts.get(id) else { return };
+        let (destination, at) = (attempt.destination, attempt.at);
+        let Head::Complete { request, .. } = attempt.protocol.parse_head(&attempt.bytes) else {
+            return self.settle_for_kept(id);
+        };
+        let (Some(key), Some(pool)) = (request.key(), self.routes.destination(destination).chain_pool(at))
+        else {
+            return self.settle_for_kept(id);
+        };
+        let key: Arc<[u8]> = Arc::from(&key[..]);
+        if matches!(request.verb, Verb::Delete | Verb::MetaDelete) {
+            // A delete with a CAS value. Its client is told that the key is gone, so no other replica may bring it back.
+            self.doubt_others(destination, &key, pool, &[], &[pool], false);
+            return self.settle_for_kept(id);
+        }
+        if form::is_addition(&request) {
+            // It was refused because the key is there.
+            return self.settle_for_kept(id);
+        }
+        self.routes.counters(destination).missed_over += 1;
+        self.routes.queue_refill(self.servers, id, pool, key);
+    }
+
+    /// Begins the refill that has waited longest, or gives it up.
+    pub(crate) fn begin_refill(&mut self) {
+        let Some((_, refill)) = self.routes.refills.waiting.pop_front() else { return };
+        if self.routes.refills.running < MAX_RUNNING {
+            return self.fetch_item(refill);
+        }
+        self.routes.counters(refill.destination).refills_skipped += 1;
+        self.settle_for_kept(refill.attempt);
+    }
+
+    /// Handles the reply that a refill has waited for, or its loss.
+    pub(super) fn refill_goes_on(&mut self, id: AttemptId, is_answered: bool) {
+        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+        let Step::Refill(mut refill) = std::mem::take(&mut attempt.step) else { return };
+        self.routes.refills.running -= 1;
+        let reply = std::mem::take(&mut refill.reply);
+        let answer = is_answered.then_some(&reply[..]);
+        match refill.mark.take() {
+            Some(mark) => self.item_added(&refill, mark, answer),
+            None => self.item_fetched(refill, answer.map_or(MetaGetReply::Error, parse_meta_get_reply)),
+        }
+        self.routes.spares.put(reply);
+    }
+
+    /// Asks the source for the item, or the next replica that can be one. Without one, the miss stands.
+    fn fetch_item(&mut self, mut refill: Box<Refill>) {
+        while let Some(pool) = self.routes.destination(refill.destination).chain_pool(refill.source) {
+            refill.agreement = self.routes.agreement(self.servers, refill.destination, &refill.key);
+            refill.stamp = stamp(self.servers, pool, &refill.key);
+            let home = self.servers.home_in(pool, refill.lane);
+            if self.routes.is_source(self.servers, &refill, pool)
+                && let Ok(backend) = self.servers.lane_of(home, &refill.key, Protocol::Text)
+            {
+                let new = InFlight::new(
+                    Owner::Attempt(refill.attempt),
+                    Verb::MetaGet,
+                    Shape::Meta,
+                    self.servers.now,
+                );
+                self.servers.send(backend, InFlight { repeatable: true, ..new }, |out| {
+                    render::meta_get(out, &refill.key)
+                });
+                refill.fetches += 1;
+                return self.routes.await_reply(refill);
+            }
+            refill.source += 1;
+        }
+        self.settle_for_kept(refill.attempt);
+    }
+
+    fn item_fetched(&mut self, mut refill: Box<Refill>, reply: MetaGetReply<'_>) {
+        let destination = refill.destination;
+        let source = self.routes.destination(destination).chain_pool(refill.source).unwrap_or(refill.target);
+        token::give_back(self.servers, usize::from(source), &refill.key, reply);
+        let (value, flags, ttl) = match reply {
+            MetaGetReply::Hit { value, flags, ttl, stale: false, .. }
+                if ttl.is_none_or(|ttl| ttl > CLOCK_STEP_S) =>
+            {
+                (value, flags, ttl)
+            }
+            _ => {
+                self.routes.counters(destination).refills_skipped += u64::from(reply != MetaGetReply::Miss);
+                refill.source += 1;
+                return self.fetch_item(refill);
+            }
+        };
+        // Before the epochs are read: a write that begins later must find the mark.
+        let mark = Mark::new(self.servers, &refill);
+        let agreement = self.routes.agreement(self.servers, destination, &refill.key);
+        let is_current = agreement.is_some()
+            && agreement == refill.agreement
+            && self.routes.is_source(self.servers, &refill, source);
+        if is_current {
+            let exptime = self.routes.exptime(self.servers, destination, ttl);
+            return self.add_item(refill, mark, (flags, exptime, value));
+        }
+        drop(mark);
+        if refill.fetches < MAX_FETCHES {
+            return self.fetch_item(refill);
+        }
+        self.routes.counters(destination).refills_skipped += 1;
+        self.ask_once_more(refill.attempt);
+    }
+
+    fn add_item(
+        &mut self,
+        mut refill: Box<Refill>,
+        mut mark: Mark,
+        (flags, exptime, value): (u32, u64, &[u8]),
+    ) {
+        let home = self.servers.home_in(refill.target, refill.lane);
+        let request = Request::new(Verb::MetaSet, Dialect::Meta(MetaFlags::default()));
+        // It counts as a write, so that nobody deletes the key as doubtful before the item is there.
+        let begun = self.servers.lane_of(home, &refill.key, Protocol::Text).and_then(|backend| {
+            Ok((backend, self.servers.begin_write(home.index(), &request, &refill.key)?))
+        });
+        let Ok((backend, writes)) = begun else {
+            drop(mark);
+            self.routes.counters(refill.destination).refills_skipped += 1;
+            return self.ask_once_more(refill.attempt);
+        };
+        let new = InFlight::new(Owner::Attempt(refill.attempt), Verb::MetaSet, Shape::Meta, self.servers.now);
+        self.servers.send(backend, InFlight { writes, ..new }, |out| {
+            form::push_add(out, &refill.key, flags, exptime, value)
+        });
+        mark.is_right = false;
+        refill.mark = Some(mark);
+        self.routes.await_reply(refill);
+    }
+
+    fn item_added(&mut self, refill: &Refill, mut mark: Mark, reply: Option<&[u8]>) {
+        let source =
+            self.routes.destination(refill.destination).chain_pool(refill.source).unwrap_or(refill.target);
+        // A write of the key begins in the source, too, or puts it in doubt.
+        let is_unwritten = stamp(self.servers, source, &refill.key) == refill.stamp
+            && self.routes.is_source(self.servers, refill, source)
+            || self.routes.is_without(refill.destination, Rule::Overtaking);
+        let is_added = reply.map(|reply| form::added(reply).is_some());
+        mark.is_right = is_added.is_some_and(|is_added| !is_added || is_unwritten);
+        self.routes.counters(refill.destination).refilled +=
+            u64::from(is_added == Some(true) && is_unwritten);
+        drop(mark);
+        self.ask_once_more(refill.attempt);
+    }
+}
+
+impl Routes {
+    /// Refills a key that the node has deleted in `pool` because it was in doubt.
+    pub(super) fn refill_deleted(&mut self, servers: &Servers, id: DestinationId, pool: u16, key: Arc<[u8]>) {
+        let destination = self.destination(id);
+        if !destination.refills() || !destination.copies().any(|copy| copy == pool) {
+            return;
+        }
+        if self.refills.waiting.len() >= MAX_WAITING {
+            return self.counters(id).refills_skipped += 1;
+        }
+        let like = InFlight::new(Owner::Nobody, Verb::MetaGet, Shape::Meta, servers.now);
+        let attempt = self.attempts.insert(Attempt::new(id, like, Step::Again));
+        self.queue_refill(servers, attempt, pool, key);
+    }
+
+    fn queue_refill(&mut self, servers: &Servers, attempt: AttemptId, target: u16, key: Arc<[u8]>) {
+        let Some(&Attempt { destination, lane, .. }) = self.attempts.get(attempt) else { return };
+        let (agreement, stamp, mark, reply) = (None, None, None, Vec::new());
+        let refill = Refill {
+            attempt,
+            destination,
+            lane,
+            key,
+            target,
+            source: 0,
+            fetches: 0,
+            agreement,
+            stamp,
+            mark,
+            reply,
+        };
+        let deadline = servers.now + servers.pools[usize::from(target)].shared.pool().deadlines.reply;
+        self.refills.waiting.push_back((deadline, Box::new(refill)));
+    }
+
+    fn await_reply(&mut self, mut refill: Box<Refill>) {
+        let Some(attempt) = self.attempts.get_mut(refill.attempt) else { return };
+        refill.reply = self.spares.take();
+        attempt.step = Step::Refill(refill);
+        self.refills.running += 1;
+    }
+
+    /// Whether `pool` is another replica than the target, is up, and has missed no write of the key.
+    fn is_source(&self, servers: &Servers, refill: &Refill, pool: u16) -> bool {
+        let Refill { destination, key, .. } = refill;
+        !self.is_same_server(servers, *destination, key, pool, refill.target)
+            && !self.is_repeated(servers, *destination, key, refill.source)
+            && !servers.is_down(pool, key)
+            && !self.is_in_doubt(servers, *destination, key, pool)
+    }
+}
+
+/// Returns the epochs of `key` in `pool`. `None` while it is being written there.
+fn stamp(servers: &Servers, pool: u16, key: &[u8]) -> Option<Stamp> {
+    let shared = &servers.pools[usize::from(pool)].shared;
+    shared.coherence().stamp(&shared.coherence().snapshot(servers.now), shared.hash(key))
+}
