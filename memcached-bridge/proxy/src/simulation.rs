@@ -108,17 +108,15 @@ fn no_acknowledged_write_is_undone_while_replicas_fail_restart_and_are_refilled(
 }
 
 #[test]
-fn without_one_of_the_rules_a_refill_brings_old_values_back() {
-    for rule in [Rule::Doubts, Rule::Overtaking] {
-        let is_wrong = |seed: u64| {
-            let mut world = World::new(seed, NO_FAULTS, REFILLED);
-            world.switch_off(rule);
-            world.run(EVENTS);
-            world.heal();
-            world.history.check().is_err()
-        };
-        assert!((1..=SEEDS).any(is_wrong), "nobody misses {rule:?}");
-    }
+fn without_doubts_a_refill_brings_old_values_back() {
+    let is_wrong = |seed: u64| {
+        let mut world = World::new(seed, NO_FAULTS, REFILLED);
+        world.switch_off(Rule::Doubts);
+        world.run(EVENTS);
+        world.heal();
+        world.history.check().is_err()
+    };
+    assert!((1..=SEEDS).any(is_wrong));
 }
 
 #[test]

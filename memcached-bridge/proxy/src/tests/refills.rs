@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::rig::{Rig, binary, never_ejecting};
 use super::routes::{items, named, route};
 use crate::ClientId;
-use crate::route::Destination;
+use crate::route::{Destination, Rule};
 
 const ITEM: &str = "VALUE a 3 1\r\n7\r\nEND\r\n";
 
@@ -117,6 +117,34 @@ fn a_replica_that_missed_a_write_brings_nothing_back() {
             assert_eq!(rig.ask(client, "set a 3 0 1\r\n7\r\n"), "STORED\r\n");
             restart(&mut rig, 0);
             assert_eq!(rig.ask(client, "get a\r\n"), ITEM, "both are in use again after {write}");
+        }
+    }
+}
+
+#[test]
+fn a_delete_that_overtakes_a_refill_is_not_undone() {
+    for (without, status) in [(None, 1), (Some(Rule::Overtaking), 0)] {
+        let (mut rig, client) = replicas(2);
+        rig.proxy.routes.table[0].balance.without = without;
+        assert_eq!(rig.ask_server(0, "delete a\r\n"), "DELETED\r\n");
+        // The first replica misses, and then reads no more from this connection. So the addition stays in flight.
+        rig.silent = vec![1];
+        assert_eq!(rig.ask(client, "get a\r\n"), "");
+        rig.deaf_connections = rig.connections_of(0);
+        rig.silent.clear();
+        rig.run();
+        // A binary client has other connections.
+        let (other, get) = (rig.open(), [binary(0x00, b"", b"a", b"")]);
+        assert_eq!(rig.ask_binary(other, &get)[0].status, 0, "the source answers meanwhile");
+        assert_eq!(rig.ask_binary(other, &[binary(0x04, b"", b"a", b"")]).len(), 1);
+        // The delete has seen the addition in flight. One in another thread may begin too early for that.
+        let first = &rig.proxy.servers.pools[0].shared;
+        first.tracking().doubts.overwritten(first.hash(b"a"), b"a");
+        rig.deaf_connections.clear();
+        for _ in 0..5 {
+            rig.run();
+            assert_eq!(rig.ask_binary(other, &get)[0].status, status, "without {without:?}");
+            rig.pass(Duration::from_millis(10));
         }
     }
 }
