@@ -5,6 +5,10 @@ use std::process::Command;
 /// A call of `ip` has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("`ip {arguments}` failed: {reason}; the node needs CAP_NET_ADMIN, and the package iproute2")]
+#[cfg_attr(
+    not(feature = "dpdk"),
+    allow(unreachable_pub, reason = "only an error of the packet path exposes it")
+)]
 pub struct IpError {
     arguments: String,
     reason: String,
