@@ -234,7 +234,7 @@ fn check_of_the_text_alone_needs_nothing_of_the_machine() {
     let text = "[embedded]\nlisten = \"192.0.2.1:11211\"\npassword_file = \"/nonexistent/users\"\n";
     let path = file("text-only", text);
     assert_has(&run(&["check", &path], 1).stdout, &["no interface", "cannot read"]);
-    assert_eq!(run(&["check", "--text-only", &path], 0).stdout, format!("{path}: no problems\n"));
+    assert!(run(&["check", "--text-only", &path], 0).stdout.ends_with(&format!("\n{path}: no problems\n")));
     let path = file("text-only", &format!("{text}memroy = 1\n"));
     assert_has(&run(&["check", "--text-only", &path], 1).stdout, &["`memroy`", "errors: 1,"]);
 }
