@@ -86,7 +86,7 @@ fn ls_shows_what_is_cached_and_forget_purges_one_origin() {
     get(&nodes.url(1, "web/private"), &[("authorization", "Bearer good")]);
     let list = |arguments| nodes.shell.run(&nodes.command(1, &format!("ls {arguments}")));
     let lines = [
-        "2.00 MiB   50 % cached  a\\u{1b} b",
+        "2.00 MiB   50 % cached  a\\u001b b",
         "4.00 MiB  100 % cached  a/",
         "2.00 MiB  100 % cached  private",
     ];
