@@ -33,7 +33,7 @@ const MIN_STRIPED: u64 = 4 * CHUNK_LEN;
 const STRIPE_AHEAD: u64 = 2;
 /// Reads at a time from each origin. Each holds a chunk in memory. Further ones wait.
 const MAX_FETCHES: usize = 256;
-/// Origins share so many [lanes](Lane), by a hash of their names. One that hangs then holds up few others.
+/// The number of [queues](Lane) in which readers wait for memory. A hash of the origin picks one, so a hanging origin delays few others.
 const LANES: usize = 8;
 const LANE_SLOTS: usize = 4;
 /// A lane may take this fraction of the budget.

@@ -93,7 +93,7 @@ impl UnboundSocket {
         let receive = ring(libc::XDP_PGOFF_RX_RING as u64, layout.rx, descriptor_len)?;
         let transmit = ring(libc::XDP_PGOFF_TX_RING as u64, layout.tx, descriptor_len)?;
         // After a failed send, the consumer's index of the transmit ring lags, and buffers behind it may have been freed already.
-        // Once no packet is in flight, the kernel has completed or rejected each descriptor that it has taken.
+        // Counts the TX descriptors that the kernel has consumed: the completed and the invalid ones. Exact only if no packet is in flight.
         let taken = completion.producer.wrapping_add(statistics.tx_invalid_descs as u32);
         let is_in_flight = memory[libc::SK_MEMINFO_WMEM_ALLOC as usize] > 0;
         let unsent = if is_in_flight { 0 } else { transmit.producer.wrapping_sub(taken).min(transmit.len()) };

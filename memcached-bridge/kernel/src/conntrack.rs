@@ -21,7 +21,7 @@ const INFO_BYTES: usize = 16;
 /// Linux stacks at most so many interfaces (`MAX_NEST_DEV`).
 const MAX_DEPTH: usize = 8;
 
-/// Returns whether conntrack is in use, and gets the frames of an interface before its TC hook does.
+/// Returns whether netfilter's connection tracking sees an interface's frames before the eBPF programs at its TC hook do.
 pub(crate) fn runs_before_hook(interface: u32) -> bool {
     let is_set =
         |name| fs::read_to_string(format!("/proc/sys/net/{name}")).is_ok_and(|value| value.trim() != "0");

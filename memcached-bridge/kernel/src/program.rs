@@ -118,7 +118,7 @@ impl Memory {
         self.set_idle(seat, 0, 0, Scope(0));
     }
 
-    /// Returns how many segments of a connection the TC programs have seen.
+    /// Returns the eBPF programs' counters of TCP segments for one connection. `seat` is its slot in the BPF map.
     pub(crate) fn segments(&self, seat: usize) -> Segments {
         [2, 3].map(|word| self.seats.word(seat * LINE + word).load(Ordering::Relaxed) as u32)
     }

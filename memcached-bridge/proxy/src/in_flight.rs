@@ -26,7 +26,7 @@ pub(crate) enum Owner {
     Fill,
     /// The node, which wants to know whether the server answers.
     Probe,
-    /// The node, which gives a recache [token](crate::token) back.
+    /// The node itself sent this request, to return a recache [token](crate::token) to memcached.
     Token,
     /// Nobody any more.
     Nobody,

@@ -79,7 +79,7 @@ pub trait Part: Send + Sync {
         Vec::new()
     }
 
-    /// Names what has failed without keeping the part from serving, such as the disk of a cache, each with a remedy. `status` then ends
+    /// Returns the failures that the part survives, such as a dead cache disk, each with a remedy. `smartswitch status` then exits
     /// with 1, but the health check for load balancers passes. Must not block.
     fn faults(&self) -> Vec<String> {
         Vec::new()

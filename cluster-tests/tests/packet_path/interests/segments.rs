@@ -175,7 +175,7 @@ fn a_deleted_file_takes_all_its_versions_with_it() {
         segments.iter().chain(&others).for_each(|name| site.wait_nack(name));
         assert_eq!(face.ask(&file), None);
 
-        // A new file with that name has a greater version, and does not bring the old ones back.
+        // If the deleted file is created again, it gets a higher version number, and its old versions stay unreadable.
         site.write(name, &vec![3; len]);
         assert_eq!(face.ask(&first_segment(&site.next_version(&file, &current))).unwrap().content[0], 3);
         // Workers remember a Nack for a second, but they know none for these names.

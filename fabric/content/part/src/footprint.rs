@@ -6,11 +6,11 @@ use node_part::http::CONNECTION_BYTES;
 
 use crate::config::{Config, Place};
 
-/// The part's share of the budget, beyond one of the size of `memory`.
+/// The file cache adds its `memory` and these bytes to the default of `buffers` in `[node]`.
 const BUFFER_BYTES: u64 = 128 << 20;
 /// The full tables of records, extents and descriptions.
 const TABLE_BYTES: u64 = 192 << 20;
-/// The slots of the lanes for peers, and the store's spare pages.
+/// Buffers outside the budget: those that keep transfers with peers going when it is used up, and the store's pool of empty chunks.
 const SPARE_BYTES: u64 = 96 << 20;
 /// The full tables of an HTTP origin's permissions.
 const ORIGIN_BYTES: u64 = 48 << 20;

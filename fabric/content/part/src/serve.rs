@@ -28,7 +28,7 @@ use crate::wire::{
 };
 use crate::{ContentPart, census, claims, orders};
 
-/// Chunks that peers get at a time while the budget is used up: so many from the cache, and so many from this node's folders.
+/// Chunks that can be on their way to peers when the budget for buffers is used up. The cache and the folders each have so many.
 const LANE_SLOTS: usize = 16;
 /// How long a peer waits for the memory of a chunk before it is sent elsewhere. Two nodes may each be waiting for the other.
 const LANE_TIMEOUT: Duration = Duration::from_secs(2);

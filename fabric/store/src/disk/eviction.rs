@@ -13,7 +13,7 @@ use crate::policy::{History, Item, Key, Rotation};
 
 /// The policy's description of a region of the smallest chunks, and some pages of the index.
 pub(super) const MAX_MEMORY: u64 = 10 << 20;
-/// The bytes of rescued chunks that wait for the writer at a time.
+/// Eviction copies the chunks that stay cached out of their region. At most so many bytes of them are queued for writing.
 const RESCUE_BYTES: u64 = 4 << 20;
 /// The pause between two looks at a hot chunk that waits for the writer.
 const POLL: Duration = Duration::from_millis(1);

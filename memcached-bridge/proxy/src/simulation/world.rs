@@ -243,7 +243,7 @@ impl World {
         pools.map(|pool| pool.counters.hits).sum()
     }
 
-    /// Switches a rule for copies off.
+    /// Disables one safety rule of replicated routes, to show that the simulation finds the fault.
     pub(super) fn switch_off(&mut self, rule: Rule) {
         for route in self.threads.iter_mut().flat_map(|thread| &mut thread.proxy.routes.table) {
             route.balance.without = Some(rule);

@@ -1,4 +1,4 @@
-//! Backpressure for work that cannot do without a large buffer.
+//! Makes a request wait until there is memory for its buffer, such as that of a chunk that it loads.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -42,7 +42,7 @@ pub(super) struct Reader {
     may_wait: bool,
     /// The next chunks, which the disk reads already, with their indices.
     ahead: VecDeque<(u64, Ahead)>,
-    /// A response with the rest, which is not cached because the budget had no room for a transfer.
+    /// The upstream response with the remaining bytes, if there was no memory to cache them. It is relayed to this client alone.
     relayed: Option<Box<Incoming>>,
 }
 
