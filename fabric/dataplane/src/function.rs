@@ -3,6 +3,7 @@
 //! A function sees each burst once and gives verdicts on the packets that are its own. What it leaves at
 //! [`Verdict::Pass`] goes to the next function and at last to the learning switch, unharmed.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
@@ -11,6 +12,7 @@ use crate::counters::{Counters, Published};
 use crate::io::{BURST, PacketBuf, Packets, PortId};
 use crate::packet::MacAddr;
 use crate::time::Nanos;
+use crate::transit::Watched;
 
 /// What becomes of one packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,19 +34,35 @@ pub struct Burst<P> {
     packets: ArrayVec<Option<P>, BURST>,
     /// One for each packet, then leftovers.
     verdicts: [Verdict; BURST],
+    /// One bit for each of the [candidates](Self::candidates).
+    candidates: u64,
 }
+
+const _: () = assert!(BURST <= u64::BITS as usize);
 
 impl<P: PacketBuf> Burst<P> {
     /// An empty burst with room for [`BURST`] packets.
     pub fn new() -> Self {
-        Self { packets: ArrayVec::new(), verdicts: [Verdict::Pass; BURST] }
+        Self { packets: ArrayVec::new(), verdicts: [Verdict::Pass; BURST], candidates: 0 }
     }
 
     /// Replaces the contents with `packets`, all at [`Verdict::Pass`].
-    pub fn refill(&mut self, packets: &mut Packets<P>) {
+    pub(crate) fn refill(&mut self, packets: &mut Packets<P>, watched: &Watched) {
+        let is_candidate = |packet: &P| u64::from(!watched.is_transit(packet.bytes()));
+        self.candidates = packets.iter().rfold(0, |later, packet| later << 1 | is_candidate(packet));
         self.packets.clear();
         self.packets.extend(packets.drain(..).map(Some));
         self.verdicts = [Verdict::Pass; BURST];
+    }
+
+    /// Returns the slots in order, without those of ordinary TCP segments whose ports no function [watches](NetworkFunction::tcp_ports).
+    pub fn candidates(&self) -> impl Iterator<Item = usize> + use<P> {
+        let mut rest = self.candidates;
+        std::iter::from_fn(move || {
+            let slot = NonZeroU64::new(rest)?.trailing_zeros();
+            rest &= rest - 1;
+            Some(slot as usize)
+        })
     }
 
     /// How many slots there are, empty ones included.
@@ -119,6 +137,10 @@ pub trait Context<P: PacketBuf> {
 pub trait NetworkFunction<P: PacketBuf>: Send {
     /// Decides about the undecided packets of `burst`.
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>);
+    /// The TCP ports whose segments are to be [candidates](Burst::candidates). The worker reads them after each tick.
+    fn tcp_ports(&self) -> &[u16] {
+        &[]
+    }
     /// Timers: called about every millisecond, also when nothing arrives.
     fn tick(&mut self, _context: &mut dyn Context<P>) {}
     /// Copies the function's counters to where they are read. Called about every ten milliseconds.

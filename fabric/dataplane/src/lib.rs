@@ -29,5 +29,6 @@ pub mod memory;
 pub mod packet;
 pub mod stations;
 pub mod time;
+mod transit;
 pub mod visit;
 pub mod worker;

@@ -236,3 +236,35 @@ fn the_example_drops_a_flood_of_arp_and_nothing_else() {
     let totals = counters.totals();
     assert_eq!((totals["passed"], totals["dropped"]), (u64::from(PER_SECOND) + 2, 7));
 }
+
+/// Drops its candidates, and watches port 80.
+struct DropsCandidates;
+
+impl NetworkFunction<MemoryPacket> for DropsCandidates {
+    fn process(&mut self, burst: &mut Burst<MemoryPacket>, _: &mut dyn Context<MemoryPacket>) {
+        burst.candidates().for_each(|slot| burst.decide(slot, Verdict::Drop));
+    }
+
+    fn tcp_ports(&self) -> &[u16] {
+        &[80]
+    }
+}
+
+#[test]
+fn tcp_segments_are_candidates_only_at_watched_ports() {
+    let segment = |port: u8| {
+        let packet =
+            [0x45, 0, 0, 40, 0, 0, 0x40, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 0x9c, 0x40, 0, port];
+        [&B.0[..], &A.0, &[8, 0], &packet].concat()
+    };
+    let mut rig = Rig::with_functions(2, vec![Box::new(DropsCandidates)]);
+    rig.step();
+    for port in 20..84 {
+        rig.worker.io().arrive(PortId(0), &if port == 83 { frame(A, B, b"") } else { segment(port) });
+    }
+    rig.step();
+    assert_eq!(
+        rig.sent(),
+        Vec::from_iter((20..83).filter(|port| *port != 80).map(|port| (1, segment(port))))
+    );
+}

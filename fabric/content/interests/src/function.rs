@@ -209,7 +209,7 @@ fn is_second_of_chunk(request: &Request<'_>) -> bool {
 
 impl<P: PacketBuf> NetworkFunction<P> for Interests {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
-        for index in 0..burst.len() {
+        for index in burst.candidates() {
             let Some(packet) = burst.undecided(index) else { continue };
             let verdict = self.decide(packet, None, context);
             burst.decide(index, verdict);

@@ -1,6 +1,6 @@
 //! Interception on the packet path: a diverted packet gets the node's MAC address, and nothing else changes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
@@ -22,10 +22,6 @@ const TTL: usize = 8;
 const PROTOCOL: usize = 9;
 /// The first byte of an IPv4 header without options.
 const PLAIN_IPV4: u8 = 0x45;
-/// The offset of the TCP ports in a frame with such a header.
-const PORTS: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
-/// Entries of the filter for ports. It is small enough to stay in the CPU's first cache.
-const PORT_FILTER_LEN: usize = 1024;
 /// Type and code of "fragmentation needed" (RFC 1191).
 const TOO_BIG: [u8; 2] = [3, 4];
 /// Bytes of an ICMP message in front of the packet that it quotes.
@@ -43,31 +39,15 @@ crate::counters! {
 struct Table {
     /// The clients of each server, by its [`key`].
     servers: HashMap<u64, Allowlist, FixedState>,
-    /// By the remainder of a port: whether a server may have it.
-    ports: [bool; PORT_FILTER_LEN],
+    /// The ports of the servers.
+    ports: Vec<u16>,
 }
 
 impl Table {
     fn new(rules: &Rules) -> Self {
-        let mut ports = [false; PORT_FILTER_LEN];
-        rules.0.keys().for_each(|server| ports[usize::from(server.port()) % PORT_FILTER_LEN] = true);
+        let ports: BTreeSet<u16> = rules.0.keys().map(SocketAddrV4::port).collect();
         let servers = rules.0.iter().map(|(server, clients)| (key(*server), Allowlist::new(clients)));
-        Self { servers: servers.collect(), ports }
-    }
-
-    /// Returns `false` for nearly all frames of other traffic, by a few bytes at fixed offsets.
-    #[inline]
-    fn may_match(&self, frame: &[u8]) -> bool {
-        let Some(head) = frame.first_chunk::<{ PORTS + 4 }>() else { return false };
-        let word = |at: usize| u16::from_be_bytes([head[at], head[at + 1]]);
-        let has_port = |at: usize| self.ports[usize::from(word(at)) % PORT_FILTER_LEN];
-        word(12) == EtherType::IPV4.0
-            && match head[ethernet::HEADER_LEN + PROTOCOL] {
-                tcp::PROTOCOL => {
-                    has_port(PORTS) || has_port(PORTS + 2) || head[ethernet::HEADER_LEN] != PLAIN_IPV4
-                }
-                protocol => protocol == ICMP,
-            }
+        Self { servers: servers.collect(), ports: Vec::from_iter(ports) }
     }
 }
 
@@ -127,9 +107,12 @@ impl Divert {
     /// A relayed packet is noted in the [`Relays`].
     #[inline]
     pub fn diverts(&self, frame: &[u8]) -> bool {
-        self.table.may_match(frame)
-            && frame[6..12] != self.mac.0
-            && self.diverts_packet(&frame[ethernet::HEADER_LEN..])
+        frame.split_first_chunk::<{ ethernet::HEADER_LEN }>().is_some_and(|(header, packet)| {
+            header[12..] == EtherType::IPV4.0.to_be_bytes()
+                && matches!(packet.get(PROTOCOL), Some(&(tcp::PROTOCOL | ICMP)))
+                && header[6..12] != self.mac.0
+                && self.diverts_packet(packet)
+        })
     }
 
     /// Not inlined, which keeps the loop over a burst short.
@@ -192,7 +175,7 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
         if self.table.servers.is_empty() {
             return;
         }
-        for slot in 0..burst.len() {
+        for slot in burst.candidates() {
             let Some(packet) = burst.undecided(slot).filter(|packet| self.diverts(packet.bytes())) else {
                 continue;
             };
@@ -200,6 +183,10 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
             self.counters.packets += 1;
             burst.decide(slot, Verdict::Deliver);
         }
+    }
+
+    fn tcp_ports(&self) -> &[u16] {
+        &self.table.ports
     }
 
     fn tick(&mut self, context: &mut dyn Context<P>) {

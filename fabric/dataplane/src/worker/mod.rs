@@ -24,6 +24,7 @@ use crate::function::{Burst, NetworkFunction, Verdict, WorkerId};
 use crate::io::{BURST, PacketBuf, PacketIo, Packets, PortId};
 use crate::stations::Stations;
 use crate::time::Nanos;
+use crate::transit::Watched;
 use crate::visit::{Chain, Leg, Visits};
 
 pub use counts::WorkerCounters;
@@ -64,6 +65,7 @@ pub struct Worker<I: PacketIo> {
     function_ports: Vec<(usize, PortId)>,
     received: Packets<I::Packet>,
     burst: Burst<I::Packet>,
+    watched: Watched,
     published: Arc<Published>,
     next_tick: Nanos,
     next_publish: Nanos,
@@ -84,6 +86,7 @@ impl<I: PacketIo> Worker<I> {
             function_ports: Vec::new(),
             received: Packets::new(),
             burst: Burst::new(),
+            watched: Watched::new(),
             published: Published::new::<WorkerCounters>(),
             next_tick: Nanos(0),
             next_publish: Nanos(0),
@@ -221,7 +224,7 @@ impl<I: PacketIo> Worker<I> {
     }
 
     fn serve_burst(&mut self) {
-        self.burst.refill(&mut self.received);
+        self.burst.refill(&mut self.received, &self.watched);
         for function in &mut self.functions {
             function.process(&mut self.burst, &mut self.switch);
         }
@@ -242,6 +245,7 @@ impl<I: PacketIo> Worker<I> {
         for function in &mut self.functions {
             function.tick(&mut self.switch);
         }
+        self.watched.set(self.functions.iter().flat_map(|function| function.tcp_ports()).copied());
         self.switch.deliver_emitted();
     }
 }
