@@ -2,21 +2,28 @@
 //!
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
+mod unsent;
+
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
+use futures_util::TryFutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::Service;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+
+pub use unsent::OnDemand;
+use unsent::{Limited, Remaining};
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
@@ -95,7 +102,7 @@ impl Server {
         mut draining: Draining,
     ) where
         S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
-        Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        Io: Borrow<TcpStream> + AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let listener = listener.into();
         let mut http = http1::Builder::new();
@@ -114,14 +121,21 @@ impl Server {
             let connection = async move {
                 let ends = Some((client, tcp.local_addr()?));
                 let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted, ends };
-                match tokio::time::timeout(patience, greet(tcp, tls)).await?? {
+                let (stream, remaining) =
+                    (tokio::time::timeout(patience, greet(tcp, tls)).await??, Remaining::default());
+                let (service, shared) = (service(peer(matches!(stream, Stream::Tls(_)))), remaining.clone());
+                let service = service_fn(move |request| {
+                    let remaining = shared.clone();
+                    service.call(request).inspect_ok(move |response| remaining.begin(response))
+                });
+                match stream {
                     Stream::Plain(tcp) => {
-                        watcher
-                            .watch(http.serve_connection(TokioIo::new(plain(tcp)), service(peer(false))))
-                            .await?
+                        let io = Limited::new(plain(tcp), Io::borrow, remaining);
+                        watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
                     }
                     Stream::Tls(tls) => {
-                        watcher.watch(http.serve_connection(TokioIo::new(tls), service(peer(true)))).await?
+                        let io = Limited::new(tls, |tls| tls.get_ref().0, remaining);
+                        watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
                     }
                 }
                 Ok::<_, BoxError>(())

@@ -479,6 +479,11 @@ impl Selection {
         if self.is_range { StatusCode::PARTIAL_CONTENT } else { self.record.status }
     }
 
+    /// Whether it is a range up to the body's end, which clients also request to read a few bytes at its start.
+    pub fn is_open_ended(&self) -> bool {
+        self.is_range && self.range.end == self.record.body.length
+    }
+
     /// Returns the headers of the response. `fresh` has those that the origin has just sent for this client.
     pub fn headers(&self, fresh: &HeaderMap) -> HeaderMap {
         self.record.response(self.is_range.then_some(&self.range), fresh)

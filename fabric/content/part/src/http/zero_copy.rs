@@ -3,6 +3,7 @@
 //! hyper passes the slices of a body to the socket as they are. If one lies in the pages of a hot chunk, `vmsplice` puts these pages into a
 //! pipe, and `splice` moves them on to the socket. The store sees to it that [lent](Lender) pages never change.
 
+use std::borrow::Borrow;
 use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
@@ -117,6 +118,12 @@ impl ZeroCopy {
         let copied = ready!(Pin::new(&mut self.tcp).poll_write(context, bytes))?;
         lender.count_copied(copied);
         Poll::Ready(Ok(copied))
+    }
+}
+
+impl Borrow<TcpStream> for ZeroCopy {
+    fn borrow(&self) -> &TcpStream {
+        &self.tcp
     }
 }
 

@@ -91,7 +91,7 @@ impl Get<'_> {
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache.records.insert(&request.http, &record).await;
         self.confirm(&record, &headers, from).await;
-        Ok((Outcome::Miss(miss), self.respond(&selection, status, headers, (from, body))))
+        Ok(self.respond(&selection, status, headers, (from, body), Outcome::Miss(miss)))
     }
 }
 

@@ -92,8 +92,8 @@ struct Coming {
     brought: u64,
     /// How far beyond the start of `range` a reader may wait.
     reach: u64,
-    /// The first of these bytes, before they are stored.
-    partial: Option<Segment>,
+    /// The first of these bytes in order, before they are stored.
+    partial: Vec<Segment>,
 }
 
 impl Coming {
@@ -164,7 +164,7 @@ impl Download {
             let arrived = self.arrived.notified();
             {
                 let state = lock(&self.state);
-                let partial = state.transfers.values().filter_map(|coming| coming.partial.as_ref());
+                let partial = state.transfers.values().flat_map(|coming| coming.partial.iter().rev());
                 let recent = state.recent.iter().map(|(segment, _)| segment);
                 let segment = recent.chain(partial).find(|segment| segment.range().contains(&position));
                 if segment.is_some() || state.brings(position).is_none() {
@@ -196,7 +196,9 @@ impl Download {
     ) -> Progress {
         let mut state = lock(&self.state);
         let (number, reach) = (state.number(), if is_whole || stripe.is_some() { REACH } else { CHUNK_LEN });
-        state.transfers.insert(number, Coming { brought: range.start, range, stripe, reach, partial: None });
+        state
+            .transfers
+            .insert(number, Coming { brought: range.start, range, stripe, reach, partial: Vec::new() });
         Progress { download: Arc::clone(self), number }
     }
 
@@ -230,22 +232,21 @@ impl Progress {
         lock(&self.download.state).transfers.get(&self.number).map_or(u64::MAX, |coming| coming.range.start)
     }
 
-    /// Gives readers bytes that are not stored yet.
+    /// Gives readers further bytes that are not stored yet.
     pub(super) fn show(&self, partial: Segment) {
         lock(&self.download.state)
             .transfers
             .entry(self.number)
-            .and_modify(|coming| coming.partial = Some(partial));
+            .and_modify(|coming| coming.partial.push(partial));
         self.download.arrived.notify_waiters();
     }
 
     /// Gives readers stored bytes. The transfer goes on at `next`.
     pub(super) fn advance(&self, segment: Segment, next: u64, memory: &Arc<Reservation>) {
         let mut state = lock(&self.download.state);
-        state
-            .transfers
-            .entry(self.number)
-            .and_modify(|coming| (coming.range.start, coming.brought, coming.partial) = (next, next, None));
+        state.transfers.entry(self.number).and_modify(|coming| {
+            (coming.range.start, coming.brought, coming.partial) = (next, next, Vec::new())
+        });
         state.recent.push((segment, Arc::clone(memory)));
         state.drop_passed();
         state.drop_excess(memory);
@@ -449,6 +450,9 @@ mod tests {
         transfer.show(ABC);
         assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
         assert_eq!(download.wait(5).now_or_never(), None);
+        transfer.show(Segment { start: 5, ..ABC });
+        let starts = [4, 5].map(|position| download.wait(position).now_or_never().flatten().unwrap().start);
+        assert_eq!(starts, [2, 5]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Record, fields};
+use node_part::http::OnDemand;
 
 use super::cache::Cache;
 use super::error::UpstreamError;
@@ -18,6 +19,7 @@ use super::reader::Reader;
 use super::request::{Request, Role};
 use super::response::{discard, respond};
 use super::source::ReadError;
+use super::transfer::SEEK_BYTES;
 use crate::http::reader::from_copy;
 
 pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
@@ -125,7 +127,7 @@ impl Get<'_> {
         }
         match Reader::read(cache, request, selection, verified).await {
             Ok((from, body)) => {
-                Ok((outcome, self.respond(selection, selection.status(), headers, (from, body))))
+                Ok(self.respond(selection, selection.status(), headers, (from, body), outcome))
             }
             Err(_) if request.role == Role::Holder => Ok(not_cached()),
             Err(error @ ReadError::WrongDigest) => Ok((
@@ -146,12 +148,16 @@ impl Get<'_> {
         status: StatusCode,
         headers: HeaderMap,
         (from, body): (FetchedFrom, Body),
-    ) -> Response {
+        outcome: Outcome,
+    ) -> (Outcome, Response) {
         let mut response = from_copy(self.request.respond(status, headers, body), from);
         if let Some(stripe) = self.request.stripe_of(selection) {
             response.extensions_mut().insert(stripe);
         }
-        response
+        if selection.is_open_ended() && matches!(outcome, Outcome::Miss(_) | Outcome::Partial) {
+            response.extensions_mut().insert(OnDemand(SEEK_BYTES));
+        }
+        (outcome, response)
     }
 
     /// Passes a response on without caching it. One stripe is no body for a client, so the request is then relayed anew.

@@ -16,7 +16,8 @@ use fabric_store::Buffer;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::try_join_all;
 use node_budget::Reservation;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::STALL;
 use super::download::{MAX_AHEAD, Progress};
@@ -29,10 +30,11 @@ use super::upstream::Routed;
 /// may want only a few bytes.
 const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
-/// A client that requests all the rest of an object may only be seeking. After so many bytes, and after each doubling within the first
-/// chunk, the transfer shows them and pauses. So the client can leave before the node has read much more than it wants.
-const FIRST_STEP: u64 = 128 << 10;
-const STEP_PAUSE: Duration = Duration::from_millis(1);
+/// A client that requests all the rest of an object may only be seeking, and leave once it has its bytes. Whatever the node holds then
+/// was fetched for nobody. So it gets this many bytes as they arrive, and the transfer reads on only when it has taken them.
+pub(super) const SEEK_BYTES: u64 = MIN_SPLIT;
+/// Fewer bytes wait for more, or for a pause.
+const SEEK_PIECE: u64 = 4 << 10;
 /// The transfer of a range reads ahead by this fraction of what it has brought.
 const AHEAD_DIVISOR: u64 = 16;
 /// A stripe of a whole object reads ahead by this fraction of the store's room for unread chunks.
@@ -289,10 +291,7 @@ impl Transfer {
         buffer: &mut Buffer,
     ) -> Result<(), Stop> {
         let stripe = [Stripe::at(range.start)];
-        let _waiting = self
-            .route()
-            .map(|route| route.waiting(if self.stripe.is_some() { &stripe } else { &Stripe::BOTH }));
-        let (mut failures, mut is_first) = (0, true);
+        let (mut failures, mut is_first, mut shown) = (0, true, range.start);
         loop {
             let before = incoming.position;
             // A request that cannot be narrowed stays with its peer, as long as that is the source of any stripe.
@@ -322,7 +321,7 @@ impl Transfer {
             };
             tokio::select! {
                 biased;
-                is_complete = self.copy(incoming, range, buffer) => {
+                is_complete = self.copy(incoming, range, buffer, &mut shown) => {
                     if is_complete {
                         return Ok(());
                     }
@@ -338,35 +337,52 @@ impl Transfer {
         }
     }
 
-    /// Appends the body's bytes up to the end of `range` to `buffer`, and shows them to the readers. Returns `false` if the body breaks off.
-    async fn copy(&self, incoming: &mut Incoming, range: &Range<u64>, buffer: &mut Buffer) -> bool {
+    /// Appends the body's bytes up to the end of `range` to `buffer`, and shows the readers those from `shown` on.
+    /// Returns `false` if the body breaks off.
+    async fn copy(
+        &self,
+        incoming: &mut Incoming,
+        range: &Range<u64>,
+        buffer: &mut Buffer,
+        shown: &mut u64,
+    ) -> bool {
         // A segment that ends the range is wanted whole.
         let is_probing = self.source.selection.is_range
             && range.start - self.range.start < CHUNK_LEN
             && range.end < self.range.end;
         let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
-        let (mut shown, mut show_at) = (range.start, Instant::now() + pause);
-        let may_seek = is_probing && self.range.end == self.source.object().length;
-        let next_step = |position: u64| {
-            let step = (position - self.range.start + 1).next_power_of_two().max(FIRST_STEP);
-            if may_seek && step < CHUNK_LEN { self.range.start + step } else { u64::MAX }
+        let mut show_at = Instant::now() + pause;
+        let may_seek = self.source.selection.is_open_ended()
+            && range.start - self.range.start < SEEK_BYTES
+            && range.end < self.range.end;
+        let stripe = [Stripe::at(range.start)];
+        let waiting = || {
+            self.route()
+                .map(|route| route.waiting(if self.stripe.is_some() { &stripe } else { &Stripe::BOTH }))
         };
+        let mut demand = waiting();
         while incoming.position < range.end {
-            let (has_news, step) = (shown < incoming.position, next_step(shown));
-            if incoming.position < step {
-                let deadline = if has_news { show_at } else { Instant::now() + STALL };
+            let news = incoming.position - *shown;
+            if !may_seek || news < SEEK_PIECE {
+                let deadline = if news > 0 { show_at } else { Instant::now() + STALL };
                 match timeout_at(deadline, self.read(incoming, buffer)).await {
                     Ok(Some(())) => continue,
-                    Err(_) if has_news => pause = PARTIAL.min(2 * pause),
+                    Err(_) if news > 0 => pause = PARTIAL.min(2 * pause),
                     _ => return false,
                 }
             }
-            let data = Bytes::copy_from_slice(chunk::filled(buffer));
-            self.progress.show(Segment { from: incoming.from, start: range.start, data });
-            if incoming.position >= step {
-                sleep(STEP_PAUSE).await;
+            let data = Bytes::copy_from_slice(&chunk::filled(buffer)[(*shown - range.start) as usize..]);
+            self.progress.show(Segment { from: incoming.from, start: *shown, data });
+            (*shown, show_at) = (incoming.position, Instant::now() + pause);
+            if may_seek {
+                // A source is not slow because a reader is.
+                drop(demand);
+                let ahead = (incoming.position - self.range.start) / AHEAD_DIVISOR;
+                self.progress.reader_reaches(incoming.position - ahead).await;
+                // The caller notices now if the readers have left.
+                yield_now().await;
+                demand = waiting();
             }
-            (shown, show_at) = (incoming.position, Instant::now() + pause);
         }
         true
     }
