@@ -192,7 +192,7 @@ impl DatagramFilters {
 
 impl<P: PacketBuf> NetworkFunction<P> for DatagramFilters {
     fn process(&mut self, burst: &mut Burst<P>, _: &mut dyn Context<P>) {
-        for index in burst.candidates() {
+        for index in burst.maybe_udp() {
             let Some(packet) = burst.undecided(index) else { continue };
             let verdict = self.decide(packet.bytes());
             burst.decide(index, verdict);

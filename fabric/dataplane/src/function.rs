@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 
+use crate::classify::Classes;
 use crate::counters::{Counters, Published};
 use crate::io::{BURST, PacketBuf, Packets, PortId};
 use crate::packet::MacAddr;
 use crate::time::Nanos;
-use crate::transit::Watched;
 
 /// What becomes of one packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,8 +34,7 @@ pub struct Burst<P> {
     packets: ArrayVec<Option<P>, BURST>,
     /// One for each packet, then leftovers.
     verdicts: [Verdict; BURST],
-    /// One bit for each of the [candidates](Self::candidates).
-    candidates: u64,
+    classes: Classes,
 }
 
 const _: () = assert!(BURST <= u64::BITS as usize);
@@ -43,26 +42,25 @@ const _: () = assert!(BURST <= u64::BITS as usize);
 impl<P: PacketBuf> Burst<P> {
     /// An empty burst with room for [`BURST`] packets.
     pub fn new() -> Self {
-        Self { packets: ArrayVec::new(), verdicts: [Verdict::Pass; BURST], candidates: 0 }
+        Self { packets: ArrayVec::new(), verdicts: [Verdict::Pass; BURST], classes: Classes::default() }
     }
 
     /// Replaces the contents with `packets`, all at [`Verdict::Pass`].
-    pub(crate) fn refill(&mut self, packets: &mut Packets<P>, watched: &Watched) {
-        let is_candidate = |packet: &P| u64::from(!watched.is_transit(packet.bytes()));
-        self.candidates = packets.iter().rfold(0, |later, packet| later << 1 | is_candidate(packet));
+    pub(crate) fn refill(&mut self, packets: &mut Packets<P>, classes: Classes) {
+        self.classes = classes;
         self.packets.clear();
         self.packets.extend(packets.drain(..).map(Some));
         self.verdicts = [Verdict::Pass; BURST];
     }
 
-    /// Returns the slots in order, without those of ordinary TCP segments whose ports no function [watches](NetworkFunction::tcp_ports).
-    pub fn candidates(&self) -> impl Iterator<Item = usize> + use<P> {
-        let mut rest = self.candidates;
-        std::iter::from_fn(move || {
-            let slot = NonZeroU64::new(rest)?.trailing_zeros();
-            rest &= rest - 1;
-            Some(slot as usize)
-        })
+    /// Returns the slots that may have a UDP datagram, in order.
+    pub fn maybe_udp(&self) -> impl Iterator<Item = usize> + use<P> {
+        slots(!self.classes.not_udp & !u64::MAX.unbounded_shl(self.len() as u32))
+    }
+
+    /// Returns the slots that may have ICMP, or TCP at a [watched port](NetworkFunction::tcp_ports), over IPv4 without a VLAN tag.
+    pub fn watched(&self) -> impl Iterator<Item = usize> + use<P> {
+        slots(self.classes.watched)
     }
 
     /// How many slots there are, empty ones included.
@@ -102,6 +100,15 @@ impl<P: PacketBuf> Burst<P> {
     }
 }
 
+#[inline]
+fn slots(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let slot = NonZeroU64::new(bits)?.trailing_zeros();
+        bits &= bits - 1;
+        Some(slot as usize)
+    })
+}
+
 impl<P: PacketBuf> Default for Burst<P> {
     fn default() -> Self {
         Self::new()
@@ -137,7 +144,7 @@ pub trait Context<P: PacketBuf> {
 pub trait NetworkFunction<P: PacketBuf>: Send {
     /// Decides about the undecided packets of `burst`.
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>);
-    /// The TCP ports whose segments are to be [candidates](Burst::candidates). The worker reads them after each tick.
+    /// The TCP ports whose segments [`Burst::watched`] is to return. The worker reads them after each tick.
     fn tcp_ports(&self) -> &[u16] {
         &[]
     }

@@ -20,6 +20,7 @@
 //! | [`time`] | the monotonic time that shells pass in |
 
 pub mod allowlist;
+mod classify;
 pub mod counters;
 pub mod fragments;
 pub mod function;
@@ -29,6 +30,5 @@ pub mod memory;
 pub mod packet;
 pub mod stations;
 pub mod time;
-mod transit;
 pub mod visit;
 pub mod worker;

@@ -237,12 +237,12 @@ fn the_example_drops_a_flood_of_arp_and_nothing_else() {
     assert_eq!((totals["passed"], totals["dropped"]), (u64::from(PER_SECOND) + 2, 7));
 }
 
-/// Drops its candidates, and watches port 80.
-struct DropsCandidates;
+/// Drops what it watches at port 80, and what may be UDP.
+struct DropsOwn;
 
-impl NetworkFunction<MemoryPacket> for DropsCandidates {
+impl NetworkFunction<MemoryPacket> for DropsOwn {
     fn process(&mut self, burst: &mut Burst<MemoryPacket>, _: &mut dyn Context<MemoryPacket>) {
-        burst.candidates().for_each(|slot| burst.decide(slot, Verdict::Drop));
+        burst.watched().chain(burst.maybe_udp()).for_each(|slot| burst.decide(slot, Verdict::Drop));
     }
 
     fn tcp_ports(&self) -> &[u16] {
@@ -251,20 +251,21 @@ impl NetworkFunction<MemoryPacket> for DropsCandidates {
 }
 
 #[test]
-fn tcp_segments_are_candidates_only_at_watched_ports() {
-    let segment = |port: u8| {
-        let packet =
-            [0x45, 0, 0, 40, 0, 0, 0x40, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 0x9c, 0x40, 0, port];
-        [&B.0[..], &A.0, &[8, 0], &packet].concat()
+fn other_tcp_passes_a_function_also_if_a_refused_frame_shifts_the_slots() {
+    let packet = |protocol: u8, port: u8| {
+        let header = [0x45, 0, 0, 40, 0, 0, 0x40, 0, 64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
+        [&B.0[..], &A.0, &[8, 0], &header, &[0x9c, 0x40, 0, port]].concat()
     };
-    let mut rig = Rig::with_functions(2, vec![Box::new(DropsCandidates)]);
+    let mut rig = Rig::with_functions(2, vec![Box::new(DropsOwn)]);
     rig.step();
-    for port in 20..84 {
-        rig.worker.io().arrive(PortId(0), &if port == 83 { frame(A, B, b"") } else { segment(port) });
+    for first in [packet(17, 53), b"runt".to_vec()] {
+        for frame in [first].into_iter().chain((21..83).map(|port| packet(6, port))).chain([packet(17, 53)]) {
+            assert!(rig.worker.io().arrive(PortId(0), &frame));
+        }
+        rig.step();
+        assert_eq!(
+            rig.sent(),
+            Vec::from_iter((21..83).filter(|port| *port != 80).map(|port| (1, packet(6, port))))
+        );
     }
-    rig.step();
-    assert_eq!(
-        rig.sent(),
-        Vec::from_iter((20..83).filter(|port| *port != 80).map(|port| (1, segment(port))))
-    );
 }

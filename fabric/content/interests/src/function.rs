@@ -209,8 +209,13 @@ fn is_second_of_chunk(request: &Request<'_>) -> bool {
 
 impl<P: PacketBuf> NetworkFunction<P> for Interests {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
-        for index in burst.candidates() {
-            let Some(packet) = burst.undecided(index) else { continue };
+        for index in burst.maybe_udp() {
+            // Other datagrams are spared the call of `decide`, which is too long to be inlined.
+            let Some(packet) =
+                burst.undecided(index).filter(|packet| packet.bytes().starts_with(&self.node.mac.0))
+            else {
+                continue;
+            };
             let verdict = self.decide(packet, None, context);
             burst.decide(index, verdict);
         }

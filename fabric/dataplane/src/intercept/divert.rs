@@ -11,17 +11,15 @@ use ipnet::Ipv4Net;
 use super::relays::Owner;
 use super::{RELAY_PORTS, RELAY_TTL, Relays, Rules};
 use crate::allowlist::Allowlist;
+use crate::classify::{ICMP, PLAIN_IPV4};
 use crate::counters::Published;
 use crate::function::{Burst, Context, NetworkFunction, Verdict};
 use crate::io::PacketBuf;
 use crate::packet::{EtherType, MacAddr, ethernet, ipv4, tcp};
 
-const ICMP: u8 = 1;
 /// The offsets of the TTL and the protocol in an IPv4 header.
 const TTL: usize = 8;
 const PROTOCOL: usize = 9;
-/// The first byte of an IPv4 header without options.
-const PLAIN_IPV4: u8 = 0x45;
 /// Type and code of "fragmentation needed" (RFC 1191).
 const TOO_BIG: [u8; 2] = [3, 4];
 /// Bytes of an ICMP message in front of the packet that it quotes.
@@ -109,7 +107,6 @@ impl Divert {
     pub fn diverts(&self, frame: &[u8]) -> bool {
         frame.split_first_chunk::<{ ethernet::HEADER_LEN }>().is_some_and(|(header, packet)| {
             header[12..] == EtherType::IPV4.0.to_be_bytes()
-                && matches!(packet.get(PROTOCOL), Some(&(tcp::PROTOCOL | ICMP)))
                 && header[6..12] != self.mac.0
                 && self.diverts_packet(packet)
         })
@@ -175,7 +172,7 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
         if self.table.servers.is_empty() {
             return;
         }
-        for slot in burst.candidates() {
+        for slot in burst.watched() {
             let Some(packet) = burst.undecided(slot).filter(|packet| self.diverts(packet.bytes())) else {
                 continue;
             };

@@ -19,12 +19,12 @@ mod switch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::classify::{Classes, Classifier};
 use crate::counters::Published;
 use crate::function::{Burst, NetworkFunction, Verdict, WorkerId};
 use crate::io::{BURST, PacketBuf, PacketIo, Packets, PortId};
 use crate::stations::Stations;
 use crate::time::Nanos;
-use crate::transit::Watched;
 use crate::visit::{Chain, Leg, Visits};
 
 pub use counts::WorkerCounters;
@@ -65,7 +65,7 @@ pub struct Worker<I: PacketIo> {
     function_ports: Vec<(usize, PortId)>,
     received: Packets<I::Packet>,
     burst: Burst<I::Packet>,
-    watched: Watched,
+    classifier: Classifier,
     published: Arc<Published>,
     next_tick: Nanos,
     next_publish: Nanos,
@@ -86,7 +86,7 @@ impl<I: PacketIo> Worker<I> {
             function_ports: Vec::new(),
             received: Packets::new(),
             burst: Burst::new(),
-            watched: Watched::new(),
+            classifier: Classifier::new(),
             published: Published::new::<WorkerCounters>(),
             next_tick: Nanos(0),
             next_publish: Nanos(0),
@@ -156,11 +156,12 @@ impl<I: PacketIo> Worker<I> {
             return 0;
         }
         self.switch.counters.received += received as u64;
-        self.admit(port);
+        let mut classes = self.admit(port);
         if self.switch.visits.as_ref().is_some_and(|visits| visits.wants_any(&self.received)) {
             self.switch.steer(&mut self.received, |visits, packet| visits.begin(Leg::Arriving, packet));
+            classes = None;
         }
-        self.serve_burst();
+        self.serve_burst(classes);
         received
     }
 
@@ -176,7 +177,7 @@ impl<I: PacketIo> Worker<I> {
             self.switch.counters.received_bytes +=
                 self.received.iter().map(|packet| packet.bytes().len() as u64).sum::<u64>();
             self.switch.steer(&mut self.received, |visits, packet| visits.take_back(function, packet));
-            self.serve_burst();
+            self.serve_burst(None);
         }
         received
     }
@@ -190,24 +191,27 @@ impl<I: PacketIo> Worker<I> {
             taken += 1;
         }
         if taken > 0 {
-            self.serve_burst();
+            self.serve_burst(None);
         }
         taken
     }
 
-    /// Learns from the received packets, and drops those that must not come in.
-    fn admit(&mut self, port: PortId) {
+    /// Learns from the received packets, and drops those that must not come in. Returns their classes if all keep their slots.
+    fn admit(&mut self, port: PortId) -> Option<Classes> {
         self.received.iter().for_each(PacketBuf::prefetch);
-        let mut refused = false;
-        let mut admitted = [true; BURST];
-        for (packet, admitted) in self.received.iter().zip(&mut admitted) {
-            *admitted = self.switch.admit(port, packet);
-            refused |= !*admitted;
+        let (mut classes, mut refused) = (Classes::default(), 0_u64);
+        for (slot, packet) in self.received.iter().enumerate() {
+            self.classifier.add(&mut classes, slot, packet.bytes());
+            if !self.switch.admit(port, packet) {
+                refused |= 1 << slot;
+            }
         }
-        if refused {
-            let mut admitted = admitted.iter();
-            self.received.retain(|_| admitted.next().is_none_or(|admitted| *admitted));
+        if refused == 0 {
+            return Some(classes);
         }
+        let mut slots = 0..;
+        self.received.retain(|_| slots.next().is_some_and(|slot| refused >> slot & 1 == 0));
+        None
     }
 
     fn serve_mailbox(&mut self) -> usize {
@@ -218,13 +222,15 @@ impl<I: PacketIo> Worker<I> {
         }
         let taken = self.received.len();
         if taken > 0 {
-            self.serve_burst();
+            self.serve_burst(None);
         }
         taken
     }
 
-    fn serve_burst(&mut self) {
-        self.burst.refill(&mut self.received, &self.watched);
+    fn serve_burst(&mut self, classes: Option<Classes>) {
+        let classes =
+            classes.unwrap_or_else(|| self.classifier.of(self.received.iter().map(PacketBuf::bytes)));
+        self.burst.refill(&mut self.received, classes);
         for function in &mut self.functions {
             function.process(&mut self.burst, &mut self.switch);
         }
@@ -245,7 +251,7 @@ impl<I: PacketIo> Worker<I> {
         for function in &mut self.functions {
             function.tick(&mut self.switch);
         }
-        self.watched.set(self.functions.iter().flat_map(|function| function.tcp_ports()).copied());
+        self.classifier.watch(self.functions.iter().flat_map(|function| function.tcp_ports()).copied());
         self.switch.deliver_emitted();
     }
 }
