@@ -1,6 +1,7 @@
-//! Sorts the frames of a burst by protocol and TCP port, while the worker has their headers at hand anyway.
+//! Classifies the frames of a burst by protocol and TCP port. The worker does this while it learns their source addresses, when their
+//! headers are in the CPU's cache.
 //!
-//! A function then visits only the slots that may be its own, and costs other traffic nothing.
+//! A network function then skips the frames that cannot be its own, without reading them.
 
 use crate::packet::{EtherType, ethernet, ipv4, tcp};
 
@@ -12,12 +13,12 @@ const PORTS: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
 pub(crate) const PLAIN_IPV4: u8 = 0x45;
 pub(crate) const ICMP: u8 = 1;
 
-/// Sets of a burst's slots, with one bit for each. Both have only IPv4 packets without a VLAN tag.
+/// Two bitmaps over the slots of a burst. Only frames with IPv4 and without a VLAN tag have a bit set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Classes {
     /// TCP and ICMP.
     pub(crate) not_udp: u64,
-    /// ICMP, and TCP that may have a watched port.
+    /// ICMP, TCP with a watched port, and TCP whose ports lie behind IPv4 options.
     pub(crate) watched: u64,
 }
 
@@ -57,7 +58,7 @@ impl Classifier {
         }
     }
 
-    /// Returns the classes of a whole burst.
+    /// Classifies all frames of a burst.
     pub(crate) fn of<'f>(&self, frames: impl Iterator<Item = &'f [u8]>) -> Classes {
         let mut classes = Classes::default();
         frames.enumerate().for_each(|(slot, frame)| self.add(&mut classes, slot, frame));

@@ -58,7 +58,8 @@ impl<P: PacketBuf> Burst<P> {
         slots(!self.classes.not_udp & !u64::MAX.unbounded_shl(self.len() as u32))
     }
 
-    /// Returns the slots that may have ICMP, or TCP at a [watched port](NetworkFunction::tcp_ports), over IPv4 without a VLAN tag.
+    /// Returns the slots with ICMP, or with TCP from or to one of the [watched ports](NetworkFunction::tcp_ports). TCP with IPv4 options
+    /// is always included. IPv6 and frames with a VLAN tag never are.
     pub fn watched(&self) -> impl Iterator<Item = usize> + use<P> {
         slots(self.classes.watched)
     }
@@ -144,7 +145,7 @@ pub trait Context<P: PacketBuf> {
 pub trait NetworkFunction<P: PacketBuf>: Send {
     /// Decides about the undecided packets of `burst`.
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>);
-    /// The TCP ports whose segments [`Burst::watched`] is to return. The worker reads them after each tick.
+    /// Returns the TCP ports that this function watches: see [`Burst::watched`]. The worker asks again after each tick.
     fn tcp_ports(&self) -> &[u16] {
         &[]
     }

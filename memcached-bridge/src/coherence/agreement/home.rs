@@ -79,7 +79,7 @@ struct Round {
     buckets: BTreeSet<u32>,
 }
 
-/// A pending revocation of read leases, which another node has requested before it writes.
+/// A revocation of read leases that is under way. Another node has requested it, and waits with its write.
 #[derive(Debug)]
 struct Revocation {
     target: Target,

@@ -48,7 +48,7 @@ pub enum Message {
         /// Whether the sender may have readers.
         is_home: bool,
     },
-    /// Answers an `Ask` with a lease on some of its key buckets: the sender writes them only after a `Recall`.
+    /// Grants a read lease on key buckets, in reply to an `Ask`. The sender sends a `Recall` before it writes to them.
     Grant {
         /// Number of the `Ask`.
         number: u64,
