@@ -69,6 +69,14 @@ impl ChunkSender {
         matches!(self.transport, Some(Transport::Tcp(_)))
     }
 
+    /// Lets a reply over TCP run only a little ahead of a near reader, so that a cancellation wastes little. Socket buffers would hold
+    /// megabytes. The reader must have said that it knows [marks](crate::tcp::wire::Header::Mark).
+    pub fn pace(&mut self) {
+        if let Some(Transport::Tcp(sender)) = &mut self.transport {
+            sender.pace();
+        }
+    }
+
     /// Sends a chunk; waits while the other end is slow. If the future is dropped before it is done, the stream is
     /// broken.
     ///
