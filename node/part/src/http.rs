@@ -2,7 +2,7 @@
 //!
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
-mod unsent;
+mod on_demand;
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
@@ -22,8 +22,8 @@ use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-pub use unsent::OnDemand;
-use unsent::{Limited, Remaining};
+pub use on_demand::OnDemand;
+use on_demand::{Demand, Paced};
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
@@ -116,25 +116,26 @@ impl Server {
                 _ = draining.wait_for(|draining| *draining) => break,
             };
             let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
-            let (http, service, tls, watcher, patience) =
+            let (http, service, tls, watcher, greeting_timeout) =
                 (http.clone(), service.clone(), tls(), connections.watcher(), self.headers);
             let connection = async move {
                 let ends = Some((client, tcp.local_addr()?));
                 let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted, ends };
-                let (stream, remaining) =
-                    (tokio::time::timeout(patience, greet(tcp, tls)).await??, Remaining::default());
-                let (service, shared) = (service(peer(matches!(stream, Stream::Tls(_)))), remaining.clone());
+                let stream = tokio::time::timeout(greeting_timeout, greet(tcp, tls)).await??;
+                let demand = Arc::<Demand>::default();
+                let (service, shared) =
+                    (service(peer(matches!(stream, Stream::Tls(_)))), Arc::clone(&demand));
                 let service = service_fn(move |request| {
-                    let remaining = shared.clone();
-                    service.call(request).inspect_ok(move |response| remaining.begin(response))
+                    let demand = Arc::clone(&shared);
+                    service.call(request).map_ok(move |response| demand.apply(response))
                 });
                 match stream {
                     Stream::Plain(tcp) => {
-                        let io = Limited::new(plain(tcp), Io::borrow, remaining);
+                        let io = Paced::new(plain(tcp), Io::borrow, demand);
                         watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
                     }
                     Stream::Tls(tls) => {
-                        let io = Limited::new(tls, |tls| tls.get_ref().0, remaining);
+                        let io = Paced::new(tls, |tls| tls.get_ref().0, demand);
                         watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
                     }
                 }

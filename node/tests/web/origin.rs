@@ -9,6 +9,7 @@ use std::thread;
 
 use cluster_tests::loopback::free_address;
 use cluster_tests::rack::Process;
+use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::client::Shell;
 use crate::support::{DEADLINE, wait};
@@ -40,6 +41,7 @@ pub(crate) struct Origin {
 struct State {
     sent: AtomicUsize,
     is_away: AtomicBool,
+    has_small_buffers: AtomicBool,
     connections: Mutex<Vec<TcpStream>>,
     requests: Mutex<Vec<Request>>,
 }
@@ -77,6 +79,9 @@ impl Origin {
         thread::spawn(move || {
             for stream in listener.incoming().flatten().take_while(|_| !state.is_away.load(SeqCst)) {
                 stream.set_nodelay(true).unwrap();
+                if state.has_small_buffers.load(SeqCst) {
+                    setsockopt(&stream, sockopt::SndBuf, &(64 << 10)).unwrap();
+                }
                 state.connections.lock().unwrap().push(stream.try_clone().unwrap());
                 let (mut connection, serve) =
                     (Connection { stream, state: Arc::clone(&state) }, Arc::clone(&serve));
@@ -97,6 +102,11 @@ impl Origin {
     /// The bytes that were sent, with headers and with replies that nobody read.
     pub(crate) fn sent(&self) -> usize {
         self.state.sent.load(SeqCst)
+    }
+
+    /// Lets at most 128 KiB of [`sent`](Self::sent) wait in the socket of each later connection.
+    pub(crate) fn use_small_buffers(&self) {
+        self.state.has_small_buffers.store(true, SeqCst);
     }
 
     pub(crate) fn requests(&self) -> Vec<Request> {

@@ -1,14 +1,16 @@
 //! An object is a set of byte ranges: any range inside the cached ones is a hit, and only gaps are fetched.
 
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::ops::Range;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use test_kit::random::Random;
 
 use crate::client::{Received, begin, get};
 use crate::nodes::Nodes;
 use crate::origin::{Flag, Origin, Reply};
-use crate::support::wait;
+use crate::support::{DEADLINE, wait};
 use crate::{MD5, MIB, random};
 
 const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=key/eu, SignedHeaders=host;range, Signature=";
@@ -151,4 +153,37 @@ fn a_signed_range_is_not_fetched_beyond_the_start_of_cached_bytes() {
     assert!(fetched() - before < 2 * MIB, "{} bytes", fetched() - before);
     body.read_to_end(&mut read).unwrap();
     assert!(read == store.file);
+}
+
+/// A client may leave at any byte, and all that the origin has sent beyond it is then wasted. Node 1 reads through node 0.
+#[test]
+fn the_origin_is_never_far_ahead_of_a_client_that_seeks() {
+    const STEP: usize = 32 << 10;
+    let signed = format!("authorization: {SIGNED}x\r\n");
+    let file = random(1, 16 * MIB);
+    for (node, headers) in [(0, ""), (0, &signed), (0, "x-amz-unknown: relayed\r\n"), (1, &signed)] {
+        let origin = Origin::start(move |request| request.file(MD5, file));
+        origin.use_small_buffers();
+        let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+        let url = nodes.url(node, "");
+        wait("the origin", || {
+            (get(&format!("{url}web/b"), &[("range", "bytes=0-0")]).status == 206).then_some(())
+        });
+        let mut client = TcpStream::connect(url.trim_start_matches("http://").trim_end_matches('/')).unwrap();
+        setsockopt(&client, sockopt::RcvBuf, &(64 << 10)).unwrap();
+        client.set_read_timeout(Some(DEADLINE)).unwrap();
+        write!(client, "GET /web/a HTTP/1.1\r\nhost: a\r\nrange: bytes=5-\r\n{headers}\r\n").unwrap();
+        for read in (0..4 * MIB).step_by(STEP) {
+            client.read_exact(&mut [0; STEP]).unwrap();
+            // This request makes the client slower than the nodes.
+            nodes.received();
+            // The sockets of the origin and of the client hold 256 KiB.
+            let allowed = read + read / 8 + (node + 1) * (384 << 10);
+            assert!(
+                origin.sent() < allowed,
+                "{} bytes for {read} at node {node} with {headers:?}",
+                origin.sent()
+            );
+        }
+    }
 }

@@ -21,7 +21,7 @@
 //! | `permits`, `health`, `metrics` | each origin's recent permissions, timeouts and counters |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
-//! | `client`, `connector` | connections to origins, also through a proxy |
+//! | `client`, `connector`, `window` | connections to origins, also through a proxy, and their receive windows |
 //! | `response`, `error` | builds responses, and names failures |
 
 mod admit;
@@ -55,6 +55,7 @@ mod source;
 mod transfer;
 pub(crate) mod tunnel;
 mod upstream;
+mod window;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -62,10 +63,11 @@ use std::time::Instant;
 use axum::body::{Body, HttpBody as _};
 use axum::http::header;
 use axum::response::Response;
-use fabric_content::Content;
+use fabric_content::{Content, Stripe};
 use fabric_store::Store;
 use fabric_web::outcome::CACHE_STATUS;
-use fabric_web::{Outcome, Reason, decision};
+use fabric_web::{Outcome, Reason, decision, seek};
+use node_part::http::OnDemand;
 
 use crate::bandwidth::Limiter;
 use crate::files::Descriptions;
@@ -126,7 +128,7 @@ impl Web {
         let request = Arc::new(request);
         if request.role == Role::Relay {
             let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;
-            return relayed.map_or_else(|error| error.into_response(), |(response, _)| response);
+            return relayed.map_or_else(|error| error.into_response(), |(response, _)| pace_seek(response));
         }
         let bypass =
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
@@ -141,9 +143,20 @@ impl Web {
         get::point_at_blob(&request, &mut response);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
+        if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_)) {
+            response = pace_seek(response);
+        }
         if !request.is_from_peer {
             request.site.state.metrics.count_request(outcome, began.elapsed());
         }
         response
     }
+}
+
+/// Lets a response from upstream follow its reader's pace, if the reader may want only its start.
+fn pace_seek(mut response: Response) -> Response {
+    if seek::may_answer_seek(response.headers()) && response.extensions().get::<Stripe>().is_none() {
+        response.extensions_mut().insert(OnDemand);
+    }
+    response
 }

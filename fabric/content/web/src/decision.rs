@@ -26,7 +26,7 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::range::{self, Wanted};
 use crate::sharing::{self, Audience};
-use crate::{Reason, Record, Request, name, record, registry, vendor};
+use crate::{Reason, Record, Request, name, record, registry, seek, vendor};
 
 /// The bytes of a record that a request wants.
 #[derive(Clone, Debug)]
@@ -479,9 +479,9 @@ impl Selection {
         if self.is_range { StatusCode::PARTIAL_CONTENT } else { self.record.status }
     }
 
-    /// Whether it is a range up to the body's end, which clients also request to read a few bytes at its start.
-    pub fn is_open_ended(&self) -> bool {
-        self.is_range && self.range.end == self.record.body.length
+    /// Whether the client may want only the start of the range. See [`seek`].
+    pub fn may_be_seek(&self) -> bool {
+        self.is_range && seek::may_be_seek(&self.range, self.record.body.length)
     }
 
     /// Returns the headers of the response. `fresh` has those that the origin has just sent for this client.

@@ -15,6 +15,7 @@
 //! | [`sharing`] | which clients may share a body |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`sparse`] | the cached byte ranges of a body |
+//! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
 //! | [`registry`] | the login of OCI registries |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
@@ -41,6 +42,7 @@ pub mod record;
 pub mod registry;
 pub mod request;
 pub mod rules;
+pub mod seek;
 pub mod sha256;
 pub mod sharing;
 pub mod sigv4;

@@ -8,6 +8,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::uri::{Authority, Scheme};
 use axum::http::{HeaderMap, Method, Request, StatusCode, Uri, Version, header};
 use axum::response::Response;
+use fabric_web::seek;
 use futures_util::{StreamExt as _, stream};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use super::connector::{Connector, KEEP_ALIVE, Route};
 use super::error::UpstreamError;
 use super::response::{counted, holding, respond};
+use super::window::Release;
 use crate::bandwidth::Limiter;
 use crate::config::Proxy;
 
@@ -54,7 +56,9 @@ pub(super) struct EndsWithConnection;
 pub(super) struct Client {
     any_version: Pool,
     version_1: Pool,
-    /// HTTP/1.1 with small buffers, which need no reservation.
+    /// HTTP/1.1 with a receive window that starts small, for long ranges.
+    long_ranges: Pool,
+    /// The same with small buffers, which need no reservation.
     small: Pool,
     budget: Budget,
     streams: Arc<Semaphore>,
@@ -80,12 +84,14 @@ impl Client {
         pool.http1_allow_spaces_after_header_name_in_responses(true);
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
         let route = connector.route(Arc::clone(&proxies));
+        let small_window = connector.with_small_window().route(Arc::clone(&proxies));
         Self {
             any_version: pool.build(connector.tls().enable_all_versions().wrap_connector(route.clone())),
-            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route.clone())),
+            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route)),
+            long_ranges: pool.build(connector.tls().enable_http1().wrap_connector(small_window.clone())),
             small: pool
                 .http1_max_buf_size(PIECE_BYTES)
-                .build(connector.tls().enable_http1().wrap_connector(route)),
+                .build(connector.tls().enable_http1().wrap_connector(small_window)),
             budget,
             streams: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
             proxies,
@@ -104,6 +110,9 @@ impl Client {
         let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
+        // hyper gives all HTTP/2 streams the same large window, so long ranges use HTTP/1.1.
+        let is_long_range = seek::is_long_range(headers);
+        let may_multiplex = may_multiplex && !is_long_range;
         let has_room = self.budget.available(Priority::Speed) >= MIN_AVAILABLE;
         let stream =
             (may_multiplex && has_room).then(|| Arc::clone(&self.streams).try_acquire_owned().ok()).flatten();
@@ -111,6 +120,7 @@ impl Client {
         let memory = has_room.then(|| self.budget.try_reserve(wanted, Priority::Speed)).flatten();
         let pool = match (&memory, &stream) {
             (Some(_), Some(_)) => &self.any_version,
+            (Some(_), None) if is_long_range => &self.long_ranges,
             (Some(_), None) => &self.version_1,
             (None, _) => &self.small,
         };
@@ -149,6 +159,12 @@ impl Client {
             || body.size_hint().exact().is_some()
             || head.headers.contains_key(header::TRANSFER_ENCODING);
         let length = body.size_hint().upper().unwrap_or(u64::MAX);
+        if let Some(release) = head.extensions.get::<Release>()
+            && length > seek::MIN_BYTES
+            && !seek::may_answer_seek(&head.headers)
+        {
+            release.trigger();
+        }
         let mut body = self.limiter.limit(Body::new(body));
         if let Some(mut memory) = memory.filter(|_| length > PIECE_BYTES as u64) {
             memory.shrink_to(if head.version >= Version::HTTP_2 { length } else { LARGE_BUFFERS });

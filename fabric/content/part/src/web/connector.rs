@@ -4,7 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::http::Uri;
@@ -16,11 +16,15 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
 use node_part::BoxError;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
+
+use super::window::{self, Window};
 
 /// How long an origin or a proxy may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -36,6 +40,7 @@ type Stream = MaybeHttpsStream<TokioIo<Counted>>;
 pub(super) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
+    has_small_window: bool,
 }
 
 impl Connector {
@@ -44,7 +49,12 @@ impl Connector {
         let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls =
             tls.with_safe_default_protocol_versions()?.try_with_platform_verifier()?.with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), received: Arc::default() })
+        Ok(Self { tls: Arc::new(tls), received: Arc::default(), has_small_window: false })
+    }
+
+    /// Returns a connector whose connections start with a small [`Window`].
+    pub(super) fn with_small_window(&self) -> Self {
+        Self { has_small_window: true, ..self.clone() }
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -85,17 +95,32 @@ impl Connector {
     }
 
     fn tcp(&self, takes_whole_urls: bool) -> BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError> {
+        let received = Arc::clone(&self.received);
+        let counted =
+            move |(stream, window)| TokioIo::new(Counted { stream, window, received, takes_whole_urls });
+        if self.has_small_window {
+            return BoxCloneSyncService::new(service_fn(connect_with_small_window).map_response(counted));
+        }
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT));
         tcp.set_keepalive(Some(KEEP_ALIVE));
-        let received = Arc::clone(&self.received);
-        let counted = move |tcp: TokioIo<TcpStream>| {
-            TokioIo::new(Counted { stream: tcp.into_inner(), received, takes_whole_urls })
-        };
+        let tcp = tcp.map_response(|tcp: TokioIo<TcpStream>| (tcp.into_inner(), None));
         BoxCloneSyncService::new(tcp.map_response(counted).map_err(BoxError::from))
     }
+}
+
+/// Connects with the settings of the [`HttpConnector`] above, which has no hook for socket options.
+async fn connect_with_small_window(uri: Uri) -> Result<(TcpStream, Option<Window>), BoxError> {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
+    let connecting = timeout(CONNECT, window::connect(lookup_host((host, port)).await?));
+    let (tcp, window) = connecting.await.map_err(io::Error::from)??;
+    tcp.set_nodelay(true)?;
+    setsockopt(&tcp, sockopt::KeepAlive, &true)?;
+    setsockopt(&tcp, sockopt::TcpKeepIdle, &(KEEP_ALIVE.as_secs() as u32))?;
+    Ok((tcp, window))
 }
 
 /// A proxy that cannot be reached, or that refuses a tunnel.
@@ -110,13 +135,18 @@ struct ProxyError {
 /// A connection to an origin or a proxy.
 pub(super) struct Counted {
     stream: TcpStream,
+    window: Option<Window>,
     received: Arc<AtomicU64>,
     takes_whole_urls: bool,
 }
 
 impl Connection for Counted {
     fn connected(&self) -> Connected {
-        self.stream.connected().proxy(self.takes_whole_urls)
+        let connected = self.stream.connected().proxy(self.takes_whole_urls);
+        match &self.window {
+            Some(window) => connected.extra(window.release.clone()),
+            None => connected,
+        }
     }
 }
 
@@ -126,10 +156,21 @@ impl AsyncRead for Counted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let Self { stream, window, received, .. } = &mut *self;
         let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        self.received.fetch_add((buf.filled().len() - before) as u64, Ordering::Relaxed);
-        read
+        match window.as_ref().map(Window::read_limit).filter(|limit| *limit < buf.remaining()) {
+            Some(limit) => {
+                let mut start = ReadBuf::new(buf.initialize_unfilled_to(limit));
+                ready!(Pin::new(&mut *stream).poll_read(cx, &mut start))?;
+                let len = start.filled().len();
+                buf.advance(len);
+            }
+            None => ready!(Pin::new(&mut *stream).poll_read(cx, buf))?,
+        }
+        let len = buf.filled().len() - before;
+        received.fetch_add(len as u64, Ordering::Relaxed);
+        *window = window.take().and_then(|window| window.after_read(stream, len));
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -92,7 +92,7 @@ struct Coming {
     brought: u64,
     /// How far beyond the start of `range` a reader may wait.
     reach: u64,
-    /// The first of these bytes in order, before they are stored.
+    /// The pieces of the next segment that have arrived, in order. They are not stored yet.
     partial: Vec<Segment>,
 }
 

@@ -7,13 +7,13 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use fabric_content::Stripe;
-use fabric_quic::IncomingStream;
+use fabric_quic::{ChunkSender, IncomingStream};
 use fabric_web::{Sha256, fields};
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use naming::NodeId;
 use node_budget::Lane;
 use node_part::BoxError;
-use node_part::http::Peer;
+use node_part::http::{OnDemand, Peer};
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
@@ -39,11 +39,7 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
     let mut header = RequestHeader::decode(stream.opening)?;
     header.hops.push(stream.from.get());
     if stream.sender.is_tcp() {
-        return send_over_tcp(
-            stream.sender,
-            stream::once(respond(web, header, Body::empty())).flatten().boxed(),
-        )
-        .await;
+        return Box::pin(serve_over_tcp(stream.sender, web, header)).await;
     }
     let upload = header.has_body.then(|| fields::decode(header.fields.clone())).flatten();
     let _memory =
@@ -53,7 +49,8 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
     let body =
         if header.has_body { before_reading(body, async move { _ = reads.send(()) }) } else { Body::empty() };
     let window = Window::new(header.is_narrow);
-    let mut response = Box::pin(respond(web, header, body));
+    let mut response =
+        Box::pin(respond(Arc::clone(&web), header, body).map(move |response| chunks(web, response)));
     let with_interim = async move {
         tokio::select! {
             biased;
@@ -67,18 +64,35 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
     pipe.run(stream::once(with_interim).flatten().boxed(), Side::Replies, window).await
 }
 
-/// Returns the header of the response, and then its body.
-async fn respond(
+async fn serve_over_tcp(
+    mut sender: ChunkSender,
     web: Arc<Web>,
     header: RequestHeader,
-    body: Body,
-) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+) -> Result<(), BoxError> {
+    let can_pace = header.can_pace;
+    let response = tokio::select! {
+        biased;
+        response = respond(Arc::clone(&web), header, Body::empty()) => response,
+        () = sender.closed() => return Ok(()),
+    };
+    if can_pace && response.extensions().get::<OnDemand>().is_some() {
+        sender.pace();
+    }
+    send_over_tcp(sender, chunks(web, response).boxed()).await
+}
+
+async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> Response {
     // With status 502 the asking node would serve what it has cached of the former origin.
     let unknown = || {
         (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
             .into_response()
     };
-    let (head, body) = answer(&web, header, body).await.unwrap_or_else(unknown).into_parts();
+    answer(&web, header, body).await.unwrap_or_else(unknown)
+}
+
+/// Returns the header of a response, and then its body.
+fn chunks(web: Arc<Web>, response: Response) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+    let (head, body) = response.into_parts();
     let body = web.peer_limiter.limit(body);
     let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
     let is_striped = head.extensions.get::<Stripe>().is_some();

@@ -9,7 +9,6 @@ use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Record, fields};
-use node_part::http::OnDemand;
 
 use super::cache::Cache;
 use super::error::UpstreamError;
@@ -19,7 +18,6 @@ use super::reader::Reader;
 use super::request::{Request, Role};
 use super::response::{discard, respond};
 use super::source::ReadError;
-use super::transfer::SEEK_BYTES;
 use crate::http::reader::from_copy;
 
 pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
@@ -153,9 +151,6 @@ impl Get<'_> {
         let mut response = from_copy(self.request.respond(status, headers, body), from);
         if let Some(stripe) = self.request.stripe_of(selection) {
             response.extensions_mut().insert(stripe);
-        }
-        if selection.is_open_ended() && matches!(outcome, Outcome::Miss(_) | Outcome::Partial) {
-            response.extensions_mut().insert(OnDemand(SEEK_BYTES));
         }
         (outcome, response)
     }

@@ -16,7 +16,6 @@ use fabric_store::Buffer;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::try_join_all;
 use node_budget::Reservation;
-use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::STALL;
@@ -30,13 +29,13 @@ use super::upstream::Routed;
 /// may want only a few bytes.
 const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
-/// A client that requests all the rest of an object may only be seeking, and leave once it has its bytes. Whatever the node holds then
-/// was fetched for nobody. So it gets this many bytes as they arrive, and the transfer reads on only when it has taken them.
-pub(super) const SEEK_BYTES: u64 = MIN_SPLIT;
-/// Fewer bytes wait for more, or for a pause.
-const SEEK_PIECE: u64 = 4 << 10;
+/// So many bytes of a possible [seek](fabric_web::seek) pass piece by piece, at the reader's pace. Whole chunks follow:
+/// an unread one is then a small fraction of the bytes that were read.
+const SEEK_BYTES: u64 = 32 * CHUNK_LEN;
+/// The shortest of those pieces, unless the source pauses.
+const SEEK_PIECE: u64 = 2 << 10;
 /// The transfer of a range reads ahead by this fraction of what it has brought.
-const AHEAD_DIVISOR: u64 = 16;
+const AHEAD_DIVISOR: u64 = 64;
 /// A stripe of a whole object reads ahead by this fraction of the store's room for unread chunks.
 const STRIPE_ROOM_DIVISOR: u64 = 4;
 /// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a further request can skip them.
@@ -45,7 +44,7 @@ const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
 /// How long the paused transfer of a signed range keeps its connection for the next reader. Hadoop's S3A requests all the rest of a
 /// file and leaves after its split. The next split begins there, and its own request would fetch the buffered bytes again.
 const LINGER: Duration = Duration::from_secs(2);
-/// A reader that leaves before so many bytes has only probed the file. Socket buffers take about half of them unread.
+/// A reader that leaves before so many bytes has only probed the file.
 const MIN_SPLIT: u64 = 8 * CHUNK_LEN;
 /// The shortest rest of a range for which a transfer splits into stripes.
 const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
@@ -181,10 +180,11 @@ impl Transfer {
             }
             let next = position..chunk_around(object, position).end.min(range.end);
             let mut buffer = chunk::empty((next.end - next.start) as usize);
+            let lingers = self.lingers(&incoming, position);
             tokio::select! {
                 biased;
                 received = self.receive(&mut incoming, &next, &mut buffer) => received?,
-                () = progress.abandoned(), if !outlives_readers => {
+                () = self.unwanted(lingers), if !outlives_readers => {
                     let from = incoming.from;
                     drop(incoming);
                     self.store_start(position, chunk::filled(&buffer), from).await?;
@@ -197,6 +197,19 @@ impl Transfer {
             if position >= range.end {
                 return Ok(());
             }
+        }
+    }
+
+    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`.
+    fn lingers(&self, incoming: &Incoming, position: u64) -> bool {
+        self.source.selection.is_range && !incoming.can_seek && position - self.range.start >= MIN_SPLIT
+    }
+
+    /// Waits until the readers have left. If the transfer `lingers`, no new reader may come within [`LINGER`] either.
+    async fn unwanted(&self, lingers: bool) {
+        self.progress.abandoned().await;
+        while lingers && timeout(LINGER, self.progress.reader_arrives()).await.is_ok() {
+            self.progress.abandoned().await;
         }
     }
 
@@ -243,7 +256,7 @@ impl Transfer {
                     cache.store.caught_up().await;
                     break;
                 }
-                (is_range && !incoming.can_seek && position - range.start >= MIN_SPLIT).then_some(())?;
+                self.lingers(incoming, position).then_some(())?;
                 timeout(LINGER, progress.reader_arrives()).await.ok()?;
             }
             if incoming.skip > 0 && stripe.is_none() {
@@ -337,8 +350,9 @@ impl Transfer {
         }
     }
 
-    /// Appends the body's bytes up to the end of `range` to `buffer`, and shows the readers those from `shown` on.
-    /// Returns `false` if the body breaks off.
+    /// Reads the body into `buffer` up to the end of `range`. Returns `false` if the body breaks off.
+    ///
+    /// Readers get bytes early if the source is slow, or if they may be seeking. `shown` is the end of those bytes.
     async fn copy(
         &self,
         incoming: &mut Incoming,
@@ -346,15 +360,17 @@ impl Transfer {
         buffer: &mut Buffer,
         shown: &mut u64,
     ) -> bool {
-        // A segment that ends the range is wanted whole.
+        // A short range is probably wanted whole.
         let is_probing = self.source.selection.is_range
             && range.start - self.range.start < CHUNK_LEN
             && range.end < self.range.end;
         let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
         let mut show_at = Instant::now() + pause;
-        let may_seek = self.source.selection.is_open_ended()
-            && range.start - self.range.start < SEEK_BYTES
-            && range.end < self.range.end;
+        let Source { selection, request, .. } = &*self.source;
+        // Only the download of a whole object requests stripes.
+        let may_seek = selection.may_be_seek()
+            && request.stripe.is_none()
+            && range.start - selection.range.start < SEEK_BYTES;
         let stripe = [Stripe::at(range.start)];
         let waiting = || {
             self.route()
@@ -377,10 +393,11 @@ impl Transfer {
             if may_seek {
                 // A source is not slow because a reader is.
                 drop(demand);
-                let ahead = (incoming.position - self.range.start) / AHEAD_DIVISOR;
-                self.progress.reader_reaches(incoming.position - ahead).await;
-                // The caller notices now if the readers have left.
-                yield_now().await;
+                let ahead = (incoming.position - selection.range.start) / AHEAD_DIVISOR;
+                // Without readers, the caller ends this wait.
+                while !self.progress.reader_reaches(incoming.position - ahead).await {
+                    self.progress.reader_arrives().await;
+                }
                 demand = waiting();
             }
         }

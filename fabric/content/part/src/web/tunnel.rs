@@ -75,6 +75,9 @@ pub(super) struct RequestHeader {
     /// Whether the pipe has the narrow [`Window`]. Only for a peer that has said that it [can](ResponseHeader::can_narrow).
     #[prost(bool, tag = "17")]
     pub(super) is_narrow: bool,
+    /// Whether the asker can read a [paced](fabric_quic::ChunkSender::pace) reply.
+    #[prost(bool, tag = "18")]
+    pub(super) can_pace: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -173,6 +176,7 @@ impl<'a> Tunneled<'a> {
             stripe: stripe.map(|stripe| stripe.index() as u32),
             hops: request.hops.iter().copied().map(NodeId::get).collect(),
             is_narrow: false,
+            can_pace: true,
         };
         let failed = |error| UpstreamError::Peer { node, error };
         let exchange =
