@@ -26,7 +26,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package quick test-without-root test test-all soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package quick test-without-root test test-all soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -113,6 +113,10 @@ bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then 
 bench-fabric: setup-bench ## Files from a node beside nginx, and a crowd of racks beside libtorrent. JSON=FILE for scripts; ONLY=crowd for one case.
 	$(PROGRAMS)
 	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %)
+
+bench-seeks: setup-test ## The origin's bytes for clients that leave a range early, beside direct access.
+	cargo build --release -p smartswitch
+	python3 -B cluster-tests/seeks.py $(RELEASE)/smartswitch
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE for scripts.
 	$(PROGRAMS)
