@@ -50,7 +50,7 @@ enum Transport {
         stream: SendStream,
         announce: Option<u8>,
     },
-    Tcp(TcpSender),
+    Tcp(Box<TcpSender>),
 }
 
 impl ChunkSender {
@@ -60,7 +60,7 @@ impl ChunkSender {
     }
 
     pub(crate) fn over_tcp(sender: TcpSender, bounds: Bounds, hold: Hold) -> Self {
-        Self { transport: Some(Transport::Tcp(sender)), bounds, is_broken: false, _hold: hold }
+        Self { transport: Some(Transport::Tcp(Box::new(sender))), bounds, is_broken: false, _hold: hold }
     }
 
     /// Whether this is the reply to a [request over TCP](crate::Endpoint::request_over_tcp). The peer then sends nothing more, and a
