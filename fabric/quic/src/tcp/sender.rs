@@ -14,7 +14,7 @@ use crate::error::StreamError;
 const PACE_DIVISOR: u64 = 64;
 /// But marks are at least so far apart that their round trips allow this throughput: 1 Gbit/s.
 const PACE_BYTES_PER_US: u64 = 125;
-/// Replies to more distant peers are not paced. Their bytes in flight outweigh the buffers.
+/// Replies to more distant peers are not paced. Each mark costs a round trip.
 const MAX_PACED_ROUND_TRIP: Duration = Duration::from_millis(2);
 
 /// Has the connection while a reply is sent. Dropping it closes the connection, which tells the peer that the reply is incomplete.

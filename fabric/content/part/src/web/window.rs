@@ -30,7 +30,7 @@ const MAX_BYTES: usize = 3 << 20;
 const DIVISOR: usize = 64;
 /// The throughput that the first window allows: 1 Gbit/s.
 const BYTES_PER_US: usize = 125;
-/// More distant origins get Linux's autotuning. Their bytes in flight outweigh the buffer, with or without a node.
+/// More distant origins get Linux's autotuning. A small window would cost them many round trips.
 const MAX_ROUND_TRIP_US: usize = 2000;
 /// How long an attempt to connect runs alone, before the next address is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
