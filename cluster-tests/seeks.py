@@ -1,15 +1,21 @@
 """Measures what seeks cost an origin through nodes, beside direct access. It needs root and nginx.
 
-A client requests `bytes=N-` of an uncached file, reads a little, and closes. The origin is nginx in a network namespace, behind a veth.
+A client requests `bytes=N-` of an uncached file, reads a little, and closes. The origin is nginx in a network namespace of its own.
 """
 
 import argparse
+import collections
+import contextlib
+import fcntl
 import http.client
 import itertools
 import json
+import multiprocessing
 import os
+import select
 import socket
 import statistics
+import struct
 import subprocess
 import sys
 import tempfile
@@ -25,7 +31,9 @@ FILE_BYTES = 256 << 20
 SEEKS = 8
 # nginx ignores this signature, but a node may not change a range that it covers.
 SIGNED = {"Authorization": "AWS4-HMAC-SHA256 Credential=a/20260101/r/s3/aws4_request, SignedHeaders=host;range, Signature=0"}
-TIMEOUT_S = 1800
+# The rate of each link to the origin for `tc`, and its round trip in seconds.
+LINKS = {"unlimited": (None, 0), "1 Gbit/s": ("1gbit", 0), "1 Gbit/s, 20 ms": ("1gbit", 0.02)}
+TIMEOUT_S = 900
 
 
 @dataclass
@@ -85,10 +93,48 @@ def is_serving(address: tuple[str, int]) -> bool:
         connection.close()
 
 
+def open_tap(name: str) -> int:
+    """Creates a TAP device that passes segments of up to 64 KiB."""
+    set_interface, tap_with_offload_header, set_offload, checksum_and_tso = 0x400454CA, 0x5002, 0x400454D0, 3
+    tap = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(tap, set_interface, struct.pack("16sH22x", name.encode(), tap_with_offload_header))
+    fcntl.ioctl(tap, set_offload, checksum_and_tso)
+    return tap
+
+
+def delay(near: int, far: int, delay_s: float) -> None:
+    """Passes frames between two TAP devices, each after a delay. Not every kernel has netem."""
+    queue: collections.deque[tuple[float, int, bytes]] = collections.deque()
+    while True:
+        timeout_s = max(0, queue[0][0] - time.monotonic()) if queue else None
+        for tap in select.select([near, far], [], [], timeout_s)[0]:
+            queue.append((time.monotonic() + delay_s, far if tap == near else near, os.read(tap, 1 << 17)))
+        while queue and queue[0][0] <= time.monotonic():
+            _, tap, frame = queue.popleft()
+            # A device that is not up yet refuses frames.
+            with contextlib.suppress(OSError):
+                os.write(tap, frame)
+
+
+def connect(network: Path, link: str) -> None:
+    """Links the interface `origin` with `eth0` in the origin's namespace."""
+    (rate, round_trip_s), inside = LINKS[link], ["nsenter", f"--net={network}"]
+    if round_trip_s:
+        multiprocessing.Process(target=delay, args=(open_tap("origin"), open_tap("eth0"), round_trip_s / 2), daemon=True).start()
+    else:
+        run("ip", "link", "add", "origin", "type", "veth", "peer", "eth0")
+    near = f"link set lo up mtu 1500\nlink set eth0 netns {network}\nlink set origin up\naddress add 10.0.0.1/24 dev origin\n"
+    run("ip", "-batch", "-", text=near)
+    run(*inside, "ip", "-batch", "-", text=f"link set eth0 up\naddress add {ORIGIN[0]}/24 dev eth0\n")
+    if rate:
+        run(*inside, "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", rate, "burst", "32kb", "latency", "5ms")
+
+
 class Origin:
     """nginx. Each path leads to the same file, so a new path is uncached."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, link: str) -> None:
+        self.round_trip_s = LINKS[link][1]
         self.log, self.paths = folder / "access.log", (f"/web/{number}" for number in itertools.count())
         self.body = os.urandom(1 << 20) * (FILE_BYTES >> 20)
         (folder / "file").write_bytes(self.body)
@@ -102,15 +148,9 @@ class Origin:
         network = folder / "network"
         network.touch()
         run("unshare", f"--net={network}", "true")
-        self.inside = ["nsenter", f"--net={network}"]
-        near = f"link set lo up mtu 1500\nlink add origin up type veth peer eth0 netns {network}\naddress add 10.0.0.1/24 dev origin\n"
-        run("ip", "-batch", "-", text=near)
-        run(*self.inside, "ip", "-batch", "-", text=f"link set eth0 up\naddress add {ORIGIN[0]}/24 dev eth0\n")
-        subprocess.Popen([*self.inside, "nginx", "-e", "stderr", "-c", folder / "nginx.conf"])
+        connect(network, link)
+        subprocess.Popen(["nsenter", f"--net={network}", "nginx", "-e", "stderr", "-c", folder / "nginx.conf"])
         wait("nginx", lambda: is_serving(ORIGIN))
-
-    def limit(self, rate: str) -> None:
-        run(*self.inside, "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", rate, "burst", "32kb", "latency", "5ms")
 
     def counters(self) -> tuple[int, list[int]]:
         """Returns the bytes on the wire, and the logged bytes of each response."""
@@ -157,6 +197,8 @@ def measure(origin: Origin, address: tuple[str, int], headers: dict[str, str], c
         if data != origin.body[start : start + client.length]:
             sys.exit(f"seeks: wrong bytes from {address} for {path} at {start}")
     wait("the end of the responses", lambda: len(origin.counters()[1]) >= len(logged_before) + SEEKS)
+    # The last frames are still on the link.
+    time.sleep(origin.round_trip_s)
     wire, logged = origin.counters()
     return Cost((wire - wire_before) / SEEKS, (sum(logged) - sum(logged_before)) / SEEKS, seconds / SEEKS)
 
@@ -184,22 +226,22 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    if not arguments.folder:
-        # All processes, mounts and interfaces end with these namespaces.
-        unshare = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-        with tempfile.TemporaryDirectory(prefix="smartswitch-seeks-") as folder:
-            command = [*unshare, sys.executable, *sys.argv, "--folder", folder]
-            sys.exit(subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode)
-    origin = Origin(arguments.folder)
-    start_nodes(arguments.binary.resolve(), arguments.folder)
+    if arguments.inside:
+        folder, link = arguments.inside
+        origin = Origin(Path(folder), link)
+        start_nodes(arguments.binary.resolve(), Path(folder))
+        report(origin, link, arguments.rounds)
+        return
     print("Bytes are those on the wire / in nginx's log. The columns of nodes are ratios to direct access.\n")
     print("| the client reads | link | direct, MB | one node | one node, signed | two nodes, signed | ms: direct / one node / two |")
-    print("|---|---|---|---|---|---|---|")
-    report(origin, "unlimited", arguments.rounds)
-    origin.limit("1gbit")
-    report(origin, "1 Gbit/s", arguments.rounds)
+    print("|---|---|---|---|---|---|---|", flush=True)
+    # All processes, mounts and interfaces end with these namespaces.
+    unshare = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    for link in LINKS:
+        with tempfile.TemporaryDirectory(prefix="smartswitch-seeks-") as folder:
+            subprocess.run([*unshare, sys.executable, *sys.argv, "--inside", folder, link], check=True, timeout=TIMEOUT_S)
 
 
 if __name__ == "__main__":
