@@ -34,7 +34,11 @@ const BYTES_PER_US: usize = 125;
 const MAX_ROUND_TRIP_US: usize = 2000;
 /// How long an attempt to connect runs alone, before the next address is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// The index of `tcpi_min_rtt` among the words of `struct tcp_info`.
+/// The least buffer, in units of the window scale. Linux rounds a window up to such a unit, and drops the segments that overrun the
+/// buffer. A unit has 16 KiB if `tcp_rmem` allows buffers of 1 GiB.
+const MIN_UNITS: usize = 5;
+/// The indices of `tcpi_rcv_wscale` and `tcpi_min_rtt` among the words of `struct tcp_info`.
+const SCALE_WORD: usize = 1;
 const MIN_RTT_WORD: usize = 37;
 
 /// `SO_BUF_LOCK`, since Linux 5.15. Zero turns autotuning on again after `SO_RCVBUF`.
@@ -136,14 +140,19 @@ async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Option<Window
     // A locked buffer would get no window scaling, and so never a window above 64 KiB.
     setsockopt(&socket, BufferLock, &0)?;
     let tcp = socket.connect(address).await?;
-    let round_trip_us = getsockopt(&tcp, Info)?[MIN_RTT_WORD] as usize;
-    if round_trip_us > MAX_ROUND_TRIP_US {
+    let info = getsockopt(&tcp, Info)?;
+    let Some(bytes) = first_size(info[MIN_RTT_WORD] as usize, info[SCALE_WORD] >> 20 & 0xf) else {
         autotune(&tcp, MIN_BYTES);
         return Ok((tcp, None));
-    }
-    let bytes = MIN_BYTES.max(round_trip_us * BYTES_PER_US);
+    };
     let window = Window { bytes, received: 0, release: Release::default() }.apply(&tcp);
     Ok((tcp, window))
+}
+
+/// Returns the first size of the buffer. `None` for a distant origin.
+fn first_size(round_trip_us: usize, window_scale: u32) -> Option<usize> {
+    (round_trip_us <= MAX_ROUND_TRIP_US)
+        .then(|| MIN_BYTES.max(MIN_UNITS << window_scale).max(round_trip_us * BYTES_PER_US))
 }
 
 /// Sets the size of the buffer. Returns `false` if the sysctl `rmem_max` does not allow it.
@@ -196,6 +205,13 @@ mod tests {
         window.release.trigger();
         assert!(window.after_read(&tcp, 1).is_none());
         assert!(getsockopt(&tcp, sockopt::RcvBuf).unwrap() >= 2 * DEFAULT_BYTES);
+    }
+
+    #[test]
+    fn the_first_size_covers_the_round_trip_and_the_window_scale() {
+        let sizes = [(20, 7), (20, 14), (1000, 7), (20_000, 7)]
+            .map(|(round_trip, scale)| first_size(round_trip, scale));
+        assert_eq!(sizes, [Some(5 << 10), Some(80 << 10), Some(125_000), None]);
     }
 
     #[test]
