@@ -178,14 +178,25 @@ mod tests {
 
     use super::*;
 
+    /// Returns both ends of a connection with a window. On a busy machine, one handshake may take as long as with a distant origin.
+    async fn near() -> (TcpStream, Window, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for _ in 0..100 {
+            let (tcp, window) = connect([listener.local_addr().unwrap()].into_iter()).await.unwrap();
+            let origin = listener.accept().await.unwrap().0;
+            if let Some(window) = window {
+                return (tcp, window, origin);
+            }
+        }
+        panic!("no connection over loopback gets a window");
+    }
+
     #[tokio::test]
     async fn the_buffer_grows_with_the_bytes_received_until_linux_takes_over() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (mut tcp, mut window) = connect([listener.local_addr().unwrap()].into_iter()).await.unwrap();
-        let mut origin = listener.accept().await.unwrap().0;
+        let (mut tcp, window, mut origin) = near().await;
         tokio::spawn(async move { while origin.write_all(&vec![0; 1 << 20]).await.is_ok() {} });
-        let (mut buffer, mut received, first) = (vec![0; MAX_BYTES], 0, window.as_ref().unwrap().bytes);
-        let mut longest_read = 0;
+        let (mut buffer, mut received, first) = (vec![0; MAX_BYTES], 0, window.bytes);
+        let (mut window, mut longest_read) = (Some(window), 0);
         while let Some(current) = window {
             let size = getsockopt(&tcp, sockopt::RcvBuf).unwrap() / 2;
             assert!(size <= first.max(received / DIVISOR), "{size} after {received}");
@@ -199,9 +210,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_released_buffer_has_at_least_the_default_size() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (tcp, window) = connect([listener.local_addr().unwrap()].into_iter()).await.unwrap();
-        let window = window.unwrap();
+        let (tcp, window, _origin) = near().await;
         window.release.trigger();
         assert!(window.after_read(&tcp, 1).is_none());
         assert!(getsockopt(&tcp, sockopt::RcvBuf).unwrap() >= 2 * DEFAULT_BYTES);
