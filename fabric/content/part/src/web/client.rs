@@ -159,7 +159,8 @@ impl Client {
             || body.size_hint().exact().is_some()
             || head.headers.contains_key(header::TRANSFER_ENCODING);
         let length = body.size_hint().upper().unwrap_or(u64::MAX);
-        if let Some(release) = head.extensions.get::<Release>()
+        let release = head.extensions.get::<Release>().cloned();
+        if let Some(release) = &release
             && length > seek::MIN_BYTES
             && !seek::may_answer_seek(&head.headers)
         {
@@ -175,6 +176,9 @@ impl Client {
             None => body,
         };
         let mut response = respond(head.status, head.headers, body);
+        if let Some(release) = release {
+            response.extensions_mut().insert(release);
+        }
         if !is_framed {
             response.extensions_mut().insert(EndsWithConnection);
         }

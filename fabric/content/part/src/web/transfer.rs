@@ -16,7 +16,7 @@ use fabric_store::Buffer;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::try_join_all;
 use node_budget::Reservation;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::STALL;
 use super::download::{MAX_AHEAD, Progress};
@@ -41,6 +41,11 @@ const STRIPE_ROOM_DIVISOR: u64 = 4;
 /// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a further request can skip them.
 const MIN_CACHED_REST: u64 = 64 << 10;
 const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
+/// How long the paused transfer of a signed range keeps its connection for the next reader. Hadoop's S3A requests all the rest of a
+/// file and leaves after its split. The next split begins there, and its own request would fetch the buffered bytes again.
+const LINGER: Duration = Duration::from_secs(2);
+/// A reader that leaves before so many bytes has only probed the file.
+const MIN_SPLIT: u64 = 8 * CHUNK_LEN;
 /// The shortest rest of a range for which a transfer splits into stripes.
 const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
@@ -175,10 +180,11 @@ impl Transfer {
             }
             let next = position..chunk_around(object, position).end.min(range.end);
             let mut buffer = chunk::empty((next.end - next.start) as usize);
+            let lingers = self.lingers(&incoming, position);
             tokio::select! {
                 biased;
                 received = self.receive(&mut incoming, &next, &mut buffer) => received?,
-                () = progress.abandoned(), if !outlives_readers => {
+                () = self.unwanted(lingers), if !outlives_readers => {
                     let from = incoming.from;
                     drop(incoming);
                     self.store_start(position, chunk::filled(&buffer), from).await?;
@@ -191,6 +197,23 @@ impl Transfer {
             if position >= range.end {
                 return Ok(());
             }
+        }
+    }
+
+    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`. A large receive buffer would fill up
+    /// meanwhile, perhaps for nobody.
+    fn lingers(&self, incoming: &Incoming, position: u64) -> bool {
+        self.source.selection.is_range
+            && !incoming.can_seek
+            && incoming.has_small_window
+            && position - self.range.start >= MIN_SPLIT
+    }
+
+    /// Waits until the readers have left. If the transfer `lingers`, no new reader may come within [`LINGER`] either.
+    async fn unwanted(&self, lingers: bool) {
+        self.progress.abandoned().await;
+        while lingers && timeout(LINGER, self.progress.reader_arrives()).await.is_ok() {
+            self.progress.abandoned().await;
         }
     }
 
@@ -232,9 +255,13 @@ impl Transfer {
             self.max_ahead
         };
         loop {
-            if !progress.reader_reaches(position.saturating_sub(ahead)).await {
-                outlives_readers.then_some(())?;
-                cache.store.caught_up().await;
+            while !progress.reader_reaches(position.saturating_sub(ahead)).await {
+                if outlives_readers {
+                    cache.store.caught_up().await;
+                    break;
+                }
+                self.lingers(incoming, position).then_some(())?;
+                timeout(LINGER, progress.reader_arrives()).await.ok()?;
             }
             if incoming.skip > 0 && stripe.is_none() {
                 progress.give_way(position).await;
