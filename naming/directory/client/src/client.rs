@@ -13,7 +13,7 @@ use naming_directory::{Bytes, proto};
 use naming_directory_transport::wire::{Malformed, Response, Unwatch, request, response};
 use naming_directory_transport::{Channel, Receive, Transport};
 use prost::Message;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{Error, ShardId};
 
@@ -135,7 +135,7 @@ impl Client {
         let shard = self.shard(target, deadline).await?.id;
         match self.execute_at(shard, action, deadline).await? {
             Outcome::Refused(proto::Refused { reason: Some(Reason::WrongShard(_)) })
-                if Instant::now() < deadline =>
+                if self.pause_before_retry(deadline).await =>
             {
                 self.shards().forget(shard);
                 Ok(None)
@@ -164,7 +164,7 @@ impl Client {
                     if asked.repeated {
                         return Err(Error::OutcomeUnknown);
                     }
-                    if Instant::now() >= deadline {
+                    if !self.pause_before_retry(deadline).await {
                         return Err(Error::Refused(Reason::SessionUnknown(reason)));
                     }
                 }
@@ -200,6 +200,18 @@ impl Client {
     /// up to two seconds, and has jitter.
     pub fn backoff(&self, since: Instant) -> Duration {
         self.pacing().backoff(since.elapsed())
+    }
+
+    /// Waits before a refused request is repeated, because a server may refuse it again at once. Returns `false` if the
+    /// request's deadline has passed.
+    async fn pause_before_retry(&self, deadline: Instant) -> bool {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return false;
+        }
+        let pause = self.pacing().backoff(self.0.settings.timeout.saturating_sub(left));
+        sleep(pause.min(left)).await;
+        true
     }
 
     fn pacing(&self) -> MutexGuard<'_, Pacing> {

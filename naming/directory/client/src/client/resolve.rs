@@ -78,7 +78,7 @@ impl Client {
                 Ok(Some(resolved.resolutions))
             }
             response::Body::Failure(failure)
-                if failure.kind() == FailureKind::WrongShard && Instant::now() < deadline =>
+                if failure.kind() == FailureKind::WrongShard && self.pause_before_retry(deadline).await =>
             {
                 Ok(None)
             }
@@ -127,7 +127,7 @@ impl Client {
                 if !(covers && same) {
                     // The shard was split.
                     self.shards().forget(shard);
-                    if Instant::now() < deadline {
+                    if self.pause_before_retry(deadline).await {
                         continue 'anew;
                     }
                     return Err(Malformed("a listing from a shard with other names").into());

@@ -65,7 +65,7 @@ impl Client {
                 _ => return Err(unexpected()),
             };
             // After a split the name has a new shard.
-            if failure.kind() != FailureKind::WrongShard || Instant::now() >= deadline {
+            if failure.kind() != FailureKind::WrongShard || !self.pause_before_retry(deadline).await {
                 return Err(Error::BrokenOff { shard, node, chunks: 0, why: failure.text });
             }
         }

@@ -21,7 +21,7 @@ use prost::Message;
 use prost::bytes::Bytes;
 use response::Body;
 use tokio::runtime::Runtime;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long an answer is under way.
 const LATENCY: Duration = Duration::from_millis(1);
@@ -31,8 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const FAR_TOO_LONG: Duration = Duration::from_secs(120);
 /// How long watches go on.
 const WATCHED: Duration = Duration::from_secs(5);
-/// Requests a second that a client may make while nobody asks it anything: its watches only, of each shard that was made up
-/// some. Without pauses it would be a thousand.
+/// The most requests a second, for one call or for all watches. Retries without pauses would send a thousand.
 const HASTE: u32 = 500;
 
 /// What a server says to a request.
@@ -147,11 +146,17 @@ pub(crate) fn survive(runtime: &Runtime, said: Vec<Said>) {
         let Some(own) = NodeId::new(9) else { return };
         let client = Client::new(own, servers.clone(), settings);
         *servers.client() = Some(client.clone());
-        for what in 0..ASKED {
-            let asked = timeout(FAR_TOO_LONG, ask(&client, own, what)).await;
-            assert!(asked.is_ok(), "what is asked as number {what} has no end");
-        }
         let asked = || *servers.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        for what in 0..ASKED {
+            let (before, began) = (asked(), Instant::now());
+            let ended = timeout(FAR_TOO_LONG, ask(&client, own, what)).await;
+            assert!(ended.is_ok(), "what is asked as number {what} has no end");
+            let (sent, took) = (asked() - before, began.elapsed());
+            assert!(
+                sent < HASTE * took.as_secs().max(1) as u32,
+                "number {what} sent {sent} requests in {took:?}"
+            );
+        }
         for prefix in ["/", "/a"] {
             // Servers that make no sense are no news.
             drop(client.watch(name(prefix), |_| true).await);

@@ -189,3 +189,12 @@ fn whoever_says_the_same_for_ever_is_given_up() {
         survive(&runtime(), always(body));
     }
 }
+
+#[test]
+fn a_watch_pauses_between_listings_of_the_wrong_range() {
+    let listing = wire::Listing { until: Some(Bytes::new()), ..Default::default() };
+    let changed =
+        wire::Changed { events: vec![proto::Event::default()], current: true, ..Default::default() };
+    let [listing, changed] = [Body::Listing(listing), Body::Changed(changed)].map(Box::new).map(Said::Body);
+    survive(&runtime(), vec![Said::Proper, Said::Proper, listing, changed]);
+}
