@@ -24,7 +24,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
 
-use super::window::{self, Window};
+use super::window::{Dialer, Window};
 
 /// How long an origin or a proxy may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -40,7 +40,8 @@ type Stream = MaybeHttpsStream<TokioIo<Counted>>;
 pub(super) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
-    has_small_window: bool,
+    /// Present if connections start with a small [`Window`].
+    dialer: Option<Arc<Dialer>>,
 }
 
 impl Connector {
@@ -49,12 +50,12 @@ impl Connector {
         let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls =
             tls.with_safe_default_protocol_versions()?.try_with_platform_verifier()?.with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), received: Arc::default(), has_small_window: false })
+        Ok(Self { tls: Arc::new(tls), received: Arc::default(), dialer: None })
     }
 
-    /// Returns a connector whose connections start with a small [`Window`].
+    /// Returns a connector for one origin, whose connections start with a small [`Window`].
     pub(super) fn with_small_window(&self) -> Self {
-        Self { has_small_window: true, ..self.clone() }
+        Self { dialer: Some(Arc::default()), ..self.clone() }
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -98,8 +99,9 @@ impl Connector {
         let received = Arc::clone(&self.received);
         let counted =
             move |(stream, window)| TokioIo::new(Counted { stream, window, received, takes_whole_urls });
-        if self.has_small_window {
-            return BoxCloneSyncService::new(service_fn(connect_with_small_window).map_response(counted));
+        if let Some(dialer) = self.dialer.clone() {
+            let tcp = service_fn(move |uri| connect_with_small_window(Arc::clone(&dialer), uri));
+            return BoxCloneSyncService::new(tcp.map_response(counted));
         }
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
@@ -112,10 +114,13 @@ impl Connector {
 }
 
 /// Connects with the settings of the [`HttpConnector`] above, which has no hook for socket options.
-async fn connect_with_small_window(uri: Uri) -> Result<(TcpStream, Option<Window>), BoxError> {
+async fn connect_with_small_window(
+    dialer: Arc<Dialer>,
+    uri: Uri,
+) -> Result<(TcpStream, Option<Window>), BoxError> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
-    let connecting = timeout(CONNECT, window::connect(lookup_host((host, port)).await?));
+    let connecting = timeout(CONNECT, dialer.connect(lookup_host((host, port)).await?));
     let (tcp, window) = connecting.await.map_err(io::Error::from)??;
     tcp.set_nodelay(true)?;
     setsockopt(&tcp, sockopt::KeepAlive, &true)?;

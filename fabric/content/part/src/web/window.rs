@@ -102,22 +102,61 @@ impl Window {
     }
 }
 
-/// Connects to the first address that answers. IPv4 and IPv6 take turns, as in RFC 8305.
-pub(super) async fn connect(
-    addresses: impl Iterator<Item = SocketAddr>,
-) -> io::Result<(TcpStream, Option<Window>)> {
-    let (mut addresses, mut attempts) = (alternate(addresses.collect()).into_iter(), FuturesUnordered::new());
-    let mut failure = io::Error::other("the host has no address");
-    loop {
-        attempts.extend(addresses.next().map(connect_to));
-        tokio::select! {
-            Some(attempt) = attempts.next() => match attempt {
-                Ok(connected) => return Ok(connected),
-                Err(error) => failure = error,
-            },
-            () = sleep(ATTEMPT_DELAY), if addresses.len() > 0 => {}
-            else => return Err(failure),
+/// Opens the connections of one origin.
+#[derive(Default)]
+pub(super) struct Dialer {
+    /// Whether the last connection had a long round trip. The next one then starts with Linux's own buffer, because a small window in
+    /// the handshake slows down the first flights.
+    is_distant: AtomicBool,
+}
+
+impl Dialer {
+    /// Connects to the first address that answers. IPv4 and IPv6 take turns, as in RFC 8305.
+    pub(super) async fn connect(
+        &self,
+        addresses: impl Iterator<Item = SocketAddr>,
+    ) -> io::Result<(TcpStream, Option<Window>)> {
+        let (mut addresses, mut attempts) =
+            (alternate(addresses.collect()).into_iter(), FuturesUnordered::new());
+        let mut failure = io::Error::other("the host has no address");
+        loop {
+            attempts.extend(addresses.next().map(|address| self.connect_to(address)));
+            tokio::select! {
+                Some(attempt) = attempts.next() => match attempt {
+                    Ok(connected) => return Ok(connected),
+                    Err(error) => failure = error,
+                },
+                () = sleep(ATTEMPT_DELAY), if addresses.len() > 0 => {}
+                else => return Err(failure),
+            }
         }
+    }
+
+    async fn connect_to(&self, address: SocketAddr) -> io::Result<(TcpStream, Option<Window>)> {
+        let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
+        // An older kernel could never unlock the buffer again.
+        if setsockopt(&socket, BufferLock, &0).is_err() {
+            return Ok((socket.connect(address).await?, None));
+        }
+        let starts_small = !self.is_distant.load(Relaxed);
+        if starts_small {
+            setsockopt(&socket, sockopt::RcvBuf, &MIN_BYTES)?;
+            // A locked buffer would get no window scaling, and so never a window above 64 KiB.
+            setsockopt(&socket, BufferLock, &0)?;
+        }
+        let tcp = socket.connect(address).await?;
+        let info = getsockopt(&tcp, Info)?;
+        let size = first_size(info[MIN_RTT_WORD] as usize, info[SCALE_WORD] >> 20 & 0xf);
+        self.is_distant.store(size.is_none(), Relaxed);
+        let window = match size {
+            _ if !starts_small => None,
+            Some(bytes) => Window { bytes, received: 0, release: Release::default() }.apply(&tcp),
+            None => {
+                autotune(&tcp, MIN_BYTES);
+                None
+            }
+        };
+        Ok((tcp, window))
     }
 }
 
@@ -128,25 +167,6 @@ fn alternate(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         earlier.filter(|other| other.is_ipv6() == address.is_ipv6()).count()
     });
     addresses
-}
-
-async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Option<Window>)> {
-    let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
-    // An older kernel could never unlock the buffer again.
-    if setsockopt(&socket, BufferLock, &0).is_err() {
-        return Ok((socket.connect(address).await?, None));
-    }
-    setsockopt(&socket, sockopt::RcvBuf, &MIN_BYTES)?;
-    // A locked buffer would get no window scaling, and so never a window above 64 KiB.
-    setsockopt(&socket, BufferLock, &0)?;
-    let tcp = socket.connect(address).await?;
-    let info = getsockopt(&tcp, Info)?;
-    let Some(bytes) = first_size(info[MIN_RTT_WORD] as usize, info[SCALE_WORD] >> 20 & 0xf) else {
-        autotune(&tcp, MIN_BYTES);
-        return Ok((tcp, None));
-    };
-    let window = Window { bytes, received: 0, release: Release::default() }.apply(&tcp);
-    Ok((tcp, window))
 }
 
 /// Returns the first size of the buffer. `None` for a distant origin.
@@ -178,11 +198,15 @@ mod tests {
 
     use super::*;
 
+    async fn connect(addresses: &[SocketAddr]) -> io::Result<(TcpStream, Option<Window>)> {
+        Dialer::default().connect(addresses.iter().copied()).await
+    }
+
     /// Returns both ends of a connection with a window. On a busy machine, one handshake may take as long as with a distant origin.
     async fn near() -> (TcpStream, Window, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for _ in 0..100 {
-            let (tcp, window) = connect([listener.local_addr().unwrap()].into_iter()).await.unwrap();
+            let (tcp, window) = connect(&[listener.local_addr().unwrap()]).await.unwrap();
             let origin = listener.accept().await.unwrap().0;
             if let Some(window) = window {
                 return (tcp, window, origin);
@@ -216,6 +240,22 @@ mod tests {
         assert!(getsockopt(&tcp, sockopt::RcvBuf).unwrap() >= 2 * DEFAULT_BYTES);
     }
 
+    #[tokio::test]
+    async fn a_distant_origin_gets_the_default_buffer_until_it_is_found_near() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, dialer) = (listener.local_addr().unwrap(), Dialer { is_distant: true.into() });
+        let (tcp, window) = dialer.connect_to(address).await.unwrap();
+        let plain = TcpStream::connect(address).await.unwrap();
+        assert!(window.is_none());
+        assert_eq!(getsockopt(&tcp, sockopt::RcvBuf), getsockopt(&plain, sockopt::RcvBuf));
+        for _ in 0..100 {
+            if dialer.connect_to(address).await.unwrap().1.is_some() {
+                return;
+            }
+        }
+        panic!("an origin on loopback stays distant");
+    }
+
     #[test]
     fn the_first_size_covers_the_round_trip_and_the_window_scale() {
         let sizes = [(20, 7), (20, 14), (1000, 7), (20_000, 7)]
@@ -235,8 +275,8 @@ mod tests {
             (TcpSocket::new_v4().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addresses = [closed.local_addr().unwrap(), listener.local_addr().unwrap()];
-        assert_eq!(connect(addresses.into_iter()).await.unwrap().0.peer_addr().unwrap(), addresses[1]);
-        assert!(connect(addresses[..1].iter().copied()).await.is_err());
-        assert!(connect([].into_iter()).await.is_err());
+        assert_eq!(connect(&addresses).await.unwrap().0.peer_addr().unwrap(), addresses[1]);
+        assert!(connect(&addresses[..1]).await.is_err());
+        assert!(connect(&[]).await.is_err());
     }
 }
