@@ -53,7 +53,11 @@ fn content(seed: u64, len: usize) -> Vec<u8> {
 fn long_erasure_coded_files_are_cached() {
     let mut site = Site::prepare("hdfs-erasure-coding", MEMORY);
     site.settings = "erasure_coded = 'all'";
-    site.start_servers(&[("dfs.namenode.ec.system.default.policy", POLICY)]);
+    // Each group needs all three DataNodes, so the NameNode must not skip a busy one.
+    site.start_servers(&[
+        ("dfs.namenode.ec.system.default.policy", POLICY),
+        ("dfs.namenode.redundancy.considerLoad", "false"),
+    ]);
     site.add_data_nodes(2);
     site.hadoop.run("admin", "direct", &[ADMIN, "-setPolicy", "-path", "/", "-policy", POLICY]);
     let (mut client, mut direct) = (site.shell("client"), site.shell("direct"));
