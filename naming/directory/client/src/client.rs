@@ -134,11 +134,9 @@ impl Client {
     ) -> Result<Option<Outcome>, Error> {
         let shard = self.shard(target, deadline).await?.id;
         match self.execute_at(shard, action, deadline).await? {
-            Outcome::Refused(proto::Refused { reason: Some(Reason::WrongShard(_)) })
-                if self.pause_before_retry(deadline).await =>
-            {
+            Outcome::Refused(proto::Refused { reason: Some(reason @ Reason::WrongShard(_)) }) => {
                 self.shards().forget(shard);
-                Ok(None)
+                if self.pause_before_retry(deadline).await { Ok(None) } else { Err(Error::Refused(reason)) }
             }
             Outcome::Refused(proto::Refused { reason: Some(reason) }) => Err(Error::Refused(reason)),
             outcome => Ok(Some(outcome)),
@@ -202,15 +200,15 @@ impl Client {
         self.pacing().backoff(since.elapsed())
     }
 
-    /// Waits before a refused request is repeated, because a server may refuse it again at once. Returns `false` if the
-    /// request's deadline has passed.
+    /// Waits before a refused request is repeated, because a server may refuse it again at once. Returns `false` if
+    /// the pause would leave no time for another attempt.
     async fn pause_before_retry(&self, deadline: Instant) -> bool {
         let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let pause = self.pacing().backoff(self.0.settings.timeout.saturating_sub(left));
+        if pause + self.0.settings.try_timeout.min(self.0.settings.timeout / 10) >= left {
             return false;
         }
-        let pause = self.pacing().backoff(self.0.settings.timeout.saturating_sub(left));
-        sleep(pause.min(left)).await;
+        sleep(pause).await;
         true
     }
 

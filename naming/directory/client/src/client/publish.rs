@@ -111,7 +111,9 @@ impl Client {
         while let Some(name) = from {
             let retire = proto::RetireHolder { node: node.get(), epoch };
             self.execute(Target::Name(name.as_name()), Action::RetireHolder(retire)).await?;
-            from = self.shards().find(name.as_name()).and_then(|shard| shard.until.clone());
+            // Another request may have made the client forget the shard meanwhile.
+            let deadline = Instant::now() + self.0.settings.timeout;
+            from = self.shard(Target::Name(name.as_name()), deadline).await?.until.clone();
         }
         Ok(())
     }

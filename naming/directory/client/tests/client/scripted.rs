@@ -97,7 +97,7 @@ fn deliver(client: Option<Client>, from: NodeId, message: Bytes) {
 }
 
 /// What a server says in whose directory there is nothing.
-fn proper(request: &Request) -> Option<Body> {
+pub(crate) fn proper(request: &Request) -> Option<Body> {
     let outcome = |outcome| Body::Reply(proto::Reply { outcome: Some(outcome), ..Default::default() });
     Some(match request.body.as_ref()? {
         request::Body::Describe(_) => {
@@ -230,7 +230,7 @@ fn check_events(said: &Said) {
     }
 }
 
-fn name(text: &str) -> Name {
+pub(crate) fn name(text: &str) -> Name {
     let Ok(name) = text.parse() else { panic!("{text} is a name") };
     name
 }
