@@ -155,6 +155,24 @@ fn a_signed_range_is_not_fetched_beyond_the_start_of_cached_bytes() {
     assert!(read == store.file);
 }
 
+/// The first split's transfer has paused before the cached bytes. To serve the next split, it would have to read them all.
+#[test]
+fn a_split_behind_cached_bytes_does_not_fetch_them_again() {
+    for first_stays in [true, false] {
+        let store = Store::start(64 * MIB);
+        store.read(0, MIB..60 * MIB, true);
+        let login = format!("{SIGNED}bytes=0-");
+        let headers = [("range", "bytes=0-"), ("authorization", &login)];
+        let mut first =
+            begin("GET", &store.nodes.url(0, "web/a"), &headers, b"").unwrap().into_body().into_reader();
+        first.read_exact(&mut vec![0; 2 * MIB]).unwrap();
+        let _first = first_stays.then_some(first);
+        let (_, cost) = store.read(0, 60 * MIB..61 * MIB, true);
+        // The origin's socket may still be taking bytes of the first response.
+        assert!(cost < 16 * MIB, "{cost} bytes; the first reader stays: {first_stays}");
+    }
+}
+
 /// A client may leave at any byte, and all that the origin has sent beyond it is then wasted. Node 1 reads through node 0.
 #[test]
 fn the_origin_is_never_far_ahead_of_a_client_that_seeks() {

@@ -106,7 +106,11 @@ impl Cache {
             if position == end {
                 return Coverage::Complete;
             }
-            match self.downloads.brings(&object.name, position).filter(|_| request.role != Role::Holder) {
+            match self
+                .downloads
+                .brings(&object.name, range.start, position)
+                .filter(|_| request.role != Role::Holder)
+            {
                 Some(coming) => position = coming.min(end),
                 // A transfer may have stored these bytes just before it ended.
                 None if self.objects.cached_until(object, position..position + 1).await > position => {}

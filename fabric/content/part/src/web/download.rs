@@ -27,10 +27,10 @@ pub(super) const TRANSFER_BYTES: u64 = MAX_AHEAD + CHUNK_LEN;
 pub(super) struct Downloads(Mutex<HashMap<Name, Weak<Download>>>);
 
 impl Downloads {
-    /// Returns the end of the bytes from `position` on that a transfer of an object brings soon.
-    pub(super) fn brings(&self, object: &Name, position: u64) -> Option<u64> {
+    /// Returns the end of the bytes from `position` on that a transfer of an object brings soon, for a reader that began at `start`.
+    pub(super) fn brings(&self, object: &Name, start: u64, position: u64) -> Option<u64> {
         let download = lock(&self.0).get(object).and_then(Weak::upgrade);
-        download?.brings(position)
+        download?.brings(start, position)
     }
 
     /// Returns the download of an object. It lives as long as a reader or a transfer has it.
@@ -76,8 +76,8 @@ struct State {
     /// The number of the last transfer or reader.
     last: u64,
     transfers: BTreeMap<u64, Coming>,
-    /// The end of each reader's range, by the reader's position and number.
-    readers: BTreeMap<(u64, u64), u64>,
+    /// Each reader's range, by the reader's position and number.
+    readers: BTreeMap<(u64, u64), Range<u64>>,
     /// Segments that have come, until the readers close behind them have passed. A full store may evict a new one at once.
     /// Each keeps the reservation of its transfer, which may have ended.
     recent: Vec<(Segment, Arc<Reservation>)>,
@@ -97,6 +97,12 @@ struct Coming {
 }
 
 impl Coming {
+    /// Whether a reader that began at `start` may use it. Otherwise the transfer would first discard many cached bytes that the
+    /// reader's own request does not ask for.
+    fn suits(&self, start: u64) -> bool {
+        start <= self.brought.saturating_add(REACH)
+    }
+
     fn is_about_to_bring(&self, position: u64) -> bool {
         self.range.contains(&position)
             && position <= self.range.start + self.reach
@@ -110,11 +116,14 @@ impl State {
         self.last
     }
 
-    fn brings(&self, position: u64) -> Option<u64> {
+    fn brings(&self, start: u64, position: u64) -> Option<u64> {
         let chunk_end = (position / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
         let has_other_stripe =
             || self.transfers.values().any(|coming| coming.stripe == Some(Stripe::at(chunk_end)));
-        let coming = self.transfers.values().filter(|coming| coming.is_about_to_bring(position));
+        let coming = self
+            .transfers
+            .values()
+            .filter(|coming| coming.suits(start) && coming.is_about_to_bring(position));
         let ends = coming.map(|coming| match coming.stripe.is_none() || has_other_stripe() {
             true => coming.range.end,
             false => coming.range.end.min(chunk_end),
@@ -126,18 +135,22 @@ impl State {
 
     /// Returns the position of the fastest reader that is near a transfer and wants its bytes.
     fn fastest(&self, transfer: u64) -> Option<u64> {
-        let Coming { range, stripe, brought, reach, .. } = self.transfers.get(&transfer)?;
+        let coming @ Coming { range, stripe, brought, reach, .. } = self.transfers.get(&transfer)?;
         // The readers of a stripe may be far behind, because they wait for the other one.
         let first = if stripe.is_some() { 0 } else { brought.saturating_sub(REACH) };
         let near = (first.min(range.end), 0)..(range.end.min(range.start + reach + 1), 0);
-        self.readers.range(near).rfind(|(_, end)| **end > range.start).map(|((position, _), _)| *position)
+        let fastest = self
+            .readers
+            .range(near)
+            .rfind(|(_, wanted)| wanted.end > range.start && coming.suits(wanted.start));
+        fastest.map(|((position, _), _)| *position)
     }
 
     fn drop_passed(&mut self) {
         let readers = &self.readers;
         self.recent.retain(|(segment, _)| {
             let behind = (segment.start.saturating_sub(MAX_AHEAD), 0)..(segment.range().end, 0);
-            readers.range(behind).any(|(_, end)| *end > segment.start)
+            readers.range(behind).any(|(_, wanted)| wanted.end > segment.start)
         });
     }
 
@@ -154,12 +167,12 @@ impl State {
 }
 
 impl Download {
-    pub(super) fn brings(&self, position: u64) -> Option<u64> {
-        lock(&self.state).brings(position)
+    pub(super) fn brings(&self, start: u64, position: u64) -> Option<u64> {
+        lock(&self.state).brings(start, position)
     }
 
-    /// Waits for the byte at `position`. `None`: no transfer brings it.
-    pub(super) async fn wait(&self, position: u64) -> Option<Segment> {
+    /// Waits for the byte at `position`, for a reader that began at `start`. `None`: no transfer brings it.
+    pub(super) async fn wait(&self, start: u64, position: u64) -> Option<Segment> {
         loop {
             let arrived = self.arrived.notified();
             {
@@ -167,7 +180,7 @@ impl Download {
                 let partial = state.transfers.values().flat_map(|coming| coming.partial.iter().rev());
                 let recent = state.recent.iter().map(|(segment, _)| segment);
                 let segment = recent.chain(partial).find(|segment| segment.range().contains(&position));
-                if segment.is_some() || state.brings(position).is_none() {
+                if segment.is_some() || state.brings(start, position).is_none() {
                     return segment.cloned();
                 }
             }
@@ -205,7 +218,7 @@ impl Download {
     /// Adds a reader of `range`.
     pub(super) fn add_reader(self: &Arc<Self>, range: &Range<u64>) -> Position {
         let key = (range.start, lock(&self.state).number());
-        let mut position = Position { download: Arc::clone(self), key, end: range.end };
+        let mut position = Position { download: Arc::clone(self), key, range: range.clone() };
         position.set(Some(range.start));
         position
     }
@@ -320,7 +333,7 @@ impl Drop for Progress {
 pub(super) struct Position {
     download: Arc<Download>,
     key: (u64, u64),
-    end: u64,
+    range: Range<u64>,
 }
 
 impl Position {
@@ -330,7 +343,7 @@ impl Position {
         state.readers.remove(&self.key);
         if let Some(position) = position {
             self.key.0 = position;
-            state.readers.insert(self.key, self.end);
+            state.readers.insert(self.key, self.range.clone());
         }
         state.drop_passed();
         drop(state);
@@ -376,7 +389,7 @@ mod tests {
             transfer.advance(Segment { start, ..ABC }, start + 3, &memory);
         }
         drop(transfer);
-        assert_eq!([2, 5, 8].map(|position| download.brings(position)), [None, Some(8), Some(11)]);
+        assert_eq!([2, 5, 8].map(|position| download.brings(0, position)), [None, Some(8), Some(11)]);
         assert_eq!(Arc::strong_count(&memory), 3);
         drop(reader);
         assert_eq!(Arc::strong_count(&memory), 1);
@@ -387,7 +400,7 @@ mod tests {
         for (is_whole, reach) in [(true, REACH), (false, CHUNK_LEN)] {
             let download = download();
             let _transfer = download.add_transfer(2..END, None, is_whole);
-            let waits = |position| download.wait(position).now_or_never().is_none();
+            let waits = |position| download.wait(0, position).now_or_never().is_none();
             assert_eq!([1, 2, 2 + reach, 3 + reach].map(waits), [false, true, true, false]);
         }
     }
@@ -396,9 +409,9 @@ mod tests {
     fn the_transfer_of_a_stripe_brings_only_its_own_chunks() {
         let download = download();
         let _even = download.add_transfer(0..END, Some(Stripe::Even), true);
-        assert_eq!([0, CHUNK_LEN].map(|position| download.brings(position)), [Some(CHUNK_LEN), None]);
+        assert_eq!([0, CHUNK_LEN].map(|position| download.brings(0, position)), [Some(CHUNK_LEN), None]);
         let _odd = download.add_transfer(CHUNK_LEN..END, Some(Stripe::Odd), true);
-        assert_eq!([0, CHUNK_LEN].map(|position| download.brings(position)), [Some(END); 2]);
+        assert_eq!([0, CHUNK_LEN].map(|position| download.brings(0, position)), [Some(END); 2]);
     }
 
     #[test]
@@ -406,9 +419,9 @@ mod tests {
         let download = download();
         let mut reader = download.add_reader(&(0..END));
         download.add_transfer(2..5, None, false).advance(ABC, 5, &memory(3));
-        assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
+        assert_eq!(download.wait(0, 4).now_or_never(), Some(Some(ABC)));
         reader.set(Some(5));
-        assert_eq!(download.wait(4).now_or_never(), Some(None));
+        assert_eq!(download.wait(0, 4).now_or_never(), Some(None));
     }
 
     #[test]
@@ -448,10 +461,11 @@ mod tests {
         let download = download();
         let transfer = download.add_transfer(2..END, None, true);
         transfer.show(ABC);
-        assert_eq!(download.wait(4).now_or_never(), Some(Some(ABC)));
-        assert_eq!(download.wait(5).now_or_never(), None);
+        assert_eq!(download.wait(0, 4).now_or_never(), Some(Some(ABC)));
+        assert_eq!(download.wait(0, 5).now_or_never(), None);
         transfer.show(Segment { start: 5, ..ABC });
-        let starts = [4, 5].map(|position| download.wait(position).now_or_never().flatten().unwrap().start);
+        let starts =
+            [4, 5].map(|position| download.wait(0, position).now_or_never().flatten().unwrap().start);
         assert_eq!(starts, [2, 5]);
     }
 

@@ -132,7 +132,7 @@ impl Reader {
 
     /// Returns a segment that has the byte at `position`.
     async fn segment(&mut self, position: u64) -> Result<Segment, ReadError> {
-        let source = Arc::clone(&self.source);
+        let (source, start) = (Arc::clone(&self.source), self.source.selection.range.start);
         if !self.may_wait {
             return self.stored(position).await.ok_or(ReadError::NotCached);
         }
@@ -144,7 +144,7 @@ impl Reader {
                 }
                 self.position.set(Some(position));
             }
-            if let Some(segment) = source.download.wait(position).await {
+            if let Some(segment) = source.download.wait(start, position).await {
                 return Ok(segment);
             }
             if let Some(segment) = self.stored(position).await {
@@ -152,7 +152,7 @@ impl Reader {
             }
             let lock = source.download.request_lock(position);
             let _alone = lock.lock().await;
-            if attempt < ATTEMPTS && source.download.brings(position).is_none() {
+            if attempt < ATTEMPTS && source.download.brings(start, position).is_none() {
                 Box::pin(self.request_gap(position)).await?;
             }
         }

@@ -66,8 +66,8 @@ pub(super) struct Incoming {
     pub(super) skip: u64,
     /// Whether a further request can begin at any byte.
     pub(super) can_seek: bool,
-    /// Whether it comes from an origin, over a connection with a small [window](super::window).
-    pub(super) has_small_window: bool,
+    /// Whether it comes from a near origin, over a connection that began with a small [window](super::window).
+    pub(super) is_near: bool,
     pub(super) routed: Option<Routed>,
 }
 
@@ -146,17 +146,8 @@ impl Source {
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let can_seek = has_ranges && !self.request.http.fixes_range();
         let (stripe, routed) = (response.extensions().get().copied(), response.extensions().get().copied());
-        let has_small_window = response.extensions().get::<Release>().is_some();
-        Incoming {
-            body: Feed::of(response),
-            from,
-            stripe,
-            position,
-            skip: 0,
-            can_seek,
-            has_small_window,
-            routed,
-        }
+        let is_near = response.extensions().get::<Release>().is_some();
+        Incoming { body: Feed::of(response), from, stripe, position, skip: 0, can_seek, is_near, routed }
     }
 
     /// Feeds a segment to the check of the body's digest, if it is a whole chunk. The last chunk passes only if the digest is right.

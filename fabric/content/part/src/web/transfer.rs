@@ -200,12 +200,13 @@ impl Transfer {
         }
     }
 
-    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`. A large receive buffer would fill up
-    /// meanwhile, perhaps for nobody.
+    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`. From a distant origin, a large receive
+    /// buffer would fill up meanwhile, perhaps for nobody.
     fn lingers(&self, incoming: &Incoming, position: u64) -> bool {
-        self.source.selection.is_range
+        self.source.selection.may_be_seek()
             && !incoming.can_seek
-            && incoming.has_small_window
+            && incoming.skip == 0
+            && incoming.is_near
             && position - self.range.start >= MIN_SPLIT
     }
 
