@@ -19,6 +19,7 @@ mod s3;
 
 // Rules that hold for all clients.
 mod commands;
+mod credentials;
 mod digests;
 mod jobs;
 mod leaks;

@@ -316,7 +316,7 @@ impl Part for ContentPart {
     }
 
     fn faults(&self) -> Vec<String> {
-        status::disk::fault(&self.store.status()).into_iter().collect()
+        status::disk::fault(&self.store.status()).into_iter().chain(self.web.sites.faults()).collect()
     }
 
     fn details(&self) -> Vec<String> {

@@ -18,6 +18,7 @@
 //! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
 //! | `request`, `sites` | a client's request, and the origin that it is for |
 //! | `exchange` | a request to the origin: redirects, digests and links |
+//! | `login` | the node's own tokens for a registry |
 //! | `permits`, `health`, `metrics` | each origin's recent permissions, timeouts and counters |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
@@ -39,6 +40,7 @@ mod gate;
 mod get;
 mod health;
 mod index;
+mod login;
 mod metrics;
 mod objects;
 pub(crate) mod peers;

@@ -429,7 +429,8 @@ pub fn is_public(
         // The token may be one that anybody gets.
         return (request.rules.is_registry && is_refusal).then_some(false);
     }
-    if request.rules.is_registry && registry::Challenge::of(response).is_some() {
+    if request.rules.is_registry && !request.rules.has_password && registry::Challenge::of(response).is_some()
+    {
         // A registry demands a token for public images too.
         return None;
     }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Method};
 use naming::{Digest, Name, NameError};
+use percent_encoding::percent_decode_str;
 
-use crate::{Rules, Sha256, fields, name, vendor};
+use crate::{Rules, Sha256, fields, name, registry, vendor};
 
 /// A request without its body.
 #[derive(Clone, Debug)]
@@ -46,6 +47,17 @@ impl Request {
                 || vendor::is_harmless(name)
                 || self.rules.harmless_headers.contains(name))
         })
+    }
+
+    /// Whether the origin may answer a password in this request with a token that allows writes. Any path of a registry may be its token
+    /// server, and a Hugging Face hub has such tokens for Xet.
+    pub fn may_yield_token(&self) -> bool {
+        self.rules.is_registry
+            || registry::is_token_request(self)
+            || percent_decode_str(&self.path)
+                .decode_utf8_lossy()
+                .to_ascii_lowercase()
+                .contains("/xet-write-token")
     }
 
     /// Returns a digest of the URL and the exact credentials, signatures included.

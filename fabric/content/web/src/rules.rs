@@ -54,6 +54,8 @@ pub struct Rules {
     pub grace: Duration,
     /// Whether the origin is an OCI registry.
     pub is_registry: bool,
+    /// Whether the `url` has a password, which the node uses for clients that bring none.
+    pub has_password: bool,
 }
 
 /// Returns the rules of a kind of origins.

@@ -121,7 +121,7 @@ impl WebOrigin {
         let group = table.text("group").map(|group| group.value);
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
-        let rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
+        let mut rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
         let (proxy, bandwidth) = (proxy(table), super::bandwidth(table, "bandwidth"));
         let rack = table.parsed::<Rack>("rack", "a rack, such as \"site/row/rack\"").map(|rack| rack.value);
         for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
@@ -139,6 +139,7 @@ impl WebOrigin {
             );
         }
         let (url, place) = url?;
+        rules.has_password = place.authorization().is_some();
         Some(Self {
             url,
             place,

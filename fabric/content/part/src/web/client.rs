@@ -52,6 +52,19 @@ type Pool = legacy::Client<HttpsConnector<Route>, Body>;
 #[derive(Clone, Copy)]
 pub(super) struct EndsWithConnection;
 
+/// A request on its way to a server, without its body.
+pub(super) struct Outgoing {
+    pub(super) method: Method,
+    pub(super) uri: Uri,
+    pub(super) headers: HeaderMap,
+}
+
+impl Outgoing {
+    pub(super) fn new(method: Method, uri: Uri, headers: HeaderMap) -> Self {
+        Self { method, uri, headers }
+    }
+}
+
 /// The connections of one origin.
 pub(super) struct Client {
     any_version: Pool,
@@ -100,13 +113,8 @@ impl Client {
     }
 
     /// Sends a request as it is, and returns the response before its body has come. Follows no redirects.
-    pub(super) async fn send(
-        &self,
-        method: Method,
-        uri: &Uri,
-        headers: &HeaderMap,
-        body: Body,
-    ) -> Result<Response, UpstreamError> {
+    pub(super) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
+        let Outgoing { method, uri, headers } = outgoing;
         let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);

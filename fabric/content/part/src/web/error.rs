@@ -23,6 +23,10 @@ pub(super) enum UpstreamError {
     Peer { node: NodeId, error: BoxError },
     #[error("slow clients hold all buffers for transfers between nodes; raise `buffers` in [node]")]
     NoMemory,
+    #[error("the node cannot log in to the registry: {0}")]
+    Login(&'static str),
+    #[error("the node cannot log in to the registry: it answers {0}")]
+    LoginUnavailable(StatusCode),
     /// The node has followed a redirect to a host that no setting lists. The client may still reach that host.
     #[error("{error}")]
     Redirect { status: StatusCode, headers: Box<HeaderMap>, error: Box<Self> },
@@ -33,6 +37,7 @@ impl UpstreamError {
         match self {
             Self::Timeout(_) => Reason::Timeout,
             Self::NoMemory => Reason::NoMemory,
+            Self::Login(_) | Self::LoginUnavailable(_) => Reason::OriginError,
             _ => Reason::Unreachable,
         }
     }
@@ -42,6 +47,7 @@ impl UpstreamError {
         match self {
             Self::Redirect { status, headers, .. } => (status, *headers).into_response(),
             Self::NoMemory => (StatusCode::SERVICE_UNAVAILABLE, format!("{self}\n")).into_response(),
+            Self::LoginUnavailable(status) => (status, format!("{self}\n")).into_response(),
             error => (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
         }
     }

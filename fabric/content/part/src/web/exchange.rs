@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -22,24 +22,26 @@ use node_part::BoxError;
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 
-use super::client::Client;
+use super::client::{Client, Outgoing};
 use super::error::UpstreamError;
+use super::login::Login;
 use super::response::{discard, respond};
 
 /// Redirects that the node follows for one request.
 const MAX_REDIRECTS: usize = 5;
 /// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
 const MAX_WAITING: usize = 2048;
-/// Repositories of a registry whose anonymous login is remembered.
-const MAX_LOGINS: usize = 1024;
+/// Maximum number of repositories that are remembered as private.
+const MAX_PRIVATE: usize = 1024;
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
 /// The server of an origin that this node has in its configuration.
 pub(super) struct Server {
     pub(super) place: Place,
-    pub(super) client: Client,
-    /// The last anonymous login to each repository of a registry.
-    pub(super) logins: Cache<String, Login>,
+    client: Client,
+    pub(super) login: Login,
+    /// The time at which each repository last refused an anonymous request of the node.
+    pub(super) private: Cache<String, Instant>,
     /// The challenge of a registry that wants a password with each request.
     pub(super) basic_challenge: OnceLock<HeaderValue>,
     /// Limits the requests that wait for the headers of a response.
@@ -48,40 +50,33 @@ pub(super) struct Server {
     has_told_redirect: AtomicBool,
 }
 
-/// The result of an anonymous login to a repository.
-#[derive(Clone)]
-pub(super) enum Login {
-    /// It reads with this `Authorization`, or without any.
-    Token(Option<HeaderValue>),
-    /// It failed at this time.
-    Refused(Instant),
-}
-
-/// A request on its way to a server.
-struct Outgoing<'a> {
-    rules: &'a Rules,
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
+/// The party for which a request is sent.
+#[derive(Clone, Copy)]
+pub(super) struct Sender {
+    /// The client's address.
+    pub(super) address: IpAddr,
+    /// Whether the node gets a registry's token itself, even without a password.
+    pub(super) logs_in: bool,
 }
 
 impl Server {
     pub(super) fn new(place: Place, client: Client) -> Self {
         Self {
+            login: Login::new(place.clone()),
             place,
             client,
-            logins: Cache::new(MAX_LOGINS),
+            private: Cache::new(MAX_PRIVATE),
             basic_challenge: OnceLock::new(),
             waiting: Semaphore::new(MAX_WAITING),
             has_told_redirect: AtomicBool::new(false),
         }
     }
 
-    /// Sends a request for the URL of `request`, on behalf of `client`.
+    /// Sends a request for the URL of `request`.
     pub(super) async fn exchange(
         &self,
         request: &Request,
-        client: IpAddr,
+        sender: Sender,
         method: Method,
         mut headers: HeaderMap,
         body: Body,
@@ -108,13 +103,23 @@ impl Server {
             Ok(uri) => uri,
             Err(error) => return Ok((StatusCode::BAD_REQUEST, format!("{error}\n")).into_response()),
         };
+        let logs_in = rules.is_registry
+            && (rules.has_password || sender.logs_in)
+            && *place == self.place
+            && !headers.contains_key(header::AUTHORIZATION)
+            && body.is_end_stream();
+        if logs_in && registry::is_ping(request) {
+            return Ok(respond(StatusCode::OK, registry::api_headers(), "{}".into()));
+        }
         self.prepare(request, place, &mut headers);
-        fields::add_proxy(&mut headers, client);
-        let outgoing = Outgoing { rules, method, uri, headers };
-        let mut result =
-            self.client.send(outgoing.method.clone(), &outgoing.uri, &outgoing.headers, body).await;
+        fields::add_proxy(&mut headers, sender.address);
+        let mut outgoing = Outgoing::new(method, uri, headers);
+        let mut result = match logs_in {
+            true => Box::pin(self.login.send(&self.client, &mut outgoing)).await,
+            false => self.client.send(&outgoing, body).await,
+        };
         if matches!(outgoing.method, Method::GET | Method::HEAD) {
-            result = self.complete(&outgoing, result?).await;
+            result = self.complete(rules, &outgoing, result?).await;
         }
         let finish = |headers: &mut HeaderMap| {
             fields::leave_connection(headers);
@@ -153,7 +158,7 @@ impl Server {
         } else if is_linked && name::is_signed(request.query()) {
             // Stores refuse two kinds of credentials.
             headers.remove(header::AUTHORIZATION);
-        } else if let Some(password) = place.authorization() {
+        } else if let Some(password) = place.authorization().filter(|_| !request.may_yield_token()) {
             headers.entry(header::AUTHORIZATION).or_insert(password.clone());
         }
         if request.is_page() {
@@ -170,12 +175,13 @@ impl Server {
     /// Follows the redirects of a response, and finds the digest of its body.
     async fn complete(
         &self,
-        outgoing: &Outgoing<'_>,
+        rules: &Rules,
+        outgoing: &Outgoing,
         mut response: Response,
     ) -> Result<Response, UpstreamError> {
         let mut redirect = None;
         if response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED {
-            (response, redirect) = Box::pin(self.follow(outgoing, response)).await?;
+            (response, redirect) = Box::pin(self.follow(rules, outgoing, response)).await?;
         }
         if !matches!(
             response.status(),
@@ -185,9 +191,9 @@ impl Server {
             return Ok(response);
         }
         let told = redirect.as_ref().unwrap_or(response.headers());
-        let mut digest = outgoing.rules.digest(outgoing.uri.path(), told, response.headers());
+        let mut digest = rules.digest(outgoing.uri.path(), told, response.headers());
         if digest.is_none() && outgoing.method == Method::GET {
-            digest = self.digest_at_head(outgoing, response.headers()).await;
+            digest = self.digest_at_head(rules, outgoing, response.headers()).await;
         }
         digest.inspect(|digest| digest.set(response.headers_mut()));
         redirect.inspect(|redirect| add_redirect(redirect, response.headers_mut()));
@@ -200,10 +206,11 @@ impl Server {
     /// The response of an unlisted host counts only if it is the blob. Otherwise, as with a login page, the client gets the redirect.
     async fn follow(
         &self,
-        outgoing: &Outgoing<'_>,
+        rules: &Rules,
+        outgoing: &Outgoing,
         mut response: Response,
     ) -> Result<(Response, Option<HeaderMap>), UpstreamError> {
-        let Outgoing { rules, method, uri, headers } = outgoing;
+        let Outgoing { method, uri, headers, .. } = outgoing;
         let (status, mut first, mut is_unlisted) = (response.status(), None, false);
         let mut at = uri.clone();
         for _ in 0..MAX_REDIRECTS {
@@ -227,16 +234,15 @@ impl Server {
             } else {
                 follow_redirect(redirect, headers)
             };
+            let redirected = Outgoing::new(method.clone(), next.clone(), headers);
             response =
-                self.client.send(method.clone(), &next, &headers, Body::empty()).await.map_err(|error| {
-                    match is_unlisted {
-                        true => UpstreamError::Redirect {
-                            status,
-                            headers: Box::new(without_body(redirect)),
-                            error: Box::new(error),
-                        },
-                        false => error,
-                    }
+                self.client.send(&redirected, Body::empty()).await.map_err(|error| match is_unlisted {
+                    true => UpstreamError::Redirect {
+                        status,
+                        headers: Box::new(without_body(redirect)),
+                        error: Box::new(error),
+                    },
+                    false => error,
                 })?;
             // A path alone would be taken for one of the origin.
             if let Some(location) = response.headers_mut().get_mut(header::LOCATION)
@@ -263,8 +269,13 @@ impl Server {
     }
 
     /// Asks for the digest of a large body that has no validator. Some mirrors of hubs tell it only in the response to a `HEAD`.
-    async fn digest_at_head(&self, outgoing: &Outgoing<'_>, response: &HeaderMap) -> Option<Sha256> {
-        let Outgoing { rules, uri, headers, .. } = outgoing;
+    async fn digest_at_head(
+        &self,
+        rules: &Rules,
+        outgoing: &Outgoing,
+        response: &HeaderMap,
+    ) -> Option<Sha256> {
+        let Outgoing { uri, headers, .. } = outgoing;
         if rules.digest_headers.is_empty()
             || response.contains_key(header::ETAG)
             || length(response)? < CHUNK_LEN
@@ -273,7 +284,8 @@ impl Server {
         }
         let mut headers = headers.clone();
         headers.remove(header::RANGE);
-        let head = Box::pin(self.client.send(Method::HEAD, uri, &headers, Body::empty())).await.ok()?;
+        let head = Outgoing::new(Method::HEAD, uri.clone(), headers);
+        let head = Box::pin(self.client.send(&head, Body::empty())).await.ok()?;
         let is_same = head.status() == StatusCode::OK && length(head.headers()) == length(response);
         is_same.then(|| rules.digest(uri.path(), head.headers(), response))?
     }

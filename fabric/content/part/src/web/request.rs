@@ -19,6 +19,7 @@ use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
 use node_part::http::Peer;
 
+use super::exchange::Sender;
 use super::response::respond;
 use super::sites::{Site, Target};
 use crate::http::SOURCES;
@@ -92,6 +93,10 @@ impl Request {
             hops: Vec::new(),
             route: OnceLock::new(),
         })
+    }
+
+    pub(super) fn sender(&self) -> Sender {
+        Sender { address: self.client, logs_in: false }
     }
 
     /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.

@@ -175,6 +175,19 @@ impl Sites {
         }
     }
 
+    /// Names the origins whose registries refuse the password in the `url`.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        let is_refused =
+            |site: &&Arc<Site>| site.server.as_ref().is_some_and(|server| server.login.is_refused());
+        let fault = |site: &Arc<Site>| {
+            format!(
+                "the registry of origin {} refuses the node's password; correct it in the origin's `url`",
+                site.name
+            )
+        };
+        self.own().values().filter(is_refused).map(fault).collect()
+    }
+
     fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
         self.own.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -142,7 +142,7 @@ impl Upstream {
     ) -> Result<Response, UpstreamError> {
         if let Some(server) = &request.site.server {
             let response =
-                Box::pin(server.exchange(&request.http, request.client, method, headers, body)).await?;
+                Box::pin(server.exchange(&request.http, request.sender(), method, headers, body)).await?;
             request.site.state.health.responded();
             return Ok(response);
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use axum::http::{Method, StatusCode};
 use fabric_web::Place;
 use fabric_web::collection::{MANIFEST_TYPES, Manifest};
-use fabric_web::registry::{self, Challenge};
+use fabric_web::registry::{self, Challenge, MAX_TOKEN_BYTES, Token};
 use fabric_web::rules::may_visit;
 use node_part::BoxError;
 use serde_json::Value;
@@ -20,8 +20,6 @@ const HINT: &str =
 const DOCKER_HUB: &str = "registry-1.docker.io";
 /// How long a token is used for new orders. It holds for at least a minute.
 const TOKEN_TTL: Duration = Duration::from_secs(20);
-/// The longest response of a token server.
-const MAX_TOKEN: u64 = 64 << 10;
 /// Manifests of one image, at most.
 const MAX_MANIFESTS: usize = 1024;
 
@@ -130,7 +128,7 @@ impl Login {
         if challenge.is_some() || registry::basic_challenge(&response.headers).is_some() {
             login.password = login.password.or_else(|| saved_password(place.host()));
         }
-        if let Some(Challenge { token_url }) = challenge {
+        if let Some(token_url) = challenge.as_ref().map(Challenge::token_url) {
             let is_at_node = token_url.starts_with(&format!("{}/", login.origin.client.node));
             if !is_at_node && !may_visit(place, &token_url.parse()?) {
                 return Err(format!("the registry's token server is not safe to ask: {token_url}").into());
@@ -150,10 +148,8 @@ impl Login {
                 format!("the registry's token server fails: {}", crate::web::with_causes(&*error))
             })?,
         };
-        let issued: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let token = issued["token"].as_str().or(issued["access_token"].as_str());
-        let token = token.filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
-        Ok(format!("Bearer {}", token.ok_or("the registry's token server gives no token")?))
+        let token = Token::parse(&body).ok_or("the registry's token server gives no token")?;
+        Ok(token.authorization.to_str()?.to_owned())
     }
 
     fn request_directly(&self, url: &str) -> Result<Vec<u8>, BoxError> {
@@ -169,7 +165,7 @@ impl Login {
         if response.status() != StatusCode::OK {
             return Err(format!("it answers {}: {HINT}", response.status()).into());
         }
-        response.take(MAX_TOKEN).read_to_end(&mut body)?;
+        response.take(MAX_TOKEN_BYTES as u64).read_to_end(&mut body)?;
         Ok(body)
     }
 }
