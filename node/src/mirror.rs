@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use fabric_web::mirror::{Addresses, Mirror, Setting, parse_all};
+use fabric_web::mirror::{Addresses, Mirror, Setting, parse_all, with_own_port};
 use ipnet::IpNet;
 use node_part::config::values::loopback;
 use node_part::config::{ByteSize, File, quote};
@@ -83,14 +83,15 @@ impl Mirrors {
         let mut text = format!(
             "[content]\nlisten = '{listen}'\nclients = {clients:?}\nmemory = '{memory}'\ndisk = {disk}\ncapacity = '{capacity}'\n"
         );
-        let mut own = *listen;
+        let with_port = with_own_port(&self.mirrors);
         for mirror in &self.mirrors {
             let url = quote(&mirror.secret_url().into());
             text += &format!("[[origin]]\nname = '{}'\nurl = {url}\n{}", mirror.name, mirror.further_keys());
             text.extend(mirror.preset.kind().map(|kind| format!("kind = '{kind}'\n")));
-            if mirror.preset.needs_port() {
-                let next = own.port().checked_add(u16::from(own.port() != 0));
-                own.set_port(next.ok_or("--listen: each registry takes the next port, so give a lower one")?);
+            if let Some(index) = with_port.iter().position(|other| *other == mirror) {
+                let mut own = *listen;
+                let port = own.port().checked_add(if own.port() == 0 { 0 } else { index as u16 + 1 });
+                own.set_port(port.ok_or("--listen: some mirrors take the next ports, so give a lower one")?);
                 text += &format!("listen = '{own}'\n");
             }
         }
@@ -109,9 +110,7 @@ impl Mirrors {
     fn explanation(&self, serves: &[String]) -> Vec<String> {
         let port = |name: &str| {
             let address = serves.iter().find_map(|words| words.strip_prefix(name)?.strip_prefix(" http://"));
-            address
-                .and_then(|address| address.trim_end_matches('/').rsplit(':').next()?.parse().ok())
-                .unwrap_or(0)
+            address.and_then(|address| address.trim_end_matches('/').rsplit(':').next()?.parse().ok())
         };
         let (host, mut lines) = (self.host(), Vec::new());
         for mirror in &self.mirrors {
@@ -120,8 +119,11 @@ impl Mirrors {
                 mirror.server(),
                 mirror.preset.word()
             ));
-            let addresses =
-                Addresses { host: &host, shared_port: port("files"), own_port: port(&mirror.name) };
+            let addresses = Addresses {
+                host: &host,
+                shared_port: port("files").unwrap_or(0),
+                own_port: port(&mirror.name),
+            };
             for Setting { client, text } in mirror.settings(addresses) {
                 lines.push(format!("  # {client}"));
                 lines.extend(text.lines().map(|line| format!("  {line}")));
@@ -201,14 +203,17 @@ mod tests {
     }
 
     #[test]
-    fn each_registry_takes_the_next_port() {
-        let file = mirrors(&["docker.io", "pypi.org", "ghcr.io"], "").file().unwrap();
-        let config = content_part::Config::read(&file.document()).unwrap();
-        let port = |name| match &config.origins[name] {
-            content_part::config::Place::Web(web) => web.listen.map(|listen| listen.port()),
-            content_part::config::Place::Folder(_) => None,
+    fn registries_take_the_next_ports_and_then_indexes_that_would_share_one() {
+        let ports = |names: &[&str]| {
+            let file = mirrors(names, "").file().unwrap();
+            let config = content_part::Config::read(&file.document()).unwrap();
+            Vec::from_iter(names.iter().map(|name| match &config.origins[*name] {
+                content_part::config::Place::Web(web) => web.listen.map(|listen| listen.port()),
+                content_part::config::Place::Folder(_) => None,
+            }))
         };
-        assert_eq!(["docker.io", "pypi.org", "ghcr.io"].map(port), [Some(9341), None, Some(9342)]);
+        assert_eq!(ports(&["docker.io", "pypi.org", "ghcr.io"]), [Some(9341), None, Some(9342)]);
+        assert_eq!(ports(&["pypi.org", "ghcr.io", "test.pypi.org"]), [9342, 9341, 9343].map(Some));
         assert!(mirrors(&["docker.io"], "127.0.0.1:65535").file().is_err());
     }
 

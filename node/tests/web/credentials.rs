@@ -1,7 +1,7 @@
 //! A credential reaches only the origin that it is meant for, and the operator's reaches no client.
 
 use crate::client::get;
-use crate::nodes::Nodes;
+use crate::nodes::{LISTEN, Nodes, listener};
 use crate::origin::{Flag, Origin, Reply};
 
 /// The `Authorization` for `alice:secret`.
@@ -68,4 +68,27 @@ fn a_registry_without_tokens_gets_the_password_with_each_pull() {
     });
     let nodes = Nodes::start(&origin.section("web", "kind = 'registry'").replace("//", "//alice:secret@"));
     get(&nodes.url(0, "web/v2/app/tags/list"), &[]).assert(200, b"tags");
+}
+
+#[test]
+fn cookies_and_netrc_passwords_stay_away_from_other_origins() {
+    let [private, other, public] = [(); 3].map(|()| {
+        Origin::start(|request| match request.target.as_str() {
+            "/login" => Reply::new(200, "").with("set-cookie", "session=1; Path=/; HttpOnly"),
+            _ => Reply::new(200, [request.header("cookie"), request.header("authorization")].concat()),
+        })
+    });
+    let sections = [
+        private.section("private", LISTEN),
+        other.section("other", LISTEN),
+        public.section("public", "credentials = 'none'"),
+    ];
+    let nodes = Nodes::start(&sections.concat());
+    let curl = |options: &str, url: String| nodes.shell.run(&format!("curl -fsS {options} {url}"));
+    curl("-c jar", listener(&nodes[0], "private") + "/login");
+    assert_eq!(curl("-b jar", nodes.url(1, "private/a")), "session=1");
+    assert_eq!(curl("-b jar", nodes.url(1, "other/a")), "");
+    assert_eq!(curl("-b jar", listener(&nodes[0], "other") + "/a"), "");
+    nodes.shell.write(".netrc", "machine 127.0.0.1 login alice password secret\n");
+    assert_eq!(["private/a", "public/a"].map(|path| curl("--netrc", nodes.url(0, path))), [ALICE, ""]);
 }

@@ -68,7 +68,7 @@ use axum::response::Response;
 use fabric_content::{Content, Stripe};
 use fabric_store::Store;
 use fabric_web::outcome::CACHE_STATUS;
-use fabric_web::{Outcome, Reason, decision, seek};
+use fabric_web::{Outcome, Reason, cookies, decision, seek};
 use node_part::http::OnDemand;
 
 use crate::bandwidth::Limiter;
@@ -149,6 +149,12 @@ impl Web {
             response = pace_seek(response);
         }
         if !request.is_from_peer {
+            if response.headers().contains_key(header::SET_COOKIE)
+                && self.sites.are_several()
+                && !request.has_host_of_origin()
+            {
+                cookies::mark(&request.site.identity, response.headers_mut());
+            }
             request.site.state.metrics.count_request(outcome, began.elapsed());
         }
         response

@@ -13,6 +13,7 @@
 //! | [`request`] | a request, as the decisions see it |
 //! | [`body`] | which bytes of which body a response has |
 //! | [`sharing`] | which clients may share a body |
+//! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`sparse`] | the cached byte ranges of a body |
 //! | [`seek`] | ranges that a client may leave early |
@@ -28,6 +29,8 @@
 
 pub mod body;
 pub mod collection;
+pub mod cookies;
+pub mod credentials;
 pub mod decision;
 pub mod fields;
 pub mod links;

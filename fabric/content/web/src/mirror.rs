@@ -12,7 +12,7 @@ pub use settings::{Addresses, Setting};
 
 use crate::Place;
 
-/// The most mirrors of one node. Each registry takes a port, and each origin takes memory for its tables.
+/// The most mirrors of one node. Each may take a port, and takes memory for its tables.
 pub const MAX_MIRRORS: usize = 32;
 /// The longest name without the number that tells equal names apart. An origin's name has at most 64 characters.
 const MAX_NAME: usize = 60;
@@ -80,6 +80,21 @@ pub fn parse_all<T: AsRef<str>>(texts: &[T]) -> Result<Vec<Mirror>, (usize, BadM
         mirrors.push(mirror);
     }
     Ok(mirrors)
+}
+
+/// Returns the mirrors that have a port of their own, in the order of these ports.
+///
+/// The clients of a registry accept no path in front. pip, uv and git reuse a password for all URLs with the same host and port, so their
+/// mirrors must not share a port with another one.
+pub fn with_own_port(mirrors: &[Mirror]) -> Vec<&Mirror> {
+    let (mut own, others): (Vec<_>, Vec<_>) =
+        mirrors.iter().partition(|mirror| mirror.preset == Preset::Registry);
+    if others.len() > 1 {
+        own.extend(
+            others.into_iter().filter(|mirror| matches!(mirror.preset, Preset::Pypi | Preset::GitLfs)),
+        );
+    }
+    own
 }
 
 impl Mirror {

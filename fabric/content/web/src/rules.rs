@@ -8,6 +8,7 @@ use http::uri::Uri;
 use http::{StatusCode, uri};
 use percent_encoding::percent_decode_str;
 
+use crate::credentials::Credentials;
 use crate::fields::{has_directive, is_harmless, only, words};
 use crate::{Place, Sha256};
 
@@ -34,6 +35,8 @@ pub struct Rules {
     pub links: Vec<Place>,
     /// Whether these servers get credentials. A client takes them for the origin, and sends them the origin's password.
     pub link_credentials: bool,
+    /// The credentials of clients that the origin gets.
+    pub credentials: Credentials,
     /// Keys that are hidden in the JSON of these pages.
     pub drop_keys: Vec<String>,
     /// Fields that replies lose: `name`, or `name: text` for the values that contain the text.

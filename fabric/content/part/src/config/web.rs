@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::http::HeaderName;
 use axum::http::uri::Authority;
 use fabric_switch::intercept;
+use fabric_web::credentials::Credentials;
 use fabric_web::rules::{DIGEST, KINDS};
 use fabric_web::{Place, Rules};
 use ipnet::IpNet;
@@ -22,7 +23,7 @@ const MAX_REMEMBER_S: u64 = 10;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 23] = [
+const KEYS: [&str; 24] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -36,6 +37,7 @@ const KEYS: [&str; 23] = [
     "rewrite",
     "links",
     "link_credentials",
+    "credentials",
     "drop_keys",
     "drop_headers",
     "digest_paths",
@@ -122,6 +124,9 @@ impl WebOrigin {
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
         let mut rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
+        let credentials =
+            [("all", Credentials::All), ("tokens", Credentials::Tokens), ("none", Credentials::None)];
+        let credentials = table.word("credentials", &credentials).map(|word| word.value);
         let (proxy, bandwidth) = (proxy(table), super::bandwidth(table, "bandwidth"));
         let rack = table.parsed::<Rack>("rack", "a rack, such as \"site/row/rack\"").map(|rack| rack.value);
         for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
@@ -139,6 +144,7 @@ impl WebOrigin {
             );
         }
         let (url, place) = url?;
+        rules.credentials = credentials.unwrap_or_else(|| Credentials::of_host(place.host()));
         rules.has_password = place.authorization().is_some();
         Some(Self {
             url,

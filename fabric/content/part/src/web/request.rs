@@ -13,7 +13,7 @@ use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Fault, FetchedFrom, Route, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
-use fabric_web::{fields, name};
+use fabric_web::{cookies, fields, name};
 use headers::HeaderMapExt as _;
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
@@ -64,6 +64,8 @@ impl Request {
     pub(crate) fn new(method: Method, target: Target, mut headers: HeaderMap, peer: Peer) -> Option<Self> {
         let Target { site, front, path, query } = target;
         fields::leave_connection(&mut headers);
+        cookies::filter(&site.identity, &mut headers);
+        site.rules.credentials.filter(&method, &mut headers);
         let with_sources = headers.remove(SOURCES).is_some();
         let host = headers.get(header::HOST).map_or(Ok("localhost"), |host| host.to_str()).ok()?;
         if !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte)) {
@@ -93,6 +95,12 @@ impl Request {
             hops: Vec::new(),
             route: OnceLock::new(),
         })
+    }
+
+    /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
+    pub(super) fn has_host_of_origin(&self) -> bool {
+        let host = self.http.node.split_once("://").map(|(_, host)| host);
+        self.site.server.as_ref().is_some_and(|server| host == Some(server.place.host()))
     }
 
     pub(super) fn sender(&self) -> Sender {

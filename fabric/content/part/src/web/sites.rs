@@ -156,6 +156,11 @@ impl Sites {
         )
     }
 
+    /// Whether the node has or has served more than one HTTP origin.
+    pub(super) fn are_several(&self) -> bool {
+        self.states.lock().unwrap_or_else(PoisonError::into_inner).len() > 1
+    }
+
     /// Returns the bytes that all origins have sent, headers included.
     pub(crate) fn received(&self) -> u64 {
         self.connector.received()

@@ -83,11 +83,6 @@ impl Preset {
         }
     }
 
-    /// Returns whether its origins need a port of their own, because their clients accept no path in front.
-    pub fn needs_port(self) -> bool {
-        self == Self::Registry
-    }
-
     /// Returns its well-known hosts. `*` stands for any text.
     pub(super) fn hosts(self) -> &'static [&'static str] {
         match self {
@@ -134,7 +129,7 @@ impl Preset {
         Self::ALL.into_iter().find(|preset| preset.word() == word)
     }
 
-    pub(super) fn of_host(host: &str) -> Self {
+    pub(crate) fn of_host(host: &str) -> Self {
         Self::ALL.into_iter().find(|preset| preset.knows(host)).unwrap_or(Self::Http)
     }
 

@@ -9,8 +9,8 @@ pub struct Addresses<'a> {
     pub host: &'a str,
     /// The node's main HTTP port, which serves each origin under its name.
     pub shared_port: u16,
-    /// The origin's own port, if it [needs one](Preset::needs_port).
-    pub own_port: u16,
+    /// The origin's own port, if it [has one](super::with_own_port).
+    pub own_port: Option<u16>,
 }
 
 /// The setting of one client.
@@ -31,9 +31,11 @@ impl Mirror {
     pub fn settings(&self, addresses: Addresses<'_>) -> Vec<Setting> {
         let (name, host) = (&self.name, addresses.host);
         let node = format!("http://{host}:{}", addresses.shared_port);
-        let url = format!("{node}/{name}");
+        let url = addresses
+            .own_port
+            .map_or_else(|| format!("{node}/{name}"), |port| format!("http://{host}:{port}"));
         let (client, text) = match self.preset {
-            Preset::Registry => return self.registry_settings(&node, addresses),
+            Preset::Registry => return self.registry_settings(&node, &url),
             Preset::HuggingFace => ("huggingface_hub", format!("export HF_ENDPOINT={url}")),
             Preset::Pypi => {
                 ("pip", format!("export PIP_INDEX_URL={url}/{} PIP_TRUSTED_HOST={host}", self.index))
@@ -64,9 +66,8 @@ impl Mirror {
         vec![setting(client, text)]
     }
 
-    fn registry_settings(&self, node: &str, addresses: Addresses<'_>) -> Vec<Setting> {
-        let (registry, own) =
-            (self.preset.name(self.authority()), format!("{}:{}", addresses.host, addresses.own_port));
+    fn registry_settings(&self, node: &str, url: &str) -> Vec<Setting> {
+        let (registry, own) = (self.preset.name(self.authority()), url.trim_start_matches("http://"));
         let mut settings = vec![
             setting(
                 &format!("containerd, in /etc/containerd/certs.d/{registry}/hosts.toml"),

@@ -4,8 +4,6 @@ use url::ParseError;
 use super::*;
 use crate::rules::KINDS;
 
-const ADDRESSES: Addresses<'_> = Addresses { host: "node", shared_port: 9340, own_port: 9341 };
-
 fn parse(text: &str) -> Result<Mirror, BadMirror> {
     Mirror::parse(text)
 }
@@ -13,7 +11,11 @@ fn parse(text: &str) -> Result<Mirror, BadMirror> {
 /// Returns all that a node prints for a value of `--mirror`.
 fn printed(text: &str) -> String {
     match parse(text) {
-        Ok(mirror) => format!("{} {} {:?}", mirror.name, mirror.server(), mirror.settings(ADDRESSES)),
+        Ok(mirror) => {
+            let own_port = (mirror.preset == Preset::Registry).then_some(9341);
+            let settings = mirror.settings(Addresses { host: "node", shared_port: 9340, own_port });
+            format!("{} {} {settings:?}", mirror.name, mirror.server())
+        }
         Err(error) => error.to_string(),
     }
 }
