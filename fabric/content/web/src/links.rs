@@ -90,6 +90,32 @@ impl<'a> Links<'a> {
     }
 }
 
+/// The address at which a client has reached an origin.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Base {
+    /// `http://HOST`
+    #[prost(string, tag = "1")]
+    pub(crate) node: String,
+    /// The path in front of the origin's paths, such as `/NAME`.
+    #[prost(string, tag = "2")]
+    pub(crate) front: String,
+}
+
+impl Base {
+    /// Points `Location` and `Link` at a `new` address, where they lead to this one.
+    pub(crate) fn move_links(&self, new: &Self, headers: &mut HeaderMap) {
+        let moved = |link: &str| {
+            let (node, path) = link.strip_prefix(&self.node).map_or(("", link), |path| (&new.node, path));
+            let rest = path
+                .strip_prefix(&self.front)
+                .filter(|rest| rest.starts_with('/') && !rest.starts_with("//"));
+            rest.map_or_else(|| link.to_owned(), |rest| [node, &new.front, rest].concat())
+        };
+        change(headers, header::LOCATION, moved);
+        change(headers, header::LINK, |links| between(links, "<", '>', moved));
+    }
+}
+
 /// Replaces texts in a page that comes in pieces.
 pub struct Rewriter {
     finder: AhoCorasick,

@@ -135,14 +135,25 @@ impl Mirror {
     }
 
     /// Returns the keys of the origin that its `kind` does not set, as lines of TOML.
-    pub fn further_keys(&self) -> &'static str {
-        match (self.preset, self.authority()) {
+    pub fn further_keys(&self) -> String {
+        let hosts = match (self.preset, self.authority()) {
             (Preset::Pypi, "pypi.org") => "links = ['https://files.pythonhosted.org']\n",
             (Preset::Pypi, "test.pypi.org") => "links = ['https://test-files.pythonhosted.org']\n",
             (Preset::Cargo, "index.crates.io") => "links = ['https://static.crates.io']\n",
             (Preset::Go, "proxy.golang.org") => "follow = ['storage.googleapis.com']\n",
             _ => "",
+        };
+        if self.preset.kind() != Some("packages") {
+            return hosts.to_owned();
         }
+        // The index of one package manager is an ordinary file in the repository of another.
+        let indexes = [
+            (Preset::Cargo, "!*/config.json"),
+            (Preset::Helm, "!*/index.yaml"),
+            (Preset::Conda, "!*repodata.json"),
+        ];
+        let files = indexes.iter().filter(|(preset, _)| *preset != self.preset).map(|(_, pattern)| pattern);
+        format!("{hosts}rewrite = {:?}\n", Vec::from_iter(files))
     }
 }
 

@@ -18,6 +18,7 @@ use naming::{Component, Digest, Name, NameError};
 
 use crate::body::{Body, Part, Validator, settled_time};
 use crate::fields::{self, accepts, bare_tag, only, words};
+use crate::links::Base;
 use crate::sharing::{self, Audience};
 use crate::{Reason, Request, Sha256, vendor};
 pub(crate) use stored::may_have_frames;
@@ -70,6 +71,8 @@ pub struct Record {
     accepted: Option<HeaderValue>,
     /// The secondary cache key.
     variant: Vec<u8>,
+    /// The address to which the links in the headers lead, for an index whose body has none. Such an index serves clients at all addresses.
+    base: Option<Base>,
 }
 
 impl Record {
@@ -100,7 +103,9 @@ impl Record {
         {
             return Err(Reason::LargeHeaders);
         }
-        let variant = sharing::variant(request, &body.validator, audience, response);
+        let is_index = body.validator == Validator::Weak;
+        let has_links = is_index && request.has_links();
+        let variant = sharing::variant(request, &body.validator, audience, response, has_links);
         let record = Self {
             object: object(&request.key, &body, audience, &variant, &[])?,
             status: if is_whole { status } else { StatusCode::OK },
@@ -110,6 +115,7 @@ impl Record {
             headers,
             accepted: body.encoding.as_ref().and(request.headers.get(header::ACCEPT_ENCODING)).cloned(),
             variant,
+            base: (is_index && !has_links).then(|| base(request)),
             body,
         };
         // Decoding copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
@@ -122,6 +128,16 @@ impl Record {
         self.body.digest().filter(|_| self.body.encoding.is_none())?.set(&mut headers);
         let record = Self::new(request, self.body.clone(), StatusCode::PARTIAL_CONTENT, &headers).ok()?;
         Some(Self { is_public: false, ..record })
+    }
+
+    /// Returns the record with the links in its headers pointed at the address that a request has used.
+    pub fn rebased(mut self: Arc<Self>, request: &Request) -> Arc<Self> {
+        let is_other = |old: &&Base| old.node != request.node || old.front != request.front;
+        if let Some(old) = self.base.as_ref().filter(is_other).cloned() {
+            let record = Arc::make_mut(&mut self);
+            old.move_links(record.base.insert(base(request)), &mut record.headers);
+        }
+        self
     }
 
     /// Completes the record of an index, whose bytes are known only after they have passed. `content` identifies them.
@@ -147,8 +163,16 @@ impl Record {
                 || words(&request.headers, header::ACCEPT).all(|word| word == "*/*")
                 || accepts(&request.headers, header::ACCEPT, kind)
         };
-        self.has_audience(request, &self.headers)
-            && sharing::variant(request, &self.body.validator, self.audience, &self.headers) == self.variant
+        // Up to version 0.3.0 no index had a `base`, and some files were rewritten because their paths resemble those of pages.
+        let may_have_links = self.body.validator == Validator::Weak && self.base.is_none();
+        let has_right_links = match may_have_links {
+            true => request.is_page() || !request.rules.resembles_page(request.path_at_server()),
+            false => !request.has_links(),
+        };
+        has_right_links
+            && self.has_audience(request, &self.headers)
+            && sharing::variant(request, &self.body.validator, self.audience, &self.headers, may_have_links)
+                == self.variant
             && self.body.encoding.as_ref().is_none_or(is_decodable)
             && self.headers.get(header::CONTENT_TYPE).is_none_or(is_acceptable)
     }
@@ -167,7 +191,8 @@ impl Record {
         let texts = self.headers.iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
         let headers = self.headers.capacity() * SLOT_BYTES + texts.sum::<usize>();
         let accepted = self.accepted.as_ref().map_or(0, HeaderValue::len);
-        size_of::<Self>() + self.object.name.as_bytes().len() + self.variant.len() + accepted + headers
+        let base = self.base.as_ref().map_or(0, |base| base.node.len() + base.front.len());
+        size_of::<Self>() + base + self.object.name.as_bytes().len() + self.variant.len() + accepted + headers
     }
 
     /// Returns the freshness lifetime that was left when the response was cached.
@@ -308,6 +333,10 @@ fn object(
     Ok(Object { name, length: body.length })
 }
 
+fn base(request: &Request) -> Base {
+    Base { node: request.node.clone(), front: request.front.clone() }
+}
+
 fn begins_with(name: &HeaderName, prefixes: &[&str]) -> bool {
     prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
 }
@@ -392,5 +421,34 @@ pub(crate) mod tests {
                 .map(|kinds| list.is_variant_for(&pull(kinds))),
             [true, true, false]
         );
+    }
+
+    fn index(request: &Request, fields: &[(&str, &str)]) -> Arc<Record> {
+        let body = Body { validator: Validator::Weak, length: 0, encoding: None };
+        Arc::new(Record::new(request, body, StatusCode::OK, &headers(fields)).unwrap())
+    }
+
+    #[test]
+    fn a_file_that_was_cached_as_a_page_is_fetched_again() {
+        let file = request("huggingface", "/api/resolve-cache/models/a/b/c0/tree/rows.json", &[]);
+        let mut page = file.clone();
+        Arc::make_mut(&mut page.rules).rewrite.retain(|pattern| !pattern.starts_with('!'));
+        assert!(index(&page, &[]).is_variant_for(&page) && !index(&page, &[]).is_variant_for(&file));
+        assert!(index(&file, &[]).is_variant_for(&file) && !index(&file, &[]).is_variant_for(&page));
+    }
+
+    #[test]
+    fn only_a_page_is_bound_to_the_address_of_the_node() {
+        let elsewhere = |path| Request {
+            node: "https://other".into(),
+            front: String::new(),
+            ..request("packages", path, &[])
+        };
+        assert!(!index(&request("packages", "/a/", &[]), &[]).is_variant_for(&elsewhere("/a/")));
+        let links = [("location", "/web/b"), ("link", "<http://node/web/c>, <http://node2/web/d>")];
+        let record = index(&request("packages", "/a", &[]), &links).rebased(&elsewhere("/a"));
+        assert!(record.is_variant_for(&elsewhere("/a")));
+        assert_eq!(record.headers["location"], "/b");
+        assert_eq!(record.headers["link"], "<https://other/c>, <http://node2/web/d>");
     }
 }

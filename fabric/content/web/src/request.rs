@@ -81,7 +81,17 @@ impl Request {
 
     /// Whether the response is a page whose links are rewritten.
     pub fn is_page(&self) -> bool {
-        self.rules.rewrites(self.rules.linked(&self.path).map_or(&self.path, |(_, path)| path))
+        self.rules.rewrites(self.path_at_server())
+    }
+
+    /// Whether the body has links that the node points at itself.
+    pub fn has_links(&self) -> bool {
+        self.is_page()
+    }
+
+    /// Returns the path without the prefix that names one of the origin's `links`.
+    pub(crate) fn path_at_server(&self) -> &str {
+        self.rules.linked(&self.path).map_or(&self.path, |(_, path)| path)
     }
 
     /// Whether the response is cached even without a length or a strong validator.

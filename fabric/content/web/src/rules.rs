@@ -75,16 +75,16 @@ pub const KINDS: [(&str, Kind); 6] = [
     // A client that sees any trace of Xet fetches bodies by that protocol, past the node.
     ("huggingface", || Rules {
         follow: texts(&["*.huggingface.co", "*.hf.co"]),
-        rewrite: texts(&["/api/*/tree/*", "/api/*/paths-info/*"]),
+        rewrite: texts(&["/api/*/tree/*", "/api/*/paths-info/*", "!/api/resolve-cache/*"]),
         indexes: texts(&["/api/*", "*/resolve/*", "!*-token/*", "!*-token"]),
         drop_keys: texts(&["xetHash"]),
         drop_headers: texts(&["x-xet-hash", "x-xet-refresh-route", "link: xet-auth"]),
         digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
         ..Rules::default()
     }),
-    ("npm", || Rules { rewrite: texts(&["*", "!*.tgz"]), ..Rules::default() }),
+    ("npm", || Rules { rewrite: texts(&["*", "!*.tgz", "!/*/-/*.*", "!/download/*/*"]), ..Rules::default() }),
     ("packages", || Rules {
-        rewrite: texts(&["*/", "*/config.json", "*/index.yaml", "*repodata.json"]),
+        rewrite: texts(&["*/", "*/config.json", "*/index.yaml", "*repodata.json", "!*-repodata.json"]),
         indexes: texts(&["*"]),
         digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
         ..Rules::default()
@@ -106,6 +106,11 @@ impl Rules {
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
         is_listed(&self.rewrite, path)
+    }
+
+    /// Whether a path fits a pattern of `rewrite`, even if another pattern excludes it.
+    pub(crate) fn resembles_page(&self, path: &str) -> bool {
+        self.rewrite.iter().any(|pattern| matches(pattern, path))
     }
 
     /// Whether a path is listed in `indexes`.
@@ -294,8 +299,17 @@ mod tests {
     }
 
     #[test]
-    fn archives_are_not_rewritten() {
-        assert!(kind("npm").rewrites("/@a/b") && !kind("npm").rewrites("/@a/b/-/b-1.0.0.tgz"));
+    fn files_are_not_rewritten() {
+        for (name, page, file) in [
+            ("npm", "/@a/b", "/@a/b/-/b-1.0.0.tgz"),
+            ("npm", "/b.tar", "/b/-/b-1.0.0.tar"),
+            ("npm", "/download/latest", "/download/@a/b/1.0.0/0a1b"),
+            ("packages", "/noarch/current_repodata.json", "/org/a/1/a-1-repodata.json"),
+            ("huggingface", "/api/models/a/b/tree/main", "/api/resolve-cache/models/a/b/c0/tree/rows.json"),
+            ("huggingface", "/api/models/a/b/paths-info/main", "/api/resolve-cache/models/a/paths-info/c0/x"),
+        ] {
+            assert!(kind(name).rewrites(page) && !kind(name).rewrites(file), "{file}");
+        }
     }
 
     #[test]

@@ -67,12 +67,13 @@ fn is_hash(tag: &HeaderValue) -> bool {
 /// Returns the secondary cache key: a digest of all that may have chosen this body among others with the same validator. Empty if
 /// there is nothing.
 ///
-/// That is the headers in `Vary`, the user unless the body is for everyone, and the node's address if the body may have links to it.
+/// That is the headers in `Vary`, the user unless the body is for everyone, and the node's address if the body `may_have_links` to it.
 pub(crate) fn variant(
     request: &Request,
     validator: &Validator,
     audience: Audience,
     response: &HeaderMap,
+    may_have_links: bool,
 ) -> Vec<u8> {
     if matches!(validator, Validator::Digest(_)) {
         return Vec::new();
@@ -100,10 +101,12 @@ pub(crate) fn variant(
             lines.push(request.query().into());
         }
     }
-    if *validator == Validator::Weak {
+    if may_have_links {
         let links = request.rules.links.iter().map(|place| place.root() + place.path());
         let rewriting: Vec<String> = links.chain(request.rules.drop_keys.iter().cloned()).collect();
         lines.push(format!("links to {}{} {}", request.node, request.front, rewriting.join(" ")).into());
+    } else if *validator == Validator::Weak && request.is_page() {
+        lines.push(format!("hides {}", request.rules.drop_keys.join(" ")).into());
     }
     lines.sort();
     if lines.is_empty() { Vec::new() } else { Digest::of(&lines.join(&b'\n')).as_bytes().to_vec() }
@@ -166,7 +169,7 @@ mod tests {
     #[test]
     fn a_variant_depends_on_the_user_and_not_on_the_request() {
         let of = |target, fields: &[_]| {
-            variant(&request("", target, fields), &tag(NGINX), Audience::SameUser, &HeaderMap::new())
+            variant(&request("", target, fields), &tag(NGINX), Audience::SameUser, &HeaderMap::new(), false)
         };
         let signed = |text, id| of("/a", &[("authorization", text), ("x-ms-client-request-id", id)]);
         assert_eq!(signed("SharedKey alice:1", "1"), signed("SharedKey alice:2", "2"));

@@ -69,7 +69,7 @@ impl Get<'_> {
         }
         let is_borrowed = known.is_none();
         let record = match known {
-            Some(record) => record,
+            Some(record) => record.rebased(&request.http),
             None => {
                 let digest =
                     cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);

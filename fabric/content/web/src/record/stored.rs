@@ -16,6 +16,7 @@ use prost::Message;
 use super::Record;
 use crate::body::{Body, Part, Validator};
 use crate::fields::{self, Field};
+use crate::links::Base;
 use crate::sharing::{self, Audience};
 
 /// The format that this release writes.
@@ -44,6 +45,9 @@ struct Stored {
     /// Present only for a body with a [weak](Validator::Weak) validator.
     #[prost(uint32, optional, tag = "9")]
     index_status: Option<u32>,
+    /// Version 0.3.0 ignores this field. It finds no request for the variant of such a record.
+    #[prost(message, optional, tag = "10")]
+    base: Option<Base>,
 }
 
 /// A stored record that cannot be used.
@@ -69,6 +73,7 @@ impl Record {
             accepted: self.accepted.as_ref().map(|value| value.as_bytes().to_vec()),
             is_public: self.is_public,
             variant: self.variant.clone(),
+            base: self.base.clone(),
             format: FORMAT,
             is_for_everyone: self.audience == Audience::Everyone,
             has_checksums: self.has_checksums,
@@ -113,6 +118,7 @@ impl Record {
             headers,
             accepted: stored.accepted.map(HeaderValue::try_from).transpose().map_err(|_| Damaged)?,
             variant: stored.variant,
+            base: stored.base,
         })
     }
 }
