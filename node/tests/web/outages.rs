@@ -206,3 +206,54 @@ fn a_peer_answers_a_head_during_an_outage() {
         (send("HEAD", &nodes.url(1, "web/a"), &[], b"").status == 200).then_some(())
     });
 }
+
+#[test]
+fn a_write_through_the_node_ends_stale_reads() {
+    let (origin, failure) = failing(|request| match (request.method.as_str(), request.target.as_str()) {
+        ("GET" | "HEAD", _) => request.file("1", b"old"),
+        (_, "/b/refused") => Reply::new(403, ""),
+        (_, "/b/form") => Reply::new(201, "").with("location", "/b/created"),
+        _ => Reply::new(200, ""),
+    });
+    let mut nodes = Nodes::start(&origin.section("web", ""));
+    let url = |nodes: &Nodes, node, path: &str| nodes.url(node, &format!("web/b/{path}"));
+    let writes = [
+        ("refused", "PUT", "refused", ""),
+        ("replaced", "PUT", "replaced?x-id=PutObject", "new"),
+        ("deleted", "DELETE", "deleted", ""),
+        ("parts", "POST", "parts?uploadId=1", "list"),
+        ("created", "POST", "form", "new"),
+        ("a%20%26%25", "POST", "?delete", "<Delete><Object><Key>a &amp;%</Key></Object></Delete>"),
+    ];
+    for (path, method, target, body) in writes {
+        get(&url(&nodes, 0, path), &[]).assert(200, b"old");
+        send(method, &url(&nodes, 0, target), &[], body.as_bytes());
+    }
+    get(&url(&nodes, 1, "at-peer"), &[]).assert(200, b"old");
+    send("PUT", &url(&nodes, 0, "at-peer"), &[], b"new");
+    failure.store(503, SeqCst);
+    assert_eq!(get(&url(&nodes, 0, "at-peer"), &[]).status, 503);
+    let statuses = |nodes: &Nodes| writes.map(|(path, ..)| get(&url(nodes, 0, path), &[]).status);
+    assert_eq!(statuses(&nodes), [200, 503, 503, 503, 503, 503]);
+    nodes.restart(0);
+    assert_eq!(statuses(&nodes), [200, 503, 503, 503, 503, 503]);
+}
+
+#[test]
+fn a_response_that_a_write_has_overtaken_is_not_served_stale() {
+    let written = Flag::new();
+    let (origin, failure) = failing(move |request| {
+        wait("the write", || (request.method == "PUT" || written.is_set()).then_some(()));
+        request.file("1", b"old")
+    });
+    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let url = nodes.url(0, "web/a");
+    std::thread::scope(|scope| {
+        scope.spawn(|| get(&url, &[]).assert(200, b"old"));
+        wait("the read", || origin.requests().pop());
+        send("PUT", &url, &[], b"new");
+        written.set();
+    });
+    failure.store(503, SeqCst);
+    assert_eq!(get(&url, &[]).status, 503);
+}

@@ -60,7 +60,6 @@ mod upstream;
 mod window;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header;
@@ -123,7 +122,6 @@ impl Web {
 
     /// Answers a request of a client or of another node, and reports its [`Outcome`].
     pub(crate) async fn answer(&self, mut request: Request, body: Body) -> Response {
-        let began = Instant::now();
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
@@ -155,7 +153,7 @@ impl Web {
             {
                 cookies::mark(&request.site.identity, response.headers_mut());
             }
-            request.site.state.metrics.count_request(outcome, began.elapsed());
+            request.site.state.metrics.count_request(outcome, request.began.elapsed());
         }
         response
     }

@@ -15,6 +15,7 @@
 //! | [`sharing`] | which clients may share a body |
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
+//! | [`mod@write`] | the URLs that a write invalidates |
 //! | [`sparse`] | the cached byte ranges of a body |
 //! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
@@ -51,6 +52,7 @@ pub mod sharing;
 pub mod sigv4;
 pub mod sparse;
 pub mod vendor;
+pub mod write;
 
 pub use body::{Body, Part};
 pub use outcome::{Outcome, Reason};

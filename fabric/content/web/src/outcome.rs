@@ -1,9 +1,16 @@
 //! What the cache did with a request, and why. `Cache-Status`, the request log and the metrics all read this value.
 
-use http::{HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The header of RFC 9211.
 pub const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
+
+/// Whether a node has served a response from its cache without the origin's confirmation.
+pub fn is_unconfirmed(response: &HeaderMap) -> bool {
+    crate::fields::words(response, CACHE_STATUS)
+        .filter_map(|member| member.strip_prefix("smartswitch; "))
+        .any(|outcome| outcome == "hit" || outcome.contains("stale-if-error"))
+}
 
 /// What the cache did with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -50,7 +50,7 @@ impl Get<'_> {
                 None => Reason::NoMemory,
             },
             Ok(Admission::Headers(record)) => {
-                cache.records.insert(http, &record).await;
+                cache.records.insert(http, &record, request.began).await;
                 self.confirm(&record, response.headers(), from).await;
                 if is_head { Reason::Method } else { Reason::Status }
             }
@@ -73,7 +73,7 @@ impl Get<'_> {
         if let (Coverage::Complete, verified) = cache.locate(request, &selection, LOOKAHEAD).await {
             // Another reader or another URL has brought these bytes.
             let headers = discard(response).await;
-            cache.records.insert(&request.http, &record).await;
+            cache.records.insert(&request.http, &record, request.began).await;
             self.confirm(&record, &headers, from).await;
             return self.serve(&selection, &verified, headers, Outcome::Revalidated).await;
         }
@@ -89,7 +89,7 @@ impl Get<'_> {
         self.remember(&selection, &None, &headers);
         let body = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
-        cache.records.insert(&request.http, &record).await;
+        cache.records.insert(&request.http, &record, request.began).await;
         self.confirm(&record, &headers, from).await;
         Ok(self.respond(&selection, status, headers, (from, body), Outcome::Miss(miss)))
     }

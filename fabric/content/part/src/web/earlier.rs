@@ -26,6 +26,6 @@ pub(super) async fn adopt(cache: &Cache, request: &Request) -> Option<()> {
     let mut record = Record::new(&anonymous, Part::of(status, headers).ok()?.body, status, headers).ok()?;
     record.object = origin::object(file.as_name(), describe(headers, record.body.length)).ok()?;
     cache.store.has(record.object.chunk(0).ok()?.as_name()).await.then_some(())?;
-    cache.records.insert(&anonymous, &Arc::new(record)).await;
+    cache.records.insert(&anonymous, &Arc::new(record), request.began).await;
     Some(())
 }

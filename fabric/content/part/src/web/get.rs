@@ -269,6 +269,6 @@ async fn observe(
     if let Some(is_public) = decision::is_public(&request.http, record, verdict, status, headers)
         .filter(|is| *is != record.is_public)
     {
-        Box::pin(cache.records.set_public(&request.http, record, is_public)).await;
+        Box::pin(cache.records.set_public(&request.http, record, is_public, request.began)).await;
     }
 }

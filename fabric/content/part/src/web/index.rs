@@ -80,7 +80,7 @@ impl Index {
         let Self { cache, request, from, stamp, .. } = self;
         let known = cache.records.lookup(&request.http).await;
         let record = record.succeeding(known.as_ref());
-        cache.records.insert(&request.http, &record).await;
+        cache.records.insert(&request.http, &record, request.began).await;
         if from == FetchedFrom::Origin {
             request.site.permits.confirm(&request.http, &record, self.record.lifetime(), stamp);
         }

@@ -34,7 +34,7 @@ pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &A
             .enter(&request.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
             .await?;
         match timeout(STALL, is_public(server, &request, &record)).await.ok()?? {
-            true => cache.records.set_public(&request.http, &record, true).await,
+            true => cache.records.set_public(&request.http, &record, true, request.began).await,
             false => server.private.insert(repository, Instant::now()),
         }
         Some(())

@@ -1,7 +1,7 @@
 //! The records of URLs and digests: in the store, and the most used ones decoded in memory.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use fabric_content::chunk;
 use fabric_store::{Chunk, Keep, Store};
@@ -18,9 +18,11 @@ use crate::tables::{Fill, NameTable, Tracked, name_table};
 const KNOWN_BYTES: u64 = 160 << 20;
 const USUAL_KNOWN: usize = 50_000;
 /// The memory for each of the two tables of hints about URLs.
-const HINT_BYTES: u64 = 16 << 20;
-/// The memory of all three tables when they are full.
-pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES;
+const HINT_BYTES: u64 = 12 << 20;
+/// The memory for the URLs of recent writes: about 20,000.
+const WRITTEN_BYTES: u64 = 8 << 20;
+/// The memory of all tables when they are full.
+pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTES;
 /// The memory of a key's entry without names and records.
 const ENTRY_BYTES: usize = 160;
 /// Variants of one URL, such as those of different users. A further one replaces the oldest.
@@ -49,6 +51,8 @@ pub(super) struct Records {
     unshared: NameTable<bool>,
     /// The digest that the last `HEAD` told for a URL.
     expected: NameTable<Sha256>,
+    /// The time of the last write to a URL through this node.
+    written: NameTable<Instant>,
 }
 
 impl Records {
@@ -59,11 +63,13 @@ impl Records {
             writing: Mutex::default(),
             unshared: name_table(HINT_BYTES),
             expected: name_table(HINT_BYTES),
+            written: name_table(WRITTEN_BYTES),
         }
     }
 
     pub(super) fn fill(&self) -> Fill {
-        let bytes = self.known.weight() + self.unshared.weight() + self.expected.weight();
+        let bytes =
+            self.known.weight() + self.unshared.weight() + self.expected.weight() + self.written.weight();
         Fill { table: "records", bytes, capacity: RECORD_BYTES }
     }
 
@@ -109,22 +115,53 @@ impl Records {
     }
 
     /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
-    pub(super) async fn insert(&self, request: &Request, record: &Arc<Record>) {
+    /// `began` is the time at which the request arrived.
+    pub(super) async fn insert(&self, request: &Request, record: &Arc<Record>, began: Instant) {
         for key in keys(request, record) {
             self.replace(&key, Some(record), |older| record.replaces(older, request)).await;
+            self.invalidate_if_written(&key, began).await;
         }
     }
 
-    /// Notes whether an anonymous client can get a record's body.
-    pub(super) async fn set_public(&self, request: &Request, record: &Record, is_public: bool) {
+    /// Notes whether an anonymous client can get a record's body. `began` is the time at which the request arrived.
+    pub(super) async fn set_public(
+        &self,
+        request: &Request,
+        record: &Record,
+        is_public: bool,
+        began: Instant,
+    ) {
         for key in keys(request, record) {
-            let is_outdated = |known: &Record| {
-                known.body == record.body && known.is_public != is_public && known.is_variant_for(request)
-            };
-            if let Some(mut known) = self.all(&key).await.find(|known| is_outdated(known)) {
-                let old = Arc::clone(&known);
-                Arc::make_mut(&mut known).is_public = is_public;
-                self.replace(&key, Some(&known), |known| *known == *old).await;
+            self.mark(&key, is_public, |known| known.body == record.body && known.is_variant_for(request))
+                .await;
+            self.invalidate_if_written(&key, began).await;
+        }
+    }
+
+    /// Notes a write to a URL. Its records serve no client until the origin confirms them again.
+    pub(super) async fn invalidate(&self, key: &Name) {
+        self.written.insert(key.clone(), Instant::now());
+        self.mark(key, false, |_| true).await;
+    }
+
+    /// Whether a recent write to a URL has passed this node.
+    pub(super) fn was_written(&self, key: &Name) -> bool {
+        self.written.contains_key(key)
+    }
+
+    /// Invalidates a URL again if a write has overtaken the request that `began` then. Its response may be the old version.
+    async fn invalidate_if_written(&self, key: &Name, began: Instant) {
+        if self.written.peek(key).is_some_and(|written| written >= began) {
+            Box::pin(self.mark(key, false, |_| true)).await;
+        }
+    }
+
+    async fn mark(&self, key: &Name, is_public: bool, is_chosen: impl Fn(&Record) -> bool) {
+        for (_, old) in &*self.variants(key).await {
+            if old.is_public != is_public && is_chosen(old) {
+                let mut new = Arc::clone(old);
+                Arc::make_mut(&mut new).is_public = is_public;
+                self.replace(key, Some(&new), |known| known == &**old || *known == *new).await;
             }
         }
     }

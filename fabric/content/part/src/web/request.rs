@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header::{self, HeaderMap};
@@ -45,6 +46,8 @@ pub(crate) struct Request {
     pub(super) http: fabric_web::Request,
     pub(super) site: Arc<Site>,
     pub(super) client: IpAddr,
+    /// The time at which the request arrived.
+    pub(super) began: Instant,
     /// The cache key that records of format 0 had, if that was another one.
     pub(super) former_key: Option<Name>,
     pub(super) role: Role,
@@ -87,6 +90,7 @@ impl Request {
             http,
             site,
             client: peer.address,
+            began: Instant::now(),
             former_key,
             role: Role::Client,
             is_from_peer: false,
@@ -99,8 +103,16 @@ impl Request {
 
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
     pub(super) fn has_host_of_origin(&self) -> bool {
-        let host = self.http.node.split_once("://").map(|(_, host)| host);
-        self.site.server.as_ref().is_some_and(|server| host == Some(server.place.host()))
+        self.site.server.as_ref().is_some_and(|server| server.place.host() == self.host())
+    }
+
+    fn host(&self) -> &str {
+        self.http.node.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Returns the cache key of another URL of the same origin, and its former key if that differs.
+    pub(super) fn keys_of(&self, path: &str, query: &str) -> Option<(Name, Option<Name>)> {
+        keys(&self.site, self.host(), path, query)
     }
 
     pub(super) fn sender(&self) -> Sender {

@@ -59,7 +59,7 @@ impl Get<'_> {
             if record.object != object {
                 Arc::make_mut(&mut record).object = object;
             }
-            cache.records.insert(&request.http, &record).await;
+            cache.records.insert(&request.http, &record, request.began).await;
             selection.record = record;
             headers = selection.headers(&fresh);
         }

@@ -2,7 +2,7 @@
 //!
 //! A peer gets the client's own request, and revalidates with it. So each source answers with the origin's permission only.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -10,7 +10,8 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use fabric_content::claim::{Demand, Source};
 use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe};
-use fabric_web::{Sha256, decision, fields};
+use fabric_web::{Sha256, decision, fields, outcome, write};
+use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
 use node_budget::Lane;
 use tokio::time::timeout;
@@ -125,11 +126,41 @@ impl Upstream {
 
     /// Sends the client's request to the origin as it came. No cache answers it.
     pub(super) async fn relay(&self, request: &Request, body: Body) -> Result<Fetched, UpstreamError> {
-        let relayed = self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
-        if !request.http.method.is_safe() {
-            request.site.permits.invalidate();
+        if request.http.method.is_safe() {
+            return self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
         }
-        relayed
+        self.relay_write(request, body).await
+    }
+
+    /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
+    async fn relay_write(&self, request: &Request, mut body: Body) -> Result<Fetched, UpstreamError> {
+        let bulk_delete = Arc::new(Mutex::new(Vec::new()));
+        if write::is_bulk_delete(&request.http) {
+            let copy = Arc::clone(&bulk_delete);
+            body = Body::new(body.inspect_frame(move |frame| {
+                let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(data) = frame.data_ref().filter(|_| copy.len() < write::MAX_DELETE_BYTES) {
+                    copy.extend_from_slice(data);
+                }
+            }));
+        }
+        let relayed = self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
+        request.site.permits.invalidate();
+        let (response, from) = relayed?;
+        if response.status().is_success() || response.status().is_redirection() {
+            let changed = write::changed(
+                &request.http,
+                &bulk_delete.lock().unwrap_or_else(PoisonError::into_inner),
+                response.headers(),
+            );
+            for (path, query) in changed {
+                let Some((key, former)) = request.keys_of(&path, &query) else { continue };
+                for key in former.into_iter().chain([key]) {
+                    self.records.invalidate(&key).await;
+                }
+            }
+        }
+        Ok((response, from))
     }
 
     /// Sends another request for the client's URL to the origin. No cache answers it.
@@ -235,7 +266,11 @@ impl Upstream {
         let is_gateway = tunneled.role == Role::Client;
         let lacks = matches!(response.status().as_u16(), 502..=504) && !is_gateway
             || response.status() == StatusCode::MISDIRECTED_REQUEST;
-        if lacks || !is_trusted(&tunneled, &response, format) {
+        // Other peers have not seen the writes that passed this node.
+        let may_be_outdated = !is_gateway
+            && self.records.was_written(&tunneled.request.http.key)
+            && outcome::is_unconfirmed(response.headers());
+        if lacks || may_be_outdated || !is_trusted(&tunneled, &response, format) {
             return Err(Some(Fault::Lacking));
         }
         if is_gateway {
