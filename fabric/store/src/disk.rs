@@ -10,7 +10,7 @@
 //! | care | probes a bypassed disk, and reads all chunks slowly to find damage |
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
@@ -119,6 +119,8 @@ pub(crate) struct Disk {
     pub(crate) leaving: leaving::Departures,
     /// Told when there is a chunk to publish, or when the disk is used again.
     pub(crate) news: tokio::sync::Notify,
+    /// See [`Store::epoch`](crate::Store::epoch).
+    pub(crate) epoch: AtomicU64,
     counting: Arc<Counting>,
     tuning: Tuning,
     is_new: bool,
@@ -158,6 +160,7 @@ impl Disk {
             health: health::Health::default(),
             leaving: leaving::Departures::default(),
             news: tokio::sync::Notify::new(),
+            epoch: AtomicU64::new(0),
             counting,
             tuning,
             is_new: true,

@@ -199,6 +199,22 @@ impl Store {
         }
     }
 
+    /// Returns a number that grows as the disk turns over. Whoever uses a decoded copy of a chunk [restores](Self::restore) the chunk
+    /// once in each epoch.
+    pub fn epoch(&self) -> u64 {
+        self.0.disk.as_ref().map_or(0, |running| running.disk.epoch.load(Ordering::Relaxed))
+    }
+
+    /// Writes a chunk again if the disk has lost it. Counts as no use. Returns `false` if the disk cannot take it now.
+    pub fn restore(&self, name: &Name, chunk: Chunk) -> bool {
+        self.0.write(name, chunk)
+    }
+
+    /// Lets a chunk stay on disk as long as the hottest ones do.
+    pub fn make_hot(&self, name: NameRef<'_>) {
+        self.0.history.prefetch(Key::of(name));
+    }
+
     /// Makes each chunk hot that is put or found, until the result is dropped. A large prefetched file would otherwise look like a scan,
     /// and evict its own beginning.
     pub fn prefetching(&self) -> Prefetching {

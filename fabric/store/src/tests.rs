@@ -630,6 +630,20 @@ async fn hot_chunks_outlive_a_scan() {
 }
 
 #[tokio::test]
+async fn metadata_stay_as_long_as_the_chunks_that_they_describe() {
+    let folder = TempDir::new().unwrap();
+    let (store, _) = open(folder.path(), tuning()).await;
+    let [live, orphan] =
+        ["file", "gone"].map(|file| format!("/files/origin/{file}/32=record/v=1").parse::<Name>().unwrap());
+    for name in [&live, &orphan] {
+        store.put(name.clone(), Chunk::of(vec![1]), Keep::Disk);
+    }
+    read_through(&store, 0..80).await;
+    assert!(store.has(live.as_name()).await && store.lacks(orphan.as_name()).await);
+    assert!(store.epoch() > 0);
+}
+
+#[tokio::test]
 async fn a_loop_over_more_than_fits_has_hits_in_its_second_run() {
     let folder = TempDir::new().unwrap();
     for store in both_tiers(&folder).await {

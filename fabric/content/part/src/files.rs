@@ -200,6 +200,8 @@ impl Files {
                 let is_kept = !is_local && thing.file.is_some();
                 if is_kept && !matches!(known, Some((_, Ok(old))) if *old == thing) {
                     self.descriptions.keep(name, thing.file).await;
+                } else if let Some(file) = thing.file.filter(|_| is_kept) {
+                    self.descriptions.restore(name, &file);
                 }
                 *known = is_kept.then(|| (Instant::now(), Ok(Arc::clone(&thing))));
                 Ok(thing)

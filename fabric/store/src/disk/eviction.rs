@@ -2,12 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use naming::Name;
+use naming::component::ComponentType;
+use naming::{Name, NameRef};
 
 use super::index::PAGE_ROWS;
-use super::row::{Content, RegionId, index_bytes};
+use super::row::{Content, RegionId, Row, index_bytes};
 use super::{Change, Disk, Why, queue};
 use crate::policy::{History, Item, Key, Rotation};
 
@@ -19,6 +21,8 @@ const RESCUE_BYTES: u64 = 4 << 20;
 const POLL: Duration = Duration::from_millis(1);
 /// A region stays if pinned chunks take more than this share of it. So emptying a region always gains space.
 const HELD_PERCENT: u64 = 75;
+/// [Epochs](crate::Store::epoch) that pass while eviction empties as many regions as the disk has.
+const EPOCHS_PER_TURN: u64 = 16;
 
 /// Regions that stay because they are mostly pinned, by their sequence. Each has one of its pinned chunks, and is looked at again when
 /// that pin has ended.
@@ -27,6 +31,7 @@ type Held = HashMap<u64, Name>;
 /// Keeps regions free until the store is closed.
 pub(super) fn run(disk: &Disk, history: &History) {
     let (mut rotation, mut held) = (Rotation::new(disk.tuning.region), Held::new());
+    let mut evicted = 0;
     while disk.health.wait()
         && let Some(missing) = disk.regions.missing()
     {
@@ -48,6 +53,8 @@ pub(super) fn run(disk: &Disk, history: &History) {
             disk.regions.stay(&regions);
             disk.fail(&problem);
         }
+        evicted += regions.len() as u64;
+        disk.epoch.store(evicted * EPOCHS_PER_TURN / disk.regions.totals().regions.max(1), Ordering::Relaxed);
     }
     disk.regions.stop();
 }
@@ -126,12 +133,40 @@ fn space(chunk: &Content) -> u64 {
     u64::from(chunk.length) + index_bytes(&chunk.name)
 }
 
-/// Rescues the hot and the pinned chunks of a region, and marks it as leaving. Returns what [`rescue`] does.
+/// Rescues the hot and the pinned chunks of a region and the metadata of chunks that stay, and marks it as leaving. Returns what [`rescue`] does.
 fn rescue_region(disk: &Disk, region: RegionId, rotation: &Rotation, history: &History) -> io::Result<bool> {
     rescue(disk, region, &rotation.survivors(items(disk, region.sequence)?, history))?;
+    rescue(disk, region, &live_metadata(disk, region)?)?;
     disk.regions.leave(region);
     // Whoever has pinned a chunk meanwhile has seen it in a region that stays.
     rescue(disk, region, &HashSet::new())
+}
+
+/// Returns the metadata in a region that describe chunks in other regions.
+fn live_metadata(disk: &Disk, region: RegionId) -> io::Result<HashSet<Key>> {
+    let stays = |name: NameRef<'_>, row: &Row| {
+        row.region != region && described_by(name).is_none() && disk.regions.stays(row.region)
+    };
+    let mut live = HashSet::new();
+    for page in disk.pages(region.sequence) {
+        let _operation = disk.health.start("reading the index", disk.tuning.write_limit);
+        for Content { name, .. } in page? {
+            if let Some(prefix) = described_by(name.as_name())
+                && disk.index.any_below(prefix, stays)?
+            {
+                live.insert(Key::of(name.as_name()));
+            }
+        }
+    }
+    Ok(live)
+}
+
+/// Returns `PREFIX` for the name of metadata, which is `PREFIX/32=KEYWORD/ANY`.
+fn described_by(name: NameRef<'_>) -> Option<NameRef<'_>> {
+    let keyword = name.parent()?;
+    keyword
+        .parent()
+        .filter(|_| keyword.components().last().is_some_and(|last| last.kind() == ComponentType::KEYWORD))
 }
 
 /// Has the `hot` and the pinned chunks of a region written again, and waits for that. If the writer itself waits for this eviction, hot

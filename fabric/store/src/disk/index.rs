@@ -304,6 +304,23 @@ impl Index {
         Ok(stored)
     }
 
+    /// Whether any chunk whose name begins with `prefix` is `chosen`.
+    pub(super) fn any_below(
+        &self,
+        prefix: NameRef<'_>,
+        chosen: impl Fn(NameRef<'_>, &Row) -> bool,
+    ) -> io::Result<bool> {
+        let (db, end) = (self.db()?, PrefixRange(named(prefix)).into_bounds().1.unwrap_or_default());
+        for item in range(&db, named(prefix), end) {
+            let (key, value) = item?;
+            let chunk = NameRef::from_bytes(&key[1..]).ok().zip(Row::from_bytes(&value));
+            if chunk.is_some_and(|(name, row)| chosen(name, &row)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether a chunk is on disk, and marked as published.
     pub(super) fn is_published(&self, name: NameRef<'_>) -> io::Result<bool> {
         let db = self.db()?;

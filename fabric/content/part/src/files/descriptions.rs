@@ -16,8 +16,7 @@ impl Descriptions {
     /// Replaces the description of a file. `None`: the file is gone.
     pub(crate) async fn keep<T: Message>(&self, name: NameRef<'_>, file: Option<T>) {
         let Some(prefix) = prefix(name) else { return };
-        let new =
-            file.and_then(|file| prefix.as_name().child(Component::generic(&file.encode_to_vec())).ok());
+        let new = file.and_then(|file| chunk_name(name, &file));
         for old in self.0.list(prefix.as_name(), usize::MAX).await {
             if Some(&old.name) != new.as_ref() {
                 self.0.remove(old.name.as_name());
@@ -28,10 +27,30 @@ impl Descriptions {
         }
     }
 
+    /// Writes an unchanged description again if it has left the disk.
+    pub(crate) fn restore(&self, name: NameRef<'_>, file: &impl Message) {
+        if self.0.epoch() > 0
+            && let Some(name) = chunk_name(name, file)
+        {
+            self.0.restore(&name, Chunk::of(chunk::empty(0).freeze()));
+        }
+    }
+
+    /// Counts a use of a description that has no chunks below its name, and that the store would therefore not keep.
+    pub(crate) fn make_hot(&self, name: NameRef<'_>, file: &impl Message) {
+        if let Some(name) = chunk_name(name, file) {
+            self.0.make_hot(name.as_name());
+        }
+    }
+
     pub(crate) async fn find<T: Message + Default>(&self, name: NameRef<'_>) -> Option<T> {
         let stored = self.0.list(prefix(name)?.as_name(), 1).await.pop()?;
         T::decode(stored.name.as_name().components().last()?.value()).ok()
     }
+}
+
+fn chunk_name(name: NameRef<'_>, file: &impl Message) -> Option<Name> {
+    prefix(name)?.as_name().child(Component::generic(&file.encode_to_vec())).ok()
 }
 
 fn prefix(name: NameRef<'_>) -> Option<Name> {

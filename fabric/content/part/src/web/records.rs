@@ -1,9 +1,10 @@
 //! The records of URLs and digests: in the store, and the most used ones decoded in memory.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use fabric_content::chunk;
+use fabric_content::{Object, chunk};
 use fabric_store::{Chunk, Keep, Store};
 use fabric_web::record::{self, DecodeError};
 use fabric_web::{Record, Request, Sha256};
@@ -31,20 +32,33 @@ const MAX_VARIANTS: usize = 64;
 /// The records of one key, the newest last. Each has the name of its chunk.
 type Variants = Arc<[(Name, Arc<Record>)]>;
 
+/// The decoded records of one key.
+struct Decoded {
+    variants: Variants,
+    /// The store's [epoch](Store::epoch) in which the stored records were last refreshed. It is `u64::MAX` before their first use.
+    refreshed: AtomicU64,
+}
+
+impl Decoded {
+    fn tracked(variants: Variants) -> Arc<Tracked<Self>> {
+        Arc::new(Tracked::new(Self { variants, refreshed: AtomicU64::new(u64::MAX) }))
+    }
+}
+
 #[derive(Clone)]
 struct ByMemory;
 
-impl Weighter<Name, Arc<Tracked<Variants>>> for ByMemory {
-    fn weight(&self, key: &Name, variants: &Arc<Tracked<Variants>>) -> u64 {
+impl Weighter<Name, Arc<Tracked<Decoded>>> for ByMemory {
+    fn weight(&self, key: &Name, known: &Arc<Tracked<Decoded>>) -> u64 {
         let records =
-            variants.value.iter().map(|(name, record)| name.as_bytes().len() + record.memory_bytes());
+            known.value.variants.iter().map(|(name, record)| name.as_bytes().len() + record.memory_bytes());
         (ENTRY_BYTES + key.as_bytes().len() + records.sum::<usize>()) as u64
     }
 }
 
 pub(super) struct Records {
     store: Store,
-    known: Cache<Name, Arc<Tracked<Variants>>, ByMemory>,
+    known: Cache<Name, Arc<Tracked<Decoded>>, ByMemory>,
     /// Held while the variants of a key change. It has the version of the last record, so that versions grow.
     writing: Mutex<u64>,
     /// URLs whose last body could not be shared between readers, and whether that request was anonymous.
@@ -85,14 +99,37 @@ impl Records {
     }
 
     async fn variants(&self, key: &Name) -> Variants {
-        let load = async {
-            Box::pin(self.load(key)).await.map(|variants| Arc::new(Tracked::new(variants))).ok_or(())
-        };
-        let Ok(variants) = self.known.get_or_insert_async(key, load).await else {
+        let load = async { Box::pin(self.load(key)).await.map(Decoded::tracked).ok_or(()) };
+        let Ok(known) = self.known.get_or_insert_async(key, load).await else {
             return Variants::default();
         };
-        variants.note_use();
-        Arc::clone(&variants.value)
+        known.note_use();
+        let Decoded { variants, refreshed } = &known.value;
+        if !variants.is_empty() && refreshed.load(Ordering::Relaxed) != self.store.epoch() {
+            self.refresh(key);
+        }
+        Arc::clone(variants)
+    }
+
+    /// Keeps the stored records of a key that is in use on the disk.
+    ///
+    /// The store itself keeps a record as long as the bytes below its key. A redirect has no bytes, and those of a digest may be below
+    /// another key, so these records are made hot.
+    fn refresh(&self, key: &Name) {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
+        let mut is_done = true;
+        for (name, record) in &*known.value.variants {
+            let Object { name: object, length } = &record.object;
+            if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name())
+            {
+                self.store.make_hot(name.as_name());
+            }
+            is_done &= epoch == 0 || self.store.restore(name, chunk_of(record));
+        }
+        if is_done {
+            known.value.refreshed.store(epoch, Ordering::Relaxed);
+        }
     }
 
     /// Reads the records of a key, and removes those that are damaged or unsafe. `None` if the disk does not answer.
@@ -183,7 +220,8 @@ impl Records {
     ) {
         let loaded = self.variants(key).await;
         let mut version = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut variants = self.known.get(key).map_or_else(|| loaded.to_vec(), |known| known.value.to_vec());
+        let mut variants =
+            self.known.get(key).map_or_else(|| loaded.to_vec(), |known| known.value.variants.to_vec());
         // The new record may be a known one. It is written again only if it has left the store's memory, and so perhaps the disk.
         let is_kept = |(name, known): &(Name, Arc<Record>)| {
             new.is_some_and(|new| Arc::ptr_eq(new, known)) && self.store.is_in_memory(name.as_name())
@@ -197,15 +235,12 @@ impl Records {
             && let Ok(name) = record::prefix(key)
                 .and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, *version))
         {
-            let encoded = record.encode();
-            let mut bytes = chunk::empty(encoded.len());
-            bytes.extend_from_slice(&encoded);
-            self.store.put(name.clone(), Chunk::of(bytes.freeze()), Keep::Disk);
+            self.store.put(name.clone(), chunk_of(record), Keep::Disk);
             variants.push((name, Arc::clone(record)));
         }
         removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
         removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));
-        self.known.insert(key.clone(), Arc::new(Tracked::new(variants.into())));
+        self.known.insert(key.clone(), Decoded::tracked(variants.into()));
     }
 
     /// Drops the records of some keys from memory.
@@ -215,9 +250,9 @@ impl Records {
 
     /// Drops idle records from memory. Those in the store's memory stay, because they can serve without a disk.
     pub(super) fn sweep(&self) {
-        self.known.retain(|_, variants| {
-            variants.take_use()
-                || variants.value.iter().any(|(name, _)| self.store.is_in_memory(name.as_name()))
+        self.known.retain(|_, known| {
+            known.take_use()
+                || known.value.variants.iter().any(|(name, _)| self.store.is_in_memory(name.as_name()))
         });
     }
 
@@ -246,6 +281,13 @@ impl Records {
     pub(super) fn expected(&self, request: &Request) -> Option<Sha256> {
         request.digest().or_else(|| self.expected.get(&request.key))
     }
+}
+
+fn chunk_of(record: &Record) -> Chunk {
+    let encoded = record.encode();
+    let mut bytes = chunk::empty(encoded.len());
+    bytes.extend_from_slice(&encoded);
+    Chunk::of(bytes.freeze())
 }
 
 fn keys(request: &Request, record: &Record) -> impl Iterator<Item = Name> + use<> {

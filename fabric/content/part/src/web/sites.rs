@@ -135,6 +135,9 @@ impl Sites {
 
     /// Returns an origin that only other nodes have.
     fn elsewhere(&self, name: &str, identity: Digest) -> Arc<Site> {
+        if let Ok(noted) = name::of_origin(name) {
+            self.noted.make_hot(noted.as_name(), &identity.as_bytes().to_vec());
+        }
         let rules = Arc::<Rules>::default();
         let (permits, state) = (Permits::new(Duration::ZERO, &rules), self.state(name));
         Arc::new(Site {
