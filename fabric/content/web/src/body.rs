@@ -80,7 +80,7 @@ impl Part {
 }
 
 impl Validator {
-    fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         if let Some(digest) = Sha256::of(headers) {
             return Some(Self::Digest(digest));
         }
@@ -113,6 +113,11 @@ impl Body {
         let encoding = self.encoding.as_ref().map_or(&[][..], HeaderValue::as_bytes);
         [&[kind], validator, b"\n", encoding, b"\n", &self.length.to_le_bytes()].concat()
     }
+}
+
+/// Whether a response has `Content-Length: 0`.
+pub fn is_empty(headers: &HeaderMap) -> bool {
+    headers.typed_get() == Some(ContentLength(0))
 }
 
 /// Returns `Last-Modified` if it is old enough to tell versions apart.

@@ -14,6 +14,16 @@ const MARKER: &[u8] = b"smartswitch.";
 /// Hexadecimal digits of each digest in a marker.
 const DIGITS: usize = 12;
 
+/// Removes the cookies that Cloudflare sets against bots. They say nothing of a user, but would make each response a private one.
+pub fn drop_bot_cookies(response: &mut HeaderMap) {
+    let is_against_bots =
+        |line: &HeaderValue| [b"__cf_bm=", b"_cfuvid="].iter().any(|name| line.as_bytes().starts_with(*name));
+    if response.get_all(header::SET_COOKIE).iter().any(is_against_bots) {
+        *response =
+            crate::fields::only(response, |name, line| name != header::SET_COOKIE || !is_against_bots(line));
+    }
+}
+
 /// Adds a marker for each cookie that a response of `origin` sets.
 pub fn mark(origin: &Digest, response: &mut HeaderMap) {
     let marker = |line: &HeaderValue| {

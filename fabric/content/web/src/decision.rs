@@ -8,6 +8,7 @@
 //!
 //! [`is_public`] and [`revokes`] read each response of the origin for later outages.
 
+mod evidence;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
@@ -26,7 +27,8 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::range::{self, Wanted};
 use crate::sharing::{self, Audience};
-use crate::{Reason, Record, Request, name, record, registry, seek, vendor};
+use crate::{Reason, Record, Request, name, record, seek, vendor};
+pub use evidence::{is_public, is_refusal, revokes};
 
 /// The bytes of a record that a request wants.
 #[derive(Clone, Debug)]
@@ -173,7 +175,7 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
         return Plan::Hit;
     }
     let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
-    let has_no_body = request.method == Method::HEAD || record.status != StatusCode::OK;
+    let has_no_body = request.method == Method::HEAD || record.body.length == 0;
     Plan::Revalidate(if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
         Probe::Original
     } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak {
@@ -285,9 +287,9 @@ pub fn judge(
     }
 }
 
-/// Whether a status says that the origin is failing or limits its rate.
+/// Whether a status says that the origin is failing or limits its rate. Cloudflare reports a failing origin with 520 to 530.
 pub fn is_unavailable(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 429 | 500 | 502..=504)
+    matches!(status.as_u16(), 429 | 500 | 502..=504 | 520..=530)
 }
 
 /// Whether a request gets the cached response while the origin is unavailable.
@@ -363,9 +365,12 @@ pub fn admit(
         let record = Record::new(request, part.ok_or(Reason::Method)?.body, status, response)?;
         return Ok(Admission::Headers(record.succeeding(known)));
     }
+    // An empty file is cached like an index, because no range describes it.
+    let is_empty_file =
+        || body::is_empty(response) && request.is_anonymous() && Validator::of(response).is_some();
     let Part { body, range } = match part {
         Err(reason @ (Reason::NoLength | Reason::NoValidator))
-            if status == StatusCode::OK && request.is_index() =>
+            if status == StatusCode::OK && (request.is_index() || is_empty_file()) =>
         {
             let record = index(request, status, response)?;
             let is_useful = record.has_validator() || record.is_public || !request.rules.grace.is_zero();
@@ -411,58 +416,6 @@ fn index(request: &Request, status: StatusCode, response: &HeaderMap) -> Result<
     }
     let encoding = response.get(header::CONTENT_ENCODING).cloned();
     Record::new(request, Body { validator: Validator::Weak, length: 0, encoding }, status, &response)
-}
-
-/// Returns whether an anonymous client can get a record's body, if a response tells. `verdict` is that of [`judge`].
-pub fn is_public(
-    request: &Request,
-    record: &Record,
-    verdict: &Verdict,
-    status: StatusCode,
-    response: &HeaderMap,
-) -> Option<bool> {
-    if is_unavailable(status) {
-        return None;
-    }
-    let is_refusal = matches!(status.as_u16(), 401 | 403 | 404 | 410) && status != record.status;
-    if !request.is_anonymous() {
-        // The token may be one that anybody gets.
-        return (request.rules.is_registry && is_refusal).then_some(false);
-    }
-    if request.rules.is_registry && !request.rules.has_password && registry::Challenge::of(response).is_some()
-    {
-        // A registry demands a token for public images too.
-        return None;
-    }
-    match verdict {
-        Verdict::Confirmed { .. } => Some(true),
-        _ if is_refusal => Some(false),
-        Verdict::Forward if matches!(status.as_u16(), 304 | 412 | 416) => None,
-        // A new index replaces the record once it is complete.
-        _ if record.body.validator == Validator::Weak
-            && status == record.status
-            && index(request, status, response).is_ok() =>
-        {
-            None
-        }
-        // The response to a `HEAD` need not have a length.
-        _ if request.method == Method::HEAD
-            && (matches!(status.as_u16(), 405 | 501)
-                || Part::of(status, response) == Err(Reason::NoLength)) =>
-        {
-            None
-        }
-        _ => Some(record.has_body_of(status, response) && record.has_audience(request, response)),
-    }
-}
-
-/// Whether a response ends the origin's earlier [confirmations](Confirmation) of a record for the same credentials.
-pub fn revokes(record: &Record, verdict: &Verdict, status: StatusCode, response: &HeaderMap) -> bool {
-    match verdict {
-        Verdict::Confirmed { .. } => false,
-        Verdict::Forward if status == StatusCode::NOT_MODIFIED => !record.has_validators_of(response),
-        _ => !is_unavailable(status) && !record.has_body_of(status, response),
-    }
 }
 
 /// Whether a response from the cache of a node with records of format 0 may reach this client.

@@ -31,16 +31,23 @@ static OF_CONNECTION: [HeaderName; 8] = [
 
 /// Whether a field is one that clients send by habit, and that gives no rights. Any other field may be a credential.
 pub fn is_harmless(name: &HeaderName) -> bool {
-    const STARTS: [&str; 6] = ["accept", "amz-sdk-", "if-", "pacote-", "sec-ch-", "sec-fetch-"];
-    const NAMES: [&str; 23] = [
+    const STARTS: [&str; 8] =
+        ["accept", "amz-sdk-", "if-", "pacote-", "sec-ch-", "sec-fetch-", "x-b3-", "x-datadog-"];
+    const NAMES: [&str; 31] = [
+        "b3",
+        "baggage",
         "cache-control",
+        "cache-store",
+        "cargo-protocol",
         "content-length",
         "content-type",
         "dnt",
         "docker-distribution-api-version",
+        "expires",
         "host",
         "npm-auth-type",
         "npm-command",
+        "npm-in-ci",
         "npm-scope",
         "npm-session",
         "pragma",
@@ -48,8 +55,10 @@ pub fn is_harmless(name: &HeaderName) -> bool {
         "range",
         "referer",
         "sec-gpc",
+        "sentry-trace",
         "traceparent",
         "tracestate",
+        "uber-trace-id",
         "upgrade-insecure-requests",
         "user-agent",
         "via",

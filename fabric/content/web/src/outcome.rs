@@ -66,7 +66,7 @@ pub enum Reason {
     Unreachable,
     /// The origin did not respond in time.
     Timeout,
-    /// The origin answered 429, 500, 502, 503 or 504.
+    /// The origin answered 429, 500, 502 to 504, or 520 to 530.
     OriginError,
 }
 

@@ -44,7 +44,8 @@ impl Get<'_> {
             Ok(Admission::Index(_)) if may_end_early(&response, from) => Reason::NoLength,
             Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
                 Some(memory) => {
-                    let response = Index::new(cache, request, *record, from, stamp, memory).follow(response);
+                    let response =
+                        Index::new(cache, request, *record, from, stamp, memory).follow(response).await;
                     return Ok((Outcome::Miss(miss), from_copy(request.pass(response, from), from)));
                 }
                 None => Reason::NoMemory,

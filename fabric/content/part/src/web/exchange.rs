@@ -15,7 +15,7 @@ use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{MAX_PIECE, Page};
 use fabric_web::rules::{self, add_redirect, describe_redirect, follow_redirect, may_visit};
 use fabric_web::sha256::REPR_DIGEST;
-use fabric_web::{Place, Request, Rules, Sha256, decision, fields, name, registry};
+use fabric_web::{Place, Request, Rules, Sha256, cookies, decision, fields, name, registry};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
 use node_part::BoxError;
@@ -123,6 +123,7 @@ impl Server {
         }
         let finish = |headers: &mut HeaderMap| {
             fields::leave_connection(headers);
+            cookies::drop_bot_cookies(headers);
             rules.drop_fields(headers);
             links.rewrite_fields(place, headers);
         };

@@ -48,8 +48,13 @@ impl Index {
     }
 
     /// Returns the response with a body that fills the index as it is read.
-    pub(super) fn follow(self, response: Response) -> Response {
+    pub(super) async fn follow(self, response: Response) -> Response {
         let length = response.headers().typed_get().map(|ContentLength(length)| length);
+        if length == Some(0) {
+            // hyper never polls an empty body.
+            Box::pin(self.store(true)).await;
+            return response;
+        }
         let pass = move |(mut body, mut index): (BodyDataStream, Option<Self>)| async move {
             let data = body.next().await.transpose()?;
             if let Some(mut filling) = index.take() {

@@ -264,7 +264,7 @@ impl Upstream {
         };
         // The node that has the origin for this one has the last word on an outage.
         let is_gateway = tunneled.role == Role::Client;
-        let lacks = matches!(response.status().as_u16(), 502..=504) && !is_gateway
+        let lacks = matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway
             || response.status() == StatusCode::MISDIRECTED_REQUEST;
         // Other peers have not seen the writes that passed this node.
         let may_be_outdated = !is_gateway

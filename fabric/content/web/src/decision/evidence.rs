@@ -1,0 +1,92 @@
+//! Reads each response of the origin for later outages. Content stops being public only on evidence: a refusal, a redirect to another
+//! place such as a login, or another version.
+
+use http::header::{self, HeaderMap};
+use http::{Method, StatusCode};
+
+use super::{Verdict, index, is_lasting, is_unavailable};
+use crate::body::{self, Part, Validator};
+use crate::registry::Challenge;
+use crate::{Record, Request};
+
+/// Whether a status says that the client may not read a URL, or that its content is gone.
+pub fn is_refusal(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 401..=404 | 410 | 451)
+}
+
+/// Returns whether an anonymous client can get a record's body, if a response tells. `verdict` is that of [`judge`](super::judge).
+pub fn is_public(
+    request: &Request,
+    record: &Record,
+    verdict: &Verdict,
+    status: StatusCode,
+    response: &HeaderMap,
+) -> Option<bool> {
+    let is_refused = is_refusal(status) && status != record.status;
+    if !request.is_anonymous() {
+        // The token may be one that anybody gets.
+        return (request.rules.is_registry && is_refused).then_some(false);
+    }
+    if request.rules.is_registry && !request.rules.has_password && Challenge::of(response).is_some() {
+        // A registry demands a token for public images too.
+        return None;
+    }
+    match (verdict, status.as_u16()) {
+        (Verdict::Confirmed { .. }, _) => Some(true),
+        _ if is_refused => Some(false),
+        // These are about the client's own condition or range. After the node's probe they show another version.
+        (_, 304 | 412 | 416) => (*verdict != Verdict::Forward).then_some(false),
+        (_, 200 | 206) if record.status == StatusCode::OK => has_same_body(request, record, status, response),
+        // A new redirect replaces the record.
+        _ if status == record.status
+            && is_lasting(request, status, response)
+            && index(request, status, response).is_ok() =>
+        {
+            None
+        }
+        (_, 200 | 206 | 300..400) => Some(false),
+        _ => None,
+    }
+}
+
+/// Returns whether a successful response offers the record's body to the same audience, if it tells.
+fn has_same_body(
+    request: &Request,
+    record: &Record,
+    status: StatusCode,
+    response: &HeaderMap,
+) -> Option<bool> {
+    if body::check_storable(response).is_err() || !record.has_audience(request, response) {
+        return Some(false);
+    }
+    let is_index = record.body.validator == Validator::Weak;
+    let is_head = request.method == Method::HEAD;
+    match Part::of(status, response) {
+        Ok(part) if part.body == record.body => Some(true),
+        // A new index replaces the record once it is complete.
+        _ if is_index && !is_head && status == StatusCode::OK => None,
+        _ if !record.has_validators_of(response) => Some(false),
+        Ok(part)
+            if !is_index
+                && part.body.encoding == record.body.encoding
+                && part.body.length != record.body.length =>
+        {
+            Some(false)
+        }
+        // This is the same version in another form: compressed, without a length, or as several ranges.
+        _ if response.contains_key(header::ETAG) && record.headers.contains_key(header::ETAG) => None,
+        _ if record.is_touched(response) => Some(false),
+        // A whole body without any validator may be a login page.
+        _ => (!is_head && status == StatusCode::OK && !response.contains_key(header::LAST_MODIFIED))
+            .then_some(false),
+    }
+}
+
+/// Whether a response ends the origin's earlier [confirmations](super::Confirmation) of a record for the same credentials.
+pub fn revokes(record: &Record, verdict: &Verdict, status: StatusCode, response: &HeaderMap) -> bool {
+    match verdict {
+        Verdict::Confirmed { .. } => false,
+        Verdict::Forward if status == StatusCode::NOT_MODIFIED => !record.has_validators_of(response),
+        _ => !is_unavailable(status) && !record.has_body_of(status, response),
+    }
+}
