@@ -257,3 +257,15 @@ fn a_response_that_a_write_has_overtaken_is_not_served_stale() {
     failure.store(503, SeqCst);
     assert_eq!(get(&url, &[]).status, 503);
 }
+
+#[test]
+fn a_public_layer_outlasts_an_expired_token_and_serves_other_repositories() {
+    let layer = random(1, MIB);
+    let (origin, failure) = registry(layer);
+    let nodes = Nodes::start(&origin.section("web", "kind = 'registry'"));
+    let url = |name: &str| nodes.url(0, &format!("web/v2/public/{name}/blobs/sha256:{}", sha256(layer)));
+    get(&url("base"), &[("authorization", "Bearer anybody")]).assert(200, layer);
+    assert_eq!(get(&url("base"), &[("authorization", "Bearer expired")]).status, 401);
+    failure.store(522, SeqCst);
+    ["base", "app"].iter().for_each(|name| get(&url(name), &[]).assert(200, layer));
+}

@@ -17,7 +17,7 @@
 //! | `upstream` | sends a request to the peer that its route names, or to the origin |
 //! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
 //! | `request`, `sites` | a client's request, and the origin that it is for |
-//! | `exchange` | a request to the origin: redirects, digests and links |
+//! | `exchange`, `redirect` | a request to the origin: redirects, digests and links |
 //! | `login` | the node's own tokens for a registry |
 //! | `permits`, `health`, `metrics` | each origin's recent permissions, timeouts and counters |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
@@ -49,6 +49,7 @@ mod pipe;
 mod public;
 mod reader;
 mod records;
+mod redirect;
 mod request;
 pub(crate) mod response;
 mod serve;

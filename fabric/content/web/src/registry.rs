@@ -1,4 +1,4 @@
-//! The login of OCI registries.
+//! The login and the manifests of OCI registries.
 //!
 //! A registry demands a token even for a public image, and gives that token to anybody. So the node gets such a token itself to learn
 //! which images are public, and lets clients skip the login while the registry is unavailable.
@@ -10,8 +10,12 @@ use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::Request;
+use crate::collection::MANIFEST_TYPES;
+use crate::fields::words;
+use crate::{Request, Sha256};
 
+/// The header with the digest of a manifest or a blob.
+pub(crate) const CONTENT_DIGEST: &str = "docker-content-digest";
 /// The response to a token request during an outage. It gives no rights: the cache serves public images to anybody.
 const PLACEHOLDER_TOKEN: &str = r#"{"token":"smartswitch","access_token":"smartswitch","expires_in":60}"#;
 /// The lifetime of a token without `expires_in`, as the token specification of the reference registry sets it.
@@ -148,6 +152,28 @@ pub fn repository(request: &Request) -> Option<&str> {
     request
         .manifest_of()
         .or_else(|| Some(request.path.rsplit_once("/blobs/")?.0).filter(|_| request.rules.is_registry))
+}
+
+/// Whether a response has the type of a manifest whose digest covers all its bytes.
+pub fn is_manifest(response: &HeaderMap) -> bool {
+    words(response, header::CONTENT_TYPE)
+        .any(|kind| MANIFEST_TYPES.split(", ").any(|known| kind.starts_with(known)))
+}
+
+/// Whether a response has the plain bytes of a manifest, but not its digest. ECR Public sends that only for a `HEAD`.
+pub fn lacks_digest(response: &HeaderMap) -> bool {
+    is_manifest(response)
+        && !response.contains_key(CONTENT_DIGEST)
+        && !response.contains_key(header::CONTENT_ENCODING)
+}
+
+/// Adds the digest and the length of a manifest to its response.
+pub fn add_digest(manifest: &[u8], response: &mut HeaderMap) {
+    if let Ok(digest) = format!("sha256:{}", Sha256::compute(manifest)).try_into() {
+        response.insert(CONTENT_DIGEST, digest);
+        response.insert(header::CONTENT_LENGTH, manifest.len().into());
+        response.remove(header::TRANSFER_ENCODING);
+    }
 }
 
 /// Returns the challenge of a registry that wants a password with each request.

@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::credentials::Credentials;
 use crate::fields::{has_directive, is_harmless, only, words};
+use crate::registry::CONTENT_DIGEST;
 use crate::{Place, Sha256};
 
 /// Ends a pattern of paths that end with the digest of their body.
@@ -158,14 +159,18 @@ impl Rules {
                 words(reply, header::CONTENT_TYPE).any(|kind| kind.contains("manifest.v1+prettyjws"));
             let is_asked_for =
                 |digest: &Sha256| self.digest_in_path(path).is_none_or(|asked| asked == *digest);
-            return in_field("docker-content-digest").filter(|digest| !is_signed && is_asked_for(digest));
+            // registry.k8s.io redirects to another registry, and only that one tells the digest.
+            let at_target = || Sha256::parse(reply.get(CONTENT_DIGEST)?.to_str().ok()?);
+            return in_field(CONTENT_DIGEST)
+                .or_else(at_target)
+                .filter(|digest| !is_signed && is_asked_for(digest));
         }
         // A login page or the text of a refusal may come for any path, with status 200 and with any length.
         let is_text = || {
             let kind = words(reply, header::CONTENT_TYPE).next().unwrap_or_default().to_ascii_lowercase();
             ["text/", "json", "xml"].iter().any(|text| kind.contains(text))
         };
-        let is_confirmed = |digest| ["docker-content-digest", "etag"].map(in_field).contains(&Some(digest));
+        let is_confirmed = |digest| [CONTENT_DIGEST, "etag"].map(in_field).contains(&Some(digest));
         let in_path = || self.digest_in_path(path).filter(|digest| !is_text() || is_confirmed(*digest));
         self.digest_headers.iter().find_map(|name| in_field(name.as_str())).or_else(in_path)
     }

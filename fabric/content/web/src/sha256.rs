@@ -28,6 +28,13 @@ impl Sha256 {
         Some(Self(bytes))
     }
 
+    /// Computes the digest of a body.
+    pub fn compute(body: &[u8]) -> Self {
+        let mut bytes = [0; 32];
+        bytes.copy_from_slice(ring::digest::digest(&SHA256, body).as_ref());
+        Self(bytes)
+    }
+
     /// Reads the field `Repr-Digest`.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
         let text =

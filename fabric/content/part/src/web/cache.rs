@@ -67,6 +67,12 @@ impl Cache {
         self.records.all(&request.site.digest_name(digest)?).await.next()
     }
 
+    /// Whether an object is public at the URL from which it was fetched.
+    pub(super) async fn is_public(&self, object: &Object) -> bool {
+        let Some(key) = object.name.as_name().parent() else { return false };
+        self.records.all(&key.to_name()).await.any(|record| record.is_public && record.object == *object)
+    }
+
     /// Returns how many of the selected bytes are cached, and the verified object if that is to be read first. Looks at
     /// the first `lookahead` bytes.
     pub(super) async fn locate(

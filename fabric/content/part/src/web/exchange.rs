@@ -13,26 +13,27 @@ use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{MAX_PIECE, Page};
-use fabric_web::rules::{self, add_redirect, describe_redirect, follow_redirect, may_visit};
+use fabric_web::rules::add_redirect;
 use fabric_web::sha256::REPR_DIGEST;
-use fabric_web::{Place, Request, Rules, Sha256, cookies, decision, fields, name, registry};
+use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, name, registry};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
 use node_part::BoxError;
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 
-use super::client::{Client, Outgoing};
+use super::client::{Client, EndsWithConnection, Outgoing};
 use super::error::UpstreamError;
 use super::login::Login;
-use super::response::{discard, respond};
+use super::redirect::follow;
+use super::response::{buffer, respond};
 
-/// Redirects that the node follows for one request.
-const MAX_REDIRECTS: usize = 5;
 /// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
 const MAX_WAITING: usize = 2048;
 /// Maximum number of repositories that are remembered as private.
 const MAX_PRIVATE: usize = 1024;
+/// Maximum length of a manifest that the node hashes itself. A longer one is cached without its digest.
+const MAX_HASHED_MANIFEST: usize = 128 << 10;
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
 /// The server of an origin that this node has in its configuration.
@@ -42,6 +43,8 @@ pub(super) struct Server {
     pub(super) login: Login,
     /// The time at which each repository last refused an anonymous request of the node.
     pub(super) private: Cache<String, Instant>,
+    /// Whether the registry refuses the `HEAD` of a blob that it serves, as ECR Public does.
+    pub(super) refuses_head: AtomicBool,
     /// The challenge of a registry that wants a password with each request.
     pub(super) basic_challenge: OnceLock<HeaderValue>,
     /// Limits the requests that wait for the headers of a response.
@@ -66,6 +69,7 @@ impl Server {
             place,
             client,
             private: Cache::new(MAX_PRIVATE),
+            refuses_head: AtomicBool::new(false),
             basic_challenge: OnceLock::new(),
             waiting: Semaphore::new(MAX_WAITING),
             has_told_redirect: AtomicBool::new(false),
@@ -182,7 +186,8 @@ impl Server {
     ) -> Result<Response, UpstreamError> {
         let mut redirect = None;
         if response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED {
-            (response, redirect) = Box::pin(self.follow(rules, outgoing, response)).await?;
+            (response, redirect) =
+                Box::pin(follow(&self.client, &self.place, rules, outgoing, response)).await?;
         }
         if !matches!(
             response.status(),
@@ -190,6 +195,15 @@ impl Server {
         ) {
             self.tell_redirect(response.headers());
             return Ok(response);
+        }
+        if outgoing.method == Method::GET
+            && response.status() == StatusCode::OK
+            && rules.manifest_of(outgoing.uri.path()).is_some()
+            && registry::lacks_digest(response.headers())
+            && response.extensions().get::<EndsWithConnection>().is_none()
+            && let Some(manifest) = Box::pin(buffer(&mut response, MAX_HASHED_MANIFEST)).await
+        {
+            registry::add_digest(&manifest, response.headers_mut());
         }
         let told = redirect.as_ref().unwrap_or(response.headers());
         let mut digest = rules.digest(outgoing.uri.path(), told, response.headers());
@@ -199,74 +213,6 @@ impl Server {
         digest.inspect(|digest| digest.set(response.headers_mut()));
         redirect.inspect(|redirect| add_redirect(redirect, response.headers_mut()));
         Ok(response)
-    }
-
-    /// Follows redirects to listed hosts, and for a blob of a registry to any host. Returns the last response, and the headers of the
-    /// origin's own redirect if the node has followed it.
-    ///
-    /// The response of an unlisted host counts only if it is the blob. Otherwise, as with a login page, the client gets the redirect.
-    async fn follow(
-        &self,
-        rules: &Rules,
-        outgoing: &Outgoing,
-        mut response: Response,
-    ) -> Result<(Response, Option<HeaderMap>), UpstreamError> {
-        let Outgoing { method, uri, headers, .. } = outgoing;
-        let (status, mut first, mut is_unlisted) = (response.status(), None, false);
-        let mut at = uri.clone();
-        for _ in 0..MAX_REDIRECTS {
-            let Some(location) = rules::redirect(response.status(), response.headers()) else { break };
-            let Some(next) = resolve(&at, location) else { break };
-            let is_listed = rules.follows(&next) && (first.is_some() || !location.starts_with('/'));
-            if !(is_listed || rules.is_blob(uri.path()) && may_visit(&self.place, &next)) {
-                break;
-            }
-            if let Some(described) = describe_redirect(response.headers()).filter(|_| method == Method::HEAD)
-            {
-                (*response.status_mut(), *response.headers_mut()) = (StatusCode::OK, described);
-                break;
-            }
-            is_unlisted |= !is_listed;
-            let redirect = first.get_or_insert(discard(response).await);
-            let is_same_server =
-                |other: &Uri| (other.scheme(), other.authority()) == (uri.scheme(), uri.authority());
-            let headers = if !is_listed && is_same_server(&at) && is_same_server(&next) {
-                headers.clone()
-            } else {
-                follow_redirect(redirect, headers)
-            };
-            let redirected = Outgoing::new(method.clone(), next.clone(), headers);
-            response =
-                self.client.send(&redirected, Body::empty()).await.map_err(|error| match is_unlisted {
-                    true => UpstreamError::Redirect {
-                        status,
-                        headers: Box::new(without_body(redirect)),
-                        error: Box::new(error),
-                    },
-                    false => error,
-                })?;
-            // A path alone would be taken for one of the origin.
-            if let Some(location) = response.headers_mut().get_mut(header::LOCATION)
-                && let Some(whole) = location
-                    .to_str()
-                    .ok()
-                    .and_then(|location| resolve(&next, location)?.to_string().parse().ok())
-            {
-                *location = whole;
-            }
-            at = next;
-        }
-        let Some(redirect) = first.as_ref().filter(|_| is_unlisted) else { return Ok((response, first)) };
-        let is_blob = match response.status().as_u16() {
-            200 | 206 => rules.digest(uri.path(), redirect, response.headers()).is_some(),
-            304 | 412 | 416 => true,
-            _ => decision::is_unavailable(response.status()),
-        };
-        Ok(if is_blob {
-            (response, first)
-        } else {
-            (respond(status, without_body(redirect), Body::empty()), None)
-        })
     }
 
     /// Asks for the digest of a large body that has no validator. Some mirrors of hubs tell it only in the response to a `HEAD`.
@@ -307,18 +253,6 @@ impl Server {
             );
         }
     }
-}
-
-/// Returns the URL that a `Location` in the response for `base` names. An absolute one stays as it is, because it may be signed.
-fn resolve(base: &Uri, location: &str) -> Option<Uri> {
-    let absolute = location.parse().ok().filter(|uri: &Uri| uri.scheme().is_some());
-    absolute
-        .or_else(|| reqwest::Url::parse(&base.to_string()).ok()?.join(location).ok()?.as_str().parse().ok())
-}
-
-/// Returns the headers of a redirect whose body is gone.
-fn without_body(redirect: &HeaderMap) -> HeaderMap {
-    fields::only(redirect, |name, _| !name.as_str().starts_with("content-"))
 }
 
 /// Returns the length of the whole body.

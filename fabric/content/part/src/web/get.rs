@@ -15,7 +15,7 @@ use super::error::UpstreamError;
 use super::request::{Request, Role};
 use super::response::{discard, holding, respond};
 use super::serve::{Answer, Found, Get, not_cached};
-use super::{earlier, gate};
+use super::{earlier, gate, public};
 
 /// Answers a request that may use the cache.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
@@ -73,7 +73,12 @@ impl Get<'_> {
             None => {
                 let digest =
                     cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);
-                Arc::new(cache.verified(request, digest).await?.borrowed_by(&request.http)?)
+                let verified = cache.verified(request, digest).await?;
+                let mut record = verified.borrowed_by(&request.http)?;
+                // Images share layers, and a client pulls each of them from only one repository.
+                record.is_public =
+                    request.http.rules.is_blob(&request.http.path) && cache.is_public(&verified.object).await;
+                Arc::new(record)
             }
         };
         let selection = decision::select(&request.http, &record)?;
@@ -256,8 +261,8 @@ async fn revalidate(
 
 /// Notes what a response tells about who may get a record during an outage.
 async fn observe(
-    cache: &Cache,
-    request: &Request,
+    cache: &Arc<Cache>,
+    request: &Arc<Request>,
     record: &Record,
     verdict: &Verdict,
     status: StatusCode,
@@ -270,5 +275,11 @@ async fn observe(
         .filter(|is| *is != record.is_public)
     {
         Box::pin(cache.records.set_public(&request.http, record, is_public, request.began)).await;
+        // A registry may have refused only this client's token, or only a `HEAD`.
+        if !request.http.is_anonymous()
+            && let Some(closed) = cache.records.lookup(&request.http).await
+        {
+            Box::pin(public::check(cache, request, &closed)).await;
+        }
     }
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use node_budget::guarded;
 use tokio::time::timeout;
@@ -13,6 +15,8 @@ use tokio::time::timeout;
 /// The longest unwanted body that is read to keep its connection, and how long that may take.
 const MAX_DISCARDED: usize = 64 << 10;
 const DISCARD: Duration = Duration::from_millis(100);
+/// Maximum wait for the next bytes of a body that is buffered.
+const BUFFER: Duration = Duration::from_secs(5);
 
 pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: Body) -> Response {
     let mut response = Response::new(body);
@@ -27,6 +31,29 @@ pub(super) async fn discard(response: Response) -> HeaderMap {
         _ = timeout(DISCARD, to_bytes(body, MAX_DISCARDED)).await;
     }
     head.headers
+}
+
+/// Returns the whole body of a response, unless it exceeds `limit`, stalls or fails. The response keeps its body in any case.
+pub(super) async fn buffer(response: &mut Response, limit: usize) -> Option<Bytes> {
+    let (mut rest, mut start, mut failure) =
+        (std::mem::take(response.body_mut()).into_data_stream(), Vec::new(), None);
+    while start.len() <= limit
+        && failure.is_none()
+        && let Ok(next) = timeout(BUFFER, rest.next()).await
+    {
+        match next {
+            Some(Ok(data)) => start.extend_from_slice(&data),
+            Some(Err(error)) => failure = Some(Err(error)),
+            None => {
+                let whole = Bytes::from(start);
+                *response.body_mut() = whole.clone().into();
+                return Some(whole);
+            }
+        }
+    }
+    *response.body_mut() =
+        Body::from_stream(stream::iter([Ok(start.into())].into_iter().chain(failure)).chain(rest));
+    None
 }
 
 /// Returns a body that holds `guard` until it is dropped.
