@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `peers` | answers the requests of other nodes |
 //! | `commands` | `where`, `ls`, `forget` and pins |
+//! | `hub` | learns which models are public, and finds them in an outage |
 //! | `get` | `GET` and `HEAD`: lookup, revalidation, miss |
 //! | `admit` | caches a new response while it passes |
 //! | `serve` | serves a response from the cache |
@@ -39,6 +40,7 @@ mod feed;
 mod gate;
 mod get;
 mod health;
+mod hub;
 mod index;
 mod login;
 mod metrics;
@@ -67,6 +69,7 @@ use axum::http::header;
 use axum::response::Response;
 use fabric_content::{Content, Stripe};
 use fabric_store::Store;
+use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Reason, cookies, decision, seek};
 use node_part::http::OnDemand;
@@ -137,7 +140,10 @@ impl Web {
             Some((reason, culprit)) => {
                 (Box::pin(serve::bypass(&self.cache, &request, reason, body)).await, culprit)
             }
-            None => (get::answer(&self.cache, &request).await, None),
+            None => match Resource::of(&request.http) {
+                Some(resource) => (Box::pin(hub::answer(&self.cache, &request, resource)).await, None),
+                None => (get::answer(&self.cache, &request).await, None),
+            },
         };
         let (outcome, mut response) =
             answered.unwrap_or_else(|error| (Outcome::Bypass(error.reason()), error.into_response()));

@@ -308,10 +308,10 @@ pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> b
         return false;
     }
     let is_anonymous = request.is_anonymous();
-    // Clients of a registry send a token for public images too.
+    // Clients of registries and hubs send a token for public content too.
     let is_public = record.is_public
         && !says(&["private"])
-        && (is_anonymous || request.rules.is_registry || says(&["public"]));
+        && (is_anonymous || request.rules.is_registry || request.rules.is_hub || says(&["public"]));
     is_public || !is_anonymous && cached.confirmation.is_some_and(|last| last.age < request.rules.grace)
 }
 
@@ -360,8 +360,9 @@ pub fn admit(
     }
     let part = Part::of(status, response);
     if request.method == Method::HEAD {
-        // containerd resolves a tag by a `HEAD` alone.
-        let part = part.ok().filter(|part| request.manifest_of().is_some() && part.body.digest().is_some());
+        // containerd resolves a tag by a `HEAD` alone, and the client of a hub does so for a file that it has.
+        let resolves = request.manifest_of().is_some() || request.rules.is_hub;
+        let part = part.ok().filter(|part| resolves && part.body.digest().is_some());
         let record = Record::new(request, part.ok_or(Reason::Method)?.body, status, response)?;
         return Ok(Admission::Headers(record.succeeding(known)));
     }

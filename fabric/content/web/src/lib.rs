@@ -19,7 +19,8 @@
 //! | [`sparse`] | the cached byte ranges of a body |
 //! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
-//! | [`registry`] | the login of OCI registries |
+//! | [`registry`] | the login and the manifests of OCI registries |
+//! | [`hub`] | the URLs of a Hugging Face hub |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
 //! | [`rules`] | the settings of an origin, and those of the known kinds |
 //! | [`mirror`] | the presets of `run --mirror`, and the settings for their clients |
@@ -34,6 +35,7 @@ pub mod cookies;
 pub mod credentials;
 pub mod decision;
 pub mod fields;
+pub mod hub;
 pub mod links;
 pub mod mirror;
 pub mod name;

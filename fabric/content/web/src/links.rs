@@ -78,15 +78,7 @@ impl<'a> Links<'a> {
             // Two slashes begin another host.
             pairs.push([format!("{before}//"), format!("{before}//")]);
         }
-        pairs.extend(self.rules.drop_keys.iter().map(|key| [format!("\"{key}\":"), format!("\"_{key}\":")]));
-        let mut builder = AhoCorasick::builder();
-        builder.match_kind(MatchKind::LeftmostLongest).kind(Some(AhoCorasickKind::ContiguousNFA));
-        let finder = builder.build(pairs.iter().map(|[from, _]| from)).ok()?;
-        Some(Rewriter {
-            finder,
-            replacements: pairs.into_iter().map(|[_, to]| to).collect(),
-            held: Vec::new(),
-        })
+        Rewriter::new(pairs, &self.rules.drop_keys)
     }
 }
 
@@ -125,6 +117,15 @@ pub struct Rewriter {
 }
 
 impl Rewriter {
+    /// Returns a rewriter that replaces the first text of each pair with the second, and hides the `keys` of JSON.
+    pub fn new(mut pairs: Vec<[String; 2]>, keys: &[String]) -> Option<Self> {
+        pairs.extend(keys.iter().map(|key| [format!("\"{key}\":"), format!("\"_{key}\":")]));
+        let mut builder = AhoCorasick::builder();
+        builder.match_kind(MatchKind::LeftmostLongest).kind(Some(AhoCorasickKind::ContiguousNFA));
+        let finder = builder.build(pairs.iter().map(|[from, _]| from)).ok()?;
+        Some(Self { finder, replacements: pairs.into_iter().map(|[_, to]| to).collect(), held: Vec::new() })
+    }
+
     /// Takes the next piece, or `None` at the end of the page. Returns the bytes that are ready.
     pub fn rewrite(&mut self, piece: Option<&[u8]>) -> Vec<u8> {
         self.held.extend_from_slice(piece.unwrap_or_default());

@@ -6,6 +6,7 @@ use http::{HeaderMap, Method};
 use naming::{Digest, Name, NameError};
 use percent_encoding::percent_decode_str;
 
+use crate::hub::{Kind, Resource};
 use crate::{Rules, Sha256, fields, name, registry, vendor};
 
 /// A request without its body.
@@ -84,9 +85,9 @@ impl Request {
         self.rules.rewrites(self.path_at_server())
     }
 
-    /// Whether the body has links that the node points at itself.
+    /// Whether the body has links that the node points at itself. The listings of a hub only lose keys.
     pub fn has_links(&self) -> bool {
-        self.is_page()
+        self.is_page() && Resource::of(self).is_none_or(|resource| resource.kind != Kind::Tree)
     }
 
     /// Returns the path without the prefix that names one of the origin's `links`.

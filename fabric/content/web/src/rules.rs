@@ -58,6 +58,8 @@ pub struct Rules {
     pub grace: Duration,
     /// Whether the origin is an OCI registry.
     pub is_registry: bool,
+    /// Whether the origin is a Hugging Face hub.
+    pub is_hub: bool,
     /// Whether the `url` has a password, which the node uses for clients that bring none.
     pub has_password: bool,
 }
@@ -81,6 +83,7 @@ pub const KINDS: [(&str, Kind); 6] = [
         drop_keys: texts(&["xetHash"]),
         drop_headers: texts(&["x-xet-hash", "x-xet-refresh-route", "link: xet-auth"]),
         digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
+        is_hub: true,
         ..Rules::default()
     }),
     ("npm", || Rules { rewrite: texts(&["*", "!*.tgz", "!/*/-/*.*", "!/download/*/*"]), ..Rules::default() }),
@@ -279,7 +282,10 @@ pub fn add_redirect(redirect: &HeaderMap, reply: &mut HeaderMap) {
 pub fn describe_redirect(redirect: &HeaderMap) -> Option<HeaderMap> {
     let (tag, size) = (redirect.get(LINKED_TAG)?, redirect.get(LINKED_SIZE)?);
     let mut reply = redirect.clone();
+    // These are about the redirect and its signed URL.
     reply.remove(header::LOCATION);
+    reply.remove(header::CACHE_CONTROL);
+    reply.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     reply.insert(header::ETAG, tag.clone());
     reply.insert(header::CONTENT_LENGTH, size.clone());
     Some(reply)

@@ -50,6 +50,14 @@ impl Get<'_> {
                 }
                 None => Reason::NoMemory,
             },
+            // The record would tell peers that this node has the file.
+            Ok(Admission::Headers(record))
+                if http.rules.is_hub
+                    && record.body.length > 0
+                    && cache.verified(request, record.body.digest()).await.is_none() =>
+            {
+                Reason::Method
+            }
             Ok(Admission::Headers(record)) => {
                 cache.records.insert(http, &record, request.began).await;
                 self.confirm(&record, response.headers(), from).await;

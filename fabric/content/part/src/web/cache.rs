@@ -18,9 +18,12 @@ use super::request::{Request, Role};
 use super::sites::Sites;
 use super::upstream::Upstream;
 use crate::neighbours::Neighbours;
+use crate::tables::{NameTable, name_table};
 
 /// Bytes at the start of a response that are looked up before it begins. Later gaps are fetched on the way.
 pub(super) const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+/// The memory for the commits of revisions: about 2,500.
+const COMMIT_BYTES: u64 = 1 << 20;
 
 pub(super) struct Cache {
     pub(super) content: Content,
@@ -31,6 +34,8 @@ pub(super) struct Cache {
     pub(super) downloads: Arc<Downloads>,
     pub(super) gates: Arc<Gates>,
     pub(super) upstream: Upstream,
+    /// The commit in each cached description of a hub's revision, by the name of its object.
+    pub(super) commits: NameTable<Option<String>>,
     /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
     pub(super) max_unattended: u64,
 }
@@ -49,6 +54,7 @@ impl Cache {
             upstream: Upstream::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
             downloads: Arc::default(),
             gates: Arc::default(),
+            commits: name_table(COMMIT_BYTES),
             max_unattended: config.capacity() / 4,
             content,
             store,

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_web::hub::{self, Resource};
 use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{MAX_PIECE, Page};
 use fabric_web::rules::add_redirect;
@@ -129,6 +130,9 @@ impl Server {
             fields::leave_connection(headers);
             cookies::drop_bot_cookies(headers);
             rules.drop_fields(headers);
+            if Resource::of(request).is_some() {
+                hub::normalize_response(headers);
+            }
             links.rewrite_fields(place, headers);
         };
         if let Err(UpstreamError::Redirect { headers, .. }) = &mut result {
@@ -141,9 +145,16 @@ impl Server {
         {
             self.basic_challenge.get_or_init(|| challenge.clone());
         }
+        let rewriter = || {
+            if request.has_links() {
+                links.rewriter(place)
+            } else {
+                Rewriter::new(Vec::new(), &rules.drop_keys)
+            }
+        };
         if response.status() == StatusCode::OK
             && request.is_page()
-            && let Some(rewriter) = links.rewriter(place)
+            && let Some(rewriter) = rewriter()
         {
             response = rewrite(response, rewriter, outgoing.method == Method::HEAD);
         }
@@ -165,6 +176,9 @@ impl Server {
             headers.remove(header::AUTHORIZATION);
         } else if let Some(password) = place.authorization().filter(|_| !request.may_yield_token()) {
             headers.entry(header::AUTHORIZATION).or_insert(password.clone());
+        }
+        if let Some(resource) = Resource::of(request) {
+            resource.normalize_request(headers);
         }
         if request.is_page() {
             // The node can rewrite no other encoding.

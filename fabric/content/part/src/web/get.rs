@@ -34,6 +34,16 @@ pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer
     }
 }
 
+/// Answers a request from the cache alone, because the origin is unavailable. Returns `None` if the cache may not.
+pub(super) async fn answer_stale(
+    cache: &Arc<Cache>,
+    request: &Arc<Request>,
+    reason: Reason,
+) -> Option<Answer> {
+    let get = Get { cache, request, stamp: request.site.permits.now() };
+    get.serve_stale(&get.lookup().await?, reason).await
+}
+
 /// Gives the response with a blob of a registry its own URL as `Location`. ollama reads a blob only from there.
 pub(super) fn point_at_blob(request: &Request, response: &mut Response) {
     let http = &request.http;
@@ -121,11 +131,8 @@ impl Get<'_> {
             Ok((Verdict::Unavailable, response)) => (Reason::OriginError, Ok(response)),
             Err(error) => (error.reason(), Err(error)),
         };
-        // Without the origin, a gap far into the body would cut the response.
-        if may_serve_stale
-            && self.cache.locate(request, &cached.selection, u64::MAX).await.0 == Coverage::Complete
-        {
-            return self.serve_alone(found, Outcome::Stale(reason)).await.map(Some);
+        if let Some(answer) = self.serve_stale(found, reason).await {
+            return answer.map(Some);
         }
         // The node with the origin knows its rules, and may serve the request after all.
         if request.site.server.is_none() {
@@ -138,6 +145,17 @@ impl Get<'_> {
             (response, FetchedFrom::Origin)
         });
         Box::pin(self.handle_response(failure, reason)).await.map(Some)
+    }
+
+    async fn serve_stale(self, found: &Found, reason: Reason) -> Option<Answer> {
+        let Self { cache, request, .. } = self;
+        // Without the origin, a gap far into the body would cut the response.
+        if !decision::may_serve_stale(&request.http, &found.cached, SystemTime::now())
+            || cache.locate(request, &found.cached.selection, u64::MAX).await.0 != Coverage::Complete
+        {
+            return None;
+        }
+        Some(self.serve_alone(found, Outcome::Stale(reason)).await)
     }
 
     /// Answers a request whose bytes this node does not have, or has only in the outdated version `first`.

@@ -114,7 +114,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
     let mut request =
         Request::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
-    (request.role, request.is_from_peer) = (role, true);
+    (request.role, request.is_from_peer, request.is_own) = (role, true, false);
     request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
     request.stripe = header.stripe.and_then(|index| Stripe::BOTH.get(index as usize).copied());
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));

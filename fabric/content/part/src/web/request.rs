@@ -14,7 +14,7 @@ use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Fault, FetchedFrom, Route, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
-use fabric_web::{cookies, fields, name};
+use fabric_web::{cookies, fields, hub, name};
 use headers::HeaderMapExt as _;
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
@@ -52,6 +52,8 @@ pub(crate) struct Request {
     pub(super) former_key: Option<Name>,
     pub(super) role: Role,
     pub(super) is_from_peer: bool,
+    /// Whether the node makes the request itself, as for a prefetch.
+    pub(super) is_own: bool,
     /// Whether the client wants frames that tell where the bytes come from.
     with_sources: bool,
     /// The only stripe that the peer wants.
@@ -94,10 +96,26 @@ impl Request {
             former_key,
             role: Role::Client,
             is_from_peer: false,
+            is_own: peer.ends.is_none(),
             with_sources,
             stripe: None,
             hops: Vec::new(),
             route: OnceLock::new(),
+        })
+    }
+
+    /// Returns this request for a URL of the same origin, without its credentials.
+    pub(super) fn anonymous(&self, path: &str, query: Option<&str>) -> Option<Self> {
+        let (key, former_key) = self.keys_of(path, query.unwrap_or_default())?;
+        let headers = fields::only(&self.http.headers, |name, _| fields::is_harmless(name));
+        let (path, query) = (path.to_owned(), query.map(str::to_owned));
+        Some(Self {
+            http: fabric_web::Request { path, query, headers, key, ..self.http.clone() },
+            site: Arc::clone(&self.site),
+            former_key,
+            hops: self.hops.clone(),
+            route: OnceLock::new(),
+            ..*self
         })
     }
 
@@ -205,7 +223,8 @@ fn keys(site: &Site, host: &str, path: &str, query: &str) -> Option<(Name, Optio
         .map(|server| &server.place)
         .filter(|place| site.rules.host_of_client && place.host() != host);
     let (virtual_host, bucket) = (place.map(|_| host), place.and_then(|place| place.bucket(host)));
-    let plain_query = name::without_operation(query);
+    let plain_query =
+        if site.rules.is_hub { hub::without_referrer(path, query) } else { name::without_operation(query) };
     let has_former = bucket.is_some() || plain_query.is_some() || site.former_identity != site.identity;
     let plain_query = plain_query.as_deref().unwrap_or(query);
     let key = match bucket {

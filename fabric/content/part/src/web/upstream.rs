@@ -317,7 +317,7 @@ impl Upstream {
 
 fn may_use_peers(request: &Request) -> bool {
     // The links in a page lead to the node that has rewritten them.
-    request.role <= Role::Parent && !request.http.is_page()
+    request.role <= Role::Parent && !request.http.has_links()
 }
 
 /// Whether a peer's response may reach the client. A peer with records of format 0 may have served it another user's body.
