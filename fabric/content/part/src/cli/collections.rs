@@ -41,7 +41,15 @@ pub(super) struct File {
 /// The files of a job. There is at least one.
 pub(super) struct Collection {
     pub(super) files: Vec<File>,
+    /// The lists by which clients find the files. Nodes fetch them too, but they do not count as files.
+    pub(super) lists: Vec<File>,
     pub(super) credentials: Box<dyn Credentials>,
+}
+
+impl Collection {
+    fn new(files: Vec<File>, credentials: impl Credentials + 'static) -> Self {
+        Self { files, lists: Vec::new(), credentials: Box::new(credentials) }
+    }
 }
 
 /// The source of the headers for each request.
@@ -137,8 +145,7 @@ pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> 
         Some(Description::File) | None => None,
     };
     let files = vec![File { path: encode(&options.path), length: None }];
-    let collection =
-        collection.unwrap_or_else(|| Collection { files, credentials: Box::new(options.given_headers()) });
+    let collection = collection.unwrap_or_else(|| Collection::new(files, options.given_headers()));
     if collection.files.is_empty() {
         return Err(format!("{} has no files", options.path).into());
     }

@@ -12,7 +12,7 @@ use node_part::admin::Admin;
 use super::collections::{self, Collection, File};
 use super::progress::Progress;
 use super::{GetOptions, NodeOptions, encode};
-use crate::orders::Report;
+use crate::orders::{Report, UNCACHEABLE};
 
 /// Files that are ordered at a time. All nodes work on the same few, so that each spreads from node to node.
 const CONCURRENCY: usize = 4;
@@ -90,6 +90,7 @@ pub(super) fn prefetch(options: &GetOptions, nodes: &str) -> Result<(), Box<dyn 
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|_| Err("a thread has failed".into())))
     })?;
+    collection.lists.iter().try_for_each(|list| job.fetch_list(list))?;
     let files = match collection.files.len() {
         1 => String::new(),
         count => format!(" in {count} files"),
@@ -122,13 +123,17 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Gives one order. A failure counts unless the node `retries`.
-    fn order(
-        &self,
-        file: &File,
-        nodes: &str,
-        mut retries: impl FnMut(&Report) -> bool,
-    ) -> Result<(), Box<dyn Error>> {
+    /// Brings a list to all nodes. It adds nothing to the progress, and may be uncacheable.
+    fn fetch_list(&self, list: &File) -> Result<(), Box<dyn Error>> {
+        self.send(list, self.nodes, |report| {
+            if report.error.as_ref().is_some_and(|error| !error.starts_with(UNCACHEABLE)) {
+                self.progress.lock().unwrap_or_else(PoisonError::into_inner).finish(list, report);
+            }
+        })
+    }
+
+    /// Sends an order, and passes each report to `handle`.
+    fn send(&self, file: &File, nodes: &str, mut handle: impl FnMut(Report)) -> Result<(), Box<dyn Error>> {
         let headers =
             self.collection.credentials.headers("GET", &file.path).map_err(|error| error.to_string())?;
         let headers = headers.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
@@ -136,7 +141,19 @@ impl Job<'_> {
         query.extend(self.options.pin.map(|seconds| ("pin_s", seconds.to_string())));
         let route = if self.options.pin.is_some() { "/api/content/pin" } else { "/api/content/get" };
         Admin::new(&self.options.node.admin).post_text(route, &query, headers, |line| {
-            let mut report: Report = serde_json::from_str(line)?;
+            handle(serde_json::from_str(line)?);
+            Ok(())
+        })
+    }
+
+    /// Gives one order. A failure counts unless the node `retries`.
+    fn order(
+        &self,
+        file: &File,
+        nodes: &str,
+        mut retries: impl FnMut(&Report) -> bool,
+    ) -> Result<(), Box<dyn Error>> {
+        self.send(file, nodes, |mut report| {
             let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
             if !report.is_last {
                 progress.advance(file, &report);
@@ -148,7 +165,6 @@ impl Job<'_> {
                 }
                 progress.finish(file, report);
             }
-            Ok(())
         })
     }
 }

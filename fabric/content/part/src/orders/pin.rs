@@ -46,31 +46,71 @@ impl ContentPart {
 
     /// Pins a file that has just been read, once all of it is on the disk.
     pub(super) async fn pin(&self, uri: &Uri, headers: &HeaderMap, time: Duration) -> Result<(), BoxError> {
-        let mut deadline = Instant::now() + TIMEOUT;
-        let pause = async |deadline| {
-            tokio::time::sleep(POLL).await;
-            (Instant::now() < deadline).then_some(()).ok_or("a part of it is not on the disk; try again")
-        };
+        let mut retry = Retry::new();
         let Reserved { object, records, pins } = loop {
             match self.reserve(uri, headers).await? {
                 Some(reserved) => break reserved,
-                None => pause(deadline).await?,
+                None => retry.pause().await?,
             }
         };
-        let mut names =
-            (0..object.chunks()).map(|index| object.chunk(index)).collect::<Result<Vec<_>, _>>()?;
-        for prefix in records {
-            names.extend(self.store.names_below(prefix.as_name()).await.ok_or(PinError::Unavailable)?);
-        }
-        for name in names {
-            while !self.store.persist(&name).await {
-                pause(deadline).await?;
+        for index in 0..object.chunks() {
+            retry = Retry::new();
+            while !self.store.persist(&object.chunk(index)?).await {
+                retry.pause().await?;
             }
-            deadline = Instant::now() + TIMEOUT;
+        }
+        for prefix in &records {
+            self.persist_below(prefix).await?;
         }
         for pin in pins {
             self.store.keep_pin(pin, time).await?;
         }
         Ok(())
+    }
+
+    /// Pins the records of URLs that have no bytes: redirects and empty files.
+    pub(super) async fn pin_records(
+        &self,
+        uris: &[Uri],
+        headers: &HeaderMap,
+        time: Duration,
+    ) -> Result<(), BoxError> {
+        for uri in uris {
+            let request = self.frontend.web_request_with(&uri.to_string(), headers.clone());
+            let Some(prefix) = request.and_then(|request| request.record_prefix()) else { continue };
+            let pin = self.store.pin(prefix.clone(), 0).await?;
+            self.persist_below(&prefix).await?;
+            self.store.keep_pin(pin, time).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all chunks below a prefix are on the disk. Each round lists them again, because a changed record has a new name.
+    async fn persist_below(&self, prefix: &Name) -> Result<(), BoxError> {
+        let retry = Retry::new();
+        loop {
+            let mut is_done = true;
+            for name in self.store.names_below(prefix.as_name()).await.ok_or(PinError::Unavailable)? {
+                is_done &= self.store.persist(&name).await;
+            }
+            if is_done {
+                return Ok(());
+            }
+            retry.pause().await?;
+        }
+    }
+}
+
+/// The deadline of a wait for the disk.
+struct Retry(Instant);
+
+impl Retry {
+    fn new() -> Self {
+        Self(Instant::now() + TIMEOUT)
+    }
+
+    async fn pause(&self) -> Result<(), &'static str> {
+        tokio::time::sleep(POLL).await;
+        if Instant::now() < self.0 { Ok(()) } else { Err("a part of it is not on the disk; try again") }
     }
 }

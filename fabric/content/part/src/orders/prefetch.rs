@@ -37,7 +37,7 @@ impl ContentPart {
         for (name, value) in order.headers.lines().filter_map(|line| line.split_once(':')) {
             headers.try_append(name.parse::<HeaderName>()?, value.trim().parse()?)?;
         }
-        let (uri, reply) = self.open(order.path.parse()?, &headers).await?;
+        let (mut redirects, uri, reply) = self.open(order.path.parse()?, &headers).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
         if reply.extensions().get::<FetchedFrom>().is_none() && length != Some(0) {
             let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
@@ -45,7 +45,7 @@ impl ContentPart {
         }
         report.length = length.unwrap_or_default();
         let is_own_folder = order.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
-        if is_own_folder || length == Some(0) {
+        if is_own_folder {
             (report.done, report.is_pinned) = (report.length, order.pin_s > 0);
             return Ok(());
         }
@@ -59,7 +59,15 @@ impl ContentPart {
         // Keeps the beginning of the file while the rest arrives.
         let _early = self.reserve(&uri, &headers).await;
         self.drain(reply, report, reports).await?;
-        let pinned = self.pin(&uri, &headers, Duration::from_secs(order.pin_s)).await;
+        let time = Duration::from_secs(order.pin_s);
+        let pinned = async {
+            match report.done {
+                0 => redirects.push(uri),
+                _ => self.pin(&uri, &headers, time).await?,
+            }
+            self.pin_records(&redirects, &headers, time).await
+        }
+        .await;
         report.is_pinned = pinned.is_ok();
         pinned.map_err(|error| format!("it is fetched, but not pinned: {error}").into())
     }
@@ -82,21 +90,23 @@ impl ContentPart {
         Ok(())
     }
 
-    /// Returns the reply with a file, and the file's URL after redirects.
-    async fn open(&self, mut uri: Uri, headers: &HeaderMap) -> Result<(Uri, Response), BoxError> {
+    /// Returns the URLs that redirect to a file, the file's own URL, and its reply.
+    async fn open(&self, mut uri: Uri, headers: &HeaderMap) -> Result<(Vec<Uri>, Uri, Response), BoxError> {
+        let mut redirects = Vec::new();
         for _ in 0..MAX_REDIRECTS {
             let mut request = Request::get(&uri).body(Body::empty())?;
             *request.headers_mut() = headers.clone();
             let reply = self.frontend.answer(None, THIS_NODE, request).await;
             let status = reply.status();
             if status == StatusCode::OK {
-                return Ok((uri, reply));
+                return Ok((redirects, uri, reply));
             }
             let Some(place) = reply.headers().get(header::LOCATION) else {
                 let text = to_bytes(reply.into_body(), MAX_REFUSAL).await.unwrap_or_default();
                 return Err(crate::cli::refusal(status, &String::from_utf8_lossy(&text)).into());
             };
             let place = place.to_str()?;
+            redirects.push(uri);
             uri = place
                 .strip_prefix("http://localhost")
                 .filter(|path| path.starts_with('/'))

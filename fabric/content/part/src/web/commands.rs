@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use fabric_content::Object;
+use fabric_web::hub::{Kind, Resource};
 use fabric_web::sparse::Extent;
 use fabric_web::{Part, Record, name, record};
 use naming::{Digest, Name, NameRef};
@@ -42,7 +43,11 @@ impl Web {
             digest.and_then(|digest| request.http.key_by_digest(digest)),
             request.site.digest_name(digest),
         ];
-        let records = keys.iter().flatten().filter_map(|key| record::prefix(key).ok()).collect();
+        let mut records: Vec<_> = keys.iter().flatten().filter_map(|key| record::prefix(key).ok()).collect();
+        if Resource::of(&request.http).is_some_and(|resource| resource.kind != Kind::File) {
+            // A listing has a body for each user, and changes with the count of downloads.
+            records = vec![request.http.key.clone()];
+        }
         Some((self.source(request, record).await.object.clone(), records))
     }
 

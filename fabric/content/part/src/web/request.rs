@@ -133,6 +133,11 @@ impl Request {
         keys(&self.site, self.host(), path, query)
     }
 
+    /// Returns the prefix of the names of this URL's records.
+    pub(crate) fn record_prefix(&self) -> Option<Name> {
+        fabric_web::record::prefix(&self.http.key).ok()
+    }
+
     pub(super) fn sender(&self) -> Sender {
         Sender { address: self.client, logs_in: false }
     }

@@ -81,7 +81,7 @@ pub(super) fn expand(
             _ => return Ok(None),
         }
         if origin.send(Method::HEAD, &object.path, &account)?.status != StatusCode::NOT_FOUND {
-            return Ok(Some(Collection { files: vec![object], credentials: Box::new(account) }));
+            return Ok(Some(Collection::new(vec![object], account)));
         }
         prefix.push('/');
     }
@@ -94,5 +94,5 @@ pub(super) fn expand(
         let objects = objects.into_iter().filter(|object| object.length > 0 || !object.name.ends_with('/'));
         Ok((objects.map(|Member { name, length }| file(&name, Some(length))).collect(), next))
     })?;
-    Ok(Some(Collection { files, credentials: Box::new(account) }))
+    Ok(Some(Collection::new(files, account)))
 }

@@ -33,5 +33,5 @@ pub(super) fn expand(origin: &Origin, path: &str) -> Result<Collection, BoxError
             }
         }
     }
-    Ok(Collection { files, credentials: Box::new(origin.headers.clone()) })
+    Ok(Collection::new(files, origin.headers.clone()))
 }

@@ -83,7 +83,7 @@ pub(super) fn expand(
             }
         }
     }
-    Ok(Collection { files, credentials: Box::new(login) })
+    Ok(Collection::new(files, login))
 }
 
 /// Returns which entries of an index are wanted. One without a platform is for all.

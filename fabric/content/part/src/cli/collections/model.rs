@@ -34,8 +34,13 @@ pub(super) fn expand(origin: &Origin, path: &str) -> Result<Collection, BoxError
     let (front, name) = (&origin.front, encode_name(name));
     let api = format!("{front}/api/{section}/{name}");
     let revision = encode_part(revision.unwrap_or("main"));
-    let commit =
-        collection::commit(&origin.get(&format!("{api}/revision/{revision}"), &headers, HINT)?.body)?;
+    let mut lists = Vec::new();
+    let mut get = |path: String| {
+        let page = origin.get(&path, &headers, HINT);
+        lists.push(File { path, length: None });
+        page
+    };
+    let commit = collection::commit(&get(format!("{api}/revision/{revision}"))?.body)?;
     let repository = if section == "models" { name } else { format!("{section}/{name}") };
     let file = |Member { name, length }| File {
         path: format!("{front}/{repository}/resolve/{commit}/{}", encode_name(&name)),
@@ -43,12 +48,12 @@ pub(super) fn expand(origin: &Origin, path: &str) -> Result<Collection, BoxError
     };
     let files = paginate(|query| {
         let query = query.unwrap_or("recursive=true&expand=false");
-        let page = origin.get(&format!("{api}/tree/{commit}?{query}"), &headers, HINT)?;
+        let page = get(format!("{api}/tree/{commit}?{query}"))?;
         let mut links = page.headers.get_all(header::LINK).iter();
         let next = links.find_map(|link| collection::next_query(link.to_str().ok()?));
         Ok((collection::tree(&page.body)?.into_iter().map(file).collect(), next.map(str::to_owned)))
     })?;
-    Ok(Collection { files, credentials: Box::new(headers) })
+    Ok(Collection { lists, ..Collection::new(files, headers) })
 }
 
 /// Returns the further folders with data of a repository. The hub redirects short files to `resolve-cache`.
