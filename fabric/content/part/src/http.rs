@@ -115,7 +115,10 @@ impl Frontend {
                 }
             }
         }
-        Ok(sites.by_namespace(uri).or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
+        Ok(sites
+            .by_namespace(uri)
+            .or_else(|| sites.by_tarball(uri))
+            .or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
     }
 
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.

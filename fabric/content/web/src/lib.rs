@@ -20,7 +20,7 @@
 //! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
 //! | [`registry`] | the login and the manifests of OCI registries |
-//! | [`hub`] | the URLs of a Hugging Face hub |
+//! | [`hub`], [`npm`] | the URLs of a Hugging Face hub, and of npm's public registry |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
 //! | [`rules`] | the settings of an origin, and those of the known kinds |
 //! | [`mirror`] | the presets of `run --mirror`, and the settings for their clients |
@@ -39,6 +39,7 @@ pub mod hub;
 pub mod links;
 pub mod mirror;
 pub mod name;
+pub mod npm;
 pub mod outcome;
 pub mod page;
 pub mod place;

@@ -7,7 +7,7 @@ use naming::{Digest, Name, NameError};
 use percent_encoding::percent_decode_str;
 
 use crate::hub::{Kind, Resource};
-use crate::{Rules, Sha256, fields, name, registry, vendor};
+use crate::{Rules, Sha256, fields, name, npm, registry, vendor};
 
 /// A request without its body.
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ impl Request {
 
     /// Whether the response is a page whose links are rewritten.
     pub fn is_page(&self) -> bool {
-        self.rules.rewrites(self.path_at_server())
+        self.rules.rewrites(self.path_at_server()) && !npm::rewrites_itself(self)
     }
 
     /// Whether the body has links that the node points at itself. The listings of a hub only lose keys.
@@ -97,7 +97,7 @@ impl Request {
 
     /// Whether the response is cached even without a length or a strong validator.
     pub fn is_index(&self) -> bool {
-        self.is_page() || self.rules.is_index(&self.path)
+        self.rules.rewrites(self.path_at_server()) || self.rules.is_index(&self.path)
     }
 
     /// Returns the repository, if the request is for a manifest of a registry.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use axum::http::Uri;
-use fabric_web::{Rules, Sha256, name};
+use fabric_web::{Rules, Sha256, name, npm};
 use naming::{Component, Digest, Name, NodeId, Rack};
 use node_budget::Budget;
 use node_part::metrics::Metrics;
@@ -265,6 +265,19 @@ impl Sites {
     pub(crate) fn by_path(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
         let (name, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
         Some(Target::new(self.named(&name)?, format!("/{name}"), path, uri))
+    }
+
+    /// Finds the target of a tarball of npm's public registry, whose path lacks the origin's name.
+    pub(crate) fn by_tarball(&self, uri: &Uri) -> Option<Target> {
+        if !npm::is_bare_tarball(uri.path()) {
+            return None;
+        }
+        Some(Target::new(
+            self.named(npm::PUBLIC_REGISTRY)?,
+            format!("/{}", npm::PUBLIC_REGISTRY),
+            uri.path(),
+            uri,
+        ))
     }
 
     /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it. `BUCKET.HOST` counts as `HOST`

@@ -1,6 +1,7 @@
 //! The settings that point clients at a mirror.
 
 use super::{Mirror, Preset};
+use crate::npm;
 
 /// Where clients reach a mirror.
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +39,23 @@ impl Mirror {
             Preset::Registry => return self.registry_settings(&node, &url),
             Preset::HuggingFace => ("huggingface_hub", format!("export HF_ENDPOINT={url}")),
             Preset::Pypi => {
-                ("pip", format!("export PIP_INDEX_URL={url}/{} PIP_TRUSTED_HOST={host}", self.index))
+                let index = format!("{url}/{}", self.index);
+                return vec![
+                    setting("pip", format!("export PIP_INDEX_URL={index} PIP_TRUSTED_HOST={host}")),
+                    setting(
+                        "uv (an existing uv.lock names the hosts of its own index)",
+                        format!("export UV_DEFAULT_INDEX={index}"),
+                    ),
+                ];
             }
-            Preset::Npm => ("npm", format!("export npm_config_registry={url}/")),
+            Preset::Npm if name == npm::PUBLIC_REGISTRY => {
+                ("npm", format!("export npm_config_registry={url}/"))
+            }
+            // The lock file would otherwise have the node's address.
+            Preset::Npm => (
+                "npm",
+                format!("export npm_config_registry={url}/ npm_config_omit_lockfile_registry_resolved=true"),
+            ),
             Preset::Conda if self.url.path() == "/" && Preset::of_host(self.authority()) == Preset::Conda => {
                 ("conda and mamba", format!("export CONDA_CHANNELS={url}/CHANNEL"))
             }
