@@ -168,3 +168,19 @@ fn a_new_token_in_the_url_keeps_the_cache_and_another_origin_has_its_own() {
     assert_eq!(get(&nodes.url(0, "alice/a"), &[]).header("x-cache"), "memory");
     assert_eq!(origin.requests().pop().unwrap().target, "/a?sig=new");
 }
+
+#[test]
+fn a_bucket_in_another_region_gets_a_message_that_names_the_region() {
+    let error = "<Error><Code>PermanentRedirect</Code><Message>Use another endpoint.</Message></Error>";
+    let origin = Origin::start(move |_| Reply::new(301, error).with("x-amz-bucket-region", "eu-north-1"));
+    let nodes = Nodes::start(&origin.section("s3", "kind = 's3'"));
+    let aws = format!(
+        "AWS_EC2_METADATA_DISABLED=true python3 -m awscli --no-sign-request --region us-east-1 --endpoint-url {} s3 ls s3://bucket",
+        nodes.url(0, "s3")
+    );
+    let commands = ["get s3/bucket/a", "get s3/bucket/a --nodes all", "get s3/bucket/ --nodes all"];
+    for command in commands.map(|command| nodes.command(0, command)).into_iter().chain([aws]) {
+        nodes.shell.assert_fails(&command, "s3.eu-north-1.amazonaws.com");
+    }
+    assert!(nodes.shell.run(&nodes.command(0, "status")).contains("AWS_REGION=eu-north-1"));
+}

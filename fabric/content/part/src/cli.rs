@@ -13,7 +13,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::Admin;
@@ -165,7 +165,10 @@ fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
 }
 
 /// Returns the reason for a refusal: the text of the reply if it is one plain line, else its status.
-pub(crate) fn refusal(status: StatusCode, text: &str) -> String {
+pub(crate) fn refusal(status: StatusCode, headers: &HeaderMap, text: &str) -> String {
+    if let Some(advice) = fabric_web::region::advice(status, headers) {
+        return format!("the origin answers {status}: {advice}");
+    }
     let text = text.trim();
     let is_plain = text.starts_with(|first| first != '<' && first != '{') && !text.contains(char::is_control);
     match status {

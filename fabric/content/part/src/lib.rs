@@ -324,7 +324,7 @@ impl Part for ContentPart {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.transport_notes()
+        [self.transport_notes(), self.web.sites.notes()].concat()
     }
 
     fn routes(self: Arc<Self>) -> Router {

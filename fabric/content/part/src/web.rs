@@ -20,7 +20,7 @@
 //! | `request`, `sites` | a client's request, and the origin that it is for |
 //! | `exchange`, `redirect` | a request to the origin: redirects, digests and links |
 //! | `login` | the node's own tokens for a registry |
-//! | `permits`, `health`, `metrics` | each origin's recent permissions, timeouts and counters |
+//! | `permits`, `health`, `metrics`, `recent` | each origin's recent permissions, timeouts, counters and problems |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
 //! | `client`, `connector`, `window` | connections to origins, also through a proxy, and their receive windows |
@@ -50,6 +50,7 @@ mod permits;
 mod pipe;
 mod public;
 mod reader;
+mod recent;
 mod records;
 mod redirect;
 mod request;

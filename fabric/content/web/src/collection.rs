@@ -1,5 +1,6 @@
 //! The lists of files that make up an image, a model, or a prefix of a bucket.
 
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
 use crate::Sha256;
@@ -146,8 +147,15 @@ pub fn objects(xml: &[u8]) -> Result<(Vec<Member>, Option<String>), Malformed> {
         let text = |node: roxmltree::Node<'_, '_>, name: &str| {
             Some(node.children().find(|child| child.has_tag_name(name))?.text()?.to_owned())
         };
-        let member =
-            |node| Some(Member { name: text(node, "Key")?, length: text(node, "Size")?.parse().ok()? });
+        // XML cannot have all characters of a key. S3 encodes keys on request, with `+` for a space.
+        let is_encoded = text(root, "EncodingType").is_some_and(|encoding| encoding == "url");
+        let decode = |key: String| match is_encoded {
+            true => Some(percent_decode_str(&key.replace('+', " ")).decode_utf8().ok()?.into_owned()),
+            false => Some(key),
+        };
+        let member = |node| {
+            Some(Member { name: decode(text(node, "Key")?)?, length: text(node, "Size")?.parse().ok()? })
+        };
         let members = root.children().filter(|node| node.has_tag_name("Contents")).map(member);
         let next = match text(root, "IsTruncated")?.parse().ok()? {
             true => Some(text(root, "NextContinuationToken")?),
@@ -220,6 +228,17 @@ mod tests {
             let bytes = text.as_bytes();
             prop_assert!(Manifest::parse(bytes).is_err() && commit(bytes).is_err());
             prop_assert!(tree(bytes).is_err() && objects(bytes).is_err() && next_query(&text).is_none());
+        }
+    }
+
+    #[test]
+    fn keys_are_decoded_only_if_the_store_has_encoded_them() {
+        for (encoding, expected) in [("<EncodingType>url</EncodingType>", "a b+\u{1}"), ("", "a+b%2B%01")] {
+            let object = "<Contents><Key>a+b%2B%01</Key><Size>1</Size></Contents>";
+            let xml = format!(
+                "<ListBucketResult><IsTruncated>false</IsTruncated>{encoding}{object}</ListBucketResult>"
+            );
+            assert_eq!(objects(xml.as_bytes()).unwrap().0[0].name, expected);
         }
     }
 }

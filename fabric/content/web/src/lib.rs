@@ -18,7 +18,7 @@
 //! | [`mod@write`] | the URLs that a write invalidates |
 //! | [`sparse`] | the cached byte ranges of a body |
 //! | [`seek`] | ranges that a client may leave early |
-//! | [`vendor`] | the headers of S3, Azure and Google Cloud Storage |
+//! | [`vendor`], [`region`] | the headers of S3, Azure and Google Cloud Storage, and buckets in other regions |
 //! | [`registry`] | the login and the manifests of OCI registries |
 //! | [`hub`], [`npm`] | the URLs of a Hugging Face hub, and of npm's public registry |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
@@ -46,6 +46,7 @@ pub mod place;
 pub mod protocol;
 pub mod range;
 pub mod record;
+pub mod region;
 pub mod registry;
 pub mod request;
 pub mod rules;

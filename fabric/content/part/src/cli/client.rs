@@ -70,8 +70,9 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
+        let headers = response.headers().clone();
         response.take(MAX_REFUSAL).read_to_end(&mut text)?;
-        Err(refusal(status, &String::from_utf8_lossy(&text)).into())
+        Err(refusal(status, &headers, &String::from_utf8_lossy(&text)).into())
     }
 
     /// Sends a request for `target`, a path at the node with its query. `headers` returns the headers for a target. Follows redirects only

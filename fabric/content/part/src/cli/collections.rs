@@ -122,7 +122,7 @@ impl Origin {
             {
                 format!("the origin answers {status}: {hint}")
             }
-            status => refusal(status, &String::from_utf8_lossy(&response.body)),
+            status => refusal(status, &response.headers, &String::from_utf8_lossy(&response.body)),
         };
         Err(format!("{}: {reason}", target.split('?').next().unwrap_or_default()).into())
     }

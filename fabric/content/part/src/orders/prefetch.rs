@@ -102,8 +102,11 @@ impl ContentPart {
                 return Ok((redirects, uri, reply));
             }
             let Some(place) = reply.headers().get(header::LOCATION) else {
-                let text = to_bytes(reply.into_body(), MAX_REFUSAL).await.unwrap_or_default();
-                return Err(crate::cli::refusal(status, &String::from_utf8_lossy(&text)).into());
+                let (head, body) = reply.into_parts();
+                let text = to_bytes(body, MAX_REFUSAL).await.unwrap_or_default();
+                return Err(
+                    crate::cli::refusal(status, &head.headers, &String::from_utf8_lossy(&text)).into()
+                );
             };
             let place = place.to_str()?;
             redirects.push(uri);

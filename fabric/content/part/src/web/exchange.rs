@@ -16,7 +16,7 @@ use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{MAX_PIECE, Page};
 use fabric_web::rules::add_redirect;
 use fabric_web::sha256::REPR_DIGEST;
-use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, name, registry};
+use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, name, region, registry};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
 use node_part::BoxError;
@@ -26,6 +26,7 @@ use tokio::sync::Semaphore;
 use super::client::{Client, EndsWithConnection, Outgoing};
 use super::error::UpstreamError;
 use super::login::Login;
+use super::recent::Recent;
 use super::redirect::follow;
 use super::response::{buffer, respond};
 
@@ -35,6 +36,8 @@ const MAX_WAITING: usize = 2048;
 const MAX_PRIVATE: usize = 1024;
 /// Maximum length of a manifest that the node hashes itself. A longer one is cached without its digest.
 const MAX_HASHED_MANIFEST: usize = 128 << 10;
+/// Maximum length of an error of S3 that gets advice.
+const MAX_ERROR: usize = 8 << 10;
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
 /// The server of an origin that this node has in its configuration.
@@ -48,6 +51,8 @@ pub(super) struct Server {
     pub(super) refuses_head: AtomicBool,
     /// The challenge of a registry that wants a password with each request.
     pub(super) basic_challenge: OnceLock<HeaderValue>,
+    /// The advice for the last bucket that was requested in the wrong region.
+    pub(super) wrong_region: Recent,
     /// Limits the requests that wait for the headers of a response.
     waiting: Semaphore,
     /// Whether the log has told of a redirect that the node does not follow.
@@ -72,6 +77,7 @@ impl Server {
             private: Cache::new(MAX_PRIVATE),
             refuses_head: AtomicBool::new(false),
             basic_challenge: OnceLock::new(),
+            wrong_region: Recent::default(),
             waiting: Semaphore::new(MAX_WAITING),
             has_told_redirect: AtomicBool::new(false),
         }
@@ -145,6 +151,9 @@ impl Server {
         {
             self.basic_challenge.get_or_init(|| challenge.clone());
         }
+        if let Some(advice) = region::advice(response.status(), response.headers()) {
+            Box::pin(self.advise(&mut response, advice)).await;
+        }
         let rewriter = || {
             if request.has_links() {
                 links.rewriter(place)
@@ -159,6 +168,17 @@ impl Server {
             response = rewrite(response, rewriter, outgoing.method == Method::HEAD);
         }
         Ok(response)
+    }
+
+    /// Adds advice to an error of S3. The status shows it too, because the response to a `HEAD` has no text.
+    async fn advise(&self, response: &mut Response, advice: String) {
+        if let Some(error) =
+            buffer(response, MAX_ERROR).await.and_then(|error| region::explain(&error, &advice))
+        {
+            response.headers_mut().insert(header::CONTENT_LENGTH, error.len().into());
+            *response.body_mut() = error.into();
+        }
+        self.wrong_region.note(format!("{} refuses a bucket: {advice}", self.place.host()));
     }
 
     /// Changes the headers of a request for the server at `place`.

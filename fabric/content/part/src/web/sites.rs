@@ -196,6 +196,11 @@ impl Sites {
         self.own().values().filter(is_refused).map(fault).collect()
     }
 
+    /// Names the recent requests that need another origin.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        self.own().values().filter_map(|site| site.server.as_ref()?.wrong_region.last()).collect()
+    }
+
     fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
         self.own.read().unwrap_or_else(PoisonError::into_inner)
     }

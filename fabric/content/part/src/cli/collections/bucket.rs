@@ -88,7 +88,7 @@ pub(super) fn expand(
     let files = paginate(|token| {
         let token =
             token.map(|token| format!("continuation-token={}&", encode_part(token))).unwrap_or_default();
-        let target = format!("{root}?{token}list-type=2&prefix={}", encode_part(&prefix));
+        let target = format!("{root}?{token}encoding-type=url&list-type=2&prefix={}", encode_part(&prefix));
         let (objects, next) = collection::objects(&origin.get(&target, &account, HINT)?.body)?;
         // Some programs mark a folder by an empty object.
         let objects = objects.into_iter().filter(|object| object.length > 0 || !object.name.ends_with('/'));
