@@ -15,7 +15,7 @@ use crate::{MIB, random};
 fn certify(shell: &Shell, name: &str) {
     shell.run(&format!(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -out {name}.crt -keyout {name}.key \
-         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
+         -addext subjectAltName=IP:127.0.0.1"
     ));
 }
 

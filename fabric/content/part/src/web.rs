@@ -23,7 +23,7 @@
 //! | `permits`, `health`, `metrics`, `recent` | each origin's recent permissions, timeouts, counters and problems |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
-//! | `client`, `connector`, `window` | connections to origins, also through a proxy, and their receive windows |
+//! | `client`, `connector`, `window`, `trust` | connections to origins, also through a proxy; their receive windows and certificates |
 //! | `response`, `error` | builds responses, and names failures |
 
 mod admit;
@@ -59,6 +59,7 @@ mod serve;
 pub(crate) mod sites;
 mod source;
 mod transfer;
+pub(crate) mod trust;
 pub(crate) mod tunnel;
 mod upstream;
 mod window;

@@ -11,9 +11,9 @@ use axum::http::Uri;
 use axum::http::uri::Scheme;
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use hyper_rustls::builderstates::WantsProtocols1;
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
@@ -21,13 +21,11 @@ use node_part::BoxError;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::timeout;
 use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
 
+use super::trust;
 use super::window::{Dialer, Window};
 
-/// How long an origin or a proxy may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(3);
 /// How often the other end of a silent connection is asked whether it still lives.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
@@ -40,22 +38,22 @@ type Stream = MaybeHttpsStream<TokioIo<Counted>>;
 pub(super) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
-    /// Present if connections start with a small [`Window`].
-    dialer: Option<Arc<Dialer>>,
+    dialer: Arc<Dialer>,
 }
 
 impl Connector {
     /// Reads the machine's CA certificates.
     pub(super) fn new() -> Result<Self, rustls::Error> {
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let tls =
-            tls.with_safe_default_protocol_versions()?.try_with_platform_verifier()?.with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), received: Arc::default(), dialer: None })
+        Ok(Self {
+            tls: Arc::new(trust::client_config()?),
+            received: Arc::default(),
+            dialer: Arc::new(Dialer::autotuned()),
+        })
     }
 
     /// Returns a connector for one origin, whose connections start with a small [`Window`].
     pub(super) fn with_small_window(&self) -> Self {
-        Self { dialer: Some(Arc::default()), ..self.clone() }
+        Self { dialer: Arc::default(), ..self.clone() }
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -99,29 +97,17 @@ impl Connector {
         let received = Arc::clone(&self.received);
         let counted =
             move |(stream, window)| TokioIo::new(Counted { stream, window, received, takes_whole_urls });
-        if let Some(dialer) = self.dialer.clone() {
-            let tcp = service_fn(move |uri| connect_with_small_window(Arc::clone(&dialer), uri));
-            return BoxCloneSyncService::new(tcp.map_response(counted));
-        }
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT));
-        tcp.set_keepalive(Some(KEEP_ALIVE));
-        let tcp = tcp.map_response(|tcp: TokioIo<TcpStream>| (tcp.into_inner(), None));
-        BoxCloneSyncService::new(tcp.map_response(counted).map_err(BoxError::from))
+        let dialer = Arc::clone(&self.dialer);
+        BoxCloneSyncService::new(service_fn(move |uri| dial(Arc::clone(&dialer), uri)).map_response(counted))
     }
 }
 
-/// Connects with the settings of the [`HttpConnector`] above, which has no hook for socket options.
-async fn connect_with_small_window(
-    dialer: Arc<Dialer>,
-    uri: Uri,
-) -> Result<(TcpStream, Option<Window>), BoxError> {
+/// Connects to the host of a URL. hyper's own connector has no hook for socket options, and divides its timeout among the addresses.
+async fn dial(dialer: Arc<Dialer>, uri: Uri) -> Result<(TcpStream, Option<Window>), BoxError> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
-    let connecting = timeout(CONNECT, dialer.connect(lookup_host((host, port)).await?));
-    let (tcp, window) = connecting.await.map_err(io::Error::from)??;
+    let addresses = lookup_host((host, port)).await.map_err(|error| format!("{host}: {error}"))?;
+    let (tcp, window) = dialer.connect(addresses).await?;
     tcp.set_nodelay(true)?;
     setsockopt(&tcp, sockopt::KeepAlive, &true)?;
     setsockopt(&tcp, sockopt::TcpKeepIdle, &(KEEP_ALIVE.as_secs() as u32))?;

@@ -18,7 +18,7 @@ use nix::libc;
 use nix::sys::socket::sockopt::{self, GetStruct, GetUsize, SetUsize};
 use nix::sys::socket::{getsockopt, setsockopt};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Sizes are values of `SO_RCVBUF`. Linux doubles them, and the window is between the value and its double.
 const MIN_BYTES: usize = 5 << 10;
@@ -32,6 +32,8 @@ const DIVISOR: usize = 64;
 const BYTES_PER_US: usize = 125;
 /// More distant origins get Linux's autotuning. A small window would cost them many round trips.
 const MAX_ROUND_TRIP_US: usize = 2000;
+/// How long each address of an origin or a proxy may take to accept a connection.
+const CONNECT: Duration = Duration::from_secs(3);
 /// How long an attempt to connect runs alone, before the next address is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The least buffer, in units of the window scale. Linux rounds a window up to such a unit, and drops the segments that overrun the
@@ -108,9 +110,16 @@ pub(super) struct Dialer {
     /// Whether the last connection had a long round trip. The next one then starts with Linux's own buffer, because a small window in
     /// the handshake slows down the first flights.
     is_distant: AtomicBool,
+    /// Whether all connections keep Linux's own buffer.
+    is_autotuned: bool,
 }
 
 impl Dialer {
+    /// Returns a dialer whose connections have no small [`Window`].
+    pub(super) fn autotuned() -> Self {
+        Self { is_autotuned: true, ..Self::default() }
+    }
+
     /// Connects to the first address that answers. IPv4 and IPv6 take turns, as in RFC 8305.
     pub(super) async fn connect(
         &self,
@@ -120,7 +129,11 @@ impl Dialer {
             (alternate(addresses.collect()).into_iter(), FuturesUnordered::new());
         let mut failure = io::Error::other("the host has no address");
         loop {
-            attempts.extend(addresses.next().map(|address| self.connect_to(address)));
+            attempts.extend(
+                addresses
+                    .next()
+                    .map(|address| async move { timeout(CONNECT, self.connect_to(address)).await? }),
+            );
             tokio::select! {
                 Some(attempt) = attempts.next() => match attempt {
                     Ok(connected) => return Ok(connected),
@@ -135,7 +148,7 @@ impl Dialer {
     async fn connect_to(&self, address: SocketAddr) -> io::Result<(TcpStream, Option<Window>)> {
         let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
         // An older kernel could never unlock the buffer again.
-        if setsockopt(&socket, BufferLock, &0).is_err() {
+        if self.is_autotuned || setsockopt(&socket, BufferLock, &0).is_err() {
             return Ok((socket.connect(address).await?, None));
         }
         let starts_small = !self.is_distant.load(Relaxed);
@@ -243,7 +256,8 @@ mod tests {
     #[tokio::test]
     async fn a_distant_origin_gets_the_default_buffer_until_it_is_found_near() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, dialer) = (listener.local_addr().unwrap(), Dialer { is_distant: true.into() });
+        let (address, dialer) =
+            (listener.local_addr().unwrap(), Dialer { is_distant: true.into(), ..Dialer::default() });
         let (tcp, window) = dialer.connect_to(address).await.unwrap();
         let plain = TcpStream::connect(address).await.unwrap();
         assert!(window.is_none());

@@ -156,7 +156,12 @@ impl Login {
         node_part::tls::install_provider();
         let client =
             reqwest::blocking::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
-        let client = if url.starts_with("http:") { client.tls_certs_only([]) } else { client }.build()?;
+        let client = if url.starts_with("http:") {
+            client.tls_certs_only([])
+        } else {
+            client.tls_backend_preconfigured(crate::web::trust::client_config()?)
+        }
+        .build()?;
         let request = self
             .password
             .iter()
