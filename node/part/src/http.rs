@@ -109,6 +109,8 @@ impl Server {
         http.timer(TokioTimer::new()).header_read_timeout(self.headers);
         // Without vectored writes, hyper would copy each frame into a buffer that never shrinks.
         http.max_buf_size(BUFFER_BYTES).writev(true);
+        // Relayed requests keep the case of their header names.
+        http.preserve_header_case(true);
         let connections = GracefulShutdown::new();
         loop {
             let (tcp, client) = tokio::select! {

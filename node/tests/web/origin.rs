@@ -158,6 +158,8 @@ pub(crate) struct Request {
     pub(crate) method: String,
     /// The path with the query.
     pub(crate) target: String,
+    /// The header lines as they came.
+    pub(crate) lines: Vec<String>,
     headers: HashMap<String, String>,
     pub(crate) body: Vec<u8>,
 }
@@ -168,8 +170,10 @@ impl Request {
         let first = lines.next()?;
         let mut words = first.split(' ').map(str::to_owned);
         let field = |(name, value): (&str, &str)| (name.to_lowercase(), value.trim().to_owned());
-        let headers = lines.map_while(|line| line.split_once(':').map(field)).collect();
-        let mut request = Self { method: words.next()?, target: words.next()?, headers, body: Vec::new() };
+        let lines: Vec<_> = lines.take_while(|line| line.contains(':')).collect();
+        let headers = lines.iter().filter_map(|line| line.split_once(':').map(field)).collect();
+        let mut request =
+            Self { method: words.next()?, target: words.next()?, lines, headers, body: Vec::new() };
         request.body.resize(request.header("content-length").parse().unwrap_or(0), 0);
         reader.read_exact(&mut request.body).ok().map(|()| request)
     }

@@ -184,3 +184,24 @@ fn a_bucket_in_another_region_gets_a_message_that_names_the_region() {
     }
     assert!(nodes.shell.run(&nodes.command(0, "status")).contains("AWS_REGION=eu-north-1"));
 }
+
+/// Azure's SDKs take the keys of metadata from header names, and its 304 has no metadata. Node 1 reads and writes through node 0.
+#[test]
+fn header_names_keep_their_case() {
+    let origin = Origin::start(|request| match request.header("if-none-match") {
+        "" => request.file("1", b"file").with("x-ms-meta-BuildId", 1),
+        _ => request.file("1", b"file"),
+    });
+    let mut nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let check = |nodes: &Nodes, node, options: &str| {
+        let head =
+            nodes.shell.run(&format!("curl -fsSi -H 'X-myKey: 2' {options} {}", nodes.url(node, "web/a")));
+        assert!(head.contains("x-ms-meta-BuildId: 1") && !head.contains("spelling"), "{options}: {head}");
+        assert!(origin.requests().pop().unwrap().lines.contains(&"X-myKey: 2".to_owned()), "{options}");
+    };
+    for options in ["-X PUT -d new", "", "", "-I", "-r 1-2"] {
+        (0..2).for_each(|node| check(&nodes, node, options));
+    }
+    nodes.restart(0);
+    check(&nodes, 0, "");
+}

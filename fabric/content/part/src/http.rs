@@ -86,7 +86,10 @@ impl Frontend {
             return to_folder(&request.uri);
         }
         match web::Request::new(request.method, target, request.headers, peer) {
-            Some(relayed) => self.web.answer(relayed, body).await,
+            Some(mut relayed) => {
+                relayed.spelling = web::Spelling(request.extensions);
+                self.web.answer(relayed, body).await
+            }
             None => (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response(),
         }
     }

@@ -138,8 +138,8 @@ impl Connection {
         &self,
         (client, server): (SocketAddr, SocketAddr),
     ) -> Result<SendRequest<Incoming>, BoxError> {
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(self.interceptor.connect(client, server).await?)).await?;
+        let io = TokioIo::new(self.interceptor.connect(client, server).await?);
+        let (sender, connection) = http1::Builder::new().preserve_header_case(true).handshake(io).await?;
         tokio::spawn(connection);
         Ok(sender)
     }

@@ -24,6 +24,7 @@
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
 //! | `client`, `connector`, `window`, `trust` | connections to origins, also through a proxy; their receive windows and certificates |
+//! | `spelling` | the case of header names |
 //! | `response`, `error` | builds responses, and names failures |
 
 mod admit;
@@ -58,6 +59,7 @@ pub(crate) mod response;
 mod serve;
 pub(crate) mod sites;
 mod source;
+mod spelling;
 mod transfer;
 pub(crate) mod trust;
 pub(crate) mod tunnel;
@@ -88,6 +90,7 @@ pub(crate) use records::RECORD_BYTES;
 pub(crate) use request::Request;
 use request::Role;
 use sites::Sites;
+pub(crate) use spelling::Spelling;
 
 /// The HTTP cache of this node.
 pub(crate) struct Web {
@@ -162,6 +165,7 @@ impl Web {
             {
                 cookies::mark(&request.site.identity, response.headers_mut());
             }
+            spelling::restore(&mut response).await;
             request.site.state.metrics.count_request(outcome, request.began.elapsed());
         }
         response

@@ -14,6 +14,8 @@ pub(crate) const ADDED: usize = 7;
 const MAX_LIFETIME: Duration = Duration::from_secs(1 << 31);
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 
+/// Lists the header names that the origin wrote with capital letters. Records and peers have this header, but clients never get it.
+pub const SPELLING: HeaderName = HeaderName::from_static("smartswitch-spelling");
 /// Azure's field for a range. It overrides `Range`.
 const AZURE_RANGE: HeaderName = HeaderName::from_static("x-ms-range");
 

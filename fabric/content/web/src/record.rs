@@ -95,12 +95,13 @@ impl Record {
             }
             "content-range" | "x-ms-client-request-id" => false,
             _ if begins_with(name, &CHECKSUMS) => is_whole,
+            _ if name == fields::SPELLING => true,
             name if is_public => !OF_CLIENT.contains(&name),
             _ => begins_with(name, &OF_BODY),
         });
         headers.insert(header::CONTENT_LENGTH, body.length.into());
-        if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > MAX_HEADERS
-        {
+        let counted = headers.iter().filter(|(name, _)| *name != fields::SPELLING);
+        if counted.map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > MAX_HEADERS {
             return Err(Reason::LargeHeaders);
         }
         let is_index = body.validator == Validator::Weak;

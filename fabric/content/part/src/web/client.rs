@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::connector::{Connector, KEEP_ALIVE, Route};
 use super::error::UpstreamError;
 use super::response::{counted, holding, respond};
+use super::spelling::Spelling;
 use super::window::Release;
 use crate::bandwidth::Limiter;
 use crate::config::Proxy;
@@ -57,11 +58,12 @@ pub(super) struct Outgoing {
     pub(super) method: Method,
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
+    pub(super) spelling: Spelling,
 }
 
 impl Outgoing {
     pub(super) fn new(method: Method, uri: Uri, headers: HeaderMap) -> Self {
-        Self { method, uri, headers }
+        Self { method, uri, headers, spelling: Spelling::default() }
     }
 }
 
@@ -96,6 +98,7 @@ impl Client {
         // Folded lines and a space before the colon are accepted. The setting above would drop such headers.
         pool.http1_allow_spaces_after_header_name_in_responses(true);
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
+        pool.http1_preserve_header_case(true);
         let route = connector.route(Arc::clone(&proxies));
         let small_window = connector.with_small_window().route(Arc::clone(&proxies));
         Self {
@@ -114,7 +117,7 @@ impl Client {
 
     /// Sends a request as it is, and returns the response before its body has come. Follows no redirects.
     pub(super) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
-        let Outgoing { method, uri, headers } = outgoing;
+        let Outgoing { method, uri, headers, spelling } = outgoing;
         let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
@@ -136,6 +139,7 @@ impl Client {
             let mut request = Request::new(body);
             (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
                 (method.clone(), uri.clone(), headers.clone());
+            *request.extensions_mut() = spelling.0.clone();
             if !has_tls {
                 self.address_proxy(&mut request);
             }
@@ -186,6 +190,9 @@ impl Client {
         let mut response = respond(head.status, head.headers, body);
         if let Some(release) = release {
             response.extensions_mut().insert(release);
+        }
+        if head.version < Version::HTTP_2 {
+            response.extensions_mut().insert(Spelling(head.extensions));
         }
         if !is_framed {
             response.extensions_mut().insert(EndsWithConnection);

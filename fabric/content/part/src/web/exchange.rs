@@ -29,6 +29,7 @@ use super::login::Login;
 use super::recent::Recent;
 use super::redirect::follow;
 use super::response::{buffer, respond};
+use super::spelling::{self, Spelling};
 
 /// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
 const MAX_WAITING: usize = 2048;
@@ -61,9 +62,11 @@ pub(super) struct Server {
 
 /// The party for which a request is sent.
 #[derive(Clone, Copy)]
-pub(super) struct Sender {
+pub(super) struct Sender<'a> {
     /// The client's address.
     pub(super) address: IpAddr,
+    /// The case of the client's header names.
+    pub(super) spelling: &'a Spelling,
     /// Whether the node gets a registry's token itself, even without a password.
     pub(super) logs_in: bool,
 }
@@ -87,7 +90,7 @@ impl Server {
     pub(super) async fn exchange(
         &self,
         request: &Request,
-        sender: Sender,
+        sender: Sender<'_>,
         method: Method,
         mut headers: HeaderMap,
         body: Body,
@@ -124,7 +127,7 @@ impl Server {
         }
         self.prepare(request, place, &mut headers);
         fields::add_proxy(&mut headers, sender.address);
-        let mut outgoing = Outgoing::new(method, uri, headers);
+        let mut outgoing = Outgoing { method, uri, headers, spelling: sender.spelling.clone() };
         let mut result = match logs_in {
             true => Box::pin(self.login.send(&self.client, &mut outgoing)).await,
             false => self.client.send(&outgoing, body).await,
@@ -150,6 +153,10 @@ impl Server {
             rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()
         {
             self.basic_challenge.get_or_init(|| challenge.clone());
+        }
+        // The 304 for a revalidation lacks most headers, so the record's spelling stays.
+        if response.status() != StatusCode::NOT_MODIFIED {
+            Box::pin(spelling::record(&mut response)).await;
         }
         if let Some(advice) = region::advice(response.status(), response.headers()) {
             Box::pin(self.advise(&mut response, advice)).await;

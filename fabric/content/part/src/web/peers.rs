@@ -23,6 +23,7 @@ use super::client::before_reading;
 use super::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::request::{Request, Role};
 use super::sites::Target;
+use super::spelling::Spelling;
 use super::tunnel::{RequestHeader, ResponseHeader};
 use crate::trace;
 
@@ -119,5 +120,10 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     request.stripe = header.stripe.and_then(|index| Stripe::BOTH.get(index as usize).copied());
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
-    Some(web.answer(request, body).with_context(context).await)
+    request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
+    let mut response = web.answer(request, body).with_context(context).await;
+    if header.spelling.is_none() {
+        response.headers_mut().remove(fields::SPELLING);
+    }
+    Some(response)
 }

@@ -23,6 +23,7 @@ use node_part::http::Peer;
 use super::exchange::Sender;
 use super::response::respond;
 use super::sites::{Site, Target};
+use super::spelling::Spelling;
 use crate::http::SOURCES;
 use crate::http::reader::frame;
 
@@ -44,6 +45,8 @@ pub(super) enum Role {
 pub(crate) struct Request {
     /// The request as the decisions see it.
     pub(super) http: fabric_web::Request,
+    /// The case of its header names.
+    pub(crate) spelling: Spelling,
     pub(super) site: Arc<Site>,
     pub(super) client: IpAddr,
     /// The time at which the request arrived.
@@ -90,6 +93,7 @@ impl Request {
         };
         Some(Self {
             http,
+            spelling: Spelling::default(),
             site,
             client: peer.address,
             began: Instant::now(),
@@ -111,6 +115,7 @@ impl Request {
         let (path, query) = (path.to_owned(), query.map(str::to_owned));
         Some(Self {
             http: fabric_web::Request { path, query, headers, key, ..self.http.clone() },
+            spelling: self.spelling.clone(),
             site: Arc::clone(&self.site),
             former_key,
             hops: self.hops.clone(),
@@ -138,8 +143,8 @@ impl Request {
         fabric_web::record::prefix(&self.http.key).ok()
     }
 
-    pub(super) fn sender(&self) -> Sender {
-        Sender { address: self.client, logs_in: false }
+    pub(super) fn sender(&self) -> Sender<'_> {
+        Sender { address: self.client, spelling: &self.spelling, logs_in: false }
     }
 
     /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.
@@ -214,7 +219,12 @@ impl Request {
             _ = frame.data_ref().inspect(|data| request.count(from, data))
         };
         let body = if body.is_end_stream() { body } else { Body::new(body.inspect_frame(count)) };
-        respond(head.status, head.headers, body)
+        let mut response = respond(head.status, head.headers, body);
+        // Only a 304 still has its spelling in this form.
+        if let Some(Spelling(extensions)) = head.extensions.get::<Spelling>() {
+            response.extensions_mut().extend(extensions.clone());
+        }
+        response
     }
 }
 

@@ -78,6 +78,9 @@ pub(super) struct RequestHeader {
     /// Whether the asker can read a [paced](fabric_quic::ChunkSender::pace) reply.
     #[prost(bool, tag = "18")]
     pub(super) can_pace: bool,
+    /// The [list](super::spelling) of the header names with capital letters. It is absent if the asker cannot restore those of the response.
+    #[prost(bytes = "vec", optional, tag = "19")]
+    pub(super) spelling: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -158,6 +161,7 @@ impl<'a> Tunneled<'a> {
     ) -> Result<(Response, u32), UpstreamError> {
         let Self { request, role, method, headers, expected, stripe } = *self;
         let context = trace::question(node);
+        let spelling = Box::pin(request.spelling.clone().into_list(headers)).await;
         let header = RequestHeader {
             origin: request.site.name.clone(),
             identity: request.site.identity.as_bytes().to_vec(),
@@ -177,6 +181,7 @@ impl<'a> Tunneled<'a> {
             hops: request.hops.iter().copied().map(NodeId::get).collect(),
             is_narrow: false,
             can_pace: true,
+            spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
         let failed = |error| UpstreamError::Peer { node, error };
         let exchange =
