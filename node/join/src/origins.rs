@@ -10,9 +10,10 @@ use http::Uri;
 use toml::{Table, Value};
 
 /// The keys that mean the same on every machine. Others are left out, such as `listen` and `tls`.
-pub const SHARED_KEYS: [&str; 22] = [
+pub const SHARED_KEYS: [&str; 24] = [
     "name",
     "url",
+    "registries",
     "kind",
     "proxy",
     "rack",
@@ -29,6 +30,7 @@ pub const SHARED_KEYS: [&str; 22] = [
     "indexes",
     "links",
     "link_credentials",
+    "credentials",
     "drop_keys",
     "drop_headers",
     "digest_paths",
@@ -37,9 +39,9 @@ pub const SHARED_KEYS: [&str; 22] = [
 
 /// Returns the section for another node. `None` for a folder, and if one of its URLs has credentials or is on loopback.
 pub fn shareable(origin: &Table) -> Option<Table> {
+    origin.get("url").or(origin.get("registries"))?;
     let proxy = origin.get("proxy").filter(|proxy| proxy.as_str() != Some("none"));
-    let mut urls =
-        [Some(origin.get("url")?), origin.get("links"), proxy].into_iter().flatten().flat_map(items);
+    let mut urls = [origin.get("url"), origin.get("links"), proxy].into_iter().flatten().flat_map(items);
     let mut shared = origin.clone();
     shared.retain(|key, _| SHARED_KEYS.contains(&key));
     let is_plain = |value: &Value| matches!(value, Value::String(_) | Value::Integer(_) | Value::Boolean(_));

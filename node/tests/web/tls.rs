@@ -5,7 +5,7 @@ use std::process::Stdio;
 use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
 
-use crate::client::{Shell, begin, get};
+use crate::client::{Shell, begin, get, sha256};
 use crate::nodes::{LISTEN, listener};
 use crate::origin::{Origin, Reply};
 use crate::support::Node;
@@ -99,4 +99,32 @@ fn downloads_beyond_the_limit_of_streams_hold_up_no_request() {
         |number| begin("GET", &format!("{}/web/large?{number}", listener(&node, "files")), &[], b"").unwrap();
     let downloads: Vec<_> = (0..24).map(open).collect();
     assert!(downloads.iter().all(|download| download.status() == 200));
+}
+
+#[test]
+fn one_origin_mirrors_the_listed_registries_and_counts_the_others() {
+    let (shell, layer, unlisted) = (Shell::new(), random(1, MIB), Origin::start(|_| Reply::new(200, "")));
+    certify(&shell, "trusted");
+    let path = format!("v2/app/blobs/sha256:{}", sha256(layer));
+    shell.write(&path, layer);
+    let [first, second] = [(); 2].map(|()| free_address().unwrap());
+    let http = format!(
+        "server {{ listen {first} ssl; listen {second} ssl; ssl_certificate ../trusted.crt; ssl_certificate_key ../trusted.key;
+         root {:?}; default_type application/octet-stream; }}",
+        shell.home
+    );
+    let _nginx = Nginx::start(&shell.home, free_address().unwrap().into(), &http, "").unwrap();
+    let node = start(
+        &shell,
+        &format!("[[origin]]\nname = 'images'\nkind = 'registry'\nregistries = ['{first}', '{second}']"),
+    );
+    let pull = |host| get(&format!("{}/{path}?ns={host}", listener(&node, "files")), &[]);
+    for (host, source) in [(first, "origin"), (first, "memory"), (second, "origin")] {
+        let reply = pull(host);
+        reply.assert(200, layer);
+        assert_eq!(reply.header("x-cache"), source);
+        get(&(listener(&node, "files") + reply.header("location")), &[]).assert(200, layer);
+    }
+    assert_eq!(pull(unlisted.address).status, 404);
+    assert_eq!(node.metric("smartswitch_content_unlisted_registry_requests_total") as u64, 1);
 }

@@ -1,5 +1,6 @@
 //! `[content]` and `[[origin]]`.
 
+mod registries;
 mod web;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use node_part::config::values::{absolute, disk, integer, listen, loopback, name,
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
 
+pub use registries::Registries;
 pub use web::{Proxy, WebOrigin};
 
 /// The least memory for chunks: readers need some of it for what they read next.
@@ -42,6 +44,8 @@ pub struct Config {
     pub peer_bandwidth: Option<u64>,
     /// Origins by their name.
     pub origins: BTreeMap<String, Place>,
+    /// Origins that stand for many registries, by their name.
+    pub registries: BTreeMap<String, Registries>,
 }
 
 /// Where the files of an origin are.
@@ -65,6 +69,7 @@ impl Default for Config {
             log_requests: false,
             peer_bandwidth: None,
             origins: BTreeMap::new(),
+            registries: BTreeMap::new(),
         }
     }
 }
@@ -122,15 +127,17 @@ fn bandwidth(table: &mut Reader<'_, '_>, key: &'static str) -> Option<u64> {
 fn origin(
     mut table: Reader<'_, '_>,
     document: &Document<'_>,
-    Config { origins, clients, .. }: &mut Config,
+    Config { origins, registries, clients, .. }: &mut Config,
 ) -> Option<()> {
     let name = name(&mut table);
     let name = table.required("name", "\"models\"", name);
     let path = absolute(&mut table, "path");
-    let place = match (path, WebOrigin::read(&mut table, document, clients)) {
+    let many = Registries::read(&mut table, document);
+    let web = if table.has("registries") { None } else { WebOrigin::read(&mut table, document, clients) };
+    let place = match (path, web) {
         (Some(path), None) => Some(Place::Folder(path)),
         (None, Some(web)) => Some(Place::Web(Box::new(web))),
-        (None, None) if table.has("path") || table.has("url") => None,
+        (None, None) if table.has("path") || table.has("url") || table.has("registries") => None,
         _ => {
             let span = table.span.clone();
             table.error(&span, "an origin is a folder or an HTTP server", "give either `path` or `url`");
@@ -142,11 +149,14 @@ fn origin(
     }
     table.finish_with(|table| {
         let name = name?;
-        if origins.contains_key(&name.value) {
+        if origins.contains_key(&name.value) || registries.contains_key(&name.value) {
             let message = format!("there are two origins `{}`", name.value);
             table.error(&name.span, message, "give each a name of its own");
         }
-        origins.insert(name.value, place?);
+        match many {
+            Some(many) => _ = registries.insert(name.value, many),
+            None => _ = origins.insert(name.value, place?),
+        }
         Some(())
     })
 }

@@ -62,7 +62,12 @@ pub(crate) async fn describe(
 impl ContentPart {
     /// Returns the settings of `/files/ORIGIN`, if it is an HTTP origin of this node.
     pub(crate) fn own_server(&self, origin: NameRef<'_>) -> Option<Server> {
-        let own = self.files.own_origin(origin)?;
+        let Some(own) = self.files.own_origin(origin) else {
+            return self
+                .web
+                .sites
+                .describe_registry(std::str::from_utf8(origin.components().nth(1)?.value()).ok()?);
+        };
         let Place::Web(web) = &own.place else { return None };
         Some(Server {
             kind: web.kind.unwrap_or_default().to_owned(),

@@ -20,10 +20,14 @@ const ORIGIN_BYTES: u64 = 48 << 20;
 
 pub(crate) fn of(config: &Config) -> Footprint {
     let servers = || {
-        config.origins.values().filter_map(|place| match place {
-            Place::Web(web) => Some(web),
-            Place::Folder(_) => None,
-        })
+        config
+            .origins
+            .values()
+            .filter_map(|place| match place {
+                Place::Web(web) => Some(&**web),
+                Place::Folder(_) => None,
+            })
+            .chain(config.registries.values().map(|many| &many.template))
     };
     let to_clients = config.tls.is_some() || servers().any(|web| web.tls.is_some());
     // An origin may redirect to HTTPS, whatever its URL.

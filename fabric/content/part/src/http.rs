@@ -81,7 +81,12 @@ impl Frontend {
             Ok(target) => target,
             Err(failure) => return refuse(&failure),
         };
-        let Some(target) = target else { return Box::pin(answer_file(self, &request)).await };
+        let Some(target) = target else {
+            return match self.web.sites.refuse_unlisted(&request.uri) {
+                Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
+                _ => Box::pin(answer_file(self, &request)).await,
+            };
+        };
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
             return to_folder(&request.uri);
         }

@@ -210,6 +210,7 @@ impl ContentPart {
             Place::Web(web) => Some((name, &**web)),
             Place::Folder(_) => None,
         }));
+        self.web.sites.set_registries(config.registries.iter());
         self.files.set_own(own);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);

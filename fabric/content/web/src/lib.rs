@@ -20,6 +20,7 @@
 //! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`], [`region`] | the headers of S3, Azure and Google Cloud Storage, and buckets in other regions |
 //! | [`registry`] | the login and the manifests of OCI registries |
+//! | [`namespace`] | the registry that containerd names, and patterns of hosts |
 //! | [`hub`], [`npm`] | the URLs of a Hugging Face hub, and of npm's public registry |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
 //! | [`rules`] | the settings of an origin, and those of the known kinds |
@@ -39,6 +40,7 @@ pub mod hub;
 pub mod links;
 pub mod mirror;
 pub mod name;
+pub mod namespace;
 pub mod npm;
 pub mod outcome;
 pub mod page;

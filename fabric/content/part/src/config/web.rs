@@ -115,7 +115,16 @@ impl WebOrigin {
         document: &Document<'_>,
         clients: &[IpNet],
     ) -> Option<Self> {
-        let url = url(table);
+        Self::read_at(url(table), table, document, clients)
+    }
+
+    /// Reads all keys but `url`.
+    pub(super) fn read_at(
+        url: Option<(Url, Place)>,
+        table: &mut Reader<'_, '_>,
+        document: &Document<'_>,
+        clients: &[IpNet],
+    ) -> Option<Self> {
         let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"0.0.0.0:5000\"");
         let listen = listen.inspect(|listen| document.listens("[[origin]]", listen.value, &listen.span));
         let tls = tls(table, "origin.");
@@ -129,7 +138,7 @@ impl WebOrigin {
         let credentials = table.word("credentials", &credentials).map(|word| word.value);
         let (proxy, bandwidth) = (proxy(table), super::bandwidth(table, "bandwidth"));
         let rack = table.parsed::<Rack>("rack", "a rack, such as \"site/row/rack\"").map(|rack| rack.value);
-        for key in KEYS.into_iter().filter(|key| table.has(key) && !table.has("url")) {
+        for key in KEYS.into_iter().filter(|key| table.has(key) && url.is_none() && !table.has("url")) {
             table.error(
                 &table.span,
                 format!("`{key}` is for HTTP servers only"),

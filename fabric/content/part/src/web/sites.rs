@@ -1,7 +1,10 @@
 //! The HTTP origins of this node and of other nodes, and which of them a request is for.
 
+mod registries;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -19,10 +22,12 @@ use super::exchange::Server;
 use super::health::Health;
 use super::metrics::OriginMetrics;
 use super::permits::Permits;
+use super::recent::Recent;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
+use registries::Patterns;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
 /// asked for files instead.
@@ -43,14 +48,14 @@ pub(crate) struct Site {
     pub(super) server: Option<Server>,
     /// The rack of the server, if the operator has named it.
     pub(super) rack: Option<Rack>,
-    pub(super) permits: Permits,
+    pub(super) permits: Arc<Permits>,
     pub(super) state: Arc<State>,
 }
 
 /// The state of an origin that outlasts a reload.
 #[derive(Default)]
 pub(super) struct State {
-    pub(super) metrics: OriginMetrics,
+    pub(super) metrics: Arc<OriginMetrics>,
     pub(super) health: Health,
     limiter: Arc<Limiter>,
 }
@@ -82,6 +87,10 @@ impl Target {
 /// All HTTP origins.
 pub(crate) struct Sites {
     own: RwLock<BTreeMap<String, Arc<Site>>>,
+    patterns: RwLock<Vec<Patterns>>,
+    /// Requests of containerd for registries that no origin mirrors, and the last such registry.
+    unlisted_requests: AtomicU64,
+    unlisted: Recent,
     states: Mutex<BTreeMap<String, Arc<State>>>,
     connector: Connector,
     budget: Budget,
@@ -98,6 +107,9 @@ impl Sites {
     ) -> Result<Self, rustls::Error> {
         Ok(Self {
             own: RwLock::default(),
+            patterns: RwLock::default(),
+            unlisted_requests: AtomicU64::new(0),
+            unlisted: Recent::default(),
             states: Mutex::default(),
             connector: Connector::new()?,
             budget,
@@ -108,12 +120,23 @@ impl Sites {
 
     /// Replaces the origins of this node. Requests under way keep theirs.
     pub(crate) fn set<'a>(&self, origins: impl Iterator<Item = (&'a String, &'a WebOrigin)>) {
-        let sites = origins.map(|(name, origin)| (name.clone(), self.configured(name, origin))).collect();
+        let sites = origins
+            .map(|(name, origin)| {
+                let permits = Arc::new(Permits::new(origin.remember, &origin.rules));
+                (name.clone(), self.configured(name, origin, self.state(name), permits))
+            })
+            .collect();
         *self.own.write().unwrap_or_else(PoisonError::into_inner) = sites;
     }
 
-    fn configured(&self, name: &str, origin: &WebOrigin) -> Arc<Site> {
-        let (identity, state) = (origin.identity(name), self.state(name));
+    fn configured(
+        &self,
+        name: &str,
+        origin: &WebOrigin,
+        state: Arc<State>,
+        permits: Arc<Permits>,
+    ) -> Arc<Site> {
+        let identity = origin.identity(name);
         state.limiter.set(origin.bandwidth);
         let client =
             Client::new(&self.connector, &origin.proxy, Arc::clone(&state.limiter), self.budget.clone());
@@ -127,7 +150,7 @@ impl Sites {
                 .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
             rules: Arc::new(origin.rules.clone()),
             server: Some(Server::new(origin.place.clone(), client)),
-            permits: Permits::new(origin.remember, &origin.rules),
+            permits,
             rack: origin.rack.clone(),
             state,
         })
@@ -139,7 +162,7 @@ impl Sites {
             self.noted.make_hot(noted.as_name(), &identity.as_bytes().to_vec());
         }
         let rules = Arc::<Rules>::default();
-        let (permits, state) = (Permits::new(Duration::ZERO, &rules), self.state(name));
+        let (permits, state) = (Arc::new(Permits::new(Duration::ZERO, &rules)), self.state(name));
         Arc::new(Site {
             name: name.to_owned(),
             identity,
@@ -161,7 +184,8 @@ impl Sites {
 
     /// Whether the node has or has served more than one HTTP origin.
     pub(super) fn are_several(&self) -> bool {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner).len() > 1
+        let has_patterns = !self.patterns.read().unwrap_or_else(PoisonError::into_inner).is_empty();
+        has_patterns || self.states.lock().unwrap_or_else(PoisonError::into_inner).len() > 1
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -178,6 +202,13 @@ impl Sites {
 
     /// Adds the metrics of each origin.
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
+        let help = "Requests of containerd for registries that no origin mirrors.";
+        metrics.counter(
+            "smartswitch_content_unlisted_registry_requests_total",
+            help,
+            &[],
+            self.unlisted_requests.load(Ordering::Relaxed),
+        );
         for (name, state) in &*self.states.lock().unwrap_or_else(PoisonError::into_inner) {
             state.metrics.collect(name, metrics);
         }
@@ -198,7 +229,11 @@ impl Sites {
 
     /// Names the recent requests that need another origin.
     pub(crate) fn notes(&self) -> Vec<String> {
-        self.own().values().filter_map(|site| site.server.as_ref()?.wrong_region.last()).collect()
+        self.own()
+            .values()
+            .filter_map(|site| site.server.as_ref()?.wrong_region.last())
+            .chain(self.unlisted.last())
+            .collect()
     }
 
     fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
@@ -209,6 +244,9 @@ impl Sites {
     pub(super) fn named(&self, name: &str) -> Option<Arc<Site>> {
         if let Some(site) = self.own().get(name) {
             return Some(Arc::clone(site));
+        }
+        if let Some(site) = self.matching(name) {
+            return Some(site);
         }
         // An origin whose nodes are all down still has its copies here.
         let others = self.published(name).filter(|(_, node)| !self.neighbours.is_this(*node));
@@ -295,21 +333,6 @@ impl Sites {
             Some(Target::new(Arc::clone(site), place.path().to_owned(), place.below(host, uri.path())?, uri))
         };
         self.own().values().filter_map(target).min_by_key(|target| target.path.len())
-    }
-
-    /// Finds the target of containerd's request to a mirror: `/v2/...?ns=REGISTRY`.
-    pub(crate) fn by_namespace(&self, uri: &Uri) -> Option<Target> {
-        let query = uri.query().filter(|_| uri.path().starts_with("/v2/"))?;
-        let (namespace, rest): (Vec<&str>, Vec<&str>) =
-            query.split('&').partition(|part| part.starts_with("ns="));
-        let host = percent_decode_str(namespace.first()?.strip_prefix("ns=")?).decode_utf8().ok()?;
-        let target = self.by_host(if host == "docker.io" { "registry-1.docker.io" } else { &host }, uri)?;
-        // Links in the reply have no `ns`, so they need the origin's name.
-        Some(Target {
-            front: format!("/{}", target.site.name),
-            query: (!rest.is_empty()).then(|| rest.join("&")),
-            ..target
-        })
     }
 }
 
