@@ -8,10 +8,10 @@ use fabric_web::links::Links;
 use fabric_web::page::Page;
 use fabric_web::protocol::is_plain_http;
 use fabric_web::range::{Wanted, wanted};
-use fabric_web::registry::Challenge;
+use fabric_web::registry::{self, Challenge, Token};
 use fabric_web::rules::KINDS;
 use fabric_web::sparse::Extent;
-use fabric_web::{Part, Place, Record, Sha256};
+use fabric_web::{Part, Place, Record, Sha256, cookies, hub, namespace, npm, region, write};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
@@ -38,6 +38,10 @@ fuzz_target!(|input: &[u8]| {
     _ = is_plain_http(&[b"GET / HTTP/1.1\r\n", input].concat());
     _ = (Manifest::parse(input), collection::commit(input), collection::tree(input));
     _ = (collection::objects(input), collection::next_query(&text));
+    _ = (Token::parse(input), write::deleted_keys(&text).count(), region::explain(input, "advice"));
+    assert!(registry::pull_scope(&text).is_none_or(|scope| !scope.contains([' ', ','])));
+    _ = (hub::Resource::parse(&text).map(|resource| resource.path_at("main")), npm::is_bare_tarball(&text));
+    _ = (text.parse::<namespace::HostPattern>(), text.parse().map(|uri| namespace::of(&uri)));
     let hub: Place = "http://h/a/".parse().expect("an address");
     _ = (text.parse::<Place>(), hub.here(&text, "/hub"), hub.url(&text, Some(&text)), Sha256::parse(&text));
     assert!(fabric_web::name::of_url(&naming::Digest::of(b""), Some(&text), &text, &text).is_ok());
@@ -58,15 +62,21 @@ fuzz_target!(|input: &[u8]| {
     };
     assert_eq!(rewrite(3), rewrite(usize::MAX));
     let mut page = Page::new(links.rewriter(&hub).expect("a few short texts"), true);
-    _ = (page.rewrite(Some(input)).and_then(|_| page.rewrite(None)), Challenge::parse(&text));
+    _ = (
+        page.rewrite(Some(input)).and_then(|_| page.rewrite(None)),
+        Challenge::parse(&text).map(|challenge| challenge.token_url()),
+    );
     let lines = text.lines().filter_map(|line| line.split_once(':'));
-    let headers = lines.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect();
+    let mut headers =
+        lines.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect();
     for status in [http::StatusCode::OK, http::StatusCode::PARTIAL_CONTENT] {
         if let Ok(Part { body, range }) = Part::of(status, &headers) {
             assert!(range.start < range.end && range.end <= body.length);
         }
     }
     _ = (fabric_web::fields::lifetime(&headers), fabric_web::vendor::unknown(&headers, &text, &[]));
+    cookies::mark(&naming::Digest::of(b"a"), &mut headers);
+    cookies::filter(&naming::Digest::of(b"b"), &mut headers);
     let Some((length, text)) = input.split_first_chunk() else { return };
     let length = u64::from_le_bytes(*length);
     if let Wanted::Part(range) = wanted(&String::from_utf8_lossy(text), length) {
