@@ -133,7 +133,7 @@ metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports.
 env: ## Print the settings for cargo in your own shell: eval "$(make env)"
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(CACHE)/tools/bin:$$PATH"'
 
-fuzz: setup-test ## Fuzz every parser for SECONDS_EACH=60, or the one that TARGET names. Needs a nightly toolchain.
+fuzz: setup-test ## Fuzz every parser for SECONDS_EACH=60, or the one that TARGET names.
 	@ops/fuzz $(or $(SECONDS_EACH),60) $(TARGET)
 
 # Installs what is missing to run, build, test or bench, and prepares the build.
