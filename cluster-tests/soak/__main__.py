@@ -8,15 +8,14 @@ import itertools
 import os
 import random
 import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 from clients import HANG_S, Client, start_clients
 from faults import FAULTS, Scene
+from isolation import isolate
 from nodes import Node, start_nodes
 from origins import Origins
 from report import Report
@@ -27,21 +26,6 @@ FAULT_S, CALM_S = 6, 3
 LONGEST_FAULT_S = 25
 # The limit for filling the caches, and the time beyond --minutes after which the soak itself counts as hung.
 FILL_S, OVERTIME_S = 300, 1200
-
-
-def isolate(minutes: float) -> int:
-    """Runs this program again in namespaces without names. All processes, mounts and interfaces end with it, however it ends."""
-    folder = tempfile.mkdtemp(prefix="smartswitch-soak-")
-    unshare = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-    # Ctrl-C reaches the soak too, which then prints its report.
-    signal.signal(signal.SIGINT, lambda *_: None)
-    command = [*unshare, sys.executable, "-uB", *sys.argv, "--folder", folder]
-    status = subprocess.run(command, check=False, timeout=minutes * 60 + OVERTIME_S).returncode
-    if status:
-        print(f"The configurations, the logs and the file `events` are in {folder}")
-    else:
-        shutil.rmtree(folder)
-    return status
 
 
 def wait_for_service(clients: list[Client], since: float, calm_s: float, report: Report) -> tuple[float, str]:
@@ -110,7 +94,7 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("the soak needs root for its namespaces and disks")
     if not options.folder:
-        return isolate(options.minutes)
+        return isolate("soak", options.minutes * 60 + OVERTIME_S)
     report = Report(options.folder / "events")
     try:
         # A build may replace the binary while the soak runs.

@@ -114,12 +114,12 @@ class Node:
             connection.close()
 
 
-def start_nodes(binary: Path, folder: Path) -> tuple[list[Node], Origins]:
+def start_nodes(binary: Path, folder: Path, kind: type[Node] = Node) -> tuple[list[Node], Origins]:
     """Builds the network and the disks, and starts all servers. The disks are in memory, so that other programs do not slow them."""
     memory = mount_tmpfs(folder / "memory", "6G")
     run("ip", "-batch", "-", text=f"link set lo up\nlink add switch up type bridge\naddress add {HOST}/24 dev switch\n")
     run(binary, "pki", "init", memory / "pki")
-    nodes = [Node(number, binary, folder) for number in NUMBERS]
+    nodes = [kind(number, binary, folder) for number in NUMBERS]
     origins = Origins(memory / "folder")
     for node in nodes:
         node.start()
