@@ -14,15 +14,23 @@
 //! |---|---|
 //! | `node1/content` | records of URLs, and bodies that are named by an ETag, a digest, a date, a login, a variant and a range |
 //! | `node2/content` | copies of node 1's folder and of its HTTP origin, and the note of that origin |
+//!
+//! That of 0.3.0 also has nodes from `init` and `join`:
+//!
+//! | path | contents |
+//! |---|---|
+//! | `joined/1` | the issuer, whose ledger has a revoked token and a revoked node |
+//! | `joined/2` | a cache with a sparse object and a pin |
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use cluster_tests::loopback::free_address;
 use serde_json::Value;
 
-use super::origin::{self, FILES, File, PRIVATE, SMALL, TAGGED, WEIGHTS, content};
+use super::origin::{self, FILES, File, PRIVATE, SMALL, SPARSE, TAGGED, WEIGHTS, content};
 use super::{download, json, released, run, start, stores, wait};
 use crate::support::{Node, agent, fresh_directory, said};
 
@@ -41,7 +49,61 @@ fn the_data_of_0_1_0_opens() {
 
 #[test]
 fn the_data_of_0_2_0_opens() {
-    let (data, (origin, address)) = (Data::unpack("0.2.0"), origin::start());
+    assert_caches_and_directories("0.2.0");
+}
+
+#[test]
+fn the_data_of_0_3_0_opens() {
+    assert_caches_and_directories("0.3.0");
+}
+
+#[test]
+fn the_ranges_and_the_pin_of_0_3_0_open() {
+    let (data, (_origin, address)) = (Data::unpack("0.3.0"), origin::start());
+    let sections = stores(&data.folder.join("joined/2/data"), "127.0.0.1:0");
+    let text = format!(
+        "{ALONE}{sections}[[origin]]\nname = \"packages\"\nkind = \"packages\"\n\
+         url = \"http://127.35.0.1:35000/\"\nproxy = \"http://{address}\"\n"
+    );
+    let node = start(&data.folder, "alone", 1, &text);
+    let url = format!("http://{}/packages/{}", node.address("files http://"), SPARSE.0);
+    let whole = content(SPARSE.0, SPARSE.1);
+    for (first, last) in [(1500_usize, 2499), (2_050_000, 3_200_000), (4_999_990, 4_999_999)] {
+        let mut response = agent().get(&url).header("range", format!("bytes={first}-{last}")).call().unwrap();
+        assert!(response.body_mut().read_to_vec().unwrap() == whole[first..=last], "from byte {first}");
+    }
+    // The pin lasts a year.
+    let expiry_s = data.expected["joined"]["time"].as_u64().unwrap() + 364 * 86_400;
+    if UNIX_EPOCH.elapsed().unwrap().as_secs() < expiry_s {
+        assert!(node.metric("smartswitch_content_pinned_bytes") >= 1_100_000.0);
+    }
+    drop(node);
+    fs::remove_dir_all(data.folder).unwrap();
+}
+
+#[test]
+fn the_ledger_of_0_3_0_opens() {
+    let data = Data::unpack("0.3.0");
+    let (file, expected) = (data.folder.join("joined/1/etc/node.toml"), &data.expected["joined"]);
+    let mut text = fs::read_to_string(&file).unwrap();
+    text = text.replace(expected["folder"].as_str().unwrap(), data.folder.to_str().unwrap());
+    for port in [6364, 6365, 9311, 9340] {
+        text = text.replace(&format!("127.35.0.1:{port}"), &free_address().unwrap().to_string());
+    }
+    fs::write(&file, text).unwrap();
+    let ledger = json(&Node::start_file(&file), "token list");
+    let revoked = |rows: &Value| {
+        rows.as_array().unwrap().iter().find(|row| row["state"] == "revoked").unwrap()["id"].clone()
+    };
+    for kind in ["tokens", "nodes"] {
+        assert_eq!(revoked(&ledger[kind]), revoked(&expected["ledger"][kind]), "{kind}");
+    }
+    fs::remove_dir_all(data.folder).unwrap();
+}
+
+/// Checks the data that each release since 0.2.0 has.
+fn assert_caches_and_directories(release: &str) {
+    let (data, (origin, address)) = (Data::unpack(release), origin::start());
     // Without the directory and without node 1, node 2 has only its disk.
     let alone = data.start(2, "");
     let copies =
@@ -151,10 +213,13 @@ fn assert_directory(node: &Node, expected: &Value) {
     }
 }
 
-/// Waits for all names but those of nodes, which end with their leases, and that of the HTTP origin, which has another port now.
+/// Waits for all names but those of nodes and pools, which end with their leases, and those of origins, which have
+/// another port or path now.
 fn wait_names(node: &Node, expected: &Value) {
     let names = expected["names"].as_array().unwrap().iter().filter(|name| {
-        !["/node/", "/origin/web/"].iter().any(|start| name.as_str().unwrap().starts_with(start))
+        !["/node/", "/pool/", "/origin/web/", "/origin/folder/"]
+            .iter()
+            .any(|start| name.as_str().unwrap().starts_with(start))
     });
     wait("the stored names", || {
         let entries = json(node, "directory ls /");

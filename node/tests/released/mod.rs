@@ -1,4 +1,4 @@
-//! What was released goes on to work. The folders `0.1.0` and `0.2.0` have what these releases offered and stored. Their files never
+//! What was released goes on to work. The folders `0.1.0` to `0.3.0` have what these releases offered and stored. Their files never
 //! change.
 
 mod data;

@@ -20,6 +20,8 @@ pub(super) const TAGGED: File =
     File("tagged.txt?version=2", 5000, &[("etag", "\"t-2\""), ("content-type", "text/x-tagged")], &[]);
 pub(super) const PRIVATE: File =
     File("private.txt", 5002, &[("etag", "\"p-1\"")], &[("authorization", "Bearer reader")]);
+/// Release 0.3.0 has stored some ranges of this file. Its URL has no `/files`.
+pub(super) const SPARSE: File = File("sparse.txt", 5_000_000, &[("etag", "\"1\"")], &[]);
 const DIGEST: &str = "sha-256=:4ovru9Sme2aAw8jQrue+fZL9PBhZiTRTjWcxxPS/6Fs=:";
 /// One file for each way to name a body. Release 0.1.0 has stored the first two.
 pub(super) const FILES: [File; 8] = [
@@ -59,8 +61,11 @@ pub(super) fn start() -> (Runtime, SocketAddr) {
 }
 
 async fn answer(request: Request) -> Response {
-    let target = request.uri().path_and_query().unwrap().as_str().strip_prefix("/files/");
-    let Some(&File(path, length, headers, _)) = FILES.iter().find(|file| Some(file.0) == target) else {
+    let target =
+        request.uri().path_and_query().unwrap().as_str().trim_start_matches("/files").strip_prefix('/');
+    let Some(&File(path, length, headers, _)) =
+        FILES.iter().chain([&SPARSE]).find(|file| Some(file.0) == target)
+    else {
         return StatusCode::NOT_FOUND.into_response();
     };
     if path == PRIVATE.0 && !request.headers().contains_key("authorization") {
