@@ -5,13 +5,16 @@ import json
 import os
 import signal
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from origins import HOST, MEMCACHED_PORTS, Origins
 
 NUMBERS = (1, 2, 3)
 ADMIN_PORT, FILES_PORT, POOL_PORT = 9311, 9340, 11211
 STOP_S = 60
+AnyNode = TypeVar("AnyNode", bound="Node")
 
 
 def run(*command: object, text: str = "") -> str:
@@ -61,14 +64,14 @@ class Node:
     def mount(self) -> None:
         run("mount", "-o", "loop,discard,noinit_itable", self.image, self.disk)
 
-    def configure(self, variant: int) -> None:
-        """Writes the configuration. Variants differ in a limit of the pool, and in an origin that nobody reads."""
+    def base_sections(self, rack: str) -> list[str]:
+        """Returns the configuration without origins. It ends within `[[pool]]`, and all releases accept it."""
         memory, clients = self.folder / "memory", 'clients = ["10.0.0.0/24"]'
         own = f"{memory}/pki/{self.number:016x}"
         peers = ", ".join(f'{{ id = "{peer}", address = "10.0.0.{peer}:6364" }}' for peer in NUMBERS if peer != self.number)
         servers = ", ".join(f'{{ name = "{HOST}:{port}" }}' for port in MEMCACHED_PORTS)
-        sections = [
-            f'[node]\nid = "{self.number}"\nrack = "rack{self.number}"\ndata = "{self.data}"',
+        return [
+            f'[node]\nid = "{self.number}"\nrack = "{rack}"\ndata = "{self.data}"',
             f'[admin]\nlisten = "{self.address}:{ADMIN_PORT}"\nallow = ["10.0.0.0/24"]',
             f'[fabric]\nlisten = "{self.address}:6364"\npeer = [{peers}]',
             f'ca = "{memory}/pki/ca.crt"\ncertificate = "{own}.crt"\nkey = "{own}.key"',
@@ -76,10 +79,13 @@ class Node:
             f'[content]\nlisten = "{self.address}:{FILES_PORT}"\n{clients}',
             f'memory = "64MiB"\ndisk = "{self.disk}/cache"\ncapacity = "1GiB"',
             f'[[pool]]\nname = "pool"\nlisten = "{self.address}:{POOL_PORT}"\n{clients}\nserver = [{servers}]',
-            f"max_connections = {1000 + variant}",
         ]
+
+    def configure(self, variant: int) -> None:
+        """Writes the configuration. Variants differ in a limit of the pool, and in an origin that nobody reads."""
+        sections = [*self.base_sections(f"rack{self.number}"), f"max_connections = {1000 + variant}"]
         if self.number == 1:
-            sections.append(f'[[origin]]\nname = "folder"\npath = "{memory}/folder"')
+            sections.append(f'[[origin]]\nname = "folder"\npath = "{self.folder}/memory/folder"')
         if self.number != 3:
             sections.append(f'[[origin]]\nname = "web"\nurl = "http://{HOST}/"')
         if variant:
@@ -114,12 +120,12 @@ class Node:
             connection.close()
 
 
-def start_nodes(binary: Path, folder: Path, kind: type[Node] = Node) -> tuple[list[Node], Origins]:
+def start_nodes(binary: Path, folder: Path, create: Callable[[int, Path, Path], AnyNode] = Node) -> tuple[list[AnyNode], Origins]:
     """Builds the network and the disks, and starts all servers. The disks are in memory, so that other programs do not slow them."""
     memory = mount_tmpfs(folder / "memory", "6G")
     run("ip", "-batch", "-", text=f"link set lo up\nlink add switch up type bridge\naddress add {HOST}/24 dev switch\n")
     run(binary, "pki", "init", memory / "pki")
-    nodes = [kind(number, binary, folder) for number in NUMBERS]
+    nodes = [create(number, binary, folder) for number in NUMBERS]
     origins = Origins(memory / "folder")
     for node in nodes:
         node.start()
