@@ -26,7 +26,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package quick test-without-root test test-all soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package quick test-without-root test test-all test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -69,6 +69,11 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs, the
 	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
 	ops/nextest $(TESTS) --features cluster-tests/bench --ignore-default-filter
 	ops/linux-6.1
+
+test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
+	$(if $(SMARTSWITCH_BIN),,cargo build $(SMALL))
+	released=$$(ops/releases $(RELEASES)) && \
+	  python3 -B cluster-tests/releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $$released
 
 soak: $(if $(SMARTSWITCH_BIN),,setup-test) ## Three nodes under load and faults for MINUTES=30. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
 	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)

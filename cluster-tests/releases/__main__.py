@@ -1,0 +1,111 @@
+"""Runs a new binary beside released ones. It needs root.
+
+Three nodes start with a release. One is upgraded under load, each check runs in both directions, and then the others are upgraded.
+"""
+
+import argparse
+import os
+import sys
+import time
+import traceback
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+# The nodes' namespaces and the clients of the load are those of the soak.
+sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
+
+import commands
+import directory
+import folders
+import hdfs
+import pools
+import web
+from fleet import FAILURES, NEW, V0_1, V0_2, V0_3, Fleet, Member, Release
+from isolation import isolate
+from upgrade import upgrade_under_load
+
+Check = Callable[[Fleet, Member, Member], None]
+# Each check with the oldest release that it applies to. It gets the node that has the data, and then the node that reads them.
+CHECKS = [
+    (web.cached_bodies, V0_2),
+    (web.cached_range, V0_2),
+    (web.private_body, V0_3),
+    (web.running_download, V0_3),
+    (web.cached_image, V0_2),
+    (web.cached_index, V0_3),
+    (web.body_without_section, V0_1),
+    (web.image_without_section, V0_2),
+    (web.index_without_section, V0_2),
+    (web.upload_without_section, V0_2),
+    (folders.own_folder, V0_1),
+    (folders.cached_file, V0_1),
+    (hdfs.cached_block, V0_1),
+    (pools.placement, V0_1),
+    (pools.invalidation, V0_2),
+    (pools.shared_value, V0_3),
+    (commands.prefetch_and_where, V0_3),
+    (commands.fleet_status, V0_3),
+    (directory.replication, V0_1),
+]
+# Maximum duration of the test of one release.
+TIMEOUT_S = 1800
+
+
+def passes(title: str, step: Callable[[], None]) -> bool:
+    began = time.monotonic()
+    try:
+        step()
+    except FAILURES:
+        print(f"FAILED  {title}\n{traceback.format_exc()}")
+        return False
+    print(f"ok      {title} ({time.monotonic() - began:.1f} s)")
+    return True
+
+
+def run_check(check: Check, fleet: Fleet, source: Member, reader: Member) -> None:
+    with fleet.without_fallbacks():
+        check(fleet, source, reader)
+
+
+def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
+    print(f"{binary} beside {release.binary}")
+    fleet = Fleet(release, folder)
+    old, new, far = fleet.nodes
+    results = [passes(f"upgrade of {new}", partial(upgrade_under_load, fleet, [new], binary))]
+    if new.version != NEW:
+        return False
+    for check, since in CHECKS:
+        name = f"{check.__module__}.{check.__name__}"
+        if only and not any(word in name for word in only):
+            continue
+        if release.version < since:
+            print(f"skipped {name}: the release is too old")
+            continue
+        results.append(passes(f"{name}, old to new", partial(run_check, check, fleet, old, new)))
+        results.append(passes(f"{name}, new to old", partial(run_check, check, fleet, new, old)))
+    results.append(passes("upgrade of the other nodes", partial(upgrade_under_load, fleet, [far, old], binary)))
+    results.append(passes("clean stop", fleet.stop))
+    print(f"{results.count(True)} passed, {results.count(False)} failed")
+    return all(results)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python3 cluster-tests/releases", description=__doc__)
+    parser.add_argument("binary", type=Path, help="the new smartswitch binary")
+    parser.add_argument("releases", type=Release.parse, nargs="+", metavar="VERSION=BINARY", help="as ops/releases prints them")
+    parser.add_argument("--only", action="append", default=[], metavar="TEXT", help="runs the checks with this text in their names")
+    parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--index", type=int, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if os.geteuid() != 0:
+        parser.error("the test needs root for its namespaces and disks")
+    for word in options.only:
+        if not any(word in f"{check.__module__}.{check.__name__}" for check, _ in CHECKS):
+            parser.error(f"no check has `{word}` in its name")
+    if options.folder:
+        return int(not test(options.releases[options.index], options.binary.resolve(), options.folder, options.only))
+    return int(any(isolate("releases", TIMEOUT_S, "--index", str(index)) for index in range(len(options.releases))))
+
+
+sys.exit(main())

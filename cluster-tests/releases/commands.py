@@ -1,0 +1,26 @@
+"""Commands for which the reader's node calls its peers."""
+
+import json
+from random import randbytes
+
+from fleet import DEADLINE_S, LENGTH, Fleet, Member, wait
+from server import File
+from web import assert_sent_once
+
+
+def prefetch_and_where(fleet: Fleet, source: Member, reader: Member) -> None:
+    name, node = f"plain/prefetched-{source.number}", f"{source.number:016x}"
+    file = fleet.server.files[f"/{name}"] = File(randbytes(LENGTH))
+    reader.command("get", name, "--nodes", node)
+    assert_sent_once({name: file}, source)
+    # The directory has only the first of the four chunks, so this count is the source's answer.
+    wait(f"the chunks of {source}", lambda: reader.query("where", name)["copies"].get(node) == 4)
+
+
+def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
+    def is_reported() -> bool:
+        health = {node["id"]: node["health"] for node in json.loads(reader.ask("/api/fleet", DEADLINE_S))["nodes"]}
+        # A node is degraded until the check of HDFS starts the NameNode.
+        return health[f"{source.number:016x}"] in ("healthy", "degraded")
+
+    wait(f"the report of {source}", is_reported)
