@@ -34,9 +34,9 @@ class Release(NamedTuple):
         return Release(tuple(map(int, version.split("."))), Path(binary).resolve())
 
 
-def wait(what: str, condition: Callable[[], object]) -> None:
+def wait(what: str, condition: Callable[[], object], timeout_s: float = DEADLINE_S) -> None:
     """Polls until the condition holds. A server may be unavailable meanwhile, but a wrong answer fails at once."""
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + timeout_s
     while True:
         cause = None
         try:
@@ -45,7 +45,7 @@ def wait(what: str, condition: Callable[[], object]) -> None:
         except UNAVAILABLE as error:
             cause = error
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {DEADLINE_S} s for {what}") from cause
+            raise TimeoutError(f"waited {timeout_s} s for {what}") from cause
         time.sleep(0.05)
 
 

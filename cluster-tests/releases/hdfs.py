@@ -13,6 +13,8 @@ from origins import HOST
 
 JARS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/hadoop/jars"
 NAMENODE, DATANODE = "hdfs.server.namenode.NameNode", "hdfs.server.datanode.DataNode"
+# A JVM starts slowly on a busy machine.
+START_S = 180
 SETTINGS = {
     "fs.defaultFS": f"hdfs://{HOST}:8020",
     "dfs.datanode.hostname": HOST,
@@ -45,7 +47,7 @@ def start_once(home: Path) -> None:
     with (home / "log").open("a") as log:
         for server in (NAMENODE, DATANODE):
             subprocess.Popen(java(home, server), stdout=log, stderr=log)
-    wait("the DataNode", lambda: "processReport" in (home / "log").read_text())
+    wait("the DataNode", lambda: "processReport" in (home / "log").read_text(), START_S)
 
 
 def cached_block(fleet: Fleet, source: Member, reader: Member) -> None:
