@@ -35,10 +35,13 @@ fn a_registry_needs_no_list_of_its_stores() {
         assert_eq!(reply.header("location"), format!("/{path}"));
     };
     assert_comes_once(layer.len(), || origin.sent() + store.sent(), read);
-    for (repository, target) in
-        [("login", format!("http://{address}/login")), ("closed", format!("http://{closed}/data"))]
+    // An unreachable store is an outage, in which the cached public layer is served.
+    get(&nodes.url(0, &path("closed")), &[]).assert(200, layer);
+    let uncached = path("closed").replace(sha256(layer), sha256(b"other"));
+    for (path, target) in
+        [(path("login"), format!("http://{address}/login")), (uncached, format!("http://{closed}/data"))]
     {
-        let reply = get(&nodes.url(0, &path(repository)), &[]);
+        let reply = get(&nodes.url(0, &path), &[]);
         assert_eq!((reply.status, reply.header("location")), (307, &*target));
     }
 }
@@ -171,7 +174,8 @@ fn a_new_token_in_the_url_keeps_the_cache_and_another_origin_has_its_own() {
 
 #[test]
 fn a_bucket_in_another_region_gets_a_message_that_names_the_region() {
-    let error = "<Error><Code>PermanentRedirect</Code><Message>Use another endpoint.</Message></Error>";
+    let error =
+        "<Error><Code>PermanentRedirect</Code><Message>Use it.</Message><Endpoint>e</Endpoint></Error>";
     let origin = Origin::start(move |_| Reply::new(301, error).with("x-amz-bucket-region", "eu-north-1"));
     let nodes = Nodes::start(&origin.section("s3", "kind = 's3'"));
     let aws = format!(

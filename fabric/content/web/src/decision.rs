@@ -27,7 +27,7 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::range::{self, Wanted};
 use crate::sharing::{self, Audience};
-use crate::{Reason, Record, Request, name, record, seek, vendor};
+use crate::{Reason, Record, Request, hub, name, record, seek, vendor};
 pub use evidence::{is_public, is_refusal, revokes};
 
 /// The bytes of a record that a request wants.
@@ -92,7 +92,7 @@ pub enum Probe {
     Conditional,
     /// For one byte, without a condition.
     OneByte,
-    /// As a `HEAD`. Docker Hub does not count those against its rate limit.
+    /// As a `HEAD`. Docker Hub does not count those against its rate limit, and a model hub answers them without its CDN.
     Head,
     /// Unchanged.
     Original,
@@ -178,7 +178,9 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
     let has_no_body = request.method == Method::HEAD || record.body.length == 0;
     Plan::Revalidate(if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
         Probe::Original
-    } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak {
+    } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak
+        || request.rules.is_hub && record.body.digest().is_some()
+    {
         Probe::Head
     } else if vendor::needs_kms(&record.headers) {
         Probe::OneByte
@@ -311,7 +313,10 @@ pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> b
     // Clients of registries and hubs send a token for public content too.
     let is_public = record.is_public
         && !says(&["private"])
-        && (is_anonymous || request.rules.is_registry || request.rules.is_hub || says(&["public"]));
+        && (is_anonymous
+            || request.rules.is_registry
+            || request.rules.is_hub && hub::holds_for_all(record)
+            || says(&["public"]));
     is_public || !is_anonymous && cached.confirmation.is_some_and(|last| last.age < request.rules.grace)
 }
 
