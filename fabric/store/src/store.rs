@@ -205,9 +205,11 @@ impl Store {
         self.0.disk.as_ref().map_or(0, |running| running.disk.epoch.load(Ordering::Relaxed))
     }
 
-    /// Writes a chunk again if the disk has lost it. Counts as no use. Returns `false` if the disk cannot take it now.
-    pub fn restore(&self, name: &Name, chunk: Chunk) -> bool {
-        self.0.write(name, chunk)
+    /// Writes a chunk again if the disk has lost it. Counts as no use, unless the chunk has to wait in memory for the disk.
+    pub fn restore(&self, name: &Name, chunk: Chunk) {
+        if !self.0.write(name, chunk.clone()) {
+            self.put(name.clone(), chunk, Keep::Disk);
+        }
     }
 
     /// Lets a chunk stay on disk as long as the hottest ones do.

@@ -269,3 +269,37 @@ fn a_public_layer_outlasts_an_expired_token_and_serves_other_repositories() {
     failure.store(522, SeqCst);
     ["base", "app"].iter().for_each(|name| get(&url(name), &[]).assert(200, layer));
 }
+
+#[test]
+fn a_tag_is_not_served_stale_once_its_manifest_is_deleted() {
+    let (origin, failure) = registry(b"layer");
+    let nodes = Nodes::start_each([&origin.section("web", "kind = 'registry'"), ""]);
+    let (url, alice) = (nodes.url(0, "web/v2/public/manifests"), [("authorization", "Bearer alice")]);
+    get(&format!("{url}/1"), &alice).assert(200, MANIFEST);
+    send("DELETE", &format!("{url}/sha256:{}", sha256(MANIFEST)), &alice, b"");
+    failure.store(503, SeqCst);
+    assert_eq!(get(&format!("{url}/1"), &[]).status, 503);
+}
+
+/// The hub's client stores a file under the `ETag` that its `HEAD` has got, and checks only the length.
+#[test]
+fn a_commit_stands_in_for_its_branch_only_while_nothing_contradicts_it() {
+    let (commit, [old, new]) = ("c0".repeat(20), [b"old", b"new"].map(|weights| sha256(weights)));
+    let revision = format!(r#"{{"sha":"{commit}"}}"#);
+    let (origin, failure) = failing(move |request| match request.target.as_str() {
+        "/api/models/a/b/revision/main" => Reply::new(200, revision.clone()),
+        "/a/b/resolve/main/changed" => request.file(new, b"new"),
+        "/a/b/resolve/main/gated" => Reply::new(401, ""),
+        _ => request.file(old, b"old"),
+    });
+    let nodes = Nodes::start_each([&origin.section("hub", "kind = 'huggingface'"), ""]);
+    let url = |revision: &str, file: &str| nodes.url(0, &format!("hub/a/b/resolve/{revision}/{file}"));
+    let files = ["kept", "changed", "gated"];
+    get(&nodes.url(0, "hub/api/models/a/b/revision/main"), &[]);
+    files.iter().for_each(|file| get(&url(&commit, file), &[]).assert(200, b"old"));
+    files[1..].iter().for_each(|file| _ = send("HEAD", &url("main", file), &[], b""));
+    failure.store(503, SeqCst);
+    for headers in [&[][..], &[("authorization", "Bearer hf_a")]] {
+        assert_eq!(files.map(|file| get(&url("main", file), headers).status), [200, 503, 503]);
+    }
+}

@@ -164,10 +164,10 @@ impl Record {
                 || words(&request.headers, header::ACCEPT).all(|word| word == "*/*")
                 || accepts(&request.headers, header::ACCEPT, kind)
         };
-        // Up to version 0.3.0 no index had a `base`, and some files were rewritten because their paths resemble those of pages.
+        // Up to version 0.3.0 no index had a `base`.
         let may_have_links = self.body.validator == Validator::Weak && self.base.is_none();
         let has_right_links = match may_have_links {
-            true => request.is_page() || !request.rules.resembles_page(request.path_at_server()),
+            true => !request.resembles_page(),
             false => !request.has_links(),
         };
         has_right_links

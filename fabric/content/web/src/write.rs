@@ -32,6 +32,10 @@ pub fn changed(request: &Request, bulk_delete: &[u8], response: &HeaderMap) -> V
     let mut urls = Vec::from([request.query(), ""].map(|query| (request.path.clone(), query.to_owned())));
     urls.extend([header::LOCATION, header::CONTENT_LOCATION].into_iter().filter_map(linked));
     urls.extend(deleted_keys(&String::from_utf8_lossy(bulk_delete)).map(deleted));
+    if let Some((repository, branch)) = request.path.rsplit_once("/commit/").filter(|_| request.rules.is_hub)
+    {
+        urls.push((format!("{repository}/revision/{branch}"), String::new()));
+    }
     urls.dedup();
     urls
 }

@@ -25,9 +25,10 @@ impl Get<'_> {
         let (http, is_head) = (&request.http, request.http.method == Method::HEAD);
         let known = cache.records.lookup(http).await;
         let admission = decision::admit(http, known.as_ref(), response.status(), response.headers());
-        if is_head {
+        if is_head || http.digest().is_none() && cache.records.expected(http).is_some() {
             cache.records.expect(&http.key, Sha256::of(response.headers()));
-        } else if response.status().is_success() {
+        }
+        if !is_head && response.status().is_success() {
             let is_collapsible = match &admission {
                 Ok(Admission::Index(record)) => http.is_page() && record.has_validator(),
                 admission => admission.is_ok(),
@@ -50,7 +51,7 @@ impl Get<'_> {
                 }
                 None => Reason::NoMemory,
             },
-            // The record would tell peers that this node has the file.
+            // A `HEAD` for a file whose bytes are not cached gets no record, because peers would take this node for a holder.
             Ok(Admission::Headers(record))
                 if http.rules.is_hub
                     && record.body.length > 0

@@ -151,6 +151,7 @@ impl Get<'_> {
         let Self { cache, request, .. } = self;
         // Without the origin, a gap far into the body would cut the response.
         if !decision::may_serve_stale(&request.http, &found.cached, SystemTime::now())
+            || cache.records.is_superseded(&request.http, &found.cached.selection.record).await
             || cache.locate(request, &found.cached.selection, u64::MAX).await.0 != Coverage::Complete
         {
             return None;

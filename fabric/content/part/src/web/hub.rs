@@ -55,7 +55,16 @@ async fn answer_or_substitute(
         request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request))).await;
     let reason = match &answer {
         Ok((Outcome::Bypass(Reason::OriginError), _)) => Reason::OriginError,
-        Ok(_) => return answer,
+        Ok((_, response)) => {
+            // The repository may have become private or gated, and this URL has no record that could note it.
+            if request.http.is_anonymous()
+                && is_denied(response.status())
+                && let Some(record) = cache.records.lookup(&substitute.http).await
+            {
+                cache.records.set_public(&substitute.http, &record, false, request.began).await;
+            }
+            return answer;
+        }
         Err(error) => error.reason(),
     };
     match get::answer_stale(cache, substitute, reason).await {
@@ -65,7 +74,7 @@ async fn answer_or_substitute(
     }
 }
 
-/// Answers a request so that an outage shows. A holder that lacks the response would not ask the origin.
+/// Answers a request. If a peer wants only a cached response and there is none, a `HEAD` shows whether the origin is unavailable.
 async fn answer_with_origin(cache: Arc<Cache>, request: Arc<Request>) -> Answer {
     let (mut outcome, response) = get::answer(&cache, &request).await?;
     if outcome == Outcome::Bypass(Reason::NotCached) {
@@ -84,7 +93,7 @@ async fn substitute(cache: &Cache, request: &Request, resource: Resource<'_>) ->
         return None;
     }
     let mut substitute = request.anonymous(&http.path, http.query.as_deref())?;
-    // A record of the URL itself is newer knowledge than the commit, also if it is closed.
+    // The branch's commit counts only if the URL has no record of its own, public or not.
     if cache.records.lookup(&substitute.http).await.is_none() {
         let revision = match (resource.kind, resource.has_commit()) {
             (Kind::Revision, false) => resource.revision.to_owned(),
@@ -98,7 +107,8 @@ async fn substitute(cache: &Cache, request: &Request, resource: Resource<'_>) ->
         };
         substitute = request.anonymous(&resource.path_at(&revision), http.query.as_deref())?;
     }
-    hub::holds_for_all(&*cache.records.lookup(&substitute.http).await?).then_some(substitute)
+    let record = cache.records.lookup(&substitute.http).await?;
+    (hub::holds_for_all(&record) && !cache.records.is_superseded(http, &record).await).then_some(substitute)
 }
 
 /// Returns the commit in the cached description of a revision.
@@ -152,12 +162,18 @@ async fn run_check(cache: Arc<Cache>, check: Arc<Request>) -> Option<()> {
     let _first =
         cache.gates.enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT).await?;
     let (_, response) = get::answer(&cache, &check).await.ok()?;
-    if is_refusal(response.status()) && response.status() != StatusCode::NOT_FOUND {
+    // Anonymous clients share their rate limit with these checks.
+    if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
         check.site.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
     }
     let mut body = response.into_body().into_data_stream();
     while let Some(Ok(_)) = body.next().await {}
     Some(())
+}
+
+/// Whether a status denies access. A 404 is usually about one missing file.
+fn is_denied(status: StatusCode) -> bool {
+    is_refusal(status) && status != StatusCode::NOT_FOUND
 }
 
 /// Returns the name of the resources that count as private for a while, once one of them has refused a check.

@@ -118,18 +118,17 @@ impl Records {
     fn refresh(&self, key: &Name) {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
-        let mut is_done = true;
         for (name, record) in &*known.value.variants {
             let Object { name: object, length } = &record.object;
             if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name())
             {
                 self.store.make_hot(name.as_name());
             }
-            is_done &= epoch == 0 || self.store.restore(name, chunk_of(record));
+            if epoch > 0 {
+                self.store.restore(name, chunk_of(record));
+            }
         }
-        if is_done {
-            known.value.refreshed.store(epoch, Ordering::Relaxed);
-        }
+        known.value.refreshed.store(epoch, Ordering::Relaxed);
     }
 
     /// Reads the records of a key, and removes those that are damaged or unsafe. `None` if the disk does not answer.
@@ -175,13 +174,24 @@ impl Records {
         }
     }
 
-    /// Notes a write to a URL. Its records serve no client until the origin confirms them again.
+    /// Whether the node knows that a record is outdated. Either a `HEAD` has told another digest, under which its client would store
+    /// the bytes, or the manifest of a tag was deleted by its digest.
+    pub(super) async fn is_superseded(&self, request: &Request, record: &Record) -> bool {
+        let Some(digest) = record.body.digest() else { return false };
+        if self.expected(request).is_some_and(|expected| expected != digest) {
+            return true;
+        }
+        let Some(key) = request.key_by_digest(digest).filter(|_| record.is_public) else { return false };
+        self.all(&key).await.next().is_some_and(|by_digest| !by_digest.is_public)
+    }
+
+    /// Notes a write to a URL. Its records are not public until the origin confirms them again.
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
         self.mark(key, false, |_| true).await;
     }
 
-    /// Whether a recent write to a URL has passed this node.
+    /// Whether a URL is among the last ones that were written through this node.
     pub(super) fn was_written(&self, key: &Name) -> bool {
         self.written.contains_key(key)
     }
@@ -203,12 +213,17 @@ impl Records {
         }
     }
 
-    /// Moves the records that an earlier release has stored under another key.
+    /// Moves the records that an earlier release has stored under another key. Pinned ones are copied, because the pin is on that key.
     pub(super) async fn adopt(&self, former: &Name, key: &Name) {
-        for (_, record) in &*self.variants(former).await {
+        let earlier = self.variants(former).await;
+        let is_pinned = earlier.iter().any(|(name, _)| self.store.pinned_until(name.as_name()).is_some());
+        if is_pinned && !self.variants(key).await.is_empty() {
+            return;
+        }
+        for (_, record) in &*earlier {
             self.replace(key, Some(record), |_| false).await;
         }
-        self.replace(former, None, |_| true).await;
+        self.replace(former, None, |_| !is_pinned).await;
     }
 
     /// Removes the records of a key that are `outdated`, and adds a `new` one.

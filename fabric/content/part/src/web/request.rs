@@ -220,7 +220,7 @@ impl Request {
         };
         let body = if body.is_end_stream() { body } else { Body::new(body.inspect_frame(count)) };
         let mut response = respond(head.status, head.headers, body);
-        // Only a 304 still has its spelling in this form.
+        // A 304 has the case of its header names in hyper's extension. Other responses have it in a header.
         if let Some(Spelling(extensions)) = head.extensions.get::<Spelling>() {
             response.extensions_mut().extend(extensions.clone());
         }

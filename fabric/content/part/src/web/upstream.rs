@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::claim::{Demand, Source};
 use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe};
@@ -270,7 +270,11 @@ impl Upstream {
         let may_be_outdated = !is_gateway
             && self.records.was_written(&tunneled.request.http.key)
             && outcome::is_unconfirmed(response.headers());
-        if lacks || may_be_outdated || !is_trusted(&tunneled, &response, format) {
+        // A peer of version 0.3.0 may have rewritten a file, which then has no length.
+        let may_be_rewritten = response.status() == StatusCode::OK
+            && !response.headers().contains_key(header::CONTENT_LENGTH)
+            && tunneled.request.http.resembles_page();
+        if lacks || may_be_outdated || may_be_rewritten || !is_trusted(&tunneled, &response, format) {
             return Err(Some(Fault::Lacking));
         }
         if is_gateway {
@@ -317,7 +321,7 @@ impl Upstream {
 
 fn may_use_peers(request: &Request) -> bool {
     // The links in a page lead to the node that has rewritten them.
-    request.role <= Role::Parent && !request.http.has_links()
+    request.role <= Role::Parent && !request.http.may_have_links()
 }
 
 /// Whether a peer's response may reach the client. A peer with records of format 0 may have served it another user's body.

@@ -64,7 +64,7 @@ fn has_same_body(
     match Part::of(status, response) {
         Ok(part) if part.body == record.body => Some(true),
         // A new index replaces the record once it is complete.
-        _ if is_index && !is_head && status == StatusCode::OK => None,
+        _ if is_index && request.is_index() && !is_head && status == StatusCode::OK => None,
         _ if !record.has_validators_of(response) => Some(false),
         Ok(part)
             if !is_index

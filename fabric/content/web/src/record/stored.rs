@@ -45,7 +45,7 @@ struct Stored {
     /// Present only for a body with a [weak](Validator::Weak) validator.
     #[prost(uint32, optional, tag = "9")]
     index_status: Option<u32>,
-    /// Version 0.3.0 ignores this field. It finds no request for the variant of such a record.
+    /// Version 0.3.0 ignores this field. It computes another variant, and so never uses such a record.
     #[prost(message, optional, tag = "10")]
     base: Option<Base>,
 }
