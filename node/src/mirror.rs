@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use fabric_web::mirror::{Addresses, Mirror, Setting, parse_all, with_own_port};
+use fabric_web::mirror::{Addresses, Mirror, Preset, Setting, parse_all, with_own_port};
 use ipnet::IpNet;
 use node_part::config::values::loopback;
 use node_part::config::{ByteSize, File, quote};
@@ -130,6 +130,9 @@ impl Mirrors {
             }
             lines.push(String::new());
         }
+        if self.mirrors.iter().filter(|mirror| mirror.preset != Preset::Registry).count() > 1 {
+            lines.push("Put a password into its mirror's URL at the client. One in .netrc would be sent for all mirrors of this host.".to_owned());
+        }
         let Self { memory, capacity, disk, .. } = self;
         lines.push(format!("The cache has {memory} of memory, and {capacity} in {}.", disk.display()));
         if self.clients.is_empty() || self.listen.ip().is_loopback() {
@@ -174,8 +177,6 @@ pub(crate) fn hide_credentials(argument: OsString) -> OsString {
 
 #[cfg(test)]
 mod tests {
-    use fabric_web::mirror::Preset;
-
     use super::*;
     use crate::config::check_text;
 

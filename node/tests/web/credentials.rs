@@ -53,9 +53,13 @@ fn the_node_gets_pull_tokens_itself_and_shows_none() {
 
 #[test]
 fn a_wrong_registry_password_shows_in_the_status_and_spares_public_images() {
-    let section = registry(Flag::new()).section("web", "kind = 'registry'");
+    let origin = registry(Flag::new());
+    let section = origin.section("web", "kind = 'registry'");
     let nodes = Nodes::start_each([&section.replace("//", "//alice:wrong@"), ""]);
     assert_eq!(get(&nodes.url(0, "web/v2/app/tags/list"), &[]).status, 401);
+    let logins =
+        origin.requests().into_iter().filter(|request| request.header("authorization").starts_with("Basic"));
+    assert_eq!(logins.count(), 1);
     get(&nodes.url(0, "web/v2/public/tags/list"), &[]).assert(200, b"tags");
     nodes.shell.assert_fails(&(nodes.command(0, "status") + " >&2"), "refuses the node's password");
 }
@@ -91,4 +95,17 @@ fn cookies_and_netrc_passwords_stay_away_from_other_origins() {
     assert_eq!(curl("-b jar", listener(&nodes[0], "other") + "/a"), "");
     nodes.shell.write(".netrc", "machine 127.0.0.1 login alice password secret\n");
     assert_eq!(["private/a", "public/a"].map(|path| curl("--netrc", nodes.url(0, path))), [ALICE, ""]);
+}
+
+/// `npm pack` drops the origin's name from a link to the public registry, and sends the token of the registry that had the link.
+#[test]
+fn a_tarball_without_the_name_of_its_origin_gets_no_foreign_token() {
+    let origin = Origin::start(|request| Reply::new(200, request.header("authorization")));
+    let nodes = Nodes::start_each([&origin.section("registry.npmjs.org", "kind = 'npm'"), ""]);
+    for (node, token, expected) in
+        [(0, "Bearer other", ""), (1, "Bearer other", ""), (1, "Bearer npm_a", "Bearer npm_a")]
+    {
+        get(&nodes.url(node, "a/-/a-1.0.0.tgz"), &[("authorization", token)])
+            .assert(200, expected.as_bytes());
+    }
 }

@@ -90,6 +90,9 @@ impl Frontend {
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
             return to_folder(&request.uri);
         }
+        if target.is_bare_tarball(&request.uri) {
+            fabric_web::npm::drop_foreign_login(&mut request.headers);
+        }
         match web::Request::new(request.method, target, request.headers, peer) {
             Some(mut relayed) => {
                 relayed.spelling = web::Spelling(request.extensions);

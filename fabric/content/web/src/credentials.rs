@@ -37,16 +37,23 @@ impl Credentials {
 
     /// Removes the other credentials from a request.
     pub fn filter(self, method: &Method, request: &mut HeaderMap) {
-        let is_password = |login: Authorization<Basic>| {
-            !TOKEN_PREFIXES.iter().any(|prefix| login.password().starts_with(prefix))
-        };
         if self == Self::None && method.is_safe() {
             request.remove(header::AUTHORIZATION);
             request.remove(header::COOKIE);
-        } else if self != Self::All && request.typed_get().is_some_and(is_password) {
+        } else if self != Self::All && has_password(request) {
             request.remove(header::AUTHORIZATION);
         }
     }
+}
+
+/// Whether a request has a Basic login that is no access token. It may be in Latin-1, which `typed_get` refuses.
+fn has_password(request: &HeaderMap) -> bool {
+    let is_token = |login: Authorization<Basic>| {
+        TOKEN_PREFIXES.iter().any(|prefix| login.password().starts_with(prefix))
+    };
+    let scheme = request.get(header::AUTHORIZATION).and_then(|login| login.as_bytes().get(..6));
+    scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+        && !request.typed_get().is_some_and(is_token)
 }
 
 #[cfg(test)]

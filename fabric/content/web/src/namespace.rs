@@ -51,6 +51,8 @@ impl FromStr for HostPattern {
             Err("it must be a host without a scheme or a path")
         } else if pattern.rsplit_once('*').is_some_and(|(_, end)| !has_domain(end)) {
             Err("a domain must follow the last `*`, because clients choose the host")
+        } else if pattern.rsplit_once('*').is_some_and(|(_, end)| !end.starts_with(['.', '-'])) {
+            Err("a dot or a hyphen must follow the last `*`, or else it allows other domains too")
         } else {
             Ok(Self(pattern))
         }
@@ -75,7 +77,9 @@ mod tests {
         for text in ["ghcr.io", "*.Images.test:5000", "*-docker.pkg.dev", "10.0.0.1:5000"] {
             assert!(text.parse::<HostPattern>().unwrap().allows(&text.replace('*', "a.b").to_lowercase()));
         }
-        for text in ["", "*", "10.*", "*.0.0.1", "a.test:*", "*test", "https://a.test", "a.test/b"] {
+        for text in
+            ["", "*", "10.*", "*.0.0.1", "a.test:*", "*test", "*example.test", "https://a.test", "a.test/b"]
+        {
             assert!(text.parse::<HostPattern>().is_err(), "{text}");
         }
     }

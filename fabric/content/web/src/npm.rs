@@ -3,7 +3,7 @@
 //! npm itself sends requests for its public registry to the configured one, and writes the public URL into the lock file. So it gets the
 //! pages of that registry with their links as they are. Other clients would read past the node, and get rewritten links.
 
-use http::header;
+use http::{HeaderMap, header};
 
 use crate::Request;
 
@@ -28,6 +28,14 @@ pub fn is_bare_tarball(path: &str) -> bool {
     };
     let name = package.strip_prefix("/@").unwrap_or(package).split_once('/').map(|(_, name)| name);
     !file.contains('/') && name.is_some_and(|name| file.starts_with(name))
+}
+
+/// Removes a login from the request for a bare tarball, unless it is a token of the public registry. npm sends the login of the registry
+/// whose page had the link.
+pub fn drop_foreign_login(request: &mut HeaderMap) {
+    if request.get(header::AUTHORIZATION).is_some_and(|login| !login.as_bytes().starts_with(b"Bearer npm_")) {
+        request.remove(header::AUTHORIZATION);
+    }
 }
 
 #[cfg(test)]

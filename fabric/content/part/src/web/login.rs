@@ -1,7 +1,7 @@
 //! The node as a client of a registry. It gets pull tokens and keeps them until they expire. No client ever sees one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
@@ -14,12 +14,16 @@ use quick_cache::sync::Cache;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-use super::client::{Client, Outgoing, STALL};
+use super::client::{Client, Outgoing};
 use super::error::UpstreamError;
 use super::response::discard;
 
 /// Maximum number of repositories whose tokens are kept.
 const MAX_TOKENS: usize = 1024;
+/// How long a refused password is not tried again for the same repository. Many attempts could lock the account.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// Maximum time to get a token, including the wait for another pull that gets it.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The login to one registry: with the password in its `url`, or else as an anonymous user.
 pub(super) struct Login {
@@ -28,6 +32,8 @@ pub(super) struct Login {
     challenge: OnceCell<Option<Challenge>>,
     /// The token for each scope.
     tokens: Cache<String, Issued>,
+    /// The time at which the token server last refused the password for each scope.
+    refusals: Cache<String, Instant>,
     /// Whether the password was refused at its last use.
     is_refused: AtomicBool,
 }
@@ -44,6 +50,7 @@ impl Login {
             place,
             challenge: OnceCell::new(),
             tokens: Cache::new(MAX_TOKENS),
+            refusals: Cache::new(MAX_TOKENS),
             is_refused: AtomicBool::new(false),
         }
     }
@@ -62,7 +69,7 @@ impl Login {
         let Some(scope) = registry::pull_scope(request.uri.path()) else {
             return client.send(request, Body::empty()).await;
         };
-        let first = self.first_authorization(client, request, &scope).await?;
+        let first = in_time(self.first_authorization(client, request, &scope)).await?;
         request.headers.extend(first.clone().map(|first| (header::AUTHORIZATION, first)));
         let response = client.send(request, Body::empty()).await?;
         let is_refused = response.status() == StatusCode::UNAUTHORIZED;
@@ -74,7 +81,9 @@ impl Login {
         };
         self.tokens.remove_if(&scope, |issued| Some(&issued.authorization) == first.as_ref());
         challenge.scope.get_or_insert_with(|| scope.clone());
-        let Some(token) = self.token(client, request, &scope, &challenge).await? else { return Ok(response) };
+        let Some(token) = in_time(self.token(client, request, &scope, &challenge)).await? else {
+            return Ok(response);
+        };
         discard(response).await;
         request.headers.insert(header::AUTHORIZATION, token);
         client.send(request, Body::empty()).await
@@ -120,11 +129,13 @@ impl Login {
         };
         let uri = challenge.token_url().parse().ok().filter(|uri| may_visit(&self.place, uri));
         let uri: Uri = uri.ok_or(UpstreamError::Login("its token server has an invalid or unsafe URL"))?;
-        let (began, password) = (Instant::now(), self.place.authorization());
+        let may_try = self.refusals.get(scope).is_none_or(|refused| refused.elapsed() >= RETRY_PAUSE);
+        let (began, password) = (Instant::now(), self.place.authorization().filter(|_| may_try));
         let mut response = get(client, request, uri.clone(), password).await?;
         if password.is_some() {
             self.is_refused.store(response.status() == StatusCode::UNAUTHORIZED, Ordering::Relaxed);
             if response.status().is_client_error() {
+                self.refusals.insert(scope.to_owned(), began);
                 // Public images need no password.
                 discard(response).await;
                 response = get(client, request, uri, None).await?;
@@ -133,8 +144,8 @@ impl Login {
         if response.status().is_client_error() {
             return Ok(None);
         }
-        let json = timeout(STALL, to_bytes(response.into_body(), MAX_TOKEN_BYTES)).await;
-        let token = json.ok().and_then(|json| Token::parse(&json.ok()?));
+        let json = to_bytes(response.into_body(), MAX_TOKEN_BYTES).await;
+        let token = json.ok().and_then(|json| Token::parse(&json));
         let Token { authorization, ttl } =
             token.ok_or(UpstreamError::Login("its token server sends no token"))?;
         _ = slot.insert(Issued { authorization: authorization.clone(), renew_at: began + ttl * 9 / 10 });
@@ -142,7 +153,11 @@ impl Login {
     }
 }
 
-/// Sends a request of the login for the sake of a `pull`.
+async fn in_time<T>(step: impl Future<Output = Result<T, UpstreamError>>) -> Result<T, UpstreamError> {
+    timeout(TIMEOUT, step).await.unwrap_or(Err(UpstreamError::Timeout(TIMEOUT)))
+}
+
+/// Sends one request of a login, with the `User-Agent` and `Via` of the `pull` that needs it.
 async fn get(
     client: &Client,
     pull: &Outgoing,

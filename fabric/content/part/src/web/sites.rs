@@ -79,6 +79,11 @@ impl Site {
 }
 
 impl Target {
+    /// Whether [`Sites::by_tarball`] has found this target for a URL.
+    pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
+        self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()
+    }
+
     fn new(site: Arc<Site>, front: String, path: &str, uri: &Uri) -> Self {
         Self { site, front, path: path.to_owned(), query: uri.query().map(str::to_owned) }
     }
