@@ -69,6 +69,7 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs, the
 	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
 	ops/nextest $(TESTS) --features cluster-tests/bench --ignore-default-filter
 	ops/linux-6.1
+	ops/fuzz 2
 
 test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
 	$(if $(SMARTSWITCH_BIN),,cargo build $(SMALL))

@@ -39,7 +39,7 @@ fn damage(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn the_format_of_a_token_stays() {
     let token = Token { secret: [1; 16], pin: [2; 32], server: "10.0.1.254:6365".parse().unwrap() };
-    assert_eq!(token.to_string(), include_str!("../fuzz/seeds/join/token"));
+    assert_eq!(token.to_string(), include_str!("../../../cluster-tests/fuzz/seeds/join/token"));
     assert_eq!(format!("{token:?}"), format!("Token({})", token.id()));
     assert_eq!("abcdef.0123456789abcdef".parse::<Token>(), Err(BadToken::Other));
 }
@@ -59,7 +59,7 @@ fn a_token_reads_back_and_a_damaged_one_does_not() {
 
 #[test]
 fn messages_read_back_and_damaged_ones_never_give_another_token() {
-    let welcome = include_bytes!("../fuzz/seeds/join/welcome");
+    let welcome = include_bytes!("../../../cluster-tests/fuzz/seeds/join/welcome");
     let reply: Reply = decode(welcome).unwrap();
     assert_eq!(decode(&encode(&reply)), Ok(reply));
     assert_eq!(decode(br#"{"renew": {"later": 1}}"#), Ok(Request::Renew {}));

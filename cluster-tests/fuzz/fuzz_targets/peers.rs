@@ -3,7 +3,7 @@
 //! The input is a list of frames: a byte for the sender and the time that passes before, a length, and so many bytes.
 #![no_main]
 
-#[path = "../../part/src/neighbours/wire.rs"]
+#[path = "../../../memcached-bridge/part/src/neighbours/wire.rs"]
 mod wire;
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Servers that say anything to a client: no panic, whatever is asked ends, and events are told again as they came.
 #![no_main]
 
-#[path = "../../client/tests/client/scripted.rs"]
+#[path = "../../../naming/directory/client/tests/client/scripted.rs"]
 mod scripted;
 
 use libfuzzer_sys::fuzz_target;
