@@ -15,6 +15,7 @@ mod images;
 mod lfs;
 mod mirror;
 mod packages;
+mod presets;
 mod s3;
 
 // Rules that hold for all clients.

@@ -1,16 +1,15 @@
-//! `smartswitch run --mirror`: real clients use the settings that it prints. Those for images, S3 and git-lfs are tried beside their servers.
+//! `smartswitch run --mirror`: its options, its output and its disk cache. `presets.rs` tries the printed settings with real clients.
 
 use std::fs::{self, File};
 use std::process::Command;
 
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::client::{Shell, get, sha256};
+use crate::client::{Shell, get};
 use crate::nodes::listener;
 use crate::origin::{Origin, Reply};
-use crate::packages::{DATA_BYTES, WHEEL, start_index, start_npm_registry};
 use crate::support::{Node, SMARTSWITCH, assert_has, said, smartswitch};
 use crate::{MIB, assert_comes_once, random};
 
@@ -162,89 +161,4 @@ fn a_taken_port_names_the_option() {
     let options =
         ["run", "--mirror", &address, "--listen", &address, "--admin", "127.0.0.1:0", "--data", data];
     assert_has(&smartswitch(&options, 1), &["cannot listen", "--listen"]);
-}
-
-#[test]
-fn pip_and_npm_install_through_one_node() {
-    let shell = Shell::new();
-    let ((_nginx, [index, _]), registry) = (start_index(&shell, ""), start_npm_registry(&shell));
-    shell.write("simple/large/index.html", format!("<a href=\"../../{WHEEL}\">{WHEEL}</a>"));
-    let mirror = Mirror::start(&[
-        &format!("pypi=http://{}/simple/", index.address),
-        &format!("npm=http://{}", registry.address),
-    ]);
-    let pip = format!(
-        "{}; PIP_CONFIG_FILE=/dev/null python3 -m pip install --disable-pip-version-check --no-cache-dir --retries 0 --target site large
-         cmp large/data site/large/data; rm -r site",
-        mirror.setting("pip")
-    );
-    assert_comes_once(DATA_BYTES, || index.sent(), |_| _ = shell.run(&pip));
-    let npm = format!(
-        "unset NPM_CONFIG_REGISTRY; {}; npm install --no-audit --no-update-notifier --prefix app --cache cache @team/large
-         cmp package/data app/node_modules/@team/large/data; rm -r app cache",
-        mirror.setting("npm")
-    );
-    assert_comes_once(DATA_BYTES, || registry.sent(), |_| _ = shell.run(&npm));
-}
-
-#[test]
-fn the_client_of_the_hub_downloads_a_file() {
-    let weights = random(1, 4 * MIB);
-    let digest = sha256(weights);
-    let hub = Origin::start(move |request| match request.target.as_str() {
-        "/team/model/resolve/main/weights" => {
-            request.file(digest, weights).with("x-repo-commit", "0".repeat(40))
-        }
-        _ => Reply::new(404, ""),
-    });
-    let mirror = Mirror::start(&[&format!("huggingface=http://{}", hub.address)]);
-    let script = format!(
-        "{}; HF_HUB_DISABLE_TELEMETRY=1 python3 \"$PROGRAMS/hub.py\" file team/model weights",
-        mirror.setting("huggingface_hub")
-    );
-    assert_comes_once(
-        weights.len(),
-        || hub.sent(),
-        |_| assert!(mirror.shell.run(&script).starts_with(digest)),
-    );
-}
-
-#[test]
-fn go_downloads_a_module() {
-    let (shell, data) = (Shell::new(), random(1, MIB));
-    shell.write("team.example/large@v1.0.0/data", data);
-    shell.write("served/team.example/large/@v/v1.0.0.mod", "module team.example/large\n");
-    shell.write("served/team.example/large/@v/v1.0.0.info", json!({"Version": "v1.0.0"}).to_string());
-    shell.run(
-        "python3 -c 'import sys, zipfile; zipfile.ZipFile(sys.argv[1], \"w\").write(sys.argv[2])' \
-         served/team.example/large/@v/v1.0.0.zip team.example/large@v1.0.0/data",
-    );
-    let origin = serve_folder(&shell);
-    let mirror = Mirror::start(&[&format!("go=http://{}", origin.address)]);
-    let script = format!(
-        "{}; GOSUMDB=off GOTOOLCHAIN=local GOFLAGS=-modcacherw GOMODCACHE=$PWD/modules go mod download team.example/large@v1.0.0
-         cmp modules/team.example/large@v1.0.0/data team.example/large@v1.0.0/data; rm -r modules",
-        mirror.setting("go")
-    );
-    assert_comes_once(data.len(), || origin.sent(), |_| _ = shell.run(&script));
-}
-
-#[test]
-fn apt_downloads_a_package() {
-    let (shell, package) = (Shell::new(), random(1, MIB));
-    let (size, digest) = (package.len(), sha256(package));
-    shell.write("served/large.deb", package);
-    let list = format!(
-        "Package: large\nVersion: 1\nArchitecture: all\nFilename: large.deb\nSize: {size}\nSHA256: {digest}\n"
-    );
-    shell.write("served/Packages", list);
-    let origin = serve_folder(&shell);
-    let mirror = Mirror::start(&[&format!("apt=http://{}", origin.address)]);
-    // With a root folder of its own, apt reads none of the machine's sources and settings.
-    shell.write("apt.conf", format!("Dir {:?};\nAPT::Sandbox::User \"\";\n", shell.home));
-    shell.write("etc/apt/apt.conf.d/90smartswitch", mirror.setting("apt"));
-    shell.write("etc/apt/sources.list", format!("deb [trusted=yes] http://{}/ ./\n", origin.address));
-    let script = "unset no_proxy; export APT_CONFIG=apt.conf; mkdir -p var/lib/apt/lists var/cache/apt
-        apt-get update; apt-get download large; cmp large_1_all.deb served/large.deb; rm large_1_all.deb";
-    assert_comes_once(size, || origin.sent(), |_| _ = shell.run(script));
 }

@@ -1,4 +1,4 @@
-//! Packages: pip and npm with an index whose links would lead past the node.
+//! Packages: pip with an index whose links would lead past the node.
 
 use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
@@ -9,11 +9,11 @@ use crate::nodes::Nodes;
 use crate::origin::{Origin, Reply};
 use crate::{MIB, assert_comes_once, random};
 
-pub(crate) const WHEEL: &str = "large-1-py3-none-any.whl";
-pub(crate) const DATA_BYTES: usize = 4 * MIB;
+const WHEEL: &str = "large-1-py3-none-any.whl";
+const DATA_BYTES: usize = 4 * MIB;
 
 /// Builds a wheel, and starts nginx with compression and with the lines `more`. Returns nginx and two addresses of it.
-pub(crate) fn start_index(shell: &Shell, more: &str) -> (Nginx, [Origin; 2]) {
+fn start_index(shell: &Shell, more: &str) -> (Nginx, [Origin; 2]) {
     shell.write("large/data", random(1, DATA_BYTES));
     shell.write("large-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: large\nVersion: 1\n");
     shell.write("large-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n");
@@ -58,37 +58,6 @@ fn pip_installs_a_wheel_of_a_linked_server_once() {
     let nodes = Nodes::start_each([&section, ""]);
     let read = |node| _ = shell.run(&install(&nodes.url(node, "index/simple")));
     assert_comes_once(DATA_BYTES, || index.sent() + files.sent(), read);
-}
-
-/// Packs the folder `package` as `@team/large`, and starts a registry that has it.
-pub(crate) fn start_npm_registry(shell: &Shell) -> Origin {
-    shell.write("package/data", random(1, DATA_BYTES));
-    shell.write("package/package.json", r#"{"name": "@team/large", "version": "1.0.0"}"#);
-    shell.run("tar -czf large.tgz package");
-    let archive = std::fs::read(shell.home.join("large.tgz")).unwrap();
-    Origin::start(move |request| {
-        if request.target.ends_with(".tgz") {
-            return request.file("1", &archive);
-        }
-        let link = format!("http://{}/@team/large/-/large-1.0.0.tgz", request.header("host"));
-        let version = json!({"name": "@team/large", "version": "1.0.0", "dist": {"tarball": link}});
-        Reply::new(200, json!({"name": "@team/large", "versions": {"1.0.0": version}}).to_string())
-    })
-}
-
-#[test]
-fn npm_installs_a_package_once() {
-    let shell = Shell::new();
-    let registry = start_npm_registry(&shell);
-    let nodes = Nodes::start(&registry.section("npm", "kind = 'npm'"));
-    let read = |node| {
-        shell.run(&format!(
-            "npm install --no-audit --no-update-notifier --prefix app-{node} --cache cache-{node} --registry {} @team/large
-             cmp package/data app-{node}/node_modules/@team/large/data",
-            nodes.url(node, "npm/")
-        ));
-    };
-    assert_comes_once(DATA_BYTES, || registry.sent(), read);
 }
 
 #[test]

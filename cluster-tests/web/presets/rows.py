@@ -1,0 +1,84 @@
+"""The table. A new preset needs a row here, a mock in hosts/, and a function in clients/."""
+
+from dataclasses import dataclass, field
+
+from clients import Client, files, images, models, packages
+from clients.models import HuggingfaceHub
+from hosts.files import ACCESS_KEY
+from hosts.hub import TOKEN
+from hosts.registries import LOGIN
+from nodes import Mirror
+from samples import sample_for
+
+
+@dataclass
+class Row:
+    name: str
+    mirror: Mirror
+    client: Client
+    # The path for `smartswitch get`, with `{}` for the sample. It is empty if that command cannot fetch all that the client needs.
+    prefetch: str = ""
+    # Environment variables of the client and of `smartswitch get`.
+    credentials: dict[str, str] = field(default_factory=dict)
+    # If the client must fail in an outage by design, this is a regular expression for its message.
+    outage_error: str = ""
+    # A client without credentials, which checks after each pull that it gets nothing private.
+    stranger: Client | None = None
+    # Whether only `make test-all` runs the row.
+    is_long: bool = False
+
+
+REGISTRY = "kind = 'registry'"
+PACKAGES = "kind = 'packages'"
+DOCKER_HUB = Mirror("docker.io", REGISTRY)
+PUBLIC_REGISTRIES = [DOCKER_HUB, *(Mirror(host, REGISTRY) for host in ["ghcr.io", "quay.io", "registry.k8s.io", "public.ecr.aws"])]
+PRIVATE_REGISTRIES = [Mirror(f"registry=https://{LOGIN}@{name}.corp.example", REGISTRY) for name in ["registry", "images"]]
+HUB = Mirror("huggingface.co", "kind = 'huggingface'")
+PYPI = Mirror("pypi.org", f"{PACKAGES}\nlinks = ['https://files.pythonhosted.org']")
+S3 = Mirror("s3.eu-west-1.amazonaws.com", "kind = 's3'")
+
+IMAGE = "team/{}:1"
+HF_TOKEN = {"HF_TOKEN": TOKEN}
+AWS_KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": "made-up", "AWS_REGION": "eu-west-1"}
+
+ROWS = [
+    *(Row(f"skopeo-{mirror.name}", mirror, images.skopeo, IMAGE) for mirror in PUBLIC_REGISTRIES),
+    *(Row(f"containerd-{mirror.name}", mirror, images.containerd, IMAGE) for mirror in PUBLIC_REGISTRIES),
+    Row("containerd-baggage", DOCKER_HUB, images.containerd_with_baggage, IMAGE),
+    Row("like-docker-baggage", DOCKER_HUB, images.like_docker, IMAGE),
+    # The node has the password. Its clients have none, and the firewall keeps them from the token server.
+    *(Row(f"skopeo-{mirror.name}", mirror, images.skopeo, IMAGE, stranger=images.gets_no_operator_token) for mirror in PRIVATE_REGISTRIES),
+    *(Row(f"containerd-{mirror.name}", mirror, images.containerd, IMAGE) for mirror in PRIVATE_REGISTRIES),
+    Row("hub-snapshot", HUB, HuggingfaceHub(), "team/{}"),
+    Row("hub-main", HUB, HuggingfaceHub(by_file=True), "team/{}", is_long=True),
+    Row("hub-second-start", HUB, HuggingfaceHub(by_file=True, starts=2), "team/{}"),
+    # The hub tells all users to send a token (hub-docs, rate-limits.md).
+    Row("hub-token", HUB, HuggingfaceHub(), "team/{}", HF_TOKEN),
+    Row("hub-empty-file", HUB, HuggingfaceHub("empty"), "empty/{}"),
+    Row("hub-tree-folder", HUB, HuggingfaceHub("plants"), "plants/{}"),
+    # Only the hub can tell who may read a gated file.
+    Row("hub-gated", HUB, HuggingfaceHub("gated"), "gated/{}", HF_TOKEN, "Server error '(503|522)", models.gets_no_gated_file),
+    Row("hub-javascript", HUB, models.javascript, "team/{}"),
+    Row("pip", PYPI, packages.pip),
+    Row("pip-own-index", Mirror("pypi=https://python.corp.example/simple/", PACKAGES), packages.pip, is_long=True),
+    Row("uv", PYPI, packages.uv),
+    Row("npm", Mirror("registry.npmjs.org", "kind = 'npm'"), packages.npm),
+    Row("npm-own-registry", Mirror("npm=npm.corp.example", "kind = 'npm'"), packages.npm),
+    Row("cargo", Mirror("index.crates.io", f"{PACKAGES}\nlinks = ['https://static.crates.io']"), packages.cargo),
+    Row("go", Mirror("proxy.golang.org", f"{PACKAGES}\nfollow = ['storage.googleapis.com']"), packages.go),
+    Row("maven", Mirror("repo.maven.apache.org/maven2", PACKAGES), packages.maven),
+    Row("apt", Mirror("deb.debian.org", PACKAGES), packages.apt),
+    Row("helm", Mirror(f"charts.example/{sample_for('helm')}", PACKAGES), packages.helm, is_long=True),
+    Row("conda", Mirror("conda.anaconda.org", PACKAGES), packages.conda, is_long=True),
+    Row("s3-anonymous", S3, files.anonymous_aws, "public/{}/"),
+    # Only S3 can check a signature.
+    Row("s3-signed", S3, files.boto3, "private/{}/", AWS_KEYS, r"An error occurred \((503|522)\)", files.gets_no_private_object),
+    # Each download begins with a POST, which the node cannot answer.
+    Row(
+        "git-lfs",
+        Mirror(f"git-lfs=lfs.example/{sample_for('git-lfs')}", "kind = 'git-lfs'"),
+        files.git_lfs,
+        outage_error="batch response: .*Server error",
+    ),
+    Row("curl", Mirror("files.example"), files.curl, "{}"),
+]
