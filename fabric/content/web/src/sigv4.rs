@@ -18,13 +18,13 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// Returns the headers of a request without a body, `Host` included. S3 accepts them for 15 minutes, and with any range.
+    /// Signs a request without a body. Its `headers` must have `host`. S3 accepts the result for 15 minutes, and with any range.
     ///
     /// `path` and `query` must be canonical: all but unreserved characters are encoded, and the parameters are sorted.
     pub fn sign(
         &self,
         method: &str,
-        host: &str,
+        mut headers: Vec<(&'static str, String)>,
         path: &str,
         query: &str,
         now: SystemTime,
@@ -33,12 +33,9 @@ impl Signer {
         let day = format!("{:04}{:02}{:02}", now.year(), u8::from(now.month()), now.day());
         let time = format!("{day}T{:02}{:02}{:02}Z", now.hour(), now.minute(), now.second());
         let empty = sha256("");
-        let mut headers = vec![
-            ("host", host.to_owned()),
-            ("x-amz-content-sha256", empty.clone()),
-            ("x-amz-date", time.clone()),
-        ];
+        headers.extend([("x-amz-content-sha256", empty.clone()), ("x-amz-date", time.clone())]);
         headers.extend(self.session_token.clone().map(|token| ("x-amz-security-token", token)));
+        headers.sort();
         let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
         let request = sha256(&[method, path, query, &lines, &names, &empty].join("\n"));
@@ -81,7 +78,8 @@ mod tests {
             region: "us-east-1".to_owned(),
         };
         let time = UNIX_EPOCH + Duration::from_secs(1_369_353_600);
-        let headers = signer.sign("GET", "examplebucket.s3.amazonaws.com", "/", "max-keys=2&prefix=J", time);
+        let host = vec![("host", "examplebucket.s3.amazonaws.com".to_owned())];
+        let headers = signer.sign("GET", host, "/", "max-keys=2&prefix=J", time);
         assert!(headers[3].1.ends_with("=34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"));
     }
 }

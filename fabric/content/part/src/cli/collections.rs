@@ -139,7 +139,7 @@ pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> 
                 Some(image::expand(origin()?, server.url.parse::<Place>()?, path, &options.platforms)?)
             }
             "huggingface" if model::is_model(path) => Some(model::expand(&origin()?, path)?),
-            "s3" => bucket::expand(origin, &server.url.parse()?, path)?,
+            "s3" => Some(bucket::expand(&origin()?, &server.url.parse()?, path)?),
             _ => None,
         },
         Some(Description::File) | None => None,

@@ -14,7 +14,7 @@ use super::{Collection, Credentials, File, Headers, Origin, encode_name, encode_
 const HINT: &str =
     "check the bucket, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION";
 
-/// Signs each request for the store's own host, which the node passes on.
+/// Addresses each request to the store's own host, which the node passes on, and signs it if there is a key.
 struct Account {
     signer: Option<Signer>,
     place: Place,
@@ -24,11 +24,24 @@ struct Account {
 
 impl Credentials for Account {
     fn headers(&self, method: &str, target: &str) -> Result<Headers, BoxError> {
-        let Some(signer) = &self.signer else { return Ok(self.given.clone()) };
+        let is_given = |name: &str| self.given.iter().any(|(given, _)| given == name);
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let path = [self.place.path(), path.strip_prefix(&self.front).unwrap_or(path)].concat();
-        let signed = signer.sign(method, self.place.host(), &path, query, SystemTime::now());
-        Ok(signed
+        let mut headers = vec![("host", self.place.host().to_owned())];
+        if query.is_empty() {
+            // AWS's SDKs ask for the checksums, and would fetch an object again whose record lacks them.
+            headers.push(("x-amz-checksum-mode", "ENABLED".to_owned()));
+        }
+        match &self.signer {
+            Some(signer) => {
+                let path = [self.place.path(), path.strip_prefix(&self.front).unwrap_or(path)].concat();
+                headers = signer.sign(method, headers, &path, query, SystemTime::now());
+            }
+            // The operator's own signature would not cover these headers.
+            None if is_given("authorization") => headers.clear(),
+            None => {}
+        }
+        headers.retain(|(name, _)| !is_given(name));
+        Ok(headers
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .chain(self.given.clone())
@@ -50,22 +63,20 @@ fn signer() -> Option<Signer> {
     })
 }
 
-/// Returns `None` for one object that needs no signature.
-pub(super) fn expand(
-    origin: impl Fn() -> Result<Origin, BoxError>,
-    place: &Place,
-    path: &str,
-) -> Result<Option<Collection>, BoxError> {
+pub(super) fn expand(origin: &Origin, place: &Place, path: &str) -> Result<Collection, BoxError> {
     let path = percent_decode_str(path).decode_utf8()?;
     // The origin's `url` may name the bucket, in its path or in its host.
     let is_one_bucket =
         !place.path().is_empty() || [".s3.", ".s3-"].iter().any(|s3| place.host().contains(s3));
     let (bucket, key) =
         if is_one_bucket { ("", &*path) } else { path.split_once('/').unwrap_or((&path, "")) };
-    let origin = origin()?;
     let signer = signer().filter(|_| origin.authorization().is_none());
-    let account =
-        Account { signer, place: place.clone(), front: origin.front.clone(), given: origin.headers.clone() };
+    let [anonymous, account] = [None, signer].map(|signer| Account {
+        signer,
+        place: place.clone(),
+        front: origin.front.clone(),
+        given: origin.headers.clone(),
+    });
     let root = match bucket {
         "" if is_one_bucket => format!("{}/", origin.front),
         "" => return Err("give a bucket after the origin".into()),
@@ -76,12 +87,12 @@ pub(super) fn expand(
     if !key.is_empty() && !key.ends_with('/') {
         let object = file(key, None);
         // Nodes may read an object although this machine is no client.
-        match origin.send(Method::HEAD, &object.path, &origin.headers) {
+        match origin.send(Method::HEAD, &object.path, &anonymous) {
             Ok(response) if response.status != StatusCode::OK => {}
-            _ => return Ok(None),
+            _ => return Ok(Collection::new(vec![object], anonymous)),
         }
         if origin.send(Method::HEAD, &object.path, &account)?.status != StatusCode::NOT_FOUND {
-            return Ok(Some(Collection::new(vec![object], account)));
+            return Ok(Collection::new(vec![object], account));
         }
         prefix.push('/');
     }
@@ -94,5 +105,5 @@ pub(super) fn expand(
         let objects = objects.into_iter().filter(|object| object.length > 0 || !object.name.ends_with('/'));
         Ok((objects.map(|Member { name, length }| file(&name, Some(length))).collect(), next))
     })?;
-    Ok(Some(Collection::new(files, account)))
+    Ok(Collection::new(files, account))
 }
