@@ -1,4 +1,4 @@
-//! Chunks that came while the disk was behind. They are in memory only, until the disk has caught up.
+//! Chunks that are in memory only, until the disk has caught up. They came while it was behind, or were used after it had evicted them.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};

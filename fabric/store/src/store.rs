@@ -96,7 +96,12 @@ impl Store {
     pub fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {
         let key = Key::of(name);
         let chunk = self.peek(key, name)?;
-        self.0.memory.touch(key, self.0.note_read(key, Tier::Memory));
+        let used = self.0.note_read(key, Tier::Memory);
+        self.0.memory.touch(key, used);
+        if used.has_left_disk {
+            // Nobody fetches a chunk that stays hot in memory, so a restart would lose it.
+            self.0.late.names().insert(name.to_name());
+        }
         self.0.counting.memory_hits.add(1);
         Some(chunk)
     }

@@ -644,6 +644,19 @@ async fn metadata_stay_as_long_as_the_chunks_that_they_describe() {
 }
 
 #[tokio::test]
+async fn a_chunk_that_is_hot_in_memory_returns_to_the_disk() {
+    let folder = TempDir::new().unwrap();
+    let settings = Settings { memory: 100 << 20, ..settings(folder.path()) };
+    let store = Store::open_with(settings, tuning(), plain()).await.unwrap();
+    (0..60).for_each(|number| store.put(name(number), chunk(number), Keep::Disk));
+    until(&store, |status| status.counters.written == 60).await;
+    assert!(store.list(name(0).as_name(), 1).await.is_empty());
+    until(&store, |status| store.in_memory(name(0).as_name()).is_some() && status.counters.written > 60)
+        .await;
+    assert_eq!(store.list(name(0).as_name(), 1).await.len(), 1);
+}
+
+#[tokio::test]
 async fn a_loop_over_more_than_fits_has_hits_in_its_second_run() {
     let folder = TempDir::new().unwrap();
     for store in both_tiers(&folder).await {

@@ -108,6 +108,8 @@ impl Request {
     /// Whether the response is cached even without a length or a strong validator.
     pub fn is_index(&self) -> bool {
         self.rules.rewrites(self.path_at_server()) || self.rules.is_index(&self.path)
+ // The patterns exclude the tokens of a hub, but a repository may have such a name too.
+ || self.path.contains("-token") && Resource::of(self).is_some()
     }
 
     /// Returns the repository, if the request is for a manifest of a registry.

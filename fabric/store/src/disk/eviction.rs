@@ -49,7 +49,7 @@ pub(super) fn run(disk: &Disk, history: &History) {
             disk.regions.stay(&regions);
             break;
         }
-        if let Err(problem) = chosen.and_then(|()| evict(disk, &regions)) {
+        if let Err(problem) = chosen.and_then(|()| evict(disk, &regions, history)) {
             disk.regions.stay(&regions);
             disk.fail(&problem);
         }
@@ -206,7 +206,7 @@ fn rescue(disk: &Disk, region: RegionId, hot: &HashSet<Key>) -> io::Result<bool>
 
 /// The order matters: other nodes first stop asking, then readers finish, then no row leads there, then the regions are
 /// written again.
-fn evict(disk: &Disk, regions: &[RegionId]) -> io::Result<()> {
+fn evict(disk: &Disk, regions: &[RegionId], history: &History) -> io::Result<()> {
     let working = || disk.health.start("emptying a region", disk.tuning.write_limit);
     let pages = || regions.iter().flat_map(|region| disk.pages(region.sequence));
     let mut names = Vec::new();
@@ -218,6 +218,7 @@ fn evict(disk: &Disk, regions: &[RegionId]) -> io::Result<()> {
         let _operation = working();
         let leaving = disk.index.leave(page)?;
         disk.counting.evicted.add(leaving.len() as u64);
+        leaving.iter().for_each(|name| history.evict(Key::of(name.as_name())));
         names.extend(leaving);
     }
     disk.leaving.tell_and_wait(names, disk.tuning.leaving_limit);

@@ -43,6 +43,8 @@ pub(crate) struct Use {
     pub(super) previous: Option<Tick>,
     /// Whether a stored chunk is used again. The table may have forgotten the use before, if chunks are small and many.
     pub(crate) is_repeated: bool,
+    /// Whether the disk has evicted the chunk since the use before.
+    pub(crate) has_left_disk: bool,
 }
 
 /// The uses of one chunk.
@@ -59,6 +61,8 @@ pub(super) struct Record {
     pub(super) credits: u8,
     /// The way by which the chunk came, if nobody has read it since. It may have been fetched ahead, so its first read is no new use.
     unread: Option<Arrival>,
+    /// Whether the disk has evicted the chunk. It may still be in memory.
+    has_left_disk: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +80,12 @@ impl Record {
     fn begin_use(&mut self, now: Tick) -> Use {
         let previous = self.last;
         self.last = now;
-        Use { now, previous: (previous > 0).then_some(previous), is_repeated: false }
+        Use {
+            now,
+            previous: (previous > 0).then_some(previous),
+            is_repeated: false,
+            has_left_disk: std::mem::take(&mut self.has_left_disk),
+        }
     }
 }
 
@@ -157,7 +166,7 @@ impl History {
                 record.last = now;
             }
             if now - record.last < BURST {
-                return Use { now, previous: None, is_repeated: false };
+                return Use { now, previous: None, is_repeated: false, has_left_disk: false };
             }
             record.absence = 0;
             record.credits = MAX_CREDITS.min(record.credits + 1);
@@ -168,9 +177,21 @@ impl History {
     /// Notes that a chunk is prefetched. It is as hot as a chunk can be.
     pub(crate) fn prefetch(&self, key: Key) -> Use {
         self.tick(key, |record, now| {
-            *record = Record { last: now, tag: record.tag, credits: MAX_CREDITS, ..Record::default() };
-            Use { now, previous: Some(now), is_repeated: true }
+            let has_left_disk = record.has_left_disk;
+            *record = Record {
+                last: now,
+                tag: record.tag,
+                has_left_disk,
+                credits: MAX_CREDITS,
+                ..Record::default()
+            };
+            Use { now, previous: Some(now), is_repeated: true, has_left_disk }
         })
+    }
+
+    /// Notes that the disk has evicted a chunk.
+    pub(crate) fn evict(&self, key: Key) {
+        self.with(key, |record| record.has_left_disk = true);
     }
 
     /// Forgets the uses of a chunk, so that its next put is that of a new chunk.

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use fabric_content::Object;
 use fabric_web::decision::{is_refusal, is_unavailable};
 use fabric_web::hub::{self, Kind, Resource};
 use fabric_web::{Outcome, Reason, body, collection, fields};
@@ -144,7 +145,9 @@ async fn public_check(
     let refused = request.site.server.as_ref()?.private.get(&scope(resource));
     let is_needed = match &known {
         _ if is_unavailable(status) || !check.http.is_anonymous() => false,
-        Some(known) if known.is_public => !hub::agrees(known, status, response),
+        Some(known) if known.is_public => {
+            !hub::agrees(known, status, response) || needs_body && !keep_body(cache, &known.object).await
+        }
         _ if refused.is_some_and(|at| at.elapsed() < RECHECK) => false,
         _ if status.is_success() => needs_body || known.is_some(),
         _ => status == StatusCode::NOT_FOUND || response.contains_key(header::LOCATION),
@@ -155,6 +158,14 @@ async fn public_check(
     // Like a peer's request, the check does not count as a client's traffic.
     (check.role, check.is_from_peer, check.stripe) = (Role::Parent, true, None);
     is_needed.then_some(check)
+}
+
+/// Makes the public body of a listing hot, because clients with a token read only their own. Returns whether it is still cached.
+async fn keep_body(cache: &Cache, object: &Object) -> bool {
+    for name in (0..object.chunks()).filter_map(|index| object.chunk(index).ok()) {
+        cache.store.make_hot(name.as_name());
+    }
+    cache.objects.cached_until(object, 0..object.length).await == object.length
 }
 
 /// Sends an anonymous request through the cache, which notes the response as it does for any client.

@@ -107,7 +107,8 @@ impl Index {
         let record = self.record.with_content(&self.request.http.key, self.id.as_ref()?, range.end)?;
         let objects = &self.cache.objects;
         (range.end <= self.cache.max_unattended).then_some(())?;
-        if objects.cached_until(&record.object, range.clone()).await < range.end {
+        // An unchanged index is there already. The read counts as a use, which keeps it cached.
+        if length > 0 && objects.read(&record.object, range.start).await.is_none() {
             let mut bytes = chunk::empty(length);
             bytes.extend_from_slice(&self.buffer[..length]);
             objects.write(&record.object, range.start, bytes.freeze(), self.from).await?;
