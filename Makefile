@@ -22,11 +22,12 @@ WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot
 LINTS := --profile fast --workspace --features cluster-tests/bench
 # The crates of `make quick`. They build fast, and their tests need nothing but a compiler: no protoc for raft, and no clang for RocksDB.
 CORES := naming fabric-dataplane fabric-interests memcached-bridge hdfs-bridge test-kit
+CORES_ARE_LIGHT := ! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-proto|librocksdb-sys|memcached-kernel|memcached-packet) '
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package quick test-without-root test test-all test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package quick test-without-root test test-one test-all test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -34,6 +35,7 @@ help: ## List the targets.
 run: setup-run ## Build and run a node: memcached on 127.0.0.1:11211, the folder docs on http://127.0.0.1:9340/.
 	cargo build $(SMALL)
 	@echo 'This is one node. To see three nodes share a download, try: make demo' >&2
+	@echo 'This build is only lightly optimized. For measurements and production, use: make install' >&2
 	$(RUN) run --serve docs
 
 demo: setup-run ## Build as for `run`, start three nodes on this machine, and show that they share one download.
@@ -54,19 +56,26 @@ quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 	@ops/setup quick
 	@ops/claim "$(CARGO_TARGET_DIR)"
 	cargo fmt --check
-	! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-proto|librocksdb-sys|memcached-kernel|memcached-packet) '
+	$(CORES_ARE_LIGHT)
 	cargo test --profile quick --quiet --tests $(CORES:%=-p %) -- --skip ::long_
 
 test-without-root: setup-test ## Clippy, and the tests of all crates that need no root.
 	cargo clippy $(LINTS) --all-targets -- -D warnings
 	ops/nextest $(TESTS) -E '$(WITHOUT_ROOT)'
 
-test: quick check ## Everything that a change must pass: `quick`, `check`, and all other tests but the long ones. Needs root.
-	ops/nextest $(TESTS) $(CORES:%=--exclude %)
+test: check ## Everything that a change must pass: `check`, and all tests but the long ones. Needs root.
+	ops/nextest $(TESTS)
+
+# With `-p` in place of `--workspace`, cargo would choose other features, and build many dependencies again.
+test-one: setup-test ## Run the tests with ONLY in their names: those of the test binary BINARY, or else unit tests.
+	ops/nextest $(TESTS) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
 
 test-all: check ## The same with the long tests: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
 	@ops/setup test-all
 	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
+	cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
+	cargo test --profile fast --quiet --workspace --features cluster-tests/bench --doc
 	ops/nextest $(TESTS) --features cluster-tests/bench --ignore-default-filter
 	ops/linux-6.1
 	ops/fuzz 2
@@ -80,13 +89,11 @@ soak: $(if $(SMARTSWITCH_BIN),,setup-test) ## Three nodes under load and faults 
 	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)
 	python3 -B cluster-tests/soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
-check: setup-test ## Format, the linters of all languages, docs, licenses and bans.
+check: setup-test ## Format, the linters of all languages, licenses and bans.
 	cargo fmt --check
 	ops/lint
 	cargo clippy $(LINTS) --all-targets -- -D warnings
-	cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
-	cargo test --profile fast --quiet --workspace --doc
+	$(CORES_ARE_LIGHT)
 	cargo deny --all-features --log-level error check bans licenses
 	promtool test rules ops/monitoring/tests.yml
 	cd ops/ansible && ansible-lint --offline --profile production -q
