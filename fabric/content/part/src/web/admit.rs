@@ -30,7 +30,9 @@ impl Get<'_> {
         }
         if !is_head && response.status().is_success() {
             let is_collapsible = match &admission {
-                Ok(Admission::Index(record)) => http.is_page() && record.has_validator(),
+                Ok(Admission::Index(record)) => {
+                    (http.is_page() || http.may_have_links()) && record.has_validator()
+                }
                 admission => admission.is_ok(),
             };
             cache.records.set_collapsible(http, is_collapsible);

@@ -149,6 +149,18 @@ impl Server {
         }
         let mut response = result?;
         finish(response.headers_mut());
+        Ok(self.adapt(request, &links, outgoing.method == Method::HEAD, response).await)
+    }
+
+    /// Notes what a response tells about the origin, and gives it the body that clients get.
+    async fn adapt(
+        &self,
+        request: &Request,
+        links: &Links<'_>,
+        is_head: bool,
+        mut response: Response,
+    ) -> Response {
+        let rules = links.rules;
         if let Some(challenge) =
             rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()
         {
@@ -163,7 +175,7 @@ impl Server {
         }
         let rewriter = || {
             if request.has_links() {
-                links.rewriter(place)
+                links.rewriter(links.resolve(&request.path).0)
             } else {
                 Rewriter::new(Vec::new(), &rules.drop_keys)
             }
@@ -172,9 +184,9 @@ impl Server {
             && request.is_page()
             && let Some(rewriter) = rewriter()
         {
-            response = rewrite(response, rewriter, outgoing.method == Method::HEAD);
+            response = rewrite(response, rewriter, is_head);
         }
-        Ok(response)
+        response
     }
 
     /// Adds advice to an error of S3. The status shows it too, because the response to a `HEAD` has no text.

@@ -139,6 +139,8 @@ impl Login {
                 // Public images need no password.
                 discard(response).await;
                 response = get(client, request, uri, None).await?;
+                // A 403 may be about the repository. It is about the password if an anonymous user gets a token.
+                self.is_refused.fetch_or(response.status().is_success(), Ordering::Relaxed);
             }
         }
         if response.status().is_client_error() {
