@@ -71,6 +71,25 @@ pub fn is_harmless(name: &HeaderName) -> bool {
     NAMES.contains(&name.as_str()) || STARTS.iter().any(|start| name.as_str().starts_with(start))
 }
 
+/// Whether [`SPELLING`] lists more than the standard headers of a file. Their case means nothing, and restoring it would slow down hits.
+pub(crate) fn spells_custom_name(response: &HeaderMap) -> bool {
+    const STANDARD: [&str; 12] = [
+        "Accept-Ranges",
+        "Age",
+        "Cache-Control",
+        "Content-Length",
+        "Content-Range",
+        "Content-Type",
+        "Date",
+        "ETag",
+        "Expires",
+        "Last-Modified",
+        "Server",
+        "Vary",
+    ];
+    words(response, SPELLING).any(|name| !STANDARD.contains(&name))
+}
+
 /// A header field as it is stored, and sent between nodes.
 #[derive(Clone, PartialEq, Message)]
 pub struct Field {

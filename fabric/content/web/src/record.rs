@@ -95,7 +95,7 @@ impl Record {
             }
             "content-range" | "x-ms-client-request-id" => false,
             _ if begins_with(name, &CHECKSUMS) => is_whole,
-            _ if name == fields::SPELLING => true,
+            _ if name == fields::SPELLING => fields::spells_custom_name(response),
             name if is_public => !OF_CLIENT.contains(&name),
             _ => begins_with(name, &OF_BODY),
         });

@@ -125,9 +125,13 @@ impl Server {
         if logs_in && registry::is_ping(request) {
             return Ok(respond(StatusCode::OK, registry::api_headers(), "{}".into()));
         }
+        // The node's own revalidation for an anonymous client has only standard headers, whose case is not worth a copy.
+        let is_plain_probe =
+            fields::revalidates(&headers) && !fields::revalidates(&request.headers) && request.is_anonymous();
+        let spelling = if is_plain_probe { Spelling::default() } else { sender.spelling.clone() };
         self.prepare(request, place, &mut headers);
         fields::add_proxy(&mut headers, sender.address);
-        let mut outgoing = Outgoing { method, uri, headers, spelling: sender.spelling.clone() };
+        let mut outgoing = Outgoing { method, uri, headers, spelling };
         let mut result = match logs_in {
             true => Box::pin(self.login.send(&self.client, &mut outgoing)).await,
             false => self.client.send(&outgoing, body).await,
