@@ -78,8 +78,7 @@ fn a_crate_that_uses_a_layer_above_it_is_found() {
 #[test]
 fn modules_of_the_http_cache_form_no_cycle() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fabric/content/part/src/web");
-    let read = |entry: std::io::Result<std::fs::DirEntry>| {
-        let path = entry.unwrap().path();
+    let read = |path: std::path::PathBuf| {
         let text = std::fs::read_to_string(&path).unwrap();
         let imports = text.lines().filter_map(|line| line.strip_prefix("use super::"));
         // `use super::{a, b};` and `use super::a::{B, c};`
@@ -87,7 +86,9 @@ fn modules_of_the_http_cache_form_no_cycle() {
             imports.flat_map(|import| import.split("::").next().unwrap().split(['{', ',', ' ', '}', ';']));
         (path.file_stem().unwrap().to_str().unwrap().to_owned(), used.map(str::to_owned).collect::<Vec<_>>())
     };
-    let mut left: Vec<_> = std::fs::read_dir(folder).unwrap().map(read).collect();
+    // In a subfolder, `super` is the module of that name.
+    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let mut left: Vec<_> = paths.filter(|path| path.is_file()).map(read).collect();
     assert!(left.iter().any(|(module, used)| module == "get" && used.iter().any(|used| used == "serve")));
     while let Some(leaf) =
         left.iter().position(|(_, used)| left.iter().all(|(module, _)| !used.contains(module)))
