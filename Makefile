@@ -61,14 +61,14 @@ quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 
 test-without-root: setup-test ## Clippy, and the tests of all crates that need no root.
 	cargo clippy $(LINTS) --all-targets -- -D warnings
-	ops/nextest $(TESTS) -E '$(WITHOUT_ROOT)'
+	cargo nextest run $(TESTS) -E '$(WITHOUT_ROOT)'
 
 test: check ## Everything that a change must pass: `check`, and all tests but the long ones. Needs root.
-	ops/nextest $(TESTS)
+	cargo nextest run $(TESTS)
 
 # With `-p` in place of `--workspace`, cargo would choose other features, and build many dependencies again.
 test-one: setup-test ## Run the tests with ONLY in their names: those of the test binary BINARY, or else unit tests.
-	ops/nextest $(TESTS) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
+	cargo nextest run $(TESTS) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
 
 test-all: check ## The same with the long tests: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
 	@ops/setup test-all
@@ -76,7 +76,7 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs, the
 	cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
 	cargo test --profile fast --quiet --workspace --features cluster-tests/bench --doc
-	ops/nextest $(TESTS) --features cluster-tests/bench --ignore-default-filter
+	cargo nextest run $(TESTS) --features cluster-tests/bench --ignore-default-filter
 	ops/linux-6.1
 	ops/fuzz 2
 
@@ -141,7 +141,7 @@ bench-stream: setup-bench ## Kafka through nodes beside direct access, and the b
 
 .PHONY: metrics
 metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports. Needs root.
-	SMARTSWITCH_WRITE_METRICS=1 ops/nextest $(TESTS) -E 'test(/^metrics_page::/)'
+	SMARTSWITCH_WRITE_METRICS=1 cargo nextest run $(TESTS) -E 'test(/^metrics_page::/)'
 
 env: ## Print the settings for cargo in your own shell: eval "$(make env)"
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(CACHE)/tools/bin:$$PATH"'
