@@ -1,4 +1,4 @@
-//! One rack at a time on this machine: racks take every core there is.
+//! One rack at a time on this machine: most racks take every core. Those in nextest's group `pairs` may stand beside each other.
 
 use crate::{RackError, wait};
 use std::fs::File;
@@ -19,7 +19,9 @@ impl Turn {
         let path = std::env::temp_dir().join("cluster-tests.lock");
         let what = format!("lock {}", path.display());
         let lock = File::options().create(true).append(true).open(&path).map_err(RackError::io(what))?;
-        wait::until_true("another rack to be taken down", TURN_DEADLINE, || lock.try_lock().is_ok())?;
+        let is_paired = std::env::var_os("NEXTEST_TEST_GROUP").is_some_and(|group| group == "pairs");
+        let try_lock = if is_paired { File::try_lock_shared } else { File::try_lock };
+        wait::until_true("another rack to be taken down", TURN_DEADLINE, || try_lock(&lock).is_ok())?;
         Ok(Self { _lock: lock })
     }
 }
