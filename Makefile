@@ -21,7 +21,7 @@ WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot
 # The tests do not build the benchmarks, so the lints ask for them.
 LINTS := --profile fast --workspace --features cluster-tests/bench
 # The crates of `make quick`. They build fast, and their tests need nothing but a compiler: no protoc for raft, and no clang for RocksDB.
-CORES := naming fabric-dataplane fabric-interests memcached-bridge hdfs-bridge test-kit
+CORES := naming fabric-chunk fabric-content fabric-dataplane fabric-interests fabric-web memcached-bridge hdfs-bridge test-kit
 CORES_ARE_LIGHT := ! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-proto|librocksdb-sys|memcached-kernel|memcached-packet) '
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.

@@ -15,7 +15,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use fabric_store::Buffer;
+use fabric_chunk::Buffer;
 use naming::component::ComponentType;
 use naming::{Name, NameError};
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_store::{Chunk, Keep, Tier};
+use fabric_chunk::{Chunk, Keep, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use naming::component::ComponentType;
 use naming::{Name, NameRef, NodeId};
@@ -39,7 +39,7 @@ const LANE_SLOTS: usize = 4;
 /// A lane may take this fraction of the budget.
 const LANE_DIVISOR: u64 = 4;
 /// The memory of the lanes' slots. Reads of this node's disk alone have a lane of their own.
-pub const LANE_BYTES: u64 = ((LANES + 1) * LANE_SLOTS * fabric_store::MAX_CHUNK) as u64;
+pub const LANE_BYTES: u64 = ((LANES + 1) * LANE_SLOTS * fabric_chunk::MAX_CHUNK) as u64;
 /// Names that are to be withdrawn, at most. Further ones are withdrawn when they are asked for again.
 const MAX_MISSING: usize = 4096;
 

@@ -5,96 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_store::{Chunk, Keep, Stored, Tier};
+pub use fabric_chunk::Store;
+use fabric_chunk::{Keep, Stored};
 use futures_util::future::BoxFuture;
 use naming::{Digest, Name, NameRef, NodeId, Rack};
 
 use crate::claim::{Claim, Sources};
-
-/// Chunks of this node.
-pub trait Store: Send + Sync {
-    /// Returns a chunk from memory.
-    fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk>;
-    /// Whether a chunk is in memory. A store that counts uses does not count this one.
-    fn is_in_memory(&self, name: NameRef<'_>) -> bool {
-        self.in_memory(name).is_some()
-    }
-    /// Returns a chunk from memory or disk. A damaged chunk is none.
-    fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>>;
-    /// Whether the chunk is certainly not here. `false` if the disk does not answer.
-    fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
-    /// Returns the first chunks on disk below `prefix`. `None` if the disk does not answer.
-    fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>>;
-    /// Stores a chunk if there is room. Does not wait for the disk.
-    fn put(&self, name: Name, chunk: Chunk, keep: Keep);
-    /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted.
-    fn room_ahead(&self) -> u64 {
-        u64::MAX
-    }
-    /// Removes a chunk.
-    fn remove(&self, name: NameRef<'_>);
-    /// Waits for chunks on disk that are not published yet, and returns at most `limit`.
-    fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>>;
-    /// Notes that chunks are published.
-    fn mark_published<'a>(&'a self, names: &'a [Name]) -> BoxFuture<'a, ()>;
-    /// Waits for chunks that are about to leave the disk. They leave once the returned guard is dropped.
-    fn leaving(&self) -> BoxFuture<'_, (Vec<Name>, Box<dyn Send>)>;
-    /// Whether the disk was empty when the node started. Copies of earlier runs are gone then.
-    fn is_new(&self) -> bool;
-}
-
-impl Store for fabric_store::Store {
-    fn room_ahead(&self) -> u64 {
-        Self::room_ahead(self)
-    }
-
-    fn is_in_memory(&self, name: NameRef<'_>) -> bool {
-        Self::is_in_memory(self, name)
-    }
-
-    fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {
-        self.in_memory(name)
-    }
-
-    fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>> {
-        Box::pin(self.get(name))
-    }
-
-    fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
-        Box::pin(self.lacks(name))
-    }
-
-    fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>> {
-        Box::pin(self.try_list(prefix, limit))
-    }
-
-    fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
-        self.put(name, chunk, keep);
-    }
-
-    fn remove(&self, name: NameRef<'_>) {
-        self.remove(name);
-    }
-
-    fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {
-        Box::pin(self.unpublished(limit))
-    }
-
-    fn mark_published<'a>(&'a self, names: &'a [Name]) -> BoxFuture<'a, ()> {
-        Box::pin(self.mark_published(names))
-    }
-
-    fn leaving(&self) -> BoxFuture<'_, (Vec<Name>, Box<dyn Send>)> {
-        Box::pin(async {
-            let mut leaving = self.leaving().await;
-            (std::mem::take(&mut leaving.names), Box::new(leaving) as Box<dyn Send>)
-        })
-    }
-
-    fn is_new(&self) -> bool {
-        self.is_new()
-    }
-}
 
 /// This node's connection to the others.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_store::Stored;
+use fabric_chunk::Stored;
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef};
 use tokio::sync::{mpsc, watch};

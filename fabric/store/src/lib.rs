@@ -9,12 +9,11 @@
 //! | module | what it is |
 //! |---|---|
 //! | `store` | [`Store`]: memory in front of the disk |
-//! | `chunk` | [`Chunk`], and where it is kept |
+//! | `interface` | implements the trait of `fabric-chunk` |
 //! | `settings`, `status` | what can be set, and what can be observed |
 //! | [`space`] | how much of a filesystem a cache may take, and its allocation |
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
-//! | `buffer`, `pages` | the memory of chunks: a [`Buffer`] to fill, and the [`Lender`] of its pages |
 //! | `hashing` | computes digests beside transfers |
 //! | `disk` | the chunks on disk: threads, and what they share |
 //! | `disk::attach` | opens file and index, and throws away a damaged index |
@@ -27,13 +26,11 @@
 //! | `disk::pins` | chunks that eviction must keep until a time |
 //! | `disk::health`, `disk::care` | bypasses a disk that fails, probes it, and looks for damage |
 
-mod buffer;
-mod chunk;
 mod disk;
 mod hashing;
+mod interface;
 mod late;
 mod memory;
-mod pages;
 mod policy;
 mod settings;
 pub mod space;
@@ -42,11 +39,9 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use buffer::Buffer;
-pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
 pub use disk::{Leaving, Pin, PinError};
+pub use fabric_chunk::{Buffer, Chunk, Keep, Lender, MAX_CHUNK, Stored, Tier};
 pub use hashing::hash_beside;
-pub use pages::Lender;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};
 pub use store::{Prefetching, Store};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use fabric_chunk::{Chunk, Keep, Stored, Tier};
 use fabric_content::Store;
-use fabric_store::{Chunk, Keep, Stored, Tier};
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 use tokio::sync::Notify;

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use fabric_chunk::Stored;
 use fabric_content::claim::{Claim, Sources};
 use fabric_content::outside::{DirectoryError, OnMiss, PeerChunk, PeerError};
 use fabric_content::{Directory, Peers};
-use fabric_store::Stored;
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
 use naming::{Name, NameRef, NodeId, Rack};

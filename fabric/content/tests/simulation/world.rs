@@ -8,9 +8,9 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use fabric_chunk::Keep;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Content, Fabric, Fetched, Object, OriginAt, OriginError, OriginObject};
-use fabric_store::Keep;
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
 use naming::{Digest, Name, NodeId, Rack};

@@ -3,12 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
+use fabric_chunk::pages::{self, Pages};
 use naming::{Name, NameRef};
 
 use super::buffer::BLOCK;
 use super::row::Row;
 use super::{Disk, file};
-use crate::pages::{self, Pages};
 use crate::{Chunk, MAX_CHUNK};
 
 impl Disk {

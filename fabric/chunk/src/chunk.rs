@@ -33,7 +33,8 @@ impl Chunk {
         *self.digest.get_or_init(|| Digest::of(&self.bytes))
     }
 
-    pub(crate) fn has_digest(&self) -> bool {
+    /// Whether the digest is computed already.
+    pub fn has_digest(&self) -> bool {
         self.digest.get().is_some()
     }
 }

@@ -22,7 +22,7 @@ use crate::MAX_CHUNK;
 /// The data of a full chunk.
 const FULL: usize = 1 << 20;
 /// The lengths of chunks that get pages of their own.
-pub(crate) const LENGTHS: RangeInclusive<usize> = FULL..=MAX_CHUNK;
+pub const LENGTHS: RangeInclusive<usize> = FULL..=MAX_CHUNK;
 /// The offset of a new chunk in its mapping, so that the data behind its length of 4 bytes begins at a page. On AMD processors, the
 /// kernel's copy from the page cache takes more than twice as long to an address just behind the start of a page.
 pub(crate) const START: usize = 4096 - 4;
@@ -39,11 +39,14 @@ static RUNS_LOW: Condvar = Condvar::new();
 static FROZEN: RwLock<BTreeMap<usize, Lender>> = RwLock::new(BTreeMap::new());
 
 /// A mapping that returns to the pool when it is dropped. It begins at a page, and its bytes are arbitrary.
-pub(crate) struct Pages(Option<MmapMut>);
+pub struct Pages(Option<MmapMut>);
 
 impl Pages {
     /// Takes a mapping from the pool, or makes one.
-    pub(crate) fn take() -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// If the system refuses the memory.
+    pub fn take() -> io::Result<Self> {
         static PREPARER: Once = Once::new();
         // Without the thread, each caller prepares its own mapping.
         PREPARER.call_once(|| _ = thread::Builder::new().name("store-pages".to_owned()).spawn(prepare));
@@ -57,7 +60,7 @@ impl Pages {
     }
 
     /// Returns `range` as the bytes of a chunk.
-    pub(crate) fn freeze(self, range: Range<usize>) -> Bytes {
+    pub fn freeze(self, range: Range<usize>) -> Bytes {
         let lender = Lender(Arc::default());
         FROZEN.write().unwrap_or_else(PoisonError::into_inner).insert(self.address(), lender.clone());
         Bytes::from_owner(Frozen { pages: self, lender }).slice(range)

@@ -1,0 +1,59 @@
+//! [`Store`] as `fabric-content` sees it.
+
+use futures_util::future::BoxFuture;
+use naming::{Name, NameRef};
+
+use crate::{Chunk, Keep, Store, Stored, Tier};
+
+impl fabric_chunk::Store for Store {
+    fn room_ahead(&self) -> u64 {
+        Self::room_ahead(self)
+    }
+
+    fn is_in_memory(&self, name: NameRef<'_>) -> bool {
+        Self::is_in_memory(self, name)
+    }
+
+    fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {
+        self.in_memory(name)
+    }
+
+    fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>> {
+        Box::pin(self.get(name))
+    }
+
+    fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
+        Box::pin(self.lacks(name))
+    }
+
+    fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>> {
+        Box::pin(self.try_list(prefix, limit))
+    }
+
+    fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
+        self.put(name, chunk, keep);
+    }
+
+    fn remove(&self, name: NameRef<'_>) {
+        self.remove(name);
+    }
+
+    fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {
+        Box::pin(self.unpublished(limit))
+    }
+
+    fn mark_published<'a>(&'a self, names: &'a [Name]) -> BoxFuture<'a, ()> {
+        Box::pin(self.mark_published(names))
+    }
+
+    fn leaving(&self) -> BoxFuture<'_, (Vec<Name>, Box<dyn Send>)> {
+        Box::pin(async {
+            let mut leaving = self.leaving().await;
+            (std::mem::take(&mut leaving.names), Box::new(leaving) as Box<dyn Send>)
+        })
+    }
+
+    fn is_new(&self) -> bool {
+        self.is_new()
+    }
+}
