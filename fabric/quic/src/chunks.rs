@@ -50,7 +50,7 @@ enum Transport {
         stream: SendStream,
         announce: Option<u8>,
     },
-    Tcp(Box<TcpSender>),
+    Tcp(TcpSender),
 }
 
 impl ChunkSender {
@@ -60,21 +60,13 @@ impl ChunkSender {
     }
 
     pub(crate) fn over_tcp(sender: TcpSender, bounds: Bounds, hold: Hold) -> Self {
-        Self { transport: Some(Transport::Tcp(Box::new(sender))), bounds, is_broken: false, _hold: hold }
+        Self { transport: Some(Transport::Tcp(sender)), bounds, is_broken: false, _hold: hold }
     }
 
     /// Whether this is the reply to a [request over TCP](crate::Endpoint::request_over_tcp). The peer then sends nothing more, and a
     /// stream that waits for it delays no other.
     pub fn is_tcp(&self) -> bool {
         matches!(self.transport, Some(Transport::Tcp(_)))
-    }
-
-    /// Lets a reply over TCP run only a little ahead of a near reader, so that a cancellation wastes little. Socket buffers would hold
-    /// megabytes. The reader must have said that it knows [marks](crate::tcp::wire::Header::Mark).
-    pub fn pace(&mut self) {
-        if let Some(Transport::Tcp(sender)) = &mut self.transport {
-            sender.pace();
-        }
     }
 
     /// Sends a chunk; waits while the other end is slow. If the future is dropped before it is done, the stream is

@@ -2,7 +2,7 @@
 //!
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
-mod on_demand;
+mod unsent;
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
@@ -22,8 +22,8 @@ use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-pub use on_demand::OnDemand;
-use on_demand::{Demand, Paced};
+pub use unsent::OnDemand;
+use unsent::{Limited, Remaining};
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
@@ -124,20 +124,19 @@ impl Server {
                 let ends = Some((client, tcp.local_addr()?));
                 let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted, ends };
                 let stream = tokio::time::timeout(greeting_timeout, greet(tcp, tls)).await??;
-                let demand = Arc::<Demand>::default();
-                let (service, shared) =
-                    (service(peer(matches!(stream, Stream::Tls(_)))), Arc::clone(&demand));
+                let remaining = Remaining::default();
+                let (service, shared) = (service(peer(matches!(stream, Stream::Tls(_)))), remaining.clone());
                 let service = service_fn(move |request| {
-                    let demand = Arc::clone(&shared);
-                    service.call(request).map_ok(move |response| demand.apply(response))
+                    let remaining = shared.clone();
+                    service.call(request).inspect_ok(move |response| remaining.begin(response))
                 });
                 match stream {
                     Stream::Plain(tcp) => {
-                        let io = Paced::new(plain(tcp), Io::borrow, demand);
+                        let io = Limited::new(plain(tcp), Io::borrow, remaining);
                         watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
                     }
                     Stream::Tls(tls) => {
-                        let io = Paced::new(tls, |tls| tls.get_ref().0, demand);
+                        let io = Limited::new(tls, |tls| tls.get_ref().0, remaining);
                         watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
                     }
                 }

@@ -178,7 +178,7 @@ fn a_split_behind_cached_bytes_does_not_fetch_them_again() {
 fn the_origin_is_never_far_ahead_of_a_client_that_seeks() {
     const STEP: usize = 32 << 10;
     let signed = format!("authorization: {SIGNED}x\r\n");
-    let file = random(1, 16 * MIB);
+    let file = random(1, 48 * MIB);
     for (node, headers) in [(0, ""), (0, &signed), (0, "x-amz-unknown: relayed\r\n"), (1, &signed)] {
         let origin = Origin::start(move |request| request.file(MD5, file));
         origin.use_small_buffers();
@@ -195,8 +195,7 @@ fn the_origin_is_never_far_ahead_of_a_client_that_seeks() {
             client.read_exact(&mut [0; STEP]).unwrap();
             // This request makes the client slower than the nodes.
             nodes.received();
-            // The sockets of the origin and of the client hold 256 KiB.
-            let allowed = read + read / 8 + (node + 1) * (384 << 10);
+            let allowed = read + (node + 1) * 8 * MIB;
             assert!(
                 origin.sent() < allowed,
                 "{} bytes for {read} at node {node} with {headers:?}",

@@ -23,7 +23,7 @@
 //! | `permits`, `health`, `metrics`, `recent` | each origin's recent permissions, timeouts, counters and problems |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
-//! | `client`, `connector`, `window`, `trust` | connections to origins, also through a proxy; their receive windows and certificates |
+//! | `client`, `connector`, `dial`, `trust` | connections to origins, also through a proxy, and their certificates |
 //! | `spelling` | the case of header names |
 //! | `response`, `error` | builds responses, and names failures |
 
@@ -32,6 +32,7 @@ mod cache;
 mod client;
 mod commands;
 mod connector;
+mod dial;
 mod digest;
 mod download;
 mod earlier;
@@ -64,14 +65,13 @@ mod transfer;
 pub(crate) mod trust;
 pub(crate) mod tunnel;
 mod upstream;
-mod window;
 
 use std::sync::Arc;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header;
 use axum::response::Response;
-use fabric_content::{Content, Stripe};
+use fabric_content::Content;
 use fabric_store::Store;
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
@@ -137,7 +137,7 @@ impl Web {
         let request = Arc::new(request);
         if request.role == Role::Relay {
             let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;
-            return relayed.map_or_else(|error| error.into_response(), |(response, _)| pace_seek(response));
+            return relayed.map_or_else(|error| error.into_response(), |(response, _)| response);
         }
         let bypass =
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
@@ -155,8 +155,10 @@ impl Web {
         get::point_at_blob(&request, &mut response);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
-        if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_)) {
-            response = pace_seek(response);
+        if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))
+            && seek::may_answer_seek(response.headers())
+        {
+            response.extensions_mut().insert(OnDemand(transfer::SEEK_BYTES));
         }
         if !request.is_from_peer {
             if response.headers().contains_key(header::SET_COOKIE)
@@ -170,12 +172,4 @@ impl Web {
         }
         response
     }
-}
-
-/// Lets a response from upstream follow its reader's pace, if the reader may want only its start.
-fn pace_seek(mut response: Response) -> Response {
-    if seek::may_answer_seek(response.headers()) && response.extensions().get::<Stripe>().is_none() {
-        response.extensions_mut().insert(OnDemand);
-    }
-    response
 }

@@ -39,10 +39,6 @@ enum State {
     Header([u8; HEADER_LEN], usize),
     /// So many bytes of a chunk are still to come.
     Chunk(usize),
-    /// A mark has come. The answer to it is not written yet, or not flushed yet.
-    Mark {
-        is_written: bool,
-    },
     End,
 }
 
@@ -89,7 +85,6 @@ impl TcpReply {
             self.state = match self.state {
                 State::Chunk(len) => return Ok(Some(len)),
                 State::End => return Ok(None),
-                State::Mark { is_written } => self.answer_mark(is_written).await?,
                 State::Header(header, HEADER_LEN) => self.begin(header)?,
                 State::Header(mut header, len) => {
                     let read = self.receive(&mut &mut header[len..]).await?;
@@ -137,7 +132,6 @@ impl TcpReply {
         let Bounds { channel, max } = self.bounds;
         match Header::decode(header, max) {
             Ok(Header::Chunk(len)) => Ok(State::Chunk(len)),
-            Ok(Header::Mark) => Ok(State::Mark { is_written: false }),
             Ok(Header::End) => {
                 self.pooled.take().into_iter().for_each(|pooled| self.connection.tcp.put(pooled));
                 Ok(State::End)
@@ -147,18 +141,6 @@ impl TcpReply {
                 Err(StreamError::TooLong { channel, len: too_long.len, max })
             }
         }
-    }
-
-    /// Takes one step at a time, so that a cancelled call never answers twice.
-    async fn answer_mark(&mut self, is_written: bool) -> Result<State, StreamError> {
-        let tls = &mut self.pooled.as_mut().ok_or(StreamError::Broken)?.tls;
-        let step = async {
-            match is_written {
-                false => tls.write_u8(0).await.map(|()| State::Mark { is_written: true }),
-                true => tls.flush().await.map(|()| BETWEEN_CHUNKS),
-            }
-        };
-        while_connected(&self.connection.quic, step).await.inspect_err(|_| self.pooled = None)
     }
 
     /// Reads at least one byte.

@@ -7,8 +7,6 @@
 //! dialer    channel, 1 B │ header, 4 B │ request
 //! acceptor  header, 4 B │ chunk │ header │ chunk │ ... │ header that ends the reply
 //! ```
-//!
-//! A [mark](Header::Mark) may come before a chunk. The dialer answers it with one byte.
 
 use crate::frame::TooLong;
 
@@ -21,7 +19,6 @@ pub(crate) const PADDING: usize = 10 << 10;
 /// Bytes of a [`Header`].
 pub const HEADER_LEN: usize = 4;
 const END: u32 = u32::MAX;
-const MARK: u32 = END - 1;
 
 /// Names a QUIC connection. Both of its ends derive the same value from its keys (RFC 5705).
 pub(crate) type Token = [u8; 32];
@@ -36,9 +33,6 @@ pub(crate) fn token(quic: &quinn::Connection) -> Option<Token> {
 pub enum Header {
     /// A chunk of so many bytes, at most [`MAX_BYTES`](crate::channel::MAX_BYTES).
     Chunk(usize),
-    /// Requests one byte, which confirms that all earlier chunks were read. The sender waits for it after the next chunk.
-    /// Earlier releases do not know this header.
-    Mark,
     /// The reply is complete.
     End,
 }
@@ -48,7 +42,6 @@ impl Header {
     pub fn encode(self) -> [u8; HEADER_LEN] {
         match self {
             Self::Chunk(len) => (len as u32).to_be_bytes(),
-            Self::Mark => MARK.to_be_bytes(),
             Self::End => END.to_be_bytes(),
         }
     }
@@ -60,7 +53,6 @@ impl Header {
     pub fn decode(bytes: [u8; HEADER_LEN], max: usize) -> Result<Self, TooLong> {
         match u32::from_be_bytes(bytes) {
             END => Ok(Self::End),
-            MARK => Ok(Self::Mark),
             len if len as usize <= max => Ok(Self::Chunk(len as usize)),
             len => Err(TooLong { len: len as usize, max }),
         }
@@ -79,9 +71,7 @@ mod tests {
         fn a_header_reads_back_within_the_limit_of_its_channel(len in 0..=MAX_BYTES, max in 0..=MAX_BYTES) {
             let expected = if len <= max { Ok(Header::Chunk(len)) } else { Err(TooLong { len, max }) };
             prop_assert_eq!(Header::decode(Header::Chunk(len).encode(), max), expected);
-            for header in [Header::Mark, Header::End] {
-                prop_assert_eq!(Header::decode(header.encode(), max), Ok(header));
-            }
+            prop_assert_eq!(Header::decode(Header::End.encode(), max), Ok(Header::End));
         }
     }
 }

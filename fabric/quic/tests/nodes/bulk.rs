@@ -1,7 +1,5 @@
 //! Bulk replies over TCP, and the fallback to QUIC.
 
-use std::cell::Cell;
-
 use bytes::Bytes;
 use fabric_quic::{Config, IncomingStream, TcpReply};
 use tokio::net::TcpListener;
@@ -89,40 +87,6 @@ async fn each_end_notices_when_the_other_gives_up() {
     let (mut reply, stream) = begin(&a, &mut b).await;
     drop(stream);
     soon("the error", reply.read(&mut Vec::new())).await.unwrap_err();
-}
-
-#[tokio::test]
-async fn a_paced_reply_waits_for_its_reader_and_leaves_its_connection_usable() {
-    const CHUNK: usize = 4 << 10;
-    const CHUNKS: usize = 2000;
-    let (a, mut b) = pair(&Ca::new(), config());
-    b.serve_tcp().await;
-    // Only a near peer is paced, and a busy machine delays most round trips.
-    for _ in 0..100 {
-        a.call(&b, "ping").await.unwrap();
-    }
-    let (mut reply, IncomingStream { mut sender, .. }) = begin(&a, &mut b).await;
-    let read = Cell::new(0);
-    let send = async {
-        sender.pace();
-        for index in 0..CHUNKS {
-            sender.send(vec![index as u8; CHUNK].into()).await.unwrap();
-            assert!(index.saturating_sub(read.get()) * CHUNK < 256 << 10, "chunk {index}, read {read:?}");
-        }
-        sender.finish().unwrap();
-    };
-    let receive = async {
-        assert_eq!(reply.next(|len| vec![0; len]).await.unwrap(), Some(Vec::new()));
-        while let Some(chunk) = reply.next(|len| vec![0; len]).await.unwrap() {
-            assert!(chunk == [read.replace(read.get() + 1) as u8; CHUNK]);
-            for _ in 0..10 {
-                tokio::task::yield_now().await;
-            }
-        }
-    };
-    soon("the reply", async { tokio::join!(send, receive) }).await;
-    assert_echo(&a, &b, 1).await;
-    assert_eq!((read.get(), a.count("tcp_connections_dialed")), (CHUNKS, 1));
 }
 
 #[tokio::test]

@@ -23,7 +23,6 @@ use super::connector::{Connector, KEEP_ALIVE, Route};
 use super::error::UpstreamError;
 use super::response::{counted, holding, respond};
 use super::spelling::Spelling;
-use super::window::Release;
 use crate::bandwidth::Limiter;
 use crate::config::Proxy;
 
@@ -71,9 +70,7 @@ impl Outgoing {
 pub(super) struct Client {
     any_version: Pool,
     version_1: Pool,
-    /// HTTP/1.1 with a receive window that starts small, for long ranges.
-    long_ranges: Pool,
-    /// The same with small buffers, which need no reservation.
+    /// HTTP/1.1 with small buffers, which need no reservation.
     small: Pool,
     budget: Budget,
     streams: Arc<Semaphore>,
@@ -100,14 +97,12 @@ impl Client {
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
         pool.http1_preserve_header_case(true);
         let route = connector.route(Arc::clone(&proxies));
-        let small_window = connector.with_small_window().route(Arc::clone(&proxies));
         Self {
             any_version: pool.build(connector.tls().enable_all_versions().wrap_connector(route.clone())),
-            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route)),
-            long_ranges: pool.build(connector.tls().enable_http1().wrap_connector(small_window.clone())),
+            version_1: pool.build(connector.tls().enable_http1().wrap_connector(route.clone())),
             small: pool
                 .http1_max_buf_size(PIECE_BYTES)
-                .build(connector.tls().enable_http1().wrap_connector(small_window)),
+                .build(connector.tls().enable_http1().wrap_connector(route)),
             budget,
             streams: Arc::new(Semaphore::new(MAX_STREAMS as usize)),
             proxies,
@@ -131,7 +126,6 @@ impl Client {
         let memory = has_room.then(|| self.budget.try_reserve(wanted, Priority::Speed)).flatten();
         let pool = match (&memory, &stream) {
             (Some(_), Some(_)) => &self.any_version,
-            (Some(_), None) if is_long_range => &self.long_ranges,
             (Some(_), None) => &self.version_1,
             (None, _) => &self.small,
         };
@@ -171,13 +165,6 @@ impl Client {
             || body.size_hint().exact().is_some()
             || head.headers.contains_key(header::TRANSFER_ENCODING);
         let length = body.size_hint().upper().unwrap_or(u64::MAX);
-        let release = head.extensions.get::<Release>().cloned();
-        if let Some(release) = &release
-            && length > seek::MIN_BYTES
-            && !seek::may_answer_seek(&head.headers)
-        {
-            release.trigger();
-        }
         let mut body = self.limiter.limit(Body::new(body));
         if let Some(mut memory) = memory.filter(|_| length > PIECE_BYTES as u64) {
             memory.shrink_to(if head.version >= Version::HTTP_2 { length } else { LARGE_BUFFERS });
@@ -188,9 +175,6 @@ impl Client {
             None => body,
         };
         let mut response = respond(head.status, head.headers, body);
-        if let Some(release) = release {
-            response.extensions_mut().insert(release);
-        }
         if head.version < Version::HTTP_2 {
             response.extensions_mut().insert(Spelling(head.extensions));
         }

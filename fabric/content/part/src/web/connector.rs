@@ -23,8 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
 use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
 
-use super::trust;
-use super::window::{Dialer, Window};
+use super::{dial, trust};
 
 /// How often the other end of a silent connection is asked whether it still lives.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(30);
@@ -38,22 +37,12 @@ type Stream = MaybeHttpsStream<TokioIo<Counted>>;
 pub(super) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
-    dialer: Arc<Dialer>,
 }
 
 impl Connector {
     /// Reads the machine's CA certificates.
     pub(super) fn new() -> Result<Self, rustls::Error> {
-        Ok(Self {
-            tls: Arc::new(trust::client_config()?),
-            received: Arc::default(),
-            dialer: Arc::new(Dialer::autotuned()),
-        })
-    }
-
-    /// Returns a connector for one origin, whose connections start with a small [`Window`].
-    pub(super) fn with_small_window(&self) -> Self {
-        Self { dialer: Arc::default(), ..self.clone() }
+        Ok(Self { tls: Arc::new(trust::client_config()?), received: Arc::default() })
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -95,23 +84,21 @@ impl Connector {
 
     fn tcp(&self, takes_whole_urls: bool) -> BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError> {
         let received = Arc::clone(&self.received);
-        let counted =
-            move |(stream, window)| TokioIo::new(Counted { stream, window, received, takes_whole_urls });
-        let dialer = Arc::clone(&self.dialer);
-        BoxCloneSyncService::new(service_fn(move |uri| dial(Arc::clone(&dialer), uri)).map_response(counted))
+        let counted = move |stream| TokioIo::new(Counted { stream, received, takes_whole_urls });
+        BoxCloneSyncService::new(service_fn(open).map_response(counted))
     }
 }
 
-/// Connects to the host of a URL. hyper's own connector has no hook for socket options, and divides its timeout among the addresses.
-async fn dial(dialer: Arc<Dialer>, uri: Uri) -> Result<(TcpStream, Option<Window>), BoxError> {
+/// Connects to the host of a URL.
+async fn open(uri: Uri) -> Result<TcpStream, BoxError> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
     let addresses = lookup_host((host, port)).await.map_err(|error| format!("{host}: {error}"))?;
-    let (tcp, window) = dialer.connect(addresses).await?;
+    let tcp = dial::connect(addresses).await?;
     tcp.set_nodelay(true)?;
     setsockopt(&tcp, sockopt::KeepAlive, &true)?;
     setsockopt(&tcp, sockopt::TcpKeepIdle, &(KEEP_ALIVE.as_secs() as u32))?;
-    Ok((tcp, window))
+    Ok(tcp)
 }
 
 /// A proxy that cannot be reached, or that refuses a tunnel.
@@ -126,18 +113,13 @@ struct ProxyError {
 /// A connection to an origin or a proxy.
 pub(super) struct Counted {
     stream: TcpStream,
-    window: Option<Window>,
     received: Arc<AtomicU64>,
     takes_whole_urls: bool,
 }
 
 impl Connection for Counted {
     fn connected(&self) -> Connected {
-        let connected = self.stream.connected().proxy(self.takes_whole_urls);
-        match &self.window {
-            Some(window) => connected.extra(window.release.clone()),
-            None => connected,
-        }
+        self.stream.connected().proxy(self.takes_whole_urls)
     }
 }
 
@@ -147,20 +129,9 @@ impl AsyncRead for Counted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, window, received, .. } = &mut *self;
         let before = buf.filled().len();
-        match window.as_ref().map(Window::read_limit).filter(|limit| *limit < buf.remaining()) {
-            Some(limit) => {
-                let mut start = ReadBuf::new(buf.initialize_unfilled_to(limit));
-                ready!(Pin::new(&mut *stream).poll_read(cx, &mut start))?;
-                let len = start.filled().len();
-                buf.advance(len);
-            }
-            None => ready!(Pin::new(&mut *stream).poll_read(cx, buf))?,
-        }
-        let len = buf.filled().len() - before;
-        received.fetch_add(len as u64, Ordering::Relaxed);
-        *window = window.take().and_then(|window| window.after_read(stream, len));
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        self.received.fetch_add((buf.filled().len() - before) as u64, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }

@@ -13,7 +13,7 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, st
 use naming::NodeId;
 use node_budget::Lane;
 use node_part::BoxError;
-use node_part::http::{OnDemand, Peer};
+use node_part::http::Peer;
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
@@ -65,20 +65,12 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
     pipe.run(stream::once(with_interim).flatten().boxed(), Side::Replies, window).await
 }
 
-async fn serve_over_tcp(
-    mut sender: ChunkSender,
-    web: Arc<Web>,
-    header: RequestHeader,
-) -> Result<(), BoxError> {
-    let can_pace = header.can_pace;
+async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeader) -> Result<(), BoxError> {
     let response = tokio::select! {
         biased;
         response = respond(Arc::clone(&web), header, Body::empty()) => response,
         () = sender.closed() => return Ok(()),
     };
-    if can_pace && response.extensions().get::<OnDemand>().is_some() {
-        sender.pace();
-    }
     send_over_tcp(sender, chunks(web, response).boxed()).await
 }
 

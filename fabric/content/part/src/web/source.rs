@@ -22,7 +22,6 @@ use super::feed::Feed;
 use super::objects::Segment;
 use super::request::Request;
 use super::upstream::{Routed, Wanted};
-use super::window::Release;
 
 /// Requests in a row that may bring no new byte.
 pub(super) const ATTEMPTS: usize = 3;
@@ -66,8 +65,6 @@ pub(super) struct Incoming {
     pub(super) skip: u64,
     /// Whether a further request can begin at any byte.
     pub(super) can_seek: bool,
-    /// Whether it comes from a near origin, over a connection that began with a small [window](super::window).
-    pub(super) is_near: bool,
     pub(super) routed: Option<Routed>,
 }
 
@@ -146,8 +143,7 @@ impl Source {
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let can_seek = has_ranges && !self.request.http.fixes_range();
         let (stripe, routed) = (response.extensions().get().copied(), response.extensions().get().copied());
-        let is_near = response.extensions().get::<Release>().is_some();
-        Incoming { body: Feed::of(response), from, stripe, position, skip: 0, can_seek, is_near, routed }
+        Incoming { body: Feed::of(response), from, stripe, position, skip: 0, can_seek, routed }
     }
 
     /// Feeds a segment to the check of the body's digest, if it is a whole chunk. The last chunk passes only if the digest is right.

@@ -29,13 +29,12 @@ use super::upstream::Routed;
 /// may want only a few bytes.
 const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
-/// So many bytes of a possible [seek](fabric_web::seek) pass piece by piece, at the reader's pace. Whole chunks follow:
-/// an unread one is then a small fraction of the bytes that were read.
-const SEEK_BYTES: u64 = 32 * CHUNK_LEN;
+/// So many bytes of a possible [seek](fabric_web::seek) pass piece by piece, at the reader's pace. Whole chunks follow.
+pub(super) const SEEK_BYTES: u64 = 8 * CHUNK_LEN;
 /// The shortest of those pieces, unless the source pauses.
-const SEEK_PIECE: u64 = 2 << 10;
+const SEEK_PIECE: u64 = 32 << 10;
 /// The transfer of a range reads ahead by this fraction of what it has brought.
-const AHEAD_DIVISOR: u64 = 64;
+const AHEAD_DIVISOR: u64 = 16;
 /// A stripe of a whole object reads ahead by this fraction of the store's room for unread chunks.
 const STRIPE_ROOM_DIVISOR: u64 = 4;
 /// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a further request can skip them.
@@ -200,13 +199,11 @@ impl Transfer {
         }
     }
 
-    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`. From a distant origin, a large receive
-    /// buffer would fill up meanwhile, perhaps for nobody.
+    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`.
     fn lingers(&self, incoming: &Incoming, position: u64) -> bool {
         self.source.selection.may_be_seek()
             && !incoming.can_seek
             && incoming.skip == 0
-            && incoming.is_near
             && position - self.range.start >= MIN_SPLIT
     }
 

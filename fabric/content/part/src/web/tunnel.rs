@@ -75,9 +75,7 @@ pub(super) struct RequestHeader {
     /// Whether the pipe has the narrow [`Window`]. Only for a peer that has said that it [can](ResponseHeader::can_narrow).
     #[prost(bool, tag = "17")]
     pub(super) is_narrow: bool,
-    /// Whether the asker can read a [paced](fabric_quic::ChunkSender::pace) reply.
-    #[prost(bool, tag = "18")]
-    pub(super) can_pace: bool,
+    // Version 0.3.0 has used tag 18.
     /// The [list](super::spelling) of the header names with capital letters. It is absent if the asker cannot restore those of the response.
     #[prost(bytes = "vec", optional, tag = "19")]
     pub(super) spelling: Option<Vec<u8>>,
@@ -180,7 +178,6 @@ impl<'a> Tunneled<'a> {
             stripe: stripe.map(|stripe| stripe.index() as u32),
             hops: request.hops.iter().copied().map(NodeId::get).collect(),
             is_narrow: false,
-            can_pace: true,
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
         let failed = |error| UpstreamError::Peer { node, error };
