@@ -12,7 +12,7 @@ use crate::fields;
 use crate::range::{self, Wanted};
 
 /// A shorter range fits into the client's first receive window, so the origin sends all of it with or without a node.
-pub const MIN_BYTES: u64 = 128 << 10;
+const MIN_BYTES: u64 = 128 << 10;
 /// The longest part that common clients request in order to read all of it.
 const MAX_PART_BYTES: u64 = 64 << 20;
 
@@ -29,10 +29,10 @@ pub fn may_answer_seek(response: &HeaderMap) -> bool {
     range.bytes_range().is_some_and(|(first, last)| may_be_seek(&(first..last.saturating_add(1)), length))
 }
 
-/// Whether a request's range is long enough for a seek. Only the response tells whether it extends to the body's end.
-pub fn is_long_range(request: &HeaderMap) -> bool {
+/// Whether a request has a range that is too short for a seek.
+pub fn is_short_range(request: &HeaderMap) -> bool {
     let wanted = fields::range(request).and_then(|range| Some(range::wanted(range.to_str().ok()?, u64::MAX)));
-    matches!(wanted, Some(Wanted::Part(range)) if range.end - range.start > MIN_BYTES)
+    matches!(wanted, Some(Wanted::Part(range)) if range.end - range.start <= MIN_BYTES)
 }
 
 #[cfg(test)]
@@ -62,17 +62,17 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_long_by_its_range() {
+    fn a_request_is_short_only_by_its_range() {
         for (range, expected) in [
-            ("bytes=5-", true),
-            ("bytes=5-999999", true),
-            ("bytes=0-0", false),
-            ("bytes=-65536", false),
+            ("bytes=5-", false),
+            ("bytes=5-999999", false),
+            ("bytes=0-0", true),
+            ("bytes=-65536", true),
             ("x", false),
         ] {
-            assert_eq!(is_long_range(&headers("range", range)), expected, "{range}");
+            assert_eq!(is_short_range(&headers("range", range)), expected, "{range}");
         }
-        assert!(is_long_range(&headers("x-ms-range", "bytes=5-")));
-        assert!(!is_long_range(&HeaderMap::new()));
+        assert!(is_short_range(&headers("x-ms-range", "bytes=5-9")));
+        assert!(!is_short_range(&HeaderMap::new()));
     }
 }

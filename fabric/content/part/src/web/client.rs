@@ -1,4 +1,6 @@
-//! Requests to an origin: over HTTP/2 if a server offers it with TLS, else over HTTP/1.1.
+//! Requests to an origin. Short responses share an HTTP/2 connection, if the server offers that with TLS.
+//!
+//! All others get an HTTP/1.1 connection each, because CDNs and object stores limit the throughput of a connection.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -58,11 +60,13 @@ pub(super) struct Outgoing {
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
     pub(super) spelling: Spelling,
+    /// Whether the URL is that of a page or a manifest, and not of a file.
+    pub(super) is_metadata: bool,
 }
 
 impl Outgoing {
     pub(super) fn new(method: Method, uri: Uri, headers: HeaderMap) -> Self {
-        Self { method, uri, headers, spelling: Spelling::default() }
+        Self { method, uri, headers, spelling: Spelling::default(), is_metadata: false }
     }
 }
 
@@ -112,16 +116,15 @@ impl Client {
 
     /// Sends a request as it is, and returns the response before its body has come. Follows no redirects.
     pub(super) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
-        let Outgoing { method, uri, headers, spelling } = outgoing;
+        let Outgoing { method, uri, headers, spelling, is_metadata } = outgoing;
         let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
-        // hyper gives all HTTP/2 streams the same large window, so long ranges use HTTP/1.1.
-        let is_long_range = seek::is_long_range(headers);
-        let may_multiplex = may_multiplex && !is_long_range;
+        let is_short = *is_metadata || method == Method::HEAD || seek::is_short_range(headers);
         let has_room = self.budget.available(Priority::Speed) >= MIN_AVAILABLE;
-        let stream =
-            (may_multiplex && has_room).then(|| Arc::clone(&self.streams).try_acquire_owned().ok()).flatten();
+        let stream = (may_multiplex && is_short && has_room)
+            .then(|| Arc::clone(&self.streams).try_acquire_owned().ok())
+            .flatten();
         let wanted = if stream.is_some() { WINDOW.into() } else { LARGE_BUFFERS };
         let memory = has_room.then(|| self.budget.try_reserve(wanted, Priority::Speed)).flatten();
         let pool = match (&memory, &stream) {

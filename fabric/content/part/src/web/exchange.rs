@@ -131,7 +131,8 @@ impl Server {
         let spelling = if is_plain_probe { Spelling::default() } else { sender.spelling.clone() };
         self.prepare(request, place, &mut headers);
         fields::add_proxy(&mut headers, sender.address);
-        let mut outgoing = Outgoing { method, uri, headers, spelling };
+        let is_metadata = request.is_page() || rules.is_registry && !request.path.contains("/blobs/");
+        let mut outgoing = Outgoing { method, uri, headers, spelling, is_metadata };
         let mut result = match logs_in {
             true => Box::pin(self.login.send(&self.client, &mut outgoing)).await,
             false => self.client.send(&outgoing, body).await,
