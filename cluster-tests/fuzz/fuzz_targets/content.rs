@@ -75,6 +75,7 @@ fuzz_target!(|input: &[u8]| {
         }
     }
     _ = (fabric_web::fields::lifetime(&headers), fabric_web::vendor::unknown(&headers, &text, &[]));
+    _ = (fabric_web::fields::age(&headers), registry::token_expiry(&headers));
     cookies::mark(&naming::Digest::of(b"a"), &mut headers);
     cookies::filter(&naming::Digest::of(b"b"), &mut headers);
     let Some((length, text)) = input.split_first_chunk() else { return };

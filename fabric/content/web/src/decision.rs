@@ -27,7 +27,7 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::range::{self, Wanted};
 use crate::sharing::{self, Audience};
-use crate::{Reason, Record, Request, hub, name, record, seek, vendor};
+use crate::{Freshness, Reason, Record, Request, hub, immutable, name, record, seek, vendor};
 pub use evidence::{is_public, is_refusal, revokes};
 
 /// The bytes of a record that a request wants.
@@ -54,15 +54,6 @@ pub enum Coverage {
     Complete,
 }
 
-/// The origin's last confirmation of a record for the same credentials.
-#[derive(Clone, Copy, Debug)]
-pub struct Confirmation {
-    /// The time since its request was sent.
-    pub age: Duration,
-    /// The [freshness lifetime](fields::lifetime) of its response.
-    pub lifetime: Duration,
-}
-
 /// What the cache has for a request.
 #[derive(Clone, Debug)]
 pub struct Cached {
@@ -70,8 +61,12 @@ pub struct Cached {
     pub selection: Selection,
     /// How many of the bytes are there.
     pub coverage: Coverage,
-    /// `None` if the node knows of no confirmation.
-    pub confirmation: Option<Confirmation>,
+    /// The time since the origin last confirmed the record for the same credentials.
+    pub confirmed: Option<Duration>,
+    /// The freshness that the record has left.
+    pub freshness: Option<Freshness>,
+    /// Whether a registry has served this digest in the request's repository, and has just let the same token read there.
+    pub is_permitted: bool,
 }
 
 /// The first step for a request that has a record.
@@ -171,7 +166,7 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
     if !is_usable {
         return Plan::Miss;
     }
-    if is_fresh(request, cached) {
+    if (cached.is_permitted || is_fresh(request, cached)) && is_self_contained(request, cached) {
         return Plan::Hit;
     }
     let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
@@ -301,42 +296,44 @@ pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> b
     // `must-revalidate` applies only to an expired response. npm sends it with a lifetime of a year.
     let is_expired = || {
         let date = record.headers.typed_get::<Date>();
-        date.is_none_or(|date| now >= SystemTime::from(date) + record.lifetime())
+        cached.freshness.is_none()
+            && date.is_none_or(|date| now >= SystemTime::from(date) + record.lifetime())
     };
     if !is_self_contained(request, cached)
         || says(&["no-cache"])
-        || says(&["must-revalidate", "proxy-revalidate"]) && is_expired()
+        || says(&["must-revalidate", "proxy-revalidate", "s-maxage"]) && is_expired()
     {
         return false;
     }
-    let is_anonymous = request.is_anonymous();
-    // Clients of registries and hubs send a token for public content too.
-    let is_public = record.is_public
-        && !says(&["private"])
-        && (is_anonymous
-            || request.rules.is_registry
-            || request.rules.is_hub && hub::holds_for_all(record)
-            || says(&["public"]));
-    is_public || !is_anonymous && cached.confirmation.is_some_and(|last| last.age < request.rules.grace)
+    is_public_for(request, record)
+        || !request.is_anonymous() && cached.confirmed.is_some_and(|age| age < request.rules.grace)
 }
 
-/// Whether the origin's `max-age` spares a request the revalidation.
+/// Whether a record is public, and is what the origin would give this client too.
+fn is_public_for(request: &Request, record: &Record) -> bool {
+    let says = |directive| has_directive(&record.headers, &[directive]);
+    // Clients of registries and hubs send a token for public content too.
+    record.is_public
+        && !says("private")
+        && (request.is_anonymous()
+            || request.rules.is_registry
+            || request.rules.is_hub && hub::holds_for_all(record)
+            || says("public"))
+}
+
+/// Whether the lifetime of public content spares a request the revalidation.
 fn is_fresh(request: &Request, cached: &Cached) -> bool {
     let record = &cached.selection.record;
-    let reloads = || {
-        has_directive(&request.headers, &["no-cache"])
-            || request.headers.contains_key(header::PRAGMA)
-            || directive(&request.headers, "max-age").is_some_and(|limit| {
-                cached.confirmation.is_some_and(|last| last.age >= limit)
-                    && !has_directive(&record.headers, &["immutable"])
-            })
-    };
-    request.rules.honor_max_age
-        && record.is_public
-        && request.is_anonymous()
-        && is_self_contained(request, cached)
-        && cached.confirmation.is_some_and(|last| last.age < last.lifetime)
-        && !reloads()
+    let Some(freshness) = cached.freshness.filter(|_| request.rules.honor_max_age) else { return false };
+    let reloads = has_directive(&request.headers, &["no-cache"])
+        || request.headers.contains_key(header::PRAGMA)
+        || directive(&request.headers, "max-age")
+            .is_some_and(|limit| freshness.age() >= limit && !has_directive(&record.headers, &["immutable"]));
+    // Maven 3.8 sends `no-cache` with each request.
+    (!reloads || immutable::is_immutable(request))
+        && is_public_for(request, record)
+        && !request.is_tag()
+        && !request.is_signed()
 }
 
 /// Whether the cache can answer a request without the origin's bytes, and without its verdict on a condition.

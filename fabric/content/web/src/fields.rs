@@ -138,16 +138,18 @@ pub fn directive(headers: &HeaderMap, name: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds.trim_matches('"').parse().unwrap_or(0)))
 }
 
-/// Returns how long a response stays fresh by its `Cache-Control` and `Age`. There is no heuristic lifetime.
-pub fn lifetime(response: &HeaderMap) -> Duration {
-    if has_directive(response, &["no-cache", "no-store", "private"])
-        || response.contains_key(header::SET_COOKIE)
-    {
-        return Duration::ZERO;
+/// Returns the freshness lifetime that `Cache-Control` states for a shared cache.
+pub fn lifetime(response: &HeaderMap) -> Option<Duration> {
+    if has_directive(response, &["no-cache", "no-store", "private"]) {
+        return Some(Duration::ZERO);
     }
-    let age = response.get(header::AGE).and_then(|age| age.to_str().ok()?.parse().ok()).unwrap_or(0);
-    let stated = directive(response, "s-maxage").or_else(|| directive(response, "max-age"));
-    stated.unwrap_or_default().min(MAX_LIFETIME).saturating_sub(Duration::from_secs(age))
+    Some(directive(response, "s-maxage").or_else(|| directive(response, "max-age"))?.min(MAX_LIFETIME))
+}
+
+/// Returns the time that a response has spent in other caches.
+pub fn age(response: &HeaderMap) -> Duration {
+    let seconds = words(response, header::AGE).next().and_then(|age| age.parse().ok());
+    Duration::from_secs(seconds.unwrap_or(0)).min(MAX_LIFETIME)
 }
 
 /// Whether a list such as `Accept-Encoding` names `value`, and not with the weight 0.

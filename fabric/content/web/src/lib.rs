@@ -13,6 +13,7 @@
 //! | [`request`] | a request, as the decisions see it |
 //! | [`body`] | which bytes of which body a response has |
 //! | [`sharing`] | which clients may share a body |
+//! | [`freshness`], [`immutable`] | how long public content needs no revalidation |
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`mod@write`] | the URLs that a write invalidates |
@@ -36,7 +37,9 @@ pub mod cookies;
 pub mod credentials;
 pub mod decision;
 pub mod fields;
+pub mod freshness;
 pub mod hub;
+pub mod immutable;
 pub mod links;
 pub mod mirror;
 pub mod name;
@@ -61,9 +64,10 @@ pub mod vendor;
 pub mod write;
 
 pub use body::{Body, Part};
+pub use freshness::Freshness;
 pub use outcome::{Outcome, Reason};
 pub use place::Place;
-pub use record::Record;
+pub use record::{Access, Record};
 pub use request::Request;
 pub use rules::Rules;
 pub use sha256::Sha256;

@@ -20,7 +20,7 @@ use crate::body::{Body, Part, Validator, settled_time};
 use crate::fields::{self, accepts, bare_tag, only, words};
 use crate::links::Base;
 use crate::sharing::{self, Audience};
-use crate::{Reason, Request, Sha256, vendor};
+use crate::{Freshness, Reason, Request, Sha256, vendor};
 pub(crate) use stored::may_have_frames;
 pub use stored::{DecodeError, FORMAT};
 
@@ -62,6 +62,8 @@ pub struct Record {
     pub status: StatusCode,
     /// Whether an anonymous client can get the body from the origin.
     pub is_public: bool,
+    /// The time for which a public body needs no revalidation.
+    pub freshness: Option<Freshness>,
     pub(crate) audience: Audience,
     /// Whether the headers have all the checksums that S3 sends on request.
     pub(crate) has_checksums: bool,
@@ -73,6 +75,15 @@ pub struct Record {
     variant: Vec<u8>,
     /// The address to which the links in the headers lead, for an index whose body has none. Such an index serves clients at all addresses.
     base: Option<Base>,
+}
+
+/// Whether anybody can get a body from the origin, and for how long that needs no revalidation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// That is not known.
+    Private,
+    /// The origin has given the body to an anonymous request.
+    Public(Option<Freshness>),
 }
 
 impl Record {
@@ -111,6 +122,7 @@ impl Record {
             object: object(&request.key, &body, audience, &variant, &[])?,
             status: if is_whole { status } else { StatusCode::OK },
             is_public,
+            freshness: None,
             audience,
             has_checksums: is_whole && vendor::wants_checksums(&request.headers),
             headers,
@@ -197,8 +209,29 @@ impl Record {
     }
 
     /// Returns the freshness lifetime that was left when the response was cached.
-    pub fn lifetime(&self) -> Duration {
-        fields::lifetime(&self.headers)
+    pub(crate) fn lifetime(&self) -> Duration {
+        fields::lifetime(&self.headers).unwrap_or_default().saturating_sub(fields::age(&self.headers))
+    }
+
+    /// Whether the record says this already, or so nearly that it is not worth a write.
+    pub fn has_access(&self, access: Access) -> bool {
+        match (access, self.freshness) {
+            (Access::Private, _) => !self.is_public,
+            (Access::Public(Some(newer)), Some(own)) => self.is_public && own.can_stand_for(newer),
+            (Access::Public(newer), own) => self.is_public && newer == own,
+        }
+    }
+
+    /// Returns the record with this access. It stays the same one if it [has](Self::has_access) that.
+    pub fn with_access(mut self: Arc<Self>, access: Access) -> Arc<Self> {
+        if !self.has_access(access) {
+            let record = Arc::make_mut(&mut self);
+            (record.is_public, record.freshness) = match access {
+                Access::Private => (false, None),
+                Access::Public(freshness) => (true, freshness),
+            };
+        }
+        self
     }
 
     /// Whether the origin can confirm this version without sending it again.
@@ -217,7 +250,10 @@ impl Record {
 
     /// Whether the client has this version already.
     pub fn is_known_to(&self, request: &HeaderMap) -> bool {
-        self.status == StatusCode::OK && self.is_listed(request, header::IF_NONE_MATCH)
+        let since =
+            request.get(header::IF_MODIFIED_SINCE).filter(|_| !request.contains_key(header::IF_NONE_MATCH));
+        let has_same_time = since.is_some() && since == settled_time(&self.headers);
+        self.status == StatusCode::OK && (has_same_time || self.is_listed(request, header::IF_NONE_MATCH))
     }
 
     /// Whether a list of `ETag`s has that of this version. Hadoop's S3A sends them without quotes.

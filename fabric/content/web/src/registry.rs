@@ -3,8 +3,10 @@
 //! A registry demands a token even for a public image, and gives that token to anybody. So the node gets such a token itself to learn
 //! which images are public, and lets clients skip the login while the registry is unavailable.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -101,6 +103,14 @@ impl Token {
         let seconds = issued["expires_in"].as_u64().unwrap_or(DEFAULT_TTL_S).min(MAX_TTL_S);
         Some(Self { authorization, ttl: Duration::from_secs(seconds) })
     }
+}
+
+/// Returns the time at which a request's token expires, if it is a JWT that says so. The signature is not checked.
+pub fn token_expiry(request: &HeaderMap) -> Option<SystemTime> {
+    let claims = request.get(header::AUTHORIZATION)?.to_str().ok()?.split('.').nth(1)?;
+    let claims: Value =
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims.trim_end_matches('=')).ok()?).ok()?;
+    UNIX_EPOCH.checked_add(Duration::from_secs(claims["exp"].as_f64()? as u64))
 }
 
 /// Returns the scope that a read of `path` needs. Returns `None` for all but manifests, blobs and their lists.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, header};
 use naming::{Digest, Name, NameError};
 use percent_encoding::percent_decode_str;
 
@@ -41,6 +41,12 @@ impl Request {
         self.credentials().next().is_none() && !name::is_signed(self.query())
     }
 
+    /// Whether the request has a signature, such as SigV4. Only the origin can check it.
+    pub fn is_signed(&self) -> bool {
+        let login = self.headers.get(header::AUTHORIZATION).and_then(|login| login.to_str().ok());
+        login.and_then(vendor::account).is_some() || name::is_signed(self.query())
+    }
+
     /// Returns the headers that may be credentials: all that are not known to be harmless.
     pub fn credentials(&self) -> impl Iterator<Item = (&http::HeaderName, &http::HeaderValue)> {
         self.headers.iter().filter(|(name, _)| {
@@ -63,10 +69,19 @@ impl Request {
 
     /// Returns a digest of the URL and the exact credentials, signatures included.
     pub fn fingerprint(&self) -> Digest {
+        self.fingerprint_at(&self.key)
+    }
+
+    /// Returns a digest of the repository of a registry and the exact credentials.
+    pub fn repository_fingerprint(&self) -> Option<Digest> {
+        Some(self.fingerprint_at(&name::with_path(&self.key, registry::repository(self)?).ok()?))
+    }
+
+    fn fingerprint_at(&self, key: &Name) -> Digest {
         let mut lines: Vec<_> =
             self.credentials().map(|(name, value)| [name.as_ref(), value.as_bytes()].join(&b':')).collect();
         lines.sort();
-        lines.extend([self.key.as_bytes().to_vec(), self.query().into()]);
+        lines.extend([key.as_bytes().to_vec(), self.query().into()]);
         Digest::of(&lines.join(&b'\n'))
     }
 
@@ -115,6 +130,11 @@ impl Request {
     /// Returns the repository, if the request is for a manifest of a registry.
     pub fn manifest_of(&self) -> Option<&str> {
         self.rules.manifest_of(&self.path)
+    }
+
+    /// Whether the request names a manifest by a tag.
+    pub fn is_tag(&self) -> bool {
+        self.manifest_of().is_some() && self.digest().is_none()
     }
 
     /// Returns the cache key of the same manifest by its digest, if the request names it by a tag.

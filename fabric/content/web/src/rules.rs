@@ -52,7 +52,7 @@ pub struct Rules {
     pub harmless_headers: Vec<HeaderName>,
     /// Whether each URL has one body for all clients that may read it.
     pub shared: bool,
-    /// Whether anonymous requests skip revalidation while the origin's `max-age` lasts.
+    /// Whether public content skips revalidation while it is [fresh](crate::freshness).
     pub honor_max_age: bool,
     /// How long after the origin's last permission the same credentials may read during an outage.
     pub grace: Duration,
@@ -60,6 +60,8 @@ pub struct Rules {
     pub is_registry: bool,
     /// Whether the origin is a Hugging Face hub.
     pub is_hub: bool,
+    /// Whether the origin is a repository of packages, whose releases never change.
+    pub has_packages: bool,
     /// Whether the `url` has a password, which the node uses for clients that bring none.
     pub has_password: bool,
 }
@@ -86,11 +88,16 @@ pub const KINDS: [(&str, Kind); 6] = [
         is_hub: true,
         ..Rules::default()
     }),
-    ("npm", || Rules { rewrite: texts(&["*", "!*.tgz", "!/*/-/*.*", "!/download/*/*"]), ..Rules::default() }),
+    ("npm", || Rules {
+        rewrite: texts(&["*", "!*.tgz", "!/*/-/*.*", "!/download/*/*"]),
+        has_packages: true,
+        ..Rules::default()
+    }),
     ("packages", || Rules {
         rewrite: texts(&["*/", "*/config.json", "*/index.yaml", "*repodata.json", "!*-repodata.json"]),
         indexes: texts(&["*"]),
         digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
+        has_packages: true,
         ..Rules::default()
     }),
     ("registry", || Rules {

@@ -13,7 +13,7 @@ use crate::fields::words;
 pub const REPR_DIGEST: HeaderName = HeaderName::from_static("repr-digest");
 
 /// The digest that an origin claims for a body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Sha256(pub [u8; 32]);
 
 impl Sha256 {

@@ -19,7 +19,7 @@ use node_part::tls::Tls;
 use reqwest::Url;
 
 /// The longest time for which a revoked token may still read.
-const MAX_REMEMBER_S: u64 = 10;
+const MAX_REMEMBER_S: u64 = 60;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.

@@ -38,7 +38,8 @@ impl Get<'_> {
             cache.records.set_collapsible(http, is_collapsible);
         }
         let reason = match admission {
-            Ok(Admission::Bytes(selection)) => {
+            Ok(Admission::Bytes(mut selection)) => {
+                selection.record = request.with_lifetime(selection.record, &response, from);
                 return self.admit_bytes(selection, response, from, miss).await;
             }
             Ok(Admission::Index(_)) if response.extensions().get::<Stripe>().is_some() => {
@@ -47,8 +48,9 @@ impl Get<'_> {
             Ok(Admission::Index(_)) if may_end_early(&response, from) => Reason::NoLength,
             Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
                 Some(memory) => {
+                    let record = request.with_lifetime(record.into(), &response, from);
                     let response =
-                        Index::new(cache, request, *record, from, stamp, memory).follow(response).await;
+                        Index::new(cache, request, record, from, stamp, memory).follow(response).await;
                     return Ok((Outcome::Miss(miss), from_copy(request.pass(response, from), from)));
                 }
                 None => Reason::NoMemory,
@@ -62,8 +64,9 @@ impl Get<'_> {
                 Reason::Method
             }
             Ok(Admission::Headers(record)) => {
+                let record = request.with_lifetime(record, &response, from);
                 cache.records.insert(http, &record, request.began).await;
-                self.confirm(&record, response.headers(), from).await;
+                self.confirm(&record, from).await;
                 if is_head { Reason::Method } else { Reason::Status }
             }
             Err(reason) => reason,
@@ -86,7 +89,7 @@ impl Get<'_> {
             // Another reader or another URL has brought these bytes.
             let headers = discard(response).await;
             cache.records.insert(&request.http, &record, request.began).await;
-            self.confirm(&record, &headers, from).await;
+            self.confirm(&record, from).await;
             return self.serve(&selection, &verified, headers, Outcome::Revalidated).await;
         }
         let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
@@ -102,7 +105,7 @@ impl Get<'_> {
         let body = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache.records.insert(&request.http, &record, request.began).await;
-        self.confirm(&record, &headers, from).await;
+        self.confirm(&record, from).await;
         Ok(self.respond(&selection, status, headers, (from, body), Outcome::Miss(miss)))
     }
 }

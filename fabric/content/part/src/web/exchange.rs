@@ -2,8 +2,8 @@
 //! `Repr-Digest`. So nodes without the origin need no rules to cache the response.
 
 use std::net::IpAddr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::body::{Body, HttpBody as _};
@@ -19,9 +19,10 @@ use fabric_web::sha256::REPR_DIGEST;
 use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, name, region, registry};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
+use naming::Digest;
 use node_part::BoxError;
 use quick_cache::sync::Cache;
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::client::{Client, EndsWithConnection, Outgoing};
 use super::error::UpstreamError;
@@ -33,8 +34,8 @@ use super::spelling::{self, Spelling};
 
 /// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
 const MAX_WAITING: usize = 2048;
-/// Maximum number of repositories that are remembered as private.
-const MAX_PRIVATE: usize = 1024;
+/// Maximum number of repositories that are remembered as private, and of checks.
+const MAX_REPOSITORIES: usize = 1024;
 /// Maximum length of a manifest that the node hashes itself. A longer one is cached without its digest.
 const MAX_HASHED_MANIFEST: usize = 128 << 10;
 /// Maximum length of an error of S3 that gets advice.
@@ -48,6 +49,8 @@ pub(super) struct Server {
     pub(super) login: Login,
     /// The time at which each repository last refused an anonymous request of the node.
     pub(super) private: Cache<String, Instant>,
+    /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it.
+    pub(super) checks: Cache<Digest, Arc<PublicCheck>>,
     /// Whether the registry refuses the `HEAD` of a blob that it serves, as ECR Public does.
     pub(super) refuses_head: AtomicBool,
     /// The challenge of a registry that wants a password with each request.
@@ -60,7 +63,15 @@ pub(super) struct Server {
     has_told_redirect: AtomicBool,
 }
 
-/// The party for which a request is sent.
+/// An anonymous request of the node for a manifest or a blob.
+pub(super) struct PublicCheck {
+    pub(super) began: Instant,
+    pub(super) digest: Sha256,
+    /// Holds `None` if the registry did not tell.
+    pub(super) is_public: OnceCell<Option<bool>>,
+}
+
+/// The client on whose behalf a request goes to the origin.
 #[derive(Clone, Copy)]
 pub(super) struct Sender<'a> {
     /// The client's address.
@@ -77,7 +88,8 @@ impl Server {
             login: Login::new(place.clone()),
             place,
             client,
-            private: Cache::new(MAX_PRIVATE),
+            private: Cache::new(MAX_REPOSITORIES),
+            checks: Cache::new(MAX_REPOSITORIES),
             refuses_head: AtomicBool::new(false),
             basic_challenge: OnceLock::new(),
             wrong_region: Recent::default(),

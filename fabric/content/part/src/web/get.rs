@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Verdict};
-use fabric_web::{Outcome, Reason, Record, fields, registry};
+use fabric_web::{Access, Outcome, Reason, Record, fields, registry};
 
 use super::cache::{Cache, LOOKAHEAD};
 use super::error::UpstreamError;
@@ -93,8 +93,17 @@ impl Get<'_> {
         };
         let selection = decision::select(&request.http, &record)?;
         let (coverage, verified) = cache.locate(request, &selection, LOOKAHEAD).await;
-        let confirmation = request.site.permits.confirmation(&request.http, &record, stamp);
-        Some(Found { cached: Cached { selection, coverage, confirmation }, verified, is_borrowed })
+        let (http, permits) = (&request.http, &request.site.permits);
+        let cached = Cached {
+            selection,
+            coverage,
+            confirmed: permits.confirmed(http, &record, stamp),
+            freshness: record.freshness.and_then(|freshness| freshness.at(SystemTime::now())),
+            is_permitted: !is_borrowed
+                && permits.covers(http, request.client, &record, stamp)
+                && !cache.records.was_written(&http.key),
+        };
+        Some(Found { cached, verified, is_borrowed })
     }
 
     /// Answers with the help of a record. `None`: the request is a miss after all.
@@ -183,12 +192,11 @@ impl Get<'_> {
                 }
             }
         }
-        let fetched = self.fetch(is_login).await;
-        if let Ok((status, headers)) =
-            fetched.as_ref().map(|(response, _)| (response.status(), response.headers()))
+        let mut fetched = self.fetch(is_login).await;
+        if let Ok((response, from)) = &mut fetched
             && let Some(record) = cache.records.lookup(http).await
         {
-            observe(cache, request, &record, &Verdict::Forward, status, headers).await;
+            observe(cache, request, &record, &Verdict::Forward, response, *from).await;
         }
         let miss = if first.is_some() { Reason::Changed } else { Reason::NotCached };
         let (outcome, response) = self.handle_response(fetched, miss).await?;
@@ -271,34 +279,38 @@ async fn revalidate(
                 probe = next;
             }
             verdict => {
-                observe(&cache, &request, record, &verdict, response.status(), response.headers()).await;
+                observe(&cache, &request, record, &verdict, &response, FetchedFrom::Origin).await;
                 return Ok((verdict, response));
             }
         }
     }
 }
 
-/// Notes what a response tells about who may get a record during an outage.
-async fn observe(
-    cache: &Arc<Cache>,
-    request: &Arc<Request>,
-    record: &Record,
+/// Notes what a response tells about who may get a record without the origin.
+fn observe<'a>(
+    cache: &'a Arc<Cache>,
+    request: &'a Arc<Request>,
+    record: &'a Record,
     verdict: &Verdict,
-    status: StatusCode,
-    headers: &HeaderMap,
-) {
+    response: &Response,
+    from: FetchedFrom,
+) -> impl Future<Output = ()> + use<'a> {
+    let (http, status, headers) = (&request.http, response.status(), response.headers());
     if decision::revokes(record, verdict, status, headers) {
-        request.site.permits.revoke(&request.http);
+        request.site.permits.revoke(http, request.client, record);
     }
-    if let Some(is_public) = decision::is_public(&request.http, record, verdict, status, headers)
-        .filter(|is| *is != record.is_public)
-    {
-        Box::pin(cache.records.set_public(&request.http, record, is_public, request.began)).await;
+    let access = decision::is_public(http, record, verdict, status, headers).map(|is_public| {
+        if is_public { request.public_access(record, response, from) } else { Access::Private }
+    });
+    // The future cannot borrow the response, whose body is not `Sync`.
+    async move {
+        let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };
+        Box::pin(cache.records.set_access(http, record, access, request.began)).await;
         // A registry may have refused only this client's token, or only a `HEAD`.
-        if !request.http.is_anonymous()
-            && let Some(closed) = cache.records.lookup(&request.http).await
+        if !http.is_anonymous()
+            && let Some(closed) = cache.records.lookup(http).await
         {
-            Box::pin(public::check(cache, request, &closed)).await;
+            Box::pin(public::recheck(cache, request, &closed)).await;
         }
     }
 }

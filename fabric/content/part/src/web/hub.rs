@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use fabric_content::Object;
 use fabric_web::decision::{is_refusal, is_unavailable};
 use fabric_web::hub::{self, Kind, Resource};
-use fabric_web::{Outcome, Reason, body, collection, fields};
+use fabric_web::{Access, Outcome, Reason, body, collection, fields};
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
@@ -20,7 +20,7 @@ use super::client::STALL;
 use super::error::UpstreamError;
 use super::gate::CLIENT_TIMEOUT;
 use super::get;
-use super::public::RECHECK;
+use super::public::{RECHECK, has_expired};
 use super::request::{Request, Role};
 use super::serve::Answer;
 
@@ -62,7 +62,7 @@ async fn answer_or_substitute(
                 && is_denied(response.status())
                 && let Some(record) = cache.records.lookup(&substitute.http).await
             {
-                cache.records.set_public(&substitute.http, &record, false, request.began).await;
+                cache.records.set_access(&substitute.http, &record, Access::Private, request.began).await;
             }
             return answer;
         }
@@ -146,7 +146,9 @@ async fn public_check(
     let is_needed = match &known {
         _ if is_unavailable(status) || !check.http.is_anonymous() => false,
         Some(known) if known.is_public => {
-            !hub::agrees(known, status, response) || needs_body && !keep_body(cache, &known.object).await
+            !hub::agrees(known, status, response)
+                || has_expired(request, known)
+                || needs_body && !keep_body(cache, &known.object).await
         }
         _ if refused.is_some_and(|at| at.elapsed() < RECHECK) => false,
         _ if status.is_success() => needs_body || known.is_some(),

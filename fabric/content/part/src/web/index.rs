@@ -6,7 +6,7 @@ use axum::body::{Body, BodyDataStream};
 use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_content::chunk::{self, CHUNK_LEN};
-use fabric_web::Record;
+use fabric_web::{Access, Record};
 use futures_util::{StreamExt as _, stream};
 use headers::{ContentLength, HeaderMapExt as _};
 use naming::Digest;
@@ -23,7 +23,7 @@ pub(super) const INDEX_BYTES: u64 = 2 * CHUNK_LEN;
 pub(super) struct Index {
     cache: Arc<Cache>,
     request: Arc<Request>,
-    record: Record,
+    record: Arc<Record>,
     from: FetchedFrom,
     stamp: Stamp,
     /// Identifies the object, once its first chunk is stored.
@@ -38,7 +38,7 @@ impl Index {
     pub(super) fn new(
         cache: &Arc<Cache>,
         request: &Arc<Request>,
-        record: Record,
+        record: Arc<Record>,
         from: FetchedFrom,
         stamp: Stamp,
         memory: Reservation,
@@ -84,10 +84,13 @@ impl Index {
         let record = self.store_chunk().await?;
         let Self { cache, request, from, stamp, .. } = self;
         let known = cache.records.lookup(&request.http).await;
-        let record = record.succeeding(known.as_ref());
+        let mut record = record.succeeding(known.as_ref());
+        if self.record.is_public {
+            record = record.with_access(Access::Public(self.record.freshness));
+        }
         cache.records.insert(&request.http, &record, request.began).await;
         if from == FetchedFrom::Origin {
-            request.site.permits.confirm(&request.http, &record, self.record.lifetime(), stamp);
+            request.site.permits.confirm(&request.http, request.client, &record, stamp);
         }
         // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
         if let Some(old) = known.filter(|known| {

@@ -57,7 +57,7 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
             biased;
             response = &mut response => response.boxed(),
             Ok(()) = is_read, if expects_continue => {
-                let interim = ResponseHeader::encoded(StatusCode::CONTINUE, &Default::default(), false);
+                let interim = ResponseHeader::encoded(StatusCode::CONTINUE, &Default::default(), &Default::default());
                 stream::iter([Ok(interim)]).chain(stream::once(response).flatten()).boxed()
             }
         }
@@ -88,8 +88,7 @@ fn chunks(web: Arc<Web>, response: Response) -> impl Stream<Item = Result<Bytes,
     let (head, body) = response.into_parts();
     let body = web.peer_limiter.limit(body);
     let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
-    let is_striped = head.extensions.get::<Stripe>().is_some();
-    stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, is_striped))]).chain(body)
+    stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, &head.extensions))]).chain(body)
 }
 
 /// Answers the request of another node. `None` if it is not for an origin that this node knows.

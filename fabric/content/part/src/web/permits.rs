@@ -1,15 +1,15 @@
-//! The recent permissions of one origin. They spare a revalidation (`remember_s`, `honor_max_age`), or bridge an outage (`grace_s`).
+//! The recent permissions of one origin. They spare a revalidation (`remember_s`), or bridge an outage (`grace_s`).
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::{HeaderMap, Method, header};
 use fabric_content::Object;
-use fabric_web::decision::{Confirmation, Selection};
+use fabric_web::decision::Selection;
 use fabric_web::fields::{self, directive, has_directive};
-use fabric_web::{Record, Request, Rules};
+use fabric_web::{Record, Request, Rules, Sha256, registry};
 use naming::{Digest, Name};
 use quick_cache::sync::Cache;
 
@@ -23,10 +23,29 @@ pub(super) struct Permits {
     remember: Duration,
     /// By the client's address and the digest of its request. `None` without `remember_s`.
     permits: Option<Cache<(IpAddr, Digest), Arc<Permit>>>,
-    /// By the [fingerprint](Request::fingerprint) of a request. `None` if no setting uses them.
+    /// The permissions of a registry, each with its TTL. `None` without `remember_s`.
+    repositories: Option<Cache<Scope, (Stamp, Duration)>>,
+    /// By the [fingerprint](Request::fingerprint) of a request. `None` without `grace_s`.
     confirmations: Option<Cache<Digest, Confirmed>>,
     /// Rises with each write through this node, which ends all earlier permissions.
     generation: AtomicU64,
+}
+
+/// The content of a registry that a permission covers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Scope {
+    client: IpAddr,
+    /// The [fingerprint](Request::repository_fingerprint) of the repository and the token.
+    repository: Digest,
+    /// `None` stands for all blobs. Each manifest counts alone, because a registry may block single images.
+    manifest: Option<Sha256>,
+}
+
+impl Scope {
+    fn of(request: &Request, client: IpAddr, record: &Record) -> Option<Self> {
+        let manifest = Some(record.body.digest()?).filter(|_| request.manifest_of().is_some());
+        Some(Self { client, repository: request.repository_fingerprint()?, manifest })
+    }
 }
 
 /// The moment before a request went to the origin. A permission counts from then, not from the response.
@@ -42,22 +61,22 @@ pub(super) struct Permit {
     pub(super) verified: Option<Object>,
     pub(super) headers: HeaderMap,
     stamp: Stamp,
+    ttl: Duration,
 }
 
 #[derive(Clone)]
 struct Confirmed {
     object: Name,
-    lifetime: Duration,
     stamp: Stamp,
 }
 
 impl Permits {
     pub(super) fn new(remember: Duration, rules: &Rules) -> Self {
-        let is_used = rules.honor_max_age || !rules.grace.is_zero();
         Self {
             remember,
             permits: (!remember.is_zero()).then(|| Cache::new(MAX_PERMITS)),
-            confirmations: is_used.then(|| Cache::new(MAX_CONFIRMATIONS)),
+            repositories: (rules.is_registry && !remember.is_zero()).then(|| Cache::new(MAX_PERMITS)),
+            confirmations: (!rules.grace.is_zero()).then(|| Cache::new(MAX_CONFIRMATIONS)),
             generation: AtomicU64::new(0),
         }
     }
@@ -74,32 +93,56 @@ impl Permits {
     /// Returns the permit for a request, if `remember_s` has not passed.
     pub(super) fn permit(&self, request: &Request, client: IpAddr, now: Stamp) -> Option<Arc<Permit>> {
         let permit = self.permits.as_ref()?.get(&(client, key(request)?))?;
-        (now.since(permit.stamp)? < self.remember).then_some(permit)
+        (now.since(permit.stamp)? < permit.ttl).then_some(permit)
     }
 
-    /// Returns the origin's last confirmation of a record for the same credentials.
-    pub(super) fn confirmation(
-        &self,
-        request: &Request,
-        record: &Record,
-        now: Stamp,
-    ) -> Option<Confirmation> {
+    /// Whether the registry has let this token read in the repository within `remember_s`. It must have served `record` there.
+    pub(super) fn covers(&self, request: &Request, client: IpAddr, record: &Record, now: Stamp) -> bool {
+        let Some(repositories) = &self.repositories else { return false };
+        let last = Scope::of(request, client, record).and_then(|scope| repositories.get(&scope));
+        request.digest().is_some()
+            && !reloads(request)
+            && last.is_some_and(|(stamp, ttl)| now.since(stamp).is_some_and(|age| age < ttl))
+    }
+
+    /// Returns the time since the origin last confirmed a record for the same credentials.
+    pub(super) fn confirmed(&self, request: &Request, record: &Record, now: Stamp) -> Option<Duration> {
         let last = self.confirmations.as_ref()?.get(&request.fingerprint())?;
-        (last.object == record.object.name)
-            .then_some(Confirmation { age: now.since(last.stamp)?, lifetime: last.lifetime })
+        now.since(last.stamp).filter(|_| last.object == record.object.name)
     }
 
-    /// Notes that the origin has confirmed a record for a request, in a response with this freshness `lifetime`.
-    pub(super) fn confirm(&self, request: &Request, record: &Record, lifetime: Duration, stamp: Stamp) {
+    /// Notes that the origin has confirmed a record for a request.
+    pub(super) fn confirm(&self, request: &Request, client: IpAddr, record: &Record, stamp: Stamp) {
         if let Some(confirmations) = &self.confirmations {
-            let confirmed = Confirmed { object: record.object.name.clone(), lifetime, stamp };
-            confirmations.insert(request.fingerprint(), confirmed);
+            confirmations
+                .insert(request.fingerprint(), Confirmed { object: record.object.name.clone(), stamp });
+        }
+        if let Some(repositories) = &self.repositories
+            && let Some(scope) = Scope::of(request, client, record)
+        {
+            let permission = (stamp, self.ttl(request));
+            repositories.insert(scope, permission);
+            repositories.insert(Scope { manifest: None, ..scope }, permission);
         }
     }
 
-    /// Ends the grace period and the freshness lifetime of this URL for the request's credentials.
-    pub(super) fn revoke(&self, request: &Request) {
-        self.confirmations.iter().for_each(|confirmations| _ = confirmations.remove(&request.fingerprint()));
+    /// Ends the grace period of this URL, and the permission for its repository, for the request's credentials.
+    pub(super) fn revoke(&self, request: &Request, client: IpAddr, record: &Record) {
+        if let Some(confirmations) = &self.confirmations {
+            confirmations.remove(&request.fingerprint());
+        }
+        if let Some(repositories) = &self.repositories
+            && let Some(scope) = Scope::of(request, client, record)
+        {
+            repositories.remove(&scope);
+            repositories.remove(&Scope { manifest: None, ..scope });
+        }
+    }
+
+    /// Returns `remember_s`, or the time until the request's token expires if that is shorter.
+    fn ttl(&self, request: &Request) -> Duration {
+        let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
+        registry::token_expiry(&request.headers).map_or(Duration::MAX, left).min(self.remember)
     }
 
     /// Remembers a response for its client, unless it is meant for one use.
@@ -117,7 +160,13 @@ impl Permits {
         headers.remove(fabric_web::outcome::CACHE_STATUS);
         let is_reusable =
             !headers.contains_key(header::SET_COOKIE) && !has_directive(&headers, &["no-cache", "no-store"]);
-        let permit = Permit { selection: selection.clone(), verified: verified.clone(), headers, stamp };
+        let permit = Permit {
+            selection: selection.clone(),
+            verified: verified.clone(),
+            headers,
+            stamp,
+            ttl: self.ttl(request),
+        };
         is_reusable.then(|| permits.insert((client, key), Arc::new(permit)))
     }
 }
@@ -129,11 +178,14 @@ impl Stamp {
     }
 }
 
+fn reloads(request: &Request) -> bool {
+    has_directive(&request.headers, &["no-cache"])
+        || directive(&request.headers, "max-age") == Some(Duration::ZERO)
+}
+
 /// Returns the digest of a whole request. `None` if the request must reach the origin.
 fn key(request: &Request) -> Option<Digest> {
-    let reloads = has_directive(&request.headers, &["no-cache"])
-        || directive(&request.headers, "max-age") == Some(Duration::ZERO);
-    if reloads || request.method != Method::GET {
+    if reloads(request) || request.method != Method::GET || request.is_tag() {
         return None;
     }
     let texts = [&request.node, &request.front, &request.path, request.query()].map(str::as_bytes);

@@ -1,47 +1,98 @@
 //! Asks a registry whether a manifest or a blob is public: by a request with the token that anybody gets.
+//!
+//! The result for a manifest also holds for the blobs that the same token then reads in that repository. So a pull costs one check, and
+//! an image that was pushed after its repository became private inherits nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::body::Body;
-use axum::http::{HeaderValue, Method, header};
-use fabric_web::{Record, decision, fields, registry};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
+use fabric_web::{Access, Freshness, Record, decision, fields, registry};
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::client::STALL;
-use super::exchange::{Sender, Server};
-use super::gate::CLIENT_TIMEOUT;
+use super::exchange::{PublicCheck, Sender, Server};
 use super::request::Request;
 use super::response::discard;
 
-/// How long the client's response waits for the check. So an image is ready for an outage when its first pull ends.
-const WAIT: Duration = Duration::from_secs(1);
-/// How long a repository counts as private after it has refused a check.
+/// Maximum time for which a check holds up clients. With a near registry, even a short pull is then ready for an outage when it ends.
+const WAIT: Duration = Duration::from_millis(50);
+/// How long the result of a check is used.
 pub(super) const RECHECK: Duration = Duration::from_secs(60);
 
-/// Marks a record as public if an anonymous client gets the same body.
+/// Whether a public record has no lifetime left, and a check would give it a new one.
+pub(super) fn has_expired(request: &Request, record: &Record) -> bool {
+    let now = SystemTime::now();
+    record.freshness.and_then(|freshness| freshness.at(now)).is_none()
+        && Freshness::of(&request.http, record, &HeaderMap::new(), now).is_some()
+}
+
+/// Marks a record that the registry has just served as public, if its repository is.
 pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &Arc<Record>) -> Option<()> {
-    let repository = registry::repository(&request.http).filter(|_| !record.is_public)?.to_owned();
-    record.body.digest()?;
+    if record.is_public && (request.http.is_anonymous() || !has_expired(request, record)) {
+        return None;
+    }
+    let (checks, pull) = (&request.site.server.as_ref()?.checks, request.http.repository_fingerprint()?);
+    let new = new_check(record)?;
+    let is_manifest = request.http.manifest_of().is_some();
+    checks.remove_if(&pull, |last| {
+        last.began.elapsed() >= RECHECK
+            || is_manifest && last.digest != new.digest
+            || last.is_public.get() == Some(&None)
+    });
+    let check = checks.get_or_insert_with(&pull, || Ok::<_, ()>(new)).ok()?;
+    apply(cache, request, record, check).await
+}
+
+/// Marks a record that the registry has refused to a client as public again, if an anonymous client gets it.
+pub(super) async fn recheck(cache: &Arc<Cache>, request: &Arc<Request>, record: &Arc<Record>) -> Option<()> {
+    apply(cache, request, record, new_check(record)?).await
+}
+
+fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
+    Some(Arc::new(PublicCheck {
+        began: Instant::now(),
+        digest: record.body.digest()?,
+        is_public: OnceCell::new(),
+    }))
+}
+
+/// Gives a record the result of a check in the background. The first record of a check runs it.
+async fn apply(
+    cache: &Arc<Cache>,
+    request: &Arc<Request>,
+    record: &Arc<Record>,
+    check: Arc<PublicCheck>,
+) -> Option<()> {
+    let repository = registry::repository(&request.http)?.to_owned();
     if request.site.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
         return None;
     }
+    // An image is ready for an outage when its prefetch ends.
+    let wait = if request.is_own || check.is_public.initialized() {
+        STALL
+    } else {
+        WAIT.saturating_sub(check.began.elapsed())
+    };
     let (cache, request, record) = (Arc::clone(cache), Arc::clone(request), Arc::clone(record));
     let task = async move {
-        let server = request.site.server.as_ref()?;
-        let _first = cache
-            .gates
-            .enter(&request.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
-            .await?;
-        match timeout(STALL, is_public(server, &request, &record)).await.ok()?? {
-            true => cache.records.set_public(&request.http, &record, true, request.began).await,
-            false => server.private.insert(repository, Instant::now()),
+        let (server, http) = (request.site.server.as_ref()?, &request.http);
+        let run = async { timeout(STALL, is_public(server, &request, &record)).await.ok()? };
+        if (*check.is_public.get_or_init(|| run).await)? {
+            let freshness =
+                Freshness::of(http, &record, &HeaderMap::new(), SystemTime::now() - check.began.elapsed());
+            cache.records.set_access(http, &record, Access::Public(freshness), request.began).await;
+        } else {
+            server.private.insert(repository, check.began);
+            cache.records.set_access(http, &record, Access::Private, request.began).await;
         }
         Some(())
     };
-    timeout(WAIT, tokio::spawn(task)).await.ok()?.ok()?
+    timeout(wait, tokio::spawn(task)).await.ok()?.ok()?
 }
 
 /// Returns whether an anonymous client gets the body of a record, or `None` if the registry does not tell.

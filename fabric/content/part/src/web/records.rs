@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use fabric_content::{Object, chunk};
 use fabric_store::{Chunk, Keep, Store};
 use fabric_web::record::{self, DecodeError};
-use fabric_web::{Record, Request, Sha256};
+use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
 use naming::component::ComponentType;
 use quick_cache::Weighter;
@@ -160,16 +160,15 @@ impl Records {
     }
 
     /// Notes whether an anonymous client can get a record's body. `began` is the time at which the request arrived.
-    pub(super) async fn set_public(
+    pub(super) async fn set_access(
         &self,
         request: &Request,
         record: &Record,
-        is_public: bool,
+        access: Access,
         began: Instant,
     ) {
         for key in keys(request, record) {
-            self.mark(&key, is_public, |known| known.body == record.body && known.is_variant_for(request))
-                .await;
+            self.mark(&key, access, |known| known.body == record.body && known.is_variant_for(request)).await;
             self.invalidate_if_written(&key, began).await;
         }
     }
@@ -188,7 +187,12 @@ impl Records {
     /// Notes a write to a URL. Its records are not public until the origin confirms them again.
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
-        self.mark(key, false, |_| true).await;
+        self.mark(key, Access::Private, |_| true).await;
+    }
+
+    /// Ends the lifetime of a record, so that the next request revalidates it.
+    pub(super) async fn expire(&self, key: &Name, record: &Record) {
+        self.mark(key, Access::Public(None), |known| known.is_public && known.body == record.body).await;
     }
 
     /// Whether a URL is among the last ones that were written through this node.
@@ -199,15 +203,14 @@ impl Records {
     /// Invalidates a URL again if a write has overtaken the request that `began` then. Its response may be the old version.
     async fn invalidate_if_written(&self, key: &Name, began: Instant) {
         if self.written.peek(key).is_some_and(|written| written >= began) {
-            Box::pin(self.mark(key, false, |_| true)).await;
+            Box::pin(self.mark(key, Access::Private, |_| true)).await;
         }
     }
 
-    async fn mark(&self, key: &Name, is_public: bool, is_chosen: impl Fn(&Record) -> bool) {
+    async fn mark(&self, key: &Name, access: Access, is_chosen: impl Fn(&Record) -> bool) {
         for (_, old) in &*self.variants(key).await {
-            if old.is_public != is_public && is_chosen(old) {
-                let mut new = Arc::clone(old);
-                Arc::make_mut(&mut new).is_public = is_public;
+            if !old.has_access(access) && is_chosen(old) {
+                let new = Arc::clone(old).with_access(access);
                 self.replace(key, Some(&new), |known| known == &**old || *known == *new).await;
             }
         }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header::{self, HeaderMap};
@@ -14,7 +14,7 @@ use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Fault, FetchedFrom, Route, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
-use fabric_web::{cookies, fields, hub, name};
+use fabric_web::{Access, Freshness, Record, cookies, fields, hub, name, outcome};
 use headers::HeaderMapExt as _;
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
@@ -145,6 +145,37 @@ impl Request {
 
     pub(super) fn sender(&self) -> Sender<'_> {
         Sender { address: self.client, spelling: &self.spelling, logs_in: false }
+    }
+
+    /// Returns the time of day at which the request arrived.
+    pub(super) fn arrival(&self) -> SystemTime {
+        SystemTime::now() - self.began.elapsed()
+    }
+
+    /// Returns the access that a response with a public body gives its record.
+    pub(super) fn public_access(&self, record: &Record, response: &Response, from: FetchedFrom) -> Access {
+        Access::Public(match from {
+            _ if !self.http.rules.honor_max_age => None,
+            // A lifetime must not begin anew at each node.
+            FetchedFrom::Node(_) if outcome::is_unconfirmed(response.headers()) => {
+                response.extensions().get::<Freshness>().map(|left| left.received(self.arrival()))
+            }
+            _ => Freshness::of(&self.http, record, response.headers(), self.arrival()),
+        })
+    }
+
+    /// Gives the record of a response its lifetime, if this request is anonymous.
+    pub(super) fn with_lifetime(
+        &self,
+        record: Arc<Record>,
+        response: &Response,
+        from: FetchedFrom,
+    ) -> Arc<Record> {
+        if !self.http.is_anonymous() {
+            return record;
+        }
+        let access = self.public_access(&record, response, from);
+        record.with_access(access)
     }
 
     /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.

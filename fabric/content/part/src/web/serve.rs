@@ -8,7 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
-use fabric_web::{Outcome, Reason, Record, fields};
+use fabric_web::{Freshness, Outcome, Reason, Record, fields};
 
 use super::cache::Cache;
 use super::error::UpstreamError;
@@ -50,20 +50,22 @@ impl Get<'_> {
     ) -> Answer {
         let Self { cache, request, .. } = self;
         let (mut selection, status) = (found.cached.selection.clone(), response.status());
-        let fresh = discard(response).await;
+        let fresh = response.headers();
         if (renews || found.is_borrowed)
-            && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, &fresh)
+            && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, fresh)
         {
             let object = selection.record.object.clone();
             let mut record = record.succeeding(Some(&selection.record).filter(|_| !found.is_borrowed));
             if record.object != object {
                 Arc::make_mut(&mut record).object = object;
             }
+            let record = request.with_lifetime(record, &response, FetchedFrom::Origin);
             cache.records.insert(&request.http, &record, request.began).await;
             selection.record = record;
-            headers = selection.headers(&fresh);
+            headers = selection.headers(fresh);
         }
-        self.confirm(&selection.record, &headers, FetchedFrom::Origin).await;
+        let fresh = discard(response).await;
+        self.confirm(&selection.record, FetchedFrom::Origin).await;
         self.remember(&selection, &found.verified, &fresh);
         let outcome =
             if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
@@ -71,13 +73,14 @@ impl Get<'_> {
     }
 
     /// Notes the origin's permission for later requests and for an outage.
-    pub(super) async fn confirm(self, record: &Arc<Record>, headers: &HeaderMap, from: FetchedFrom) {
+    pub(super) async fn confirm(self, record: &Arc<Record>, from: FetchedFrom) {
         let Self { cache, request, stamp } = self;
         // A peer may have answered without the origin.
         if from == FetchedFrom::Origin {
-            request.site.permits.confirm(&request.http, record, fields::lifetime(headers), stamp);
+            request.site.permits.confirm(&request.http, request.client, record, stamp);
         }
-        if request.http.rules.is_registry {
+        // A peer's hit does not show that the registry still has a blob, and so must not renew its lifetime.
+        if request.http.rules.is_registry && (from == FetchedFrom::Origin || !record.is_public) {
             Box::pin(public::check(cache, request, record)).await;
         }
     }
@@ -97,14 +100,20 @@ impl Get<'_> {
 
     /// Serves a record without a response of the origin.
     pub(super) async fn serve_alone(self, found: &Found, outcome: Outcome) -> Answer {
-        let Cached { selection, confirmation, .. } = &found.cached;
+        let Cached { selection, confirmed, freshness, .. } = &found.cached;
         let mut headers = selection.headers(&HeaderMap::new());
-        headers.extend(confirmation.map(|last| (header::AGE, last.age.as_secs().into())));
+        headers.extend(
+            freshness.map(Freshness::age).or(*confirmed).map(|age| (header::AGE, age.as_secs().into())),
+        );
         if selection.record.is_known_to(&self.request.http.headers) {
             let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
             return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
-        self.serve(selection, &found.verified, headers, outcome).await
+        let (outcome, mut response) = self.serve(selection, &found.verified, headers, outcome).await?;
+        if let Some(freshness) = freshness.filter(|_| self.request.is_from_peer) {
+            response.extensions_mut().insert(freshness);
+        }
+        Ok((outcome, response))
     }
 
     /// Serves cached bytes. If they cannot be read, the client gets the origin's response.

@@ -134,6 +134,7 @@ impl Source {
                 _ => break,
             }
         }
+        self.cache.records.expire(&request.http.key, &self.selection.record).await;
         Err(ReadError::Other(status))
     }
 

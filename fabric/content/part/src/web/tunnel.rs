@@ -6,14 +6,14 @@
 //! asks the origin itself, and need not believe the other node.
 
 use axum::body::{Body, HttpBody as _};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::Stripe;
 use fabric_quic::{Streams, TcpReply};
-use fabric_web::Sha256;
 use fabric_web::fields::{self, Field};
 use fabric_web::record::FORMAT;
+use fabric_web::{Freshness, Sha256};
 use futures_util::{TryFutureExt as _, TryStreamExt as _};
 use naming::NodeId;
 use node_budget::Lane;
@@ -96,6 +96,9 @@ pub(super) struct ResponseHeader {
     /// Whether the sender knows [`RequestHeader::is_narrow`].
     #[prost(bool, tag = "5")]
     can_narrow: bool,
+    /// The lifetime that is left, if the response comes from the sender's cache.
+    #[prost(message, optional, tag = "6")]
+    freshness: Option<Freshness>,
 }
 
 /// Marks a response from a peer that has no narrow [`Window`].
@@ -103,12 +106,13 @@ pub(super) struct ResponseHeader {
 struct WideOnly;
 
 impl ResponseHeader {
-    pub(super) fn encoded(status: StatusCode, headers: &HeaderMap, is_striped: bool) -> Bytes {
+    pub(super) fn encoded(status: StatusCode, headers: &HeaderMap, extensions: &Extensions) -> Bytes {
         Self {
             status: status.as_u16().into(),
             fields: fields::encode(headers),
             format: FORMAT,
-            is_striped,
+            is_striped: extensions.get::<Stripe>().is_some(),
+            freshness: extensions.get().copied(),
             can_narrow: true,
         }
         .encode_to_vec()
@@ -121,6 +125,9 @@ impl ResponseHeader {
         let mut response = respond(StatusCode::from_u16(self.status.try_into()?)?, headers, Body::empty());
         if let Some(stripe) = stripe.filter(|_| self.is_striped) {
             response.extensions_mut().insert(stripe);
+        }
+        if let Some(freshness) = self.freshness {
+            response.extensions_mut().insert(freshness);
         }
         if !self.can_narrow {
             response.extensions_mut().insert(WideOnly);

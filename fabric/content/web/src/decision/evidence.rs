@@ -34,6 +34,14 @@ pub fn is_public(
     match (verdict, status.as_u16()) {
         (Verdict::Confirmed { .. }, _) => Some(true),
         _ if is_refused => Some(false),
+        // The client's own cache has the same version, so the lifetime begins anew.
+        (Verdict::Forward, 304)
+            if record.is_public
+                && response.contains_key(header::ETAG)
+                && record.headers.get(header::ETAG) == response.get(header::ETAG) =>
+        {
+            Some(true)
+        }
         // These are about the client's own condition or range. After the node's probe they show another version.
         (_, 304 | 412 | 416) => (*verdict != Verdict::Forward).then_some(false),
         (_, 200 | 206) if record.status == StatusCode::OK => has_same_body(request, record, status, response),
@@ -82,7 +90,7 @@ fn has_same_body(
     }
 }
 
-/// Whether a response ends the origin's earlier [confirmations](super::Confirmation) of a record for the same credentials.
+/// Whether a response ends the origin's earlier [confirmations](super::Cached::confirmed) of a record for the same credentials.
 pub fn revokes(record: &Record, verdict: &Verdict, status: StatusCode, response: &HeaderMap) -> bool {
     match verdict {
         Verdict::Confirmed { .. } => false,

@@ -174,9 +174,8 @@ impl Node {
             _ => Coverage::Later,
         };
         let is_confirmed = self.confirmed.get(&request.fingerprint()) == Some(name);
-        let confirmation =
-            is_confirmed.then_some(Confirmation { age: Duration::from_secs(1), lifetime: Duration::ZERO });
-        Some(Cached { selection, coverage, confirmation })
+        let confirmed = is_confirmed.then_some(Duration::from_secs(1));
+        Some(Cached { selection, coverage, confirmed, freshness: None, is_permitted: false })
     }
 
     fn observe(&mut self, request: &Request, verdict: &Verdict, (status, response, _): &Response) {

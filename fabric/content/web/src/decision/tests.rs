@@ -22,7 +22,7 @@ fn status(code: u16) -> StatusCode {
 /// Returns what the cache has for a request after the same request got a response with `stored`.
 fn cached(request: &Request, stored: Fields, coverage: Coverage) -> Cached {
     let selection = select(request, &Arc::new(record(request, stored))).unwrap();
-    Cached { selection, coverage, confirmation: None }
+    Cached { selection, coverage, confirmed: None, freshness: None, is_permitted: false }
 }
 
 #[test]
@@ -78,13 +78,19 @@ fn the_plan_depends_on_the_cached_bytes_and_the_service() {
 }
 
 #[test]
-fn max_age_counts_only_if_it_is_turned_on_and_the_request_is_anonymous() {
+fn max_age_counts_only_if_it_is_turned_on_and_the_content_is_public() {
     let (reload, immutable) = (("cache-control", "max-age=0"), ("cache-control", "max-age=60, immutable"));
     let cases: &[(bool, Fields, Fields, u64, bool)] = &[
         (true, &[], &[("cache-control", "max-age=60")], 59, true),
         (true, &[], &[("cache-control", "max-age=60")], 60, false),
         (false, &[], &[("cache-control", "max-age=60")], 1, false),
-        (true, &[ALICE], &[("cache-control", "public, max-age=60")], 1, false),
+        (true, &[ALICE], &[("cache-control", "public, max-age=60")], 1, true),
+        (true, &[ALICE], &[("cache-control", "max-age=60")], 1, false),
+        (true, &[SIGNED], &[("cache-control", "public, max-age=60")], 1, false),
+        (true, &[], &[("cache-control", "public, max-age=60"), ("set-cookie", "a=b")], 1, true),
+        (true, &[], &[("cache-control", "s-maxage=60"), ("set-cookie", "a=b")], 1, false),
+        (true, &[], &[("cache-control", "max-age=99999"), ("age", "9999")], 3599, true),
+        (true, &[], &[("cache-control", "max-age=99999")], 3600, false),
         (true, &[], &[("cache-control", "max-age=60, s-maxage=1")], 2, false),
         (true, &[], &[("cache-control", "max-age=60"), ("age", "50")], 10, false),
         (true, &[], &[("cache-control", "max-age=60, no-cache")], 1, false),
@@ -94,13 +100,12 @@ fn max_age_counts_only_if_it_is_turned_on_and_the_request_is_anonymous() {
         (true, &[("cache-control", "no-cache")], &[immutable], 1, false),
     ];
     for (is_on, client, stored, age, is_hit) in cases {
+        let mut cached = cached(&request("", "/a", &[]), stored, Coverage::Complete);
         let mut request = request("", "/a", client);
         Arc::make_mut(&mut request.rules).honor_max_age = *is_on;
-        let confirmation = Some(Confirmation {
-            age: Duration::from_secs(*age),
-            lifetime: fields::lifetime(&headers(stored)),
-        });
-        let cached = Cached { confirmation, ..cached(&request, stored, Coverage::Complete) };
+        let sent = SystemTime::UNIX_EPOCH;
+        let freshness = Freshness::of(&request, &cached.selection.record, &headers(stored), sent);
+        cached.freshness = freshness.and_then(|freshness| freshness.at(sent + Duration::from_secs(*age)));
         assert_eq!(plan(&request, &cached) == Plan::Hit, *is_hit, "{client:?} {stored:?} {age}");
     }
 }
@@ -163,7 +168,9 @@ fn an_index_that_was_rolled_back_is_fetched_again() {
     let cached = Cached {
         selection: select(&request, &Arc::new(record)).unwrap(),
         coverage: Coverage::Complete,
-        confirmation: None,
+        confirmed: None,
+        freshness: None,
+        is_permitted: false,
     };
     let verdict = |time| judge(&request, &cached, Probe::Conditional, status(304), &headers(&[time]));
     assert!(matches!(verdict(time), Verdict::Confirmed { .. }));
@@ -181,6 +188,7 @@ fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
         ("", &[], &[], Coverage::Start, false),
         ("", &[], &[("cache-control", "no-cache")], Coverage::Complete, false),
         ("", &[], &[strict], Coverage::Complete, false),
+        ("", &[], &[("cache-control", "s-maxage=30"), date], Coverage::Complete, false),
         ("", &[], &[strict, date], Coverage::Complete, true),
         ("", &[], &[strict, date, ("age", "30")], Coverage::Complete, false),
         ("", &[("if-unmodified-since", "1")], &[], Coverage::Complete, false),
@@ -198,9 +206,10 @@ fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
     {
         let mut alice = request("registry", "/a", &[ALICE]);
         Arc::make_mut(&mut alice.rules).grace = Duration::from_secs(grace);
-        let confirmation =
-            age.map(|age| Confirmation { age: Duration::from_secs(age), lifetime: Duration::ZERO });
-        let cached = Cached { confirmation, ..cached(&alice, &[PUBLIC], Coverage::Complete) };
+        let cached = Cached {
+            confirmed: age.map(Duration::from_secs),
+            ..cached(&alice, &[PUBLIC], Coverage::Complete)
+        };
         assert_eq!(may_serve_stale(&alice, &cached, now), expected, "{grace} {age:?}");
     }
 }

@@ -14,6 +14,7 @@ use naming::{Name, NameRef};
 use prost::Message;
 
 use super::Record;
+use crate::Freshness;
 use crate::body::{Body, Part, Validator};
 use crate::fields::{self, Field};
 use crate::links::Base;
@@ -48,6 +49,9 @@ struct Stored {
     /// Version 0.3.0 ignores this field. It computes another variant, and so never uses such a record.
     #[prost(message, optional, tag = "10")]
     base: Option<Base>,
+    /// Version 0.3.0 ignores this field, and revalidates.
+    #[prost(message, optional, tag = "11")]
+    freshness: Option<Freshness>,
 }
 
 /// A stored record that cannot be used.
@@ -74,6 +78,7 @@ impl Record {
             is_public: self.is_public,
             variant: self.variant.clone(),
             base: self.base.clone(),
+            freshness: self.freshness,
             format: FORMAT,
             is_for_everyone: self.audience == Audience::Everyone,
             has_checksums: self.has_checksums,
@@ -119,6 +124,7 @@ impl Record {
             accepted: stored.accepted.map(HeaderValue::try_from).transpose().map_err(|_| Damaged)?,
             variant: stored.variant,
             base: stored.base,
+            freshness: stored.freshness,
         })
     }
 }

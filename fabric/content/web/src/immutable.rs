@@ -1,0 +1,63 @@
+//! Recognizes URLs whose content never changes: digests, commit hashes and released packages.
+
+use crate::Request;
+use crate::hub::Resource;
+
+/// The endings of the files of packages.
+const PACKAGES: [&str; 17] = [
+    ".aar", ".apk", ".conda", ".crate", ".deb", ".gem", ".jar", ".mod", ".module", ".pom", ".rpm",
+    ".tar.bz2", ".tar.gz", ".tgz", ".war", ".whl", ".zip",
+];
+/// The endings of checksums, signatures and metadata that belong to one such file.
+const COMPANIONS: [&str; 6] = [".asc", ".md5", ".metadata", ".sha1", ".sha256", ".sha512"];
+/// Words in the paths of builds that are replaced under the same version.
+const MOVING: [&str; 3] = ["SNAPSHOT", "latest", "nightly"];
+
+/// Whether a URL names its content for good. The origin may still withdraw it.
+pub fn is_immutable(request: &Request) -> bool {
+    request.digest().is_some()
+        || Resource::of(request).is_some_and(|resource| resource.has_commit())
+        || request.rules.has_packages && request.query().is_empty() && is_release(&request.path)
+}
+
+/// Whether a path ends with the file of a package that has a version in its name, or with cargo's `VERSION/download`.
+fn is_release(path: &str) -> bool {
+    let path = COMPANIONS.iter().find_map(|ending| path.strip_suffix(ending)).unwrap_or(path);
+    let stem = PACKAGES.iter().chain(&["/download"]).find_map(|ending| path.strip_suffix(ending));
+    let Some((folder, name)) = stem.and_then(|stem| stem.rsplit_once('/')) else { return false };
+    let has_dotted_version =
+        name.as_bytes().windows(3).any(|text| matches!(text, [b'0'..=b'9', b'.', b'0'..=b'9']));
+    // Maven's parent projects have versions such as `apache/33/apache-33.pom`.
+    let has_number_of_folder =
+        folder.rsplit('/').next().is_some_and(|last| last.parse::<u32>().is_ok() && name.ends_with(last));
+    (has_dotted_version || has_number_of_folder) && !MOVING.iter().any(|word| path.contains(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::tests::request;
+
+    #[test]
+    fn only_releases_commits_and_digests_are_immutable() {
+        for (kind, path, expected) in [
+            ("packages", "/org/a/1.2/a-1.2.jar", true),
+            ("packages", "/org/apache/33/apache-33.pom.sha1", true),
+            ("packages", "/packages/a-1.0-py3-none-any.whl.metadata", true),
+            ("packages", "/crates/a/1.0.0/download", true),
+            ("packages", "/a.io/b/@v/v1.2.3.zip", true),
+            ("npm", "/a/-/a-1.0.0.tgz", true),
+            ("huggingface", &format!("/a/b/resolve/{}/c", "0".repeat(40)), true),
+            ("registry", &format!("/v2/a/blobs/sha256:{}", "0".repeat(64)), true),
+            ("packages", "/org/a/1.2-SNAPSHOT/a-1.2-20240101.120000-1.jar", false),
+            ("packages", "/org/a/1.2/maven-metadata.xml.sha1", false),
+            ("packages", "/v3.20/main/x86_64/APKINDEX.tar.gz", false),
+            ("packages", "/a.io/b/@v/v1.2.info", false),
+            ("huggingface", "/a/b/resolve/main/c-1.0.zip", false),
+            ("registry", "/v2/a/manifests/1.0", false),
+            ("", "/a-1.2.jar", false),
+        ] {
+            assert_eq!(is_immutable(&request(kind, path, &[])), expected, "{kind} {path}");
+        }
+    }
+}
