@@ -38,6 +38,9 @@ pub struct MirrorOptions {
     /// With --mirror: networks that may read besides this machine, such as 10.0.1.0/24. They also need --listen.
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', requires = "mirror", conflicts_with_all = ["config", "serve"])]
     pub clients: Vec<IpNet>,
+    /// With --mirror: revalidate every request. By default, public content of well-known hosts is served for its lifetime, up to an hour.
+    #[arg(long, requires = "mirror", conflicts_with_all = ["config", "serve"])]
+    pub revalidate: bool,
 }
 
 /// The pull-through cache that a command line asks for.
@@ -48,12 +51,13 @@ pub(crate) struct Mirrors {
     memory: ByteSize,
     disk: PathBuf,
     capacity: ByteSize,
+    revalidate: bool,
 }
 
 impl Mirrors {
     /// Returns `None` without `--mirror`.
     pub(crate) fn new(options: &RunOptions) -> Result<Option<Self>, String> {
-        let MirrorOptions { urls, capacity, clients } = &options.mirror;
+        let MirrorOptions { urls, capacity, clients, revalidate } = &options.mirror;
         if urls.is_empty() {
             return Ok(None);
         }
@@ -69,6 +73,7 @@ impl Mirrors {
             mirrors,
             listen: options.listen.unwrap_or(default.listen),
             clients: clients.clone(),
+            revalidate: *revalidate,
             memory: options.memory.unwrap_or(ByteSize(default.memory)),
             capacity: capacity.unwrap_or_else(|| default_capacity(usable_bytes(&disk))),
             disk,
@@ -88,6 +93,9 @@ impl Mirrors {
             let url = quote(&mirror.secret_url().into());
             text += &format!("[[origin]]\nname = '{}'\nurl = {url}\n{}", mirror.name, mirror.further_keys());
             text.extend(mirror.preset.kind().map(|kind| format!("kind = '{kind}'\n")));
+            if mirror.is_well_known() && !self.revalidate {
+                text += "honor_max_age = true\n";
+            }
             if let Some(index) = with_port.iter().position(|other| *other == mirror) {
                 let mut own = *listen;
                 let port = own.port().checked_add(if own.port() == 0 { 0 } else { index as u16 + 1 });
@@ -216,6 +224,23 @@ mod tests {
         assert_eq!(ports(&["docker.io", "pypi.org", "ghcr.io"]), [Some(9341), None, Some(9342)]);
         assert_eq!(ports(&["pypi.org", "ghcr.io", "test.pypi.org"]), [9342, 9341, 9343].map(Some));
         assert!(mirrors(&["docker.io"], "127.0.0.1:65535").file().is_err());
+    }
+
+    #[test]
+    fn only_well_known_hosts_skip_revalidations_and_a_flag_turns_that_off() {
+        let honors = |url: &str, revalidate| {
+            let file = Mirrors { revalidate, ..mirrors(&[url], "") }.file().unwrap();
+            let origins = content_part::Config::read(&file.document()).unwrap().origins;
+            origins.values().any(
+                |place| matches!(place, content_part::config::Place::Web(web) if web.rules.honor_max_age),
+            )
+        };
+        for url in ["docker.io", "pypi.org", "hf.co", "crates.io"] {
+            assert!(honors(url, false) && !honors(url, true), "{url}");
+        }
+        for url in ["pypi=pypi.example", "charts.example", "s3.amazonaws.com"] {
+            assert!(!honors(url, false), "{url}");
+        }
     }
 
     #[test]

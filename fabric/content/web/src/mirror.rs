@@ -134,6 +134,12 @@ impl Mirror {
         &self.url[Position::BeforeHost..Position::AfterPort]
     }
 
+    /// Whether the server is a well-known public service. The patterns of Helm and S3 also match servers that replace files in place.
+    pub fn is_well_known(&self) -> bool {
+        !matches!(self.preset, Preset::Helm | Preset::S3)
+            && self.preset.knows(self.url.host_str().unwrap_or_default())
+    }
+
     /// Returns the keys of the origin that its `kind` does not set, as lines of TOML.
     pub fn further_keys(&self) -> String {
         let hosts = match (self.preset, self.authority()) {

@@ -133,7 +133,7 @@ impl Preset {
         Self::ALL.into_iter().find(|preset| preset.knows(host)).unwrap_or(Self::Http)
     }
 
-    fn knows(self, host: &str) -> bool {
+    pub(super) fn knows(self, host: &str) -> bool {
         self.hosts().iter().any(|pattern| matches(pattern, host))
     }
 
