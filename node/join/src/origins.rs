@@ -10,7 +10,7 @@ use http::Uri;
 use toml::{Table, Value};
 
 /// The keys that mean the same on every machine. Others are left out, such as `listen` and `tls`.
-pub const SHARED_KEYS: [&str; 24] = [
+pub const SHARED_KEYS: [&str; 25] = [
     "name",
     "url",
     "registries",
@@ -21,6 +21,7 @@ pub const SHARED_KEYS: [&str; 24] = [
     "group",
     "host",
     "shared",
+    "trust_peers",
     "remember_s",
     "honor_max_age",
     "grace_s",

@@ -7,7 +7,9 @@
 //! | `peers` | answers the requests of other nodes |
 //! | `commands` | `where`, `ls`, `forget` and pins |
 //! | `hub` | learns which models are public, and finds them in an outage |
-//! | `get` | `GET` and `HEAD`: lookup, revalidation, miss |
+//! | `get` | `GET` and `HEAD`: a hit or a miss |
+//! | `adopt` | takes a body that a peer sends by name |
+//! | `authorize` | lookup and revalidation |
 //! | `admit` | caches a new response while it passes |
 //! | `serve` | serves a response from the cache |
 //! | `public` | asks a registry whether an image is public |
@@ -22,12 +24,15 @@
 //! | `login` | the node's own tokens for a registry |
 //! | `permits`, `health`, `metrics`, `recent` | each origin's recent permissions, timeouts, counters and problems |
 //! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
+//! | `grants` | the downloads that have begun |
 //! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
 //! | `client`, `connector`, `dial`, `trust` | connections to origins, also through a proxy, and their certificates |
 //! | `spelling` | the case of header names |
 //! | `response`, `error` | builds responses, and names failures |
 
 mod admit;
+mod adopt;
+mod authorize;
 mod cache;
 mod client;
 mod commands;
@@ -41,6 +46,7 @@ mod exchange;
 mod feed;
 mod gate;
 mod get;
+mod grants;
 mod health;
 mod hub;
 mod index;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use headers::{ContentLength, ContentRange, Date, HeaderMapExt as _, LastModified};
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderValue};
+use naming::Digest;
 
 use crate::fields::{has_directive, words};
 use crate::{Reason, Sha256, vendor};
@@ -100,6 +101,11 @@ impl Body {
             Validator::Digest(digest) => Some(digest),
             _ => None,
         }
+    }
+
+    /// Returns the digest of the [identity](Self::identity), by which peers name this version.
+    pub fn version(&self) -> Digest {
+        Digest::of(&self.identity())
     }
 
     /// Returns bytes that differ for any two versions with strong validators.

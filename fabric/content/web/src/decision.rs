@@ -184,6 +184,31 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
     })
 }
 
+/// Whether a peer gets a body *by name*: without a revalidation at this node, because the peer revalidates for its client.
+///
+/// `was_granted` tells whether the same credentials have begun to download this version here.
+pub fn may_serve_by_name(request: &Request, record: &Record, was_granted: bool) -> bool {
+    request.method == Method::GET
+        && record.body.validator != Validator::Weak
+        && (record.is_public || request.rules.trust_peers || was_granted)
+}
+
+/// Whether the requests that have waited for this response, and cannot use it, go to the origin at once. Otherwise they coalesce again.
+pub fn releases_waiters(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
+    /// Maximum length of a cacheable body that each waiter may fetch for itself.
+    const MAX_BYTES: u64 = 8 * CHUNK_LEN;
+    match status.as_u16() {
+        // These are about the first client's own condition or range.
+        304 | 412 | 416 => false,
+        // Many clients send their login only after a challenge.
+        401 if request.is_anonymous() => false,
+        _ => {
+            !is_unavailable(status)
+                && !Part::of(status, response).is_ok_and(|part| part.body.length > MAX_BYTES)
+        }
+    }
+}
+
 impl Probe {
     /// Returns the method and the headers to send. A client's own conditions stay, and a 304 is then about the client's cache.
     pub fn request(self, request: &Request, record: &Record) -> (Method, HeaderMap) {

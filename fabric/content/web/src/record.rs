@@ -143,6 +143,13 @@ impl Record {
         Some(Self { is_public: false, ..record })
     }
 
+    /// Returns a peer's record as this node stores it, if it is the variant for the request by this node's own rules.
+    pub fn adopted_by(mut self, request: &Request) -> Option<Self> {
+        // The peer's name may come from a release that had other rules for sharing.
+        self.object = object(&request.key, &self.body, self.audience, &self.variant, &[]).ok()?;
+        (self.body.validator != Validator::Weak && self.is_variant_for(request)).then_some(self)
+    }
+
     /// Returns the record with the links in its headers pointed at the address that a request has used.
     pub fn rebased(mut self: Arc<Self>, request: &Request) -> Arc<Self> {
         let is_other = |old: &&Base| old.node != request.node || old.front != request.front;

@@ -52,6 +52,8 @@ pub struct Rules {
     pub harmless_headers: Vec<HeaderName>,
     /// Whether each URL has one body for all clients that may read it.
     pub shared: bool,
+    /// Whether other nodes get private bodies without a revalidation at this node.
+    pub trust_peers: bool,
     /// Whether public content skips revalidation while it is [fresh](crate::freshness).
     pub honor_max_age: bool,
     /// How long after the origin's last permission the same credentials may read during an outage.

@@ -23,7 +23,7 @@ const MAX_REMEMBER_S: u64 = 60;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 24] = [
+const KEYS: [&str; 25] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -45,6 +45,7 @@ const KEYS: [&str; 24] = [
     "indexes",
     "harmless_headers",
     "shared",
+    "trust_peers",
     "honor_max_age",
     "grace_s",
     "proxy",
@@ -231,6 +232,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
         rules.link_credentials = sends.value;
     }
     rules.shared = table.boolean("shared").is_some_and(|shared| shared.value);
+    rules.trust_peers = table.boolean("trust_peers").is_some_and(|trusts| trusts.value);
     rules.honor_max_age = table.boolean("honor_max_age").is_some_and(|honors| honors.value);
     rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {

@@ -102,7 +102,8 @@ impl Get<'_> {
         }
         let (status, headers) = (response.status(), response.headers().clone());
         self.remember(&selection, &None, &headers);
-        let body = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
+        let body =
+            Reader::new(cache, request, selection.clone(), None).follow(response, from, memory).body(None);
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache.records.insert(&request.http, &record, request.began).await;
         self.confirm(&record, from).await;

@@ -12,6 +12,7 @@ use node_budget::{Priority, Reservation};
 
 use super::download::Downloads;
 use super::gate::Gates;
+use super::grants::Grants;
 use super::objects::Objects;
 use super::records::Records;
 use super::request::{Request, Role};
@@ -33,6 +34,7 @@ pub(super) struct Cache {
     pub(super) objects: Objects,
     pub(super) downloads: Arc<Downloads>,
     pub(super) gates: Arc<Gates>,
+    pub(super) grants: Grants,
     pub(super) upstream: Upstream,
     /// The commit in each cached description of a hub's revision, by the name of its object.
     pub(super) commits: NameTable<Option<String>>,
@@ -54,6 +56,7 @@ impl Cache {
             upstream: Upstream::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
             downloads: Arc::default(),
             gates: Arc::default(),
+            grants: Grants::new(),
             commits: name_table(COMMIT_BYTES),
             max_unattended: config.capacity() / 4,
             content,

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use fabric_content::Stripe;
 use fabric_content::chunk::CHUNK_LEN;
-use naming::Name;
+use naming::{Name, NodeId};
 use node_budget::Reservation;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 
@@ -45,6 +45,7 @@ impl Downloads {
                 moved: Notify::new(),
                 requests: Mutex::default(),
                 check: DigestCheck::default(),
+                first_peer: OnceLock::new(),
             });
             downloads.insert(object.clone(), Arc::downgrade(&download));
             download
@@ -69,6 +70,8 @@ pub(super) struct Download {
     /// The locks of the requests for gaps, by their first byte.
     requests: Mutex<HashMap<u64, Weak<AsyncMutex<()>>>>,
     pub(super) check: DigestCheck,
+    /// The first peer that has sent bytes. It is the last resort if other sources refuse the rest.
+    pub(super) first_peer: OnceLock<NodeId>,
 }
 
 #[derive(Default)]

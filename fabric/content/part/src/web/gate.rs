@@ -19,7 +19,7 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(25);
 type Key = (Name, Option<HeaderValue>);
 
 #[derive(Default)]
-pub(super) struct Gates(Mutex<HashMap<Key, watch::Sender<()>>>);
+pub(super) struct Gates(Mutex<HashMap<Key, watch::Sender<bool>>>);
 
 /// Held by the reader that asks. The others go on when it is dropped.
 pub(super) struct Gate {
@@ -27,24 +27,50 @@ pub(super) struct Gate {
     key: Key,
 }
 
+/// The part that a reader has at a gate.
+pub(super) enum Turn {
+    /// It is the first one.
+    First(Gate),
+    /// It has waited for the first one.
+    Waited,
+    /// It has waited, and goes straight to the origin if nothing was cached for it.
+    Released,
+}
+
+impl Turn {
+    pub(super) fn first(self) -> Option<Gate> {
+        if let Self::First(gate) = self { Some(gate) } else { None }
+    }
+}
+
+impl Gate {
+    /// Lets the waiters get [`Turn::Released`] when the gate is dropped.
+    pub(super) fn release_waiters(&self) {
+        if let Some(is_released) = self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).get(&self.key)
+        {
+            is_released.send_replace(true);
+        }
+    }
+}
+
 impl Gates {
-    /// Returns the gate to the first reader. Others wait until that reader has a reply, and get `None`.
+    /// Returns the gate to the first reader. Others wait until that reader has a reply.
     pub(super) async fn enter(
         self: &Arc<Self>,
         url: &Name,
         range: Option<&HeaderValue>,
         within: Duration,
-    ) -> Option<Gate> {
+    ) -> Turn {
         let key = (url.clone(), range.cloned());
         let mut first = match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()) {
             Entry::Occupied(first) => first.get().subscribe(),
             Entry::Vacant(free) => {
                 free.insert(watch::Sender::default());
-                return Some(Gate { gates: Arc::clone(self), key });
+                return Turn::First(Gate { gates: Arc::clone(self), key });
             }
         };
-        _ = timeout(within, first.changed()).await;
-        None
+        _ = timeout(within, first.wait_for(|_| false)).await;
+        if *first.borrow() { Turn::Released } else { Turn::Waited }
     }
 }
 
@@ -63,14 +89,20 @@ mod tests {
     #[tokio::test]
     async fn readers_of_the_same_range_wait_for_the_first() {
         let (gates, url) = (Arc::<Gates>::default(), "/web/host/a".parse::<Name>().unwrap());
-        let first = gates.enter(&url, None, CLIENT_TIMEOUT).await.expect("nobody else is there");
+        let first = gates.enter(&url, None, CLIENT_TIMEOUT).await.first().expect("nobody else is there");
         assert!(
-            gates.enter(&url, Some(&HeaderValue::from_static("bytes=1-")), CLIENT_TIMEOUT).await.is_some()
+            gates
+                .enter(&url, Some(&HeaderValue::from_static("bytes=1-")), CLIENT_TIMEOUT)
+                .await
+                .first()
+                .is_some()
         );
         let mut second = Box::pin(gates.enter(&url, None, CLIENT_TIMEOUT));
         assert!(second.as_mut().now_or_never().is_none());
+        first.release_waiters();
+        assert!(second.as_mut().now_or_never().is_none());
         drop(first);
-        assert!(matches!(second.now_or_never(), Some(None)));
-        assert!(gates.enter(&url, None, CLIENT_TIMEOUT).await.is_some());
+        assert!(matches!(second.now_or_never(), Some(Turn::Released)));
+        assert!(gates.enter(&url, None, CLIENT_TIMEOUT).await.first().is_some());
     }
 }

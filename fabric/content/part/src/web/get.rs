@@ -1,21 +1,45 @@
 //! `GET` and `HEAD`: carries out the [decisions](fabric_web::decision) for one request.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header};
-use axum::response::Response;
-use fabric_content::FetchedFrom;
-use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Verdict};
-use fabric_web::{Access, Outcome, Reason, Record, fields, registry};
+use axum::response::{IntoResponse as _, Response};
+use fabric_content::{FetchedFrom, Object};
+use fabric_web::decision::{self, Plan, Verdict};
+use fabric_web::{Outcome, Reason, fields, registry};
 
-use super::cache::{Cache, LOOKAHEAD};
+use super::adopt::Withheld;
+use super::authorize::{Authorization, observe};
+use super::cache::Cache;
+use super::earlier;
 use super::error::UpstreamError;
-use super::request::{Request, Role};
-use super::response::{discard, holding, respond};
+use super::gate::{self, Gate, Turn};
+use super::request::{ByName, Request, Role};
+use super::response::{holding, respond};
 use super::serve::{Answer, Found, Get, not_cached};
-use super::{earlier, gate, public};
+use super::tunnel::{FetchAlone, Named};
+
+/// Maximum number of times that a miss waits for another reader or takes a body by name. Either may bring an outdated version.
+const MAX_SHARED_ATTEMPTS: usize = 2;
+
+type Fetched = Result<(Response, FetchedFrom), UpstreamError>;
+/// The answer, or the next attempt to get one.
+type Step = ControlFlow<Answer, Miss>;
+
+/// A request whose bytes must be fetched.
+struct Miss {
+    /// The cached object that the origin has not confirmed.
+    outdated: Option<Object>,
+    by_name: ByName,
+}
+
+impl Miss {
+    fn reason(&self) -> Reason {
+        if self.outdated.is_some() { Reason::Changed } else { Reason::NotCached }
+    }
+}
 
 /// Answers a request that may use the cache.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
@@ -41,7 +65,8 @@ pub(super) async fn answer_stale(
     reason: Reason,
 ) -> Option<Answer> {
     let get = Get { cache, request, stamp: request.site.permits.now() };
-    get.serve_stale(&get.lookup().await?, reason).await
+    let found = get.lookup().await?;
+    Some(get.serve_allowed(&found, get.allow_stale(&found, reason).await?).await)
 }
 
 /// Gives the response with a blob of a registry its own URL as `Location`. ollama reads a blob only from there.
@@ -57,164 +82,162 @@ pub(super) fn point_at_blob(request: &Request, response: &mut Response) {
 
 impl Get<'_> {
     async fn run(self) -> Answer {
-        let found = self.lookup().await;
-        if let Some(found) = &found
-            && let Some(answer) = self.handle_cached(found).await?
-        {
-            return Ok(answer);
+        let mut step = match self.lookup().await {
+            Some(found) => self.handle_cached(&found).await,
+            None => Continue(self.first_miss()),
+        };
+        let mut attempts = 0..MAX_SHARED_ATTEMPTS;
+        loop {
+            step = match step {
+                Break(answer) => return answer,
+                Continue(_) if self.request.role == Role::Holder => return Ok(not_cached()),
+                Continue(miss) if attempts.next().is_some() => Box::pin(self.handle_miss(miss)).await,
+                Continue(miss) => {
+                    Box::pin(self.fetch_shared(Miss { by_name: ByName::Never, ..miss }, None)).await
+                }
+            };
         }
-        if self.request.role == Role::Holder {
-            return Ok(not_cached());
-        }
-        Box::pin(self.handle_miss(found)).await
     }
 
-    /// Returns the record for this request, with what the cache has of its bytes.
-    async fn lookup(self) -> Option<Found> {
-        let Self { cache, request, stamp } = self;
-        let mut known = cache.records.lookup(&request.http).await;
-        if let (None, Some(former)) = (&known, &request.former_key) {
-            Box::pin(cache.records.adopt(former, &request.http.key)).await;
-            known = cache.records.lookup(&request.http).await;
-        }
-        let is_borrowed = known.is_none();
-        let record = match known {
-            Some(record) => record.rebased(&request.http),
-            None => {
-                let digest =
-                    cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);
-                let verified = cache.verified(request, digest).await?;
-                let mut record = verified.borrowed_by(&request.http)?;
-                // Images share layers, and a client pulls each of them from only one repository.
-                record.is_public =
-                    request.http.rules.is_blob(&request.http.path) && cache.is_public(&verified.object).await;
-                Arc::new(record)
-            }
-        };
-        let selection = decision::select(&request.http, &record)?;
-        let (coverage, verified) = cache.locate(request, &selection, LOOKAHEAD).await;
-        let (http, permits) = (&request.http, &request.site.permits);
-        let cached = Cached {
-            selection,
-            coverage,
-            confirmed: permits.confirmed(http, &record, stamp),
-            freshness: record.freshness.and_then(|freshness| freshness.at(SystemTime::now())),
-            is_permitted: !is_borrowed
-                && permits.covers(http, request.client, &record, stamp)
-                && !cache.records.was_written(&http.key),
-        };
-        Some(Found { cached, verified, is_borrowed })
+    fn first_miss(self) -> Miss {
+        let by_name = if self.request.by_name == ByName::Never { ByName::Any } else { self.request.by_name };
+        Miss { outdated: None, by_name }
     }
 
-    /// Answers with the help of a record. `None`: the request is a miss after all.
-    async fn handle_cached(self, found: &Found) -> Result<Option<(Outcome, Response)>, UpstreamError> {
-        let (cached, request) = (&found.cached, self.request);
-        let probe = match decision::plan(&request.http, cached) {
-            Plan::Hit => return self.serve_alone(found, Outcome::Hit).await.map(Some),
-            Plan::Revalidate(probe) => probe,
-            Plan::Miss => return Ok(None),
-        };
-        let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
-        let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
-        let result = if may_serve_stale {
-            request.site.state.health.guard(revalidation).await
-        } else {
-            Box::pin(revalidation).await
-        };
-        let (reason, failure) = match result {
-            Ok((Verdict::Confirmed { headers, renews }, response)) => {
-                return self.serve_confirmed(found, headers, renews, response).await.map(Some);
+    /// Answers with the help of a record.
+    async fn handle_cached(self, found: &Found) -> Step {
+        match self.authorize(found).await {
+            Authorization::Allowed(allowed) => Break(self.serve_allowed(found, allowed).await),
+            Authorization::Unavailable(failure, reason) if self.request.site.server.is_some() => {
+                let failure = failure.map(|response| (response, FetchedFrom::Origin));
+                Break(Box::pin(self.handle_response(failure, reason)).await)
             }
-            Ok((Verdict::Forward, response)) => {
-                let miss = match &cached.selection.record {
-                    record if record.has_body_of(response.status(), response.headers()) => Reason::NotCached,
-                    record if record.has_validator() => Reason::Changed,
-                    _ => Reason::NoValidator,
-                };
-                return Box::pin(self.admit(response, FetchedFrom::Origin, miss)).await.map(Some);
-            }
-            Ok((Verdict::Refetch | Verdict::Retry(_), response)) => {
-                discard(response).await;
-                return Ok(None);
-            }
-            Ok((Verdict::Unavailable, response)) => (Reason::OriginError, Ok(response)),
-            Err(error) => (error.reason(), Err(error)),
-        };
-        if let Some(answer) = self.serve_stale(found, reason).await {
-            return answer.map(Some);
+            other => Box::pin(self.handle_unconfirmed(found, other)).await,
         }
-        // The node with the origin knows its rules, and may serve the request after all.
-        if request.site.server.is_none() {
-            return Ok(None);
-        }
-        let failure = failure.map(|mut response| {
-            if probe == Probe::Head {
-                response.headers_mut().remove(header::CONTENT_LENGTH);
-            }
-            (response, FetchedFrom::Origin)
-        });
-        Box::pin(self.handle_response(failure, reason)).await.map(Some)
     }
 
-    async fn serve_stale(self, found: &Found, reason: Reason) -> Option<Answer> {
-        let Self { cache, request, .. } = self;
-        // Without the origin, a gap far into the body would cut the response.
-        if !decision::may_serve_stale(&request.http, &found.cached, SystemTime::now())
-            || cache.records.is_superseded(&request.http, &found.cached.selection.record).await
-            || cache.locate(request, &found.cached.selection, u64::MAX).await.0 != Coverage::Complete
-        {
-            return None;
+    /// Answers with a body that a peer sends by name.
+    async fn handle_withheld(self, found: &Found, withheld: Withheld, miss: Reason) -> Step {
+        match self.authorize(found).await {
+            Authorization::Allowed(allowed) => Break(Ok(self.release(withheld, allowed, miss))),
+            other => {
+                drop(withheld);
+                self.handle_unconfirmed(found, other).await
+            }
         }
-        Some(self.serve_alone(found, Outcome::Stale(reason)).await)
     }
 
-    /// Answers a request whose bytes this node does not have, or has only in the outdated version `first`.
-    async fn handle_miss(self, first: Option<Found>) -> Answer {
+    /// Goes on without the body of a record.
+    async fn handle_unconfirmed(self, found: &Found, authorization: Authorization) -> Step {
+        let outdated = Some(found.cached.selection.record.object.clone());
+        match authorization {
+            Authorization::Forward(response, miss) => {
+                Break(self.admit(response, FetchedFrom::Origin, miss).await)
+            }
+            Authorization::Outdated(by_name) => Continue(Miss { outdated, by_name }),
+            // A peer may reach the origin, or may serve the request by its own rules for an outage.
+            Authorization::Unavailable(..) => Continue(Miss { outdated, by_name: ByName::Never }),
+            _ => Continue(self.first_miss()),
+        }
+    }
+
+    /// Waits for an equal request that is under way, or else fetches for all that follow.
+    async fn handle_miss(self, miss: Miss) -> Step {
         let Self { cache, request, .. } = self;
         let http = &request.http;
-        let first = first.filter(|first| decision::plan(http, &first.cached) != Plan::Miss);
-        let is_login = self.login_during_outage().is_some();
-        let mut gate = None;
-        if http.method == Method::GET && !is_login && cache.records.may_collapse(http) {
-            let within = if request.is_from_peer { gate::PEER_TIMEOUT } else { gate::CLIENT_TIMEOUT };
-            gate = cache.gates.enter(&http.key, fields::range(&http.headers), within).await;
-            earlier::adopt(cache, request).await;
-            // Another reader may have had its response meanwhile.
-            let object = |found: &Found| found.cached.selection.record.object.clone();
-            let is_new = |found: &Found| {
-                decision::plan(http, &found.cached) != Plan::Miss
-                    && first.as_ref().map(object) != Some(object(found))
-            };
-            if let Some(found) = self.lookup().await.filter(is_new) {
-                gate = None;
-                if let Some(answer) = self.handle_cached(&found).await? {
-                    return Ok(answer);
-                }
+        if http.method != Method::GET
+            || self.login_during_outage().is_some()
+            || !cache.records.may_collapse(http)
+        {
+            return Box::pin(self.fetch_shared(miss, None)).await;
+        }
+        let within = if request.is_from_peer { gate::PEER_TIMEOUT } else { gate::CLIENT_TIMEOUT };
+        let turn = cache.gates.enter(&http.key, fields::range(&http.headers), within).await;
+        earlier::adopt(cache, request).await;
+        let is_released = matches!(turn, Turn::Released) && request.site.server.is_some();
+        // Another reader may have had its response meanwhile.
+        let found = self
+            .lookup()
+            .await
+            .filter(|found| miss.outdated.as_ref() != Some(&found.cached.selection.record.object));
+        match found.map(|found| (decision::plan(http, &found.cached), found)) {
+            None if is_released => {}
+            // A cached 404 or redirect has no bytes to share.
+            Some((Plan::Revalidate(_), found))
+                if is_released && found.cached.selection.range.is_empty() && request.can_fetch_alone => {}
+            None | Some((Plan::Miss, _)) => return Box::pin(self.fetch_shared(miss, turn.first())).await,
+            Some((_, found)) => {
+                drop(turn);
+                return self.handle_cached(&found).await;
             }
         }
-        let mut fetched = self.fetch(is_login).await;
+        Break(Box::pin(self.fetch_alone(miss.reason())).await)
+    }
+
+    /// Fetches from the source that the route names. Equal requests wait at the `gate`.
+    async fn fetch_shared(self, miss: Miss, gate: Option<Gate>) -> Step {
+        let mut by_name = if self.takes_by_name() { miss.by_name } else { ByName::Never };
+        let fetched = loop {
+            match self.fetch(by_name).await {
+                Ok((response, _)) if response.extensions().get::<FetchAlone>().is_some() => {
+                    drop(gate.inspect(Gate::release_waiters));
+                    return Break(Box::pin(self.fetch_alone(miss.reason())).await);
+                }
+                Ok((response, from)) if response.extensions().get::<Named>().is_some() => {
+                    if let Some((found, withheld)) = self.adopt(response, from, by_name).await {
+                        drop(gate);
+                        return Box::pin(self.handle_withheld(&found, withheld, miss.reason())).await;
+                    }
+                    by_name = ByName::Never;
+                }
+                fetched => break fetched,
+            }
+        };
+        if let (Some(gate), Ok((response, _))) = (&gate, &fetched)
+            && decision::releases_waiters(&self.request.http, response.status(), response.headers())
+        {
+            gate.release_waiters();
+        }
+        Break(self.handle_fetched(fetched, miss.reason()).await.map(|(outcome, response)| {
+            // An index gets its record only at its end, so the other readers wait for its body.
+            let is_index = matches!(outcome, Outcome::Miss(_))
+                && !response.headers().contains_key(header::CONTENT_LENGTH);
+            match gate.filter(|_| is_index) {
+                Some(gate) => (outcome, response.map(|body| holding(body, gate))),
+                None => (outcome, response),
+            }
+        }))
+    }
+
+    /// Goes straight to the origin, or tells the asking peer to do so.
+    async fn fetch_alone(self, miss: Reason) -> Answer {
+        if self.request.can_fetch_alone {
+            let mut response = StatusCode::NO_CONTENT.into_response();
+            response.extensions_mut().insert(FetchAlone);
+            return Ok((Outcome::Bypass(Reason::Status), response));
+        }
+        let fetched = self.cache.upstream.relay(self.request, Body::empty()).await;
+        self.handle_fetched(fetched, miss).await
+    }
+
+    /// Notes what a new response tells about the cached one, and answers with it.
+    async fn handle_fetched(self, mut fetched: Fetched, miss: Reason) -> Answer {
+        let Self { cache, request, .. } = self;
         if let Ok((response, from)) = &mut fetched
-            && let Some(record) = cache.records.lookup(http).await
+            && let Some(record) = cache.records.lookup(&request.http).await
         {
             observe(cache, request, &record, &Verdict::Forward, response, *from).await;
         }
-        let miss = if first.is_some() { Reason::Changed } else { Reason::NotCached };
-        let (outcome, response) = self.handle_response(fetched, miss).await?;
-        // An index gets its record only at its end, so the other readers wait for its body.
-        let is_index =
-            matches!(outcome, Outcome::Miss(_)) && !response.headers().contains_key(header::CONTENT_LENGTH);
-        Ok(match gate.filter(|_| is_index) {
-            Some(gate) => (outcome, response.map(|body| holding(body, gate))),
-            None => (outcome, response),
-        })
+        self.handle_response(fetched, miss).await
     }
 
     /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer for a `HEAD`.
-    async fn fetch(self, is_login: bool) -> Result<(Response, FetchedFrom), UpstreamError> {
+    async fn fetch(self, by_name: ByName) -> Fetched {
+        let is_login = self.login_during_outage().is_some();
         let Self { cache, request, .. } = self;
         let fetch = || {
             let (cache, request) = (Arc::clone(cache), Arc::clone(request));
-            async move { cache.upstream.fetch(&request).await }
+            async move { cache.upstream.fetch(&request, by_name).await }
         };
         let holders = match request.http.method == Method::HEAD {
             true => cache.upstream.holders(request).await,
@@ -237,11 +260,7 @@ impl Get<'_> {
     }
 
     /// Answers with the result of the client's own request. During an outage, the node stands in for the login of a registry.
-    async fn handle_response(
-        self,
-        fetched: Result<(Response, FetchedFrom), UpstreamError>,
-        miss: Reason,
-    ) -> Answer {
+    async fn handle_response(self, fetched: Fetched, miss: Reason) -> Answer {
         let outage = match &fetched {
             Ok((response, _)) => decision::is_unavailable(response.status()).then_some(Reason::OriginError),
             Err(error) => Some(error.reason()),
@@ -259,58 +278,5 @@ impl Get<'_> {
         let basic = self.request.site.server.as_ref()?.basic_challenge.get();
         let (status, headers, body) = registry::login_during_outage(&self.request.http, basic)?;
         Some(respond(status, headers, body.into()))
-    }
-}
-
-/// Sends probes to the origin until one settles what the client gets.
-async fn revalidate(
-    cache: Arc<Cache>,
-    request: Arc<Request>,
-    cached: Cached,
-    mut probe: Probe,
-) -> Result<(Verdict, Response), UpstreamError> {
-    let record = &cached.selection.record;
-    loop {
-        let (method, headers) = probe.request(&request.http, record);
-        let response = cache.upstream.send(&request, method, headers, Body::empty()).await?;
-        match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
-            Verdict::Retry(next) => {
-                discard(response).await;
-                probe = next;
-            }
-            verdict => {
-                observe(&cache, &request, record, &verdict, &response, FetchedFrom::Origin).await;
-                return Ok((verdict, response));
-            }
-        }
-    }
-}
-
-/// Notes what a response tells about who may get a record without the origin.
-fn observe<'a>(
-    cache: &'a Arc<Cache>,
-    request: &'a Arc<Request>,
-    record: &'a Record,
-    verdict: &Verdict,
-    response: &Response,
-    from: FetchedFrom,
-) -> impl Future<Output = ()> + use<'a> {
-    let (http, status, headers) = (&request.http, response.status(), response.headers());
-    if decision::revokes(record, verdict, status, headers) {
-        request.site.permits.revoke(http, request.client, record);
-    }
-    let access = decision::is_public(http, record, verdict, status, headers).map(|is_public| {
-        if is_public { request.public_access(record, response, from) } else { Access::Private }
-    });
-    // The future cannot borrow the response, whose body is not `Sync`.
-    async move {
-        let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };
-        Box::pin(cache.records.set_access(http, record, access, request.began)).await;
-        // A registry may have refused only this client's token, or only a `HEAD`.
-        if !http.is_anonymous()
-            && let Some(closed) = cache.records.lookup(http).await
-        {
-            Box::pin(public::recheck(cache, request, &closed)).await;
-        }
     }
 }

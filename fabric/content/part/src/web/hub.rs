@@ -172,8 +172,11 @@ async fn keep_body(cache: &Cache, object: &Object) -> bool {
 
 /// Sends an anonymous request through the cache, which notes the response as it does for any client.
 async fn run_check(cache: Arc<Cache>, check: Arc<Request>) -> Option<()> {
-    let _first =
-        cache.gates.enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT).await?;
+    let _first = cache
+        .gates
+        .enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
+        .await
+        .first()?;
     let (_, response) = get::answer(&cache, &check).await.ok()?;
     // Anonymous clients share their rate limit with these checks.
     if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {

@@ -10,7 +10,7 @@ use fabric_content::Stripe;
 use fabric_quic::{ChunkSender, IncomingStream};
 use fabric_web::{Sha256, fields};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
-use naming::NodeId;
+use naming::{Digest, NodeId};
 use node_budget::Lane;
 use node_part::BoxError;
 use node_part::http::Peer;
@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Web;
 use super::client::before_reading;
 use super::pipe::{self, Pipe, Side, Window, send_over_tcp};
-use super::request::{Request, Role};
+use super::request::{ByName, Request, Role};
 use super::sites::Target;
 use super::spelling::Spelling;
 use super::tunnel::{RequestHeader, ResponseHeader};
@@ -109,6 +109,12 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     (request.role, request.is_from_peer, request.is_own) = (role, true, false);
     request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
     request.stripe = header.stripe.and_then(|index| Stripe::BOTH.get(index as usize).copied());
+    request.by_name = match header.by_name.as_deref() {
+        None => ByName::Never,
+        Some([]) => ByName::Any,
+        Some(version) => ByName::Version(Digest::from_bytes(version.try_into().ok()?)),
+    };
+    request.can_fetch_alone = header.can_fetch_alone;
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;

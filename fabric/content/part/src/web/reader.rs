@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::body::Body;
 use axum::response::Response;
@@ -59,8 +60,14 @@ impl Reader {
         let (stripe, mut rest) = (request.stripe_of(&selection), selection.range.clone());
         rest.start = stripe.map_or(rest.start, |stripe| stripe.next(rest.start));
         let position = download.add_reader(&rest);
-        let source =
-            Source { cache: Arc::clone(cache), request: Arc::clone(request), selection, verified, download };
+        let source = Source {
+            cache: Arc::clone(cache),
+            request: Arc::clone(request),
+            selection,
+            verified,
+            download,
+            is_authorized: AtomicBool::new(false),
+        };
         Self {
             source: Arc::new(source),
             position,
@@ -89,14 +96,15 @@ impl Reader {
         Ok((from, reader.body(Some(first))))
     }
 
-    /// Lets a response with just the selected bytes fill the object, and returns the body that follows it.
-    pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: Reservation) -> Body {
+    /// Lets a response with just the selected bytes fill the object.
+    pub(super) fn follow(self, response: Response, from: FetchedFrom, memory: Reservation) -> Self {
         transfer::begin(&self.source, response, from, memory);
-        Self { may_wait: true, ..self }.body(None)
+        Self { may_wait: true, ..self }
     }
 
-    /// An error cuts the connection, so that nobody takes a part for the whole.
-    fn body(self, first: Option<Bytes>) -> Body {
+    /// Releases the bytes to the client, after those that were read `first`. An error cuts the connection, so that nobody takes a part for the whole.
+    pub(super) fn body(self, first: Option<Bytes>) -> Body {
+        self.source.is_authorized.store(true, Ordering::Relaxed);
         let rest = stream::try_unfold(self, async |mut reader| {
             if reader.rest.is_empty() {
                 return Ok::<_, ReadError>(None);

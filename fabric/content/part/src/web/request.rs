@@ -17,7 +17,7 @@ use fabric_web::decision::Selection;
 use fabric_web::{Access, Freshness, Record, cookies, fields, hub, name, outcome};
 use headers::HeaderMapExt as _;
 use http_body_util::BodyExt as _;
-use naming::{Name, NodeId};
+use naming::{Digest, Name, NodeId};
 use node_part::http::Peer;
 
 use super::exchange::Sender;
@@ -41,6 +41,24 @@ pub(super) enum Role {
     Relay = 3,
 }
 
+/// The versions that a peer may send [by name](fabric_web::decision::may_serve_by_name).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ByName {
+    /// None. The peer revalidates, as all nodes up to version 0.3.0 do.
+    Never,
+    /// The one that the peer has.
+    Any,
+    /// Only this [version](fabric_web::Body::version).
+    Version(Digest),
+}
+
+impl ByName {
+    /// Whether another version than that of `record` is wanted.
+    pub(super) fn excludes(self, record: &Record) -> bool {
+        matches!(self, Self::Version(wanted) if wanted != record.body.version())
+    }
+}
+
 /// A request without its body.
 pub(crate) struct Request {
     /// The request as the decisions see it.
@@ -61,6 +79,10 @@ pub(crate) struct Request {
     with_sources: bool,
     /// The only stripe that the peer wants.
     pub(super) stripe: Option<Stripe>,
+    /// The versions that the peer takes by name.
+    pub(super) by_name: ByName,
+    /// Whether the peer can go to the origin itself, if the response turns out to be of no use to others.
+    pub(super) can_fetch_alone: bool,
     /// The nodes that have passed the request on.
     pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
@@ -103,6 +125,8 @@ impl Request {
             is_own: peer.ends.is_none(),
             with_sources,
             stripe: None,
+            by_name: ByName::Never,
+            can_fetch_alone: false,
             hops: Vec::new(),
             route: OnceLock::new(),
         })
@@ -118,6 +142,8 @@ impl Request {
             spelling: self.spelling.clone(),
             site: Arc::clone(&self.site),
             former_key,
+            by_name: ByName::Never,
+            can_fetch_alone: false,
             hops: self.hops.clone(),
             route: OnceLock::new(),
             ..*self

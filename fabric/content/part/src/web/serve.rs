@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
@@ -31,6 +31,15 @@ pub(super) struct Found {
     pub(super) is_borrowed: bool,
 }
 
+/// A cached response that a request may get, still without its body.
+pub(super) struct Allowed {
+    pub(super) selection: Selection,
+    pub(super) headers: HeaderMap,
+    pub(super) outcome: Outcome,
+    /// The facts that a peer gets beside the headers.
+    pub(super) extensions: Extensions,
+}
+
 /// One request on its way through the cache.
 #[derive(Clone, Copy)]
 pub(super) struct Get<'a> {
@@ -40,14 +49,14 @@ pub(super) struct Get<'a> {
 }
 
 impl Get<'_> {
-    /// Serves a record that the origin has just confirmed with `response`.
-    pub(super) async fn serve_confirmed(
+    /// Notes and returns the permission for a record that the origin has just confirmed with `response`.
+    pub(super) async fn allow_confirmed(
         self,
         found: &Found,
         mut headers: HeaderMap,
         renews: bool,
         response: Response,
-    ) -> Answer {
+    ) -> Allowed {
         let Self { cache, request, .. } = self;
         let (mut selection, status) = (found.cached.selection.clone(), response.status());
         let fresh = response.headers();
@@ -69,7 +78,7 @@ impl Get<'_> {
         self.remember(&selection, &found.verified, &fresh);
         let outcome =
             if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
-        self.serve(&selection, &found.verified, headers, outcome).await
+        Allowed { selection, headers, outcome, extensions: Extensions::new() }
     }
 
     /// Notes the origin's permission for later requests and for an outage.
@@ -98,22 +107,35 @@ impl Get<'_> {
         }
     }
 
-    /// Serves a record without a response of the origin.
-    pub(super) async fn serve_alone(self, found: &Found, outcome: Outcome) -> Answer {
+    /// Returns the permission for a record without a response of the origin.
+    pub(super) fn allow_alone(self, found: &Found, outcome: Outcome) -> Allowed {
         let Cached { selection, confirmed, freshness, .. } = &found.cached;
-        let mut headers = selection.headers(&HeaderMap::new());
+        let (mut headers, mut extensions) = (selection.headers(&HeaderMap::new()), Extensions::new());
         headers.extend(
             freshness.map(Freshness::age).or(*confirmed).map(|age| (header::AGE, age.as_secs().into())),
         );
-        if selection.record.is_known_to(&self.request.http.headers) {
+        if let Some(freshness) = freshness.filter(|_| self.request.is_from_peer) {
+            extensions.insert(freshness);
+        }
+        Allowed { selection: selection.clone(), headers, outcome, extensions }
+    }
+
+    /// Serves an allowed response from the cache. If the origin has not seen the client's conditions, the cache applies them.
+    pub(super) async fn serve_allowed(self, found: &Found, allowed: Allowed) -> Answer {
+        let Allowed { selection, headers, outcome, extensions } = allowed;
+        let Self { cache, request, .. } = self;
+        if matches!(outcome, Outcome::Hit | Outcome::Stale(_))
+            && selection.record.is_known_to(&request.http.headers)
+        {
             let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
             return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
-        let (outcome, mut response) = self.serve(selection, &found.verified, headers, outcome).await?;
-        if let Some(freshness) = freshness.filter(|_| self.request.is_from_peer) {
-            response.extensions_mut().insert(freshness);
+        let (served, mut response) = self.serve(&selection, &found.verified, headers, outcome).await?;
+        if request.is_from_peer && request.http.method == Method::GET && served == outcome {
+            cache.grants.insert(&request.http, &selection.record);
+            response.extensions_mut().extend(extensions);
         }
-        Ok((outcome, response))
+        Ok((served, response))
     }
 
     /// Serves cached bytes. If they cannot be read, the client gets the origin's response.

@@ -3,9 +3,10 @@
 use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::{Fault, FetchedFrom, Object, Stripe};
@@ -20,7 +21,8 @@ use super::download::Download;
 use super::error::UpstreamError;
 use super::feed::Feed;
 use super::objects::Segment;
-use super::request::Request;
+use super::request::{ByName, Request, Role};
+use super::tunnel::Tunneled;
 use super::upstream::{Routed, Wanted};
 
 /// Requests in a row that may bring no new byte.
@@ -51,6 +53,8 @@ pub(super) struct Source {
     /// The object whose bytes were found to have the body's digest. It may belong to another URL, and is read first.
     pub(super) verified: Option<Object>,
     pub(super) download: Arc<Download>,
+    /// Whether the client may get the bytes. Until then they may be outdated, and are not worth fetching without a reader.
+    pub(super) is_authorized: AtomicBool,
 }
 
 /// The body of a response with bytes of the object.
@@ -91,39 +95,84 @@ impl Source {
         &self.selection.record.object
     }
 
-    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
+    /// Requests a range from the source that the route names, or else from the peer at which the download began.
     pub(super) async fn request_range(
         &self,
         range: Range<u64>,
         stripe: Option<Stripe>,
     ) -> Result<Incoming, ReadError> {
+        let error = match self.request_routed(&range, stripe).await {
+            Ok(incoming) => return Ok(incoming),
+            Err(error) => error,
+        };
+        self.cache.records.expire(&self.request.http.key, &self.selection.record).await;
+        Box::pin(self.request_first_peer(&range, stripe)).await.ok_or(error)
+    }
+
+    async fn request_first_peer(&self, range: &Range<u64>, stripe: Option<Stripe>) -> Option<Incoming> {
+        let node = *self.download.first_peer.get().filter(|node| !self.request.hops.contains(node))?;
+        let headers = self.headers(range, !self.request.http.fixes_range());
+        let response = self
+            .cache
+            .upstream
+            .ask_peer(node, Tunneled { stripe, ..self.tunneled(&headers, Role::Parent) })
+            .await
+            .ok()?;
+        self.accept(response, FetchedFrom::Node(node), range.start)
+    }
+
+    /// Returns the client's headers, with `range` in place of its own if the request `narrows`.
+    fn headers(&self, range: &Range<u64>, narrows: bool) -> HeaderMap {
+        let mut headers = self.request.http.headers.clone();
+        if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
+            headers.typed_insert(range);
+        }
+        headers
+    }
+
+    /// Returns a request for more bytes of this version. They need no new permission.
+    fn tunneled<'a>(&'a self, headers: &'a HeaderMap, role: Role) -> Tunneled<'a> {
+        let by_name = ByName::Version(self.selection.record.body.version());
+        Tunneled { headers, by_name, ..Tunneled::unchanged(&self.request, role) }
+    }
+
+    /// Takes the body of a response from the byte `start` on, if it has that byte of this version.
+    fn accept(&self, response: Response, from: FetchedFrom, start: u64) -> Option<Incoming> {
+        let part = Part::of(response.status(), response.headers()).ok()?;
+        if part.body != self.selection.record.body || !part.range.contains(&start) {
+            return None;
+        }
+        let mut incoming = self.incoming(response, from, part.range.start);
+        incoming.seek(start);
+        Some(incoming)
+    }
+
+    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
+    async fn request_routed(
+        &self,
+        range: &Range<u64>,
+        stripe: Option<Stripe>,
+    ) -> Result<Incoming, ReadError> {
         let request = &*self.request;
         let wanted = stripe.map_or(Wanted::All(Stripe::at(range.start)), Wanted::Only);
         // A parent may still wait for its own response. Only an equal request waits with it.
-        let is_whole_stripe = stripe.is_some_and(|stripe| range == (stripe.next(0)..self.object().length))
+        let is_whole_stripe = stripe.is_some_and(|stripe| *range == (stripe.next(0)..self.object().length))
             && fields::range(&request.http.headers).is_none();
         let (mut narrows, mut may_pause, mut status) =
             (!request.http.fixes_range() && !is_whole_stripe, true, StatusCode::OK);
         for _ in 0..=ATTEMPTS {
-            let mut headers = request.http.headers.clone();
-            if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
-                headers.typed_insert(range);
-            }
-            let (response, from) = self.cache.upstream.fetch_part(request, &headers, wanted).await?;
+            let headers = self.headers(range, narrows);
+            let (response, from) =
+                self.cache.upstream.send_routed(self.tunneled(&headers, Role::Client), wanted).await?;
             status = response.status();
-            if let Ok(part) = Part::of(status, response.headers())
-                && part.body == self.selection.record.body
-                && part.range.contains(&range.start)
-            {
-                let mut incoming = self.incoming(response, from, part.range.start);
-                incoming.seek(range.start);
-                incoming.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
-                return Ok(incoming);
-            }
             let pause = response
                 .headers()
                 .get(header::RETRY_AFTER)
                 .and_then(|pause| pause.to_str().ok()?.parse().ok());
+            if let Some(mut incoming) = self.accept(response, from, range.start) {
+                incoming.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
+                return Ok(incoming);
+            }
             match (status.as_u16(), pause) {
                 (429 | 503, Some(pause @ ..=MAX_RETRY_S)) if take(&mut may_pause) => {
                     sleep(Duration::from_secs(pause)).await
@@ -134,7 +183,6 @@ impl Source {
                 _ => break,
             }
         }
-        self.cache.records.expire(&request.http.key, &self.selection.record).await;
         Err(ReadError::Other(status))
     }
 

@@ -6,6 +6,7 @@
 use std::future::pending;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::response::Response;
@@ -50,6 +51,10 @@ const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
 /// Begins a transfer with the response to the client's own request.
 pub(super) fn begin(source: &Arc<Source>, response: Response, from: FetchedFrom, memory: Reservation) {
+    source.cache.grants.insert(&source.request.http, &source.selection.record);
+    if let FetchedFrom::Node(node) = from {
+        source.download.first_peer.get_or_init(|| node);
+    }
     let range = source.selection.range.clone();
     spawn(source, range.clone(), source.incoming(response, from, range.start), memory);
 }
@@ -160,8 +165,7 @@ impl Transfer {
     /// Fetches one segment after the other. A segment ends at the next border of a chunk.
     async fn run(&self, incoming: Option<Incoming>) -> Result<(), Stop> {
         let Self { source, progress, range, .. } = self;
-        let (cache, object, is_range) = (&source.cache, source.object(), source.selection.is_range);
-        let outlives_readers = !is_range && object.length <= cache.max_unattended;
+        let object = source.object();
         let mut position = range.start;
         let mut incoming = match incoming {
             Some(incoming) => incoming,
@@ -171,8 +175,7 @@ impl Transfer {
         loop {
             incoming.seek(position);
             if position > range.start {
-                position =
-                    self.next_gap(position, &mut incoming, outlives_readers).await.ok_or(Stop::Unwanted)?;
+                position = self.next_gap(position, &mut incoming).await.ok_or(Stop::Unwanted)?;
             }
             if position >= range.end {
                 return Ok(());
@@ -183,7 +186,7 @@ impl Transfer {
             tokio::select! {
                 biased;
                 received = self.receive(&mut incoming, &next, &mut buffer) => received?,
-                () = self.unwanted(lingers), if !outlives_readers => {
+                () = self.unwanted(lingers) => {
                     let from = incoming.from;
                     drop(incoming);
                     self.store_start(position, chunk::filled(&buffer), from).await?;
@@ -199,6 +202,14 @@ impl Transfer {
         }
     }
 
+    /// Whether the transfer goes on to its end after its readers have left.
+    fn outlives_readers(&self) -> bool {
+        let Source { cache, selection, is_authorized, .. } = &*self.source;
+        !selection.is_range
+            && selection.range.end <= cache.max_unattended
+            && is_authorized.load(Ordering::Relaxed)
+    }
+
     /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`.
     fn lingers(&self, incoming: &Incoming, position: u64) -> bool {
         self.source.selection.may_be_seek()
@@ -209,7 +220,14 @@ impl Transfer {
 
     /// Waits until the readers have left. If the transfer `lingers`, no new reader may come within [`LINGER`] either.
     async fn unwanted(&self, lingers: bool) {
-        self.progress.abandoned().await;
+        if !self.outlives_readers() {
+            self.progress.abandoned().await;
+        }
+        // The client may have been authorized meanwhile.
+        if self.outlives_readers() {
+            return pending().await;
+        }
+
         while lingers && timeout(LINGER, self.progress.reader_arrives()).await.is_ok() {
             self.progress.abandoned().await;
         }
@@ -239,12 +257,7 @@ impl Transfer {
     /// Waits until a reader needs the next bytes that are not cached, and returns their position. `None`: the transfer is to end.
     ///
     /// Cached bytes on the way are read from the response only then. So a reader that leaves inside them has cost nothing.
-    async fn next_gap(
-        &self,
-        mut position: u64,
-        incoming: &mut Incoming,
-        outlives_readers: bool,
-    ) -> Option<u64> {
+    async fn next_gap(&self, mut position: u64, incoming: &mut Incoming) -> Option<u64> {
         let Self { source, progress, range, stripe, .. } = self;
         let (cache, is_range) = (&source.cache, source.selection.is_range);
         let mut ahead = if is_range && stripe.is_none() {
@@ -254,7 +267,7 @@ impl Transfer {
         };
         loop {
             while !progress.reader_reaches(position.saturating_sub(ahead)).await {
-                if outlives_readers {
+                if self.outlives_readers() {
                     cache.store.caught_up().await;
                     break;
                 }

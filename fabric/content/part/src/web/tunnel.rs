@@ -2,8 +2,10 @@
 //!
 //! A request without a body that is safe to repeat uses TCP. All others, and those for a peer that TCP does not reach, use a [`Pipe`] on QUIC.
 //!
-//! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. So the node with the copy
-//! asks the origin itself, and need not believe the other node.
+//! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. The node with the copy
+//! revalidates it, unless it may send the body [by name](fabric_web::decision::may_serve_by_name).
+
+use std::sync::Arc;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
@@ -13,7 +15,7 @@ use fabric_content::Stripe;
 use fabric_quic::{Streams, TcpReply};
 use fabric_web::fields::{self, Field};
 use fabric_web::record::FORMAT;
-use fabric_web::{Freshness, Sha256};
+use fabric_web::{Freshness, Record, Sha256};
 use futures_util::{TryFutureExt as _, TryStreamExt as _};
 use naming::NodeId;
 use node_budget::Lane;
@@ -24,7 +26,7 @@ use super::client::after_continue;
 use super::error::UpstreamError;
 use super::feed;
 use super::pipe::{self, Pipe, Side, Window};
-use super::request::{Request, Role};
+use super::request::{ByName, Request, Role};
 use super::response::{counted, respond};
 use crate::neighbours::Neighbours;
 use crate::trace;
@@ -79,6 +81,11 @@ pub(super) struct RequestHeader {
     /// The [list](super::spelling) of the header names with capital letters. It is absent if the asker cannot restore those of the response.
     #[prost(bytes = "vec", optional, tag = "19")]
     pub(super) spelling: Option<Vec<u8>>,
+    /// The version that may come by name. It is empty for any version, and absent for none.
+    #[prost(bytes = "vec", optional, tag = "20")]
+    pub(super) by_name: Option<Vec<u8>>,
+    #[prost(bool, tag = "21")]
+    pub(super) can_fetch_alone: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -99,7 +106,21 @@ pub(super) struct ResponseHeader {
     /// The lifetime that is left, if the response comes from the sender's cache.
     #[prost(message, optional, tag = "6")]
     freshness: Option<Freshness>,
+    /// The record of a body that comes by name.
+    #[prost(bytes = "vec", optional, tag = "7")]
+    record: Option<Vec<u8>>,
+    /// Whether the response only says [`FetchAlone`].
+    #[prost(bool, tag = "8")]
+    fetch_alone: bool,
 }
+
+/// Marks a response whose body comes by name, and has the peer's record. Nobody has checked that the client may read it.
+#[derive(Clone)]
+pub(super) struct Named(pub(super) Arc<Record>);
+
+/// Marks a response that only tells a peer to go to the origin itself.
+#[derive(Clone, Copy)]
+pub(super) struct FetchAlone;
 
 /// Marks a response from a peer that has no narrow [`Window`].
 #[derive(Clone, Copy)]
@@ -114,6 +135,8 @@ impl ResponseHeader {
             is_striped: extensions.get::<Stripe>().is_some(),
             freshness: extensions.get().copied(),
             can_narrow: true,
+            record: extensions.get().map(|Named(record)| record.encode()),
+            fetch_alone: extensions.get::<FetchAlone>().is_some(),
         }
         .encode_to_vec()
         .into()
@@ -128,6 +151,12 @@ impl ResponseHeader {
         }
         if let Some(freshness) = self.freshness {
             response.extensions_mut().insert(freshness);
+        }
+        if let Some(record) = self.record {
+            response.extensions_mut().insert(Named(Arc::new(Record::decode(&record)?)));
+        }
+        if self.fetch_alone {
+            response.extensions_mut().insert(FetchAlone);
         }
         if !self.can_narrow {
             response.extensions_mut().insert(WideOnly);
@@ -147,13 +176,25 @@ pub(super) struct Tunneled<'a> {
     pub(super) expected: Option<Sha256>,
     /// The only stripe that is wanted.
     pub(super) stripe: Option<Stripe>,
+    pub(super) by_name: ByName,
+    /// Whether the caller handles [`FetchAlone`].
+    pub(super) can_fetch_alone: bool,
 }
 
 impl<'a> Tunneled<'a> {
     /// Returns the client's request as it came.
     pub(super) fn unchanged(request: &'a Request, role: Role) -> Self {
         let fabric_web::Request { method, headers, .. } = &request.http;
-        Self { request, role, method, headers, expected: None, stripe: None }
+        Self {
+            request,
+            role,
+            method,
+            headers,
+            expected: None,
+            stripe: None,
+            by_name: ByName::Never,
+            can_fetch_alone: false,
+        }
     }
 
     /// Sends the request. Returns the response before its body has come, and the format of the peer's records.
@@ -164,7 +205,7 @@ impl<'a> Tunneled<'a> {
         node: NodeId,
         body: Body,
     ) -> Result<(Response, u32), UpstreamError> {
-        let Self { request, role, method, headers, expected, stripe } = *self;
+        let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone } = *self;
         let context = trace::question(node);
         let spelling = Box::pin(request.spelling.clone().into_list(headers)).await;
         let header = RequestHeader {
@@ -185,6 +226,12 @@ impl<'a> Tunneled<'a> {
             stripe: stripe.map(|stripe| stripe.index() as u32),
             hops: request.hops.iter().copied().map(NodeId::get).collect(),
             is_narrow: false,
+            by_name: match by_name {
+                ByName::Never => None,
+                ByName::Any => Some(Vec::new()),
+                ByName::Version(version) => Some(version.as_bytes().to_vec()),
+            },
+            can_fetch_alone,
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
         let failed = |error| UpstreamError::Peer { node, error };

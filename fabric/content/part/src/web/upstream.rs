@@ -1,6 +1,4 @@
 //! Sends a request upstream after a miss: to the source that the URL's [route](fabric_content::route) names, or to the origin.
-//!
-//! A peer gets the client's own request, and revalidates with it. So each source answers with the origin's permission only.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,13 +17,13 @@ use tokio::time::timeout;
 use super::error::UpstreamError;
 use super::pipe;
 use super::records::Records;
-use super::request::{Request, Role};
+use super::request::{ByName, Request, Role};
 use super::sites::Sites;
-use super::tunnel::Tunneled;
+use super::tunnel::{Named, Tunneled};
 use crate::http::CACHE;
 use crate::neighbours::Neighbours;
 
-/// How long a peer that answers pings may take for the header of its response. Each node above it has to ask the origin first.
+/// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Holders that are asked for the response to a `HEAD` during an outage.
 const MAX_HOLDERS: usize = 2;
@@ -68,25 +66,29 @@ impl Upstream {
     }
 
     /// Sends the client's `GET` or `HEAD` to the nearest source of its response.
-    pub(super) async fn fetch(&self, request: &Request) -> Result<Fetched, UpstreamError> {
+    pub(super) async fn fetch(&self, request: &Request, by_name: ByName) -> Result<Fetched, UpstreamError> {
         let headers = &request.http.headers;
         let wanted = match request.stripe {
             Some(stripe) => Wanted::Only(stripe),
             None if fields::range(headers).is_none() => Wanted::FirstStripe,
             None => Wanted::All(Stripe::at(request.first_byte())),
         };
-        self.fetch_part(request, headers, wanted).await
+        let can_fetch_alone = request.site.server.is_some();
+        self.send_routed(
+            Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) },
+            wanted,
+        )
+        .await
     }
 
-    /// The same with other headers, for a part of the body.
-    pub(super) async fn fetch_part(
+    /// Sends a request to the source that its route names.
+    pub(super) async fn send_routed(
         &self,
-        request: &Request,
-        headers: &HeaderMap,
+        mut tunneled: Tunneled<'_>,
         wanted: Wanted,
     ) -> Result<Fetched, UpstreamError> {
-        let (method, expected) = (&request.http.method, self.records.expected(&request.http));
-        let tunneled = Tunneled { request, role: Role::Client, method, headers, expected, stripe: None };
+        let request = tunneled.request;
+        tunneled.expected = self.records.expected(&request.http);
         let Some(route) = self.route(request) else {
             return self.toward_origin(tunneled, Body::empty()).await;
         };
@@ -254,7 +256,11 @@ impl Upstream {
     }
 
     /// An error without a fault is this node's own.
-    async fn ask_peer(&self, node: NodeId, tunneled: Tunneled<'_>) -> Result<Response, Option<Fault>> {
+    pub(super) async fn ask_peer(
+        &self,
+        node: NodeId,
+        tunneled: Tunneled<'_>,
+    ) -> Result<Response, Option<Fault>> {
         let sent = Box::pin(tunneled.send(&self.neighbours, &self.pipes, node, Body::empty()));
         let (response, format) = match timeout(PEER_TIMEOUT, sent).await {
             Ok(Ok(answer)) => answer,
@@ -269,7 +275,8 @@ impl Upstream {
         // Other peers have not seen the writes that passed this node.
         let may_be_outdated = !is_gateway
             && self.records.was_written(&tunneled.request.http.key)
-            && outcome::is_unconfirmed(response.headers());
+            && outcome::is_unconfirmed(response.headers())
+            && response.extensions().get::<Named>().is_none();
         // A peer of version 0.3.0 may have rewritten a file, which then has no length.
         let may_be_rewritten = response.status() == StatusCode::OK
             && !response.headers().contains_key(header::CONTENT_LENGTH)
@@ -326,6 +333,9 @@ fn may_use_peers(request: &Request) -> bool {
 
 /// Whether a peer's response may reach the client. A peer with records of format 0 may have served it another user's body.
 fn is_trusted(tunneled: &Tunneled<'_>, response: &Response, format: u32) -> bool {
+    if tunneled.by_name == ByName::Never && response.extensions().get::<Named>().is_some() {
+        return false;
+    }
     let is_from_cache = tunneled.role != Role::Relay && response.headers().contains_key(CACHE);
     format > 0
         || !is_from_cache

@@ -1,0 +1,88 @@
+//! Takes a body that a peer sends by name. It fills the cache at once, and the client gets none of it before this node has authorized it.
+//!
+//! So the levels of a distribution tree revalidate at the same time, and not one after the other.
+
+use std::sync::Arc;
+
+use axum::http::HeaderValue;
+use axum::response::Response;
+use fabric_content::FetchedFrom;
+use fabric_web::decision::{self, Coverage};
+use fabric_web::outcome::CACHE_STATUS;
+use fabric_web::{Access, Freshness, Outcome, Part, Reason, Record, fields};
+
+use super::download::TRANSFER_BYTES;
+use super::reader::Reader;
+use super::request::ByName;
+use super::serve::{Allowed, Found, Get};
+use super::tunnel::Named;
+
+/// A peer's body that is arriving, and is withheld from the client.
+pub(super) struct Withheld {
+    reader: Reader,
+    from: FetchedFrom,
+    /// The peer's members of `Cache-Status`.
+    cache_status: Vec<HeaderValue>,
+}
+
+impl Get<'_> {
+    /// Whether a miss gains from a body by name. Otherwise the peer revalidates.
+    pub(super) fn takes_by_name(self) -> bool {
+        let Self { cache, request, .. } = self;
+        // Only a node with the origin knows its rules. A client with a cache of its own probably gets a 304.
+        request.site.server.is_some()
+            && !fields::revalidates(&request.http.headers)
+            && !cache.records.was_written(&request.http.key)
+    }
+
+    /// Caches the record of a [`Named`] response, and begins to receive its body. Returns `None` if this node cannot use them.
+    pub(super) async fn adopt(
+        self,
+        response: Response,
+        from: FetchedFrom,
+        asked: ByName,
+    ) -> Option<(Found, Withheld)> {
+        let Self { cache, request, .. } = self;
+        let (http, known) = (&request.http, cache.records.lookup(&request.http).await);
+        let Named(sent) = response.extensions().get()?;
+        let mut record = Record::clone(sent).adopted_by(http)?;
+        record.freshness =
+            response.extensions().get::<Freshness>().map(|left| left.received(request.arrival()));
+        let record = match known {
+            None => Arc::new(record),
+            // This node may have seen a refusal that the peer has not.
+            Some(known) if known.body == record.body => known,
+            // Either version may be the newer one.
+            Some(_) if asked == ByName::Any => return None,
+            Some(_) if asked == request.by_name => Arc::new(record).with_access(Access::Private),
+            Some(_) => Arc::new(record),
+        };
+        let (selection, part) =
+            (decision::select(http, &record)?, Part::of(response.status(), response.headers()).ok()?);
+        if (&part.body, &part.range) != (&record.body, &selection.range) {
+            return None;
+        }
+        let memory = cache.reserve(TRANSFER_BYTES.min(part.range.end - part.range.start))?;
+        let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
+        let reader = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
+        // The record comes second, so that a reader who finds it also finds the transfer.
+        cache.records.insert(http, &record, request.began).await;
+        let found =
+            Found { cached: self.cached(selection, Coverage::Complete), verified: None, is_borrowed: false };
+        Some((found, Withheld { reader, from, cache_status }))
+    }
+
+    /// Gives the client a withheld body.
+    pub(super) fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> (Outcome, Response) {
+        let Withheld { reader, from, cache_status } = withheld;
+        let Allowed { selection, mut headers, outcome, extensions } = allowed;
+        for member in cache_status {
+            headers.append(CACHE_STATUS, member);
+        }
+        let outcome = if matches!(outcome, Outcome::Stale(_)) { outcome } else { Outcome::Miss(miss) };
+        let (outcome, mut response) =
+            self.respond(&selection, selection.status(), headers, (from, reader.body(None)), outcome);
+        response.extensions_mut().extend(extensions);
+        (outcome, response)
+    }
+}

@@ -1,0 +1,217 @@
+//! Finds the record for a request, and decides whether the request may have its body: by its lifetime, or by a revalidation.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::body::Body;
+use axum::http::{Method, header};
+use axum::response::Response;
+use fabric_content::FetchedFrom;
+use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
+use fabric_web::{Access, Outcome, Part, Reason, Record};
+
+use super::cache::{Cache, LOOKAHEAD};
+use super::error::UpstreamError;
+use super::public;
+use super::request::{ByName, Request};
+use super::response::discard;
+use super::serve::{Allowed, Found, Get};
+use super::tunnel::Named;
+
+/// The result for a request that has a record.
+pub(super) enum Authorization {
+    /// The request gets the cached body.
+    Allowed(Allowed),
+    /// The request gets this response of the origin, which is a miss for this reason.
+    Forward(Response, Reason),
+    /// The origin is unavailable, and the cache may not stand in.
+    Unavailable(Result<Response, UpstreamError>, Reason),
+    /// The wanted bytes are not cached.
+    Missing,
+    /// The record is outdated. Peers may send this version in its place.
+    Outdated(ByName),
+}
+
+impl Get<'_> {
+    /// Returns the record for this request, with what the cache has of its bytes.
+    pub(super) async fn lookup(self) -> Option<Found> {
+        let Self { cache, request, .. } = self;
+        let mut known = cache.records.lookup(&request.http).await;
+        if let (None, Some(former)) = (&known, &request.former_key) {
+            Box::pin(cache.records.adopt(former, &request.http.key)).await;
+            known = cache.records.lookup(&request.http).await;
+        }
+        if let ByName::Version(version) = request.by_name
+            && known.as_ref().is_none_or(|known| request.by_name.excludes(known))
+        {
+            // The download began before the file was replaced.
+            known =
+                cache.grants.find(&request.http, version).map(|former| former.with_access(Access::Private));
+        }
+        let is_borrowed = known.is_none();
+        let record = match known {
+            Some(record) => record.rebased(&request.http),
+            None => {
+                let digest =
+                    cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);
+                let verified = cache.verified(request, digest).await?;
+                let mut record = verified.borrowed_by(&request.http)?;
+                // Images share layers, and a client pulls each of them from only one repository.
+                record.is_public =
+                    request.http.rules.is_blob(&request.http.path) && cache.is_public(&verified.object).await;
+                Arc::new(record)
+            }
+        };
+        let selection =
+            decision::select(&request.http, &record).filter(|_| !request.by_name.excludes(&record))?;
+        let (coverage, verified) = cache.locate(request, &selection, LOOKAHEAD).await;
+        let mut cached = self.cached(selection, coverage);
+        // A token for one repository must not open a blob that came from another.
+        cached.is_permitted &= !is_borrowed;
+        Some(Found { cached, verified, is_borrowed })
+    }
+
+    /// Adds the lifetime and the origin's recent permissions to a selection.
+    pub(super) fn cached(self, selection: Selection, coverage: Coverage) -> Cached {
+        let Self { cache, request, stamp } = self;
+        let (http, permits, record) = (&request.http, &request.site.permits, &selection.record);
+        Cached {
+            confirmed: permits.confirmed(http, record, stamp),
+            freshness: record.freshness.and_then(|freshness| freshness.at(SystemTime::now())),
+            is_permitted: permits.covers(http, request.client, record, stamp)
+                && !cache.records.was_written(&http.key),
+            selection,
+            coverage,
+        }
+    }
+
+    /// Decides whether the request gets the body of a record.
+    pub(super) async fn authorize(self, found: &Found) -> Authorization {
+        let (cached, request, record) = (&found.cached, self.request, &found.cached.selection.record);
+        let probe = match decision::plan(&request.http, cached) {
+            Plan::Miss => return Authorization::Missing,
+            _ if self.serves_by_name(found).await => {
+                let mut allowed = self.allow_alone(found, Outcome::Hit);
+                allowed.extensions.insert(Named(Arc::clone(record)));
+                return Authorization::Allowed(allowed);
+            }
+            Plan::Hit => return Authorization::Allowed(self.allow_alone(found, Outcome::Hit)),
+            Plan::Revalidate(probe) => probe,
+        };
+        let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
+        let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
+        let result = if may_serve_stale {
+            request.site.state.health.guard(revalidation).await
+        } else {
+            Box::pin(revalidation).await
+        };
+        let (reason, failure) = match result {
+            Ok((Verdict::Confirmed { headers, renews }, response)) => {
+                return Authorization::Allowed(self.allow_confirmed(found, headers, renews, response).await);
+            }
+            Ok((Verdict::Forward, response)) => {
+                let miss = match record {
+                    _ if record.has_body_of(response.status(), response.headers()) => Reason::NotCached,
+                    _ if record.has_validator() => Reason::Changed,
+                    _ => Reason::NoValidator,
+                };
+                return Authorization::Forward(response, miss);
+            }
+            Ok((Verdict::Refetch | Verdict::Retry(_), response)) => {
+                let status = response.status();
+                let new =
+                    Part::of(status, &discard(response).await).ok().filter(|new| new.body != record.body);
+                return Authorization::Outdated(
+                    new.map_or(ByName::Never, |new| ByName::Version(new.body.version())),
+                );
+            }
+            Ok((Verdict::Unavailable, mut response)) => {
+                if probe == Probe::Head {
+                    response.headers_mut().remove(header::CONTENT_LENGTH);
+                }
+                (Reason::OriginError, Ok(response))
+            }
+            Err(error) => (error.reason(), Err(error)),
+        };
+        match self.allow_stale(found, reason).await {
+            Some(allowed) => Authorization::Allowed(allowed),
+            None => Authorization::Unavailable(failure, reason),
+        }
+    }
+
+    async fn serves_by_name(self, found: &Found) -> bool {
+        let (Self { cache, request, .. }, record) = (self, &found.cached.selection.record);
+        if request.by_name == ByName::Never || found.is_borrowed {
+            return false;
+        }
+        let was_granted = cache.grants.find(&request.http, record.body.version()).is_some();
+        decision::may_serve_by_name(&request.http, record, was_granted)
+            && (request.by_name != ByName::Any || !cache.records.is_superseded(&request.http, record).await)
+    }
+
+    /// Returns the permission for a record while the origin is unavailable.
+    pub(super) async fn allow_stale(self, found: &Found, reason: Reason) -> Option<Allowed> {
+        let Self { cache, request, .. } = self;
+        // Without the origin, a gap far into the body would cut the response.
+        if !decision::may_serve_stale(&request.http, &found.cached, SystemTime::now())
+            || cache.records.is_superseded(&request.http, &found.cached.selection.record).await
+            || cache.locate(request, &found.cached.selection, u64::MAX).await.0 != Coverage::Complete
+        {
+            return None;
+        }
+        Some(self.allow_alone(found, Outcome::Stale(reason)))
+    }
+}
+
+/// Sends probes to the origin until one settles what the client gets.
+async fn revalidate(
+    cache: Arc<Cache>,
+    request: Arc<Request>,
+    cached: Cached,
+    mut probe: Probe,
+) -> Result<(Verdict, Response), UpstreamError> {
+    let record = &cached.selection.record;
+    loop {
+        let (method, headers) = probe.request(&request.http, record);
+        let response = cache.upstream.send(&request, method, headers, Body::empty()).await?;
+        match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
+            Verdict::Retry(next) => {
+                discard(response).await;
+                probe = next;
+            }
+            verdict => {
+                observe(&cache, &request, record, &verdict, &response, FetchedFrom::Origin).await;
+                return Ok((verdict, response));
+            }
+        }
+    }
+}
+
+/// Notes what a response tells about who may get a record without the origin.
+pub(super) fn observe<'a>(
+    cache: &'a Arc<Cache>,
+    request: &'a Arc<Request>,
+    record: &'a Record,
+    verdict: &Verdict,
+    response: &Response,
+    from: FetchedFrom,
+) -> impl Future<Output = ()> + use<'a> {
+    let (http, status, headers) = (&request.http, response.status(), response.headers());
+    if decision::revokes(record, verdict, status, headers) {
+        request.site.permits.revoke(http, request.client, record);
+    }
+    let access = decision::is_public(http, record, verdict, status, headers).map(|is_public| {
+        if is_public { request.public_access(record, response, from) } else { Access::Private }
+    });
+    // The future cannot borrow the response, whose body is not `Sync`.
+    async move {
+        let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };
+        Box::pin(cache.records.set_access(http, record, access, request.began)).await;
+        // A registry may have refused only this client's token, or only a `HEAD`.
+        if !http.is_anonymous()
+            && let Some(closed) = cache.records.lookup(http).await
+        {
+            Box::pin(public::recheck(cache, request, &closed)).await;
+        }
+    }
+}
