@@ -16,6 +16,7 @@
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
 //! | [`claim`] | the messages between a reader and an arbiter |
 //! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
+//! | [`parallel`] | when a download uses several connections to its origin |
 //! | [`publish`] | tells the directory which objects this node has and which are gone |
 //! | [`outside`] | traits for everything outside: store, other nodes, directory, origin |
 //!
@@ -28,6 +29,7 @@ pub mod content;
 mod experience;
 mod follower;
 pub mod outside;
+pub mod parallel;
 pub mod publish;
 pub mod route;
 mod stripe;

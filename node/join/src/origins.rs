@@ -10,7 +10,7 @@ use http::Uri;
 use toml::{Table, Value};
 
 /// The keys that mean the same on every machine. Others are left out, such as `listen` and `tls`.
-pub const SHARED_KEYS: [&str; 25] = [
+pub const SHARED_KEYS: [&str; 26] = [
     "name",
     "url",
     "registries",
@@ -18,6 +18,7 @@ pub const SHARED_KEYS: [&str; 25] = [
     "proxy",
     "rack",
     "bandwidth",
+    "parallel_ranges",
     "group",
     "host",
     "shared",

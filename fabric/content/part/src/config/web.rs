@@ -22,11 +22,14 @@ use reqwest::Url;
 const MAX_REMEMBER_S: u64 = 60;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
+/// The default of `parallel_ranges`: enough for four split downloads at once.
+const PARALLEL_RANGES: u64 = 32;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 25] = [
+const KEYS: [&str; 26] = [
     "intercept",
     "rack",
     "bandwidth",
+    "parallel_ranges",
     "listen",
     "tls",
     "group",
@@ -72,6 +75,8 @@ pub struct WebOrigin {
     pub kind: Option<&'static str>,
     /// Bytes a second that this node reads from it, at most.
     pub bandwidth: Option<u64>,
+    /// Maximum number of ranges that the node fetches ahead of its readers, each over a further connection.
+    pub parallel_ranges: u64,
     /// The rack of the server, which tells whether it is nearer than a peer.
     pub rack: Option<Rack>,
     /// The needs of its clients.
@@ -138,6 +143,7 @@ impl WebOrigin {
             [("all", Credentials::All), ("tokens", Credentials::Tokens), ("none", Credentials::None)];
         let credentials = table.word("credentials", &credentials).map(|word| word.value);
         let (proxy, bandwidth) = (proxy(table), super::bandwidth(table, "bandwidth"));
+        let parallel_ranges = integer(table, "parallel_ranges", 0..=1024, PARALLEL_RANGES);
         let rack = table.parsed::<Rack>("rack", "a rack, such as \"site/row/rack\"").map(|rack| rack.value);
         for key in KEYS.into_iter().filter(|key| table.has(key) && url.is_none() && !table.has("url")) {
             table.error(
@@ -166,6 +172,7 @@ impl WebOrigin {
             remember,
             kind: kind.map(|(name, _)| name),
             bandwidth,
+            parallel_ranges,
             rack,
             rules,
             proxy,

@@ -95,6 +95,8 @@ struct Coming {
     brought: u64,
     /// How far beyond the start of `range` a reader may wait.
     reach: u64,
+    /// Whether its readers may be far behind: they wait for the other stripe, or for an earlier range.
+    is_ahead: bool,
     /// The pieces of the next segment that have arrived, in order. They are not stored yet.
     partial: Vec<Segment>,
 }
@@ -138,9 +140,8 @@ impl State {
 
     /// Returns the position of the fastest reader that is near a transfer and wants its bytes.
     fn fastest(&self, transfer: u64) -> Option<u64> {
-        let coming @ Coming { range, stripe, brought, reach, .. } = self.transfers.get(&transfer)?;
-        // The readers of a stripe may be far behind, because they wait for the other one.
-        let first = if stripe.is_some() { 0 } else { brought.saturating_sub(REACH) };
+        let coming @ Coming { range, is_ahead, brought, reach, .. } = self.transfers.get(&transfer)?;
+        let first = if *is_ahead { 0 } else { brought.saturating_sub(REACH) };
         let near = (first.min(range.end), 0)..(range.end.min(range.start + reach + 1), 0);
         let fastest = self
             .readers
@@ -212,9 +213,17 @@ impl Download {
     ) -> Progress {
         let mut state = lock(&self.state);
         let (number, reach) = (state.number(), if is_whole || stripe.is_some() { REACH } else { CHUNK_LEN });
-        state
-            .transfers
-            .insert(number, Coming { brought: range.start, range, stripe, reach, partial: Vec::new() });
+        state.transfers.insert(
+            number,
+            Coming {
+                brought: range.start,
+                range,
+                stripe,
+                reach,
+                is_ahead: stripe.is_some(),
+                partial: Vec::new(),
+            },
+        );
         Progress { download: Arc::clone(self), number }
     }
 
@@ -246,6 +255,21 @@ impl Progress {
     /// Returns the first byte that the transfer has not brought.
     pub(super) fn position(&self) -> u64 {
         lock(&self.download.state).transfers.get(&self.number).map_or(u64::MAX, |coming| coming.range.start)
+    }
+
+    /// Lets readers count that are far behind the transfer.
+    pub(super) fn run_ahead(&self) {
+        lock(&self.download.state).transfers.entry(self.number).and_modify(|coming| coming.is_ahead = true);
+    }
+
+    /// Leaves the bytes from `end` on to other transfers.
+    pub(super) fn truncate(&self, end: u64) {
+        lock(&self.download.state).transfers.entry(self.number).and_modify(|coming| coming.range.end = end);
+    }
+
+    /// Whether a reader is at `position` or beyond it.
+    pub(super) fn has_reader_at(&self, position: u64) -> bool {
+        lock(&self.download.state).fastest(self.number) >= Some(position)
     }
 
     /// Gives readers further bytes that are not stored yet.

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::parallel::ConnectionLimit;
 use fabric_web::hub::{self, Resource};
 use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{MAX_PIECE, Page};
@@ -47,6 +48,7 @@ pub(super) struct Server {
     pub(super) place: Place,
     client: Client,
     pub(super) login: Login,
+    pub(super) parallel: ConnectionLimit,
     /// The time at which each repository last refused an anonymous request of the node.
     pub(super) private: Cache<String, Instant>,
     /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it.
@@ -83,8 +85,9 @@ pub(super) struct Sender<'a> {
 }
 
 impl Server {
-    pub(super) fn new(place: Place, client: Client) -> Self {
+    pub(super) fn new(place: Place, client: Client, parallel_ranges: u64) -> Self {
         Self {
+            parallel: ConnectionLimit::new(parallel_ranges),
             login: Login::new(place.clone()),
             place,
             client,
@@ -178,6 +181,9 @@ impl Server {
         mut response: Response,
     ) -> Response {
         let rules = links.rules;
+        if matches!(response.status().as_u16(), 429 | 503) {
+            self.parallel.back_off(Instant::now().into());
+        }
         if let Some(challenge) =
             rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()
         {

@@ -26,7 +26,7 @@ use super::download::{Position, TRANSFER_BYTES};
 use super::objects::Segment;
 use super::request::{Request, Role};
 use super::source::{Incoming, ReadError, Source};
-use super::transfer;
+use super::transfer::{self, Gaps};
 use crate::http::reader::READ_AHEAD;
 
 /// Transfers that a reader begins for one byte before it gives up.
@@ -47,6 +47,8 @@ pub(super) struct Reader {
     ahead: VecDeque<(u64, Ahead)>,
     /// The upstream response with the remaining bytes, if there was no memory to cache them. It is relayed to this client alone.
     relayed: Option<Box<Incoming>>,
+    /// Present once the reader has met a gap.
+    gaps: Option<Gaps>,
 }
 
 impl Reader {
@@ -77,6 +79,7 @@ impl Reader {
             may_wait: request.role != Role::Holder,
             ahead: VecDeque::new(),
             relayed: None,
+            gaps: None,
         }
     }
 
@@ -123,6 +126,7 @@ impl Reader {
     /// Returns the next bytes, up to the end of their segment.
     async fn next(&mut self) -> Result<(FetchedFrom, Bytes), ReadError> {
         self.position.set(self.relayed.is_none().then_some(self.rest.start));
+        self.request_later_gaps().await;
         let segment = self.segment(self.rest.start).await?;
         if self.source.verified.is_none() {
             self.source.check(&segment).await?;
@@ -174,7 +178,11 @@ impl Reader {
             return Err(ReadError::NotCached);
         }
         match source.cache.reserve(TRANSFER_BYTES.min(rest.end - rest.start)) {
-            Some(memory) => transfer::fill(source, position, memory).await,
+            Some(memory) => {
+                self.gaps = transfer::fill(source, position, memory).await?;
+                self.request_later_gaps().await;
+                Ok(())
+            }
             // The peer gets its stripe elsewhere.
             None if self.stripe.is_some() => Err(ReadError::NotCached),
             None => {
@@ -182,6 +190,12 @@ impl Reader {
                 self.relayed = Some(Box::new(source.request_range(rest, None).await?));
                 Ok(())
             }
+        }
+    }
+
+    async fn request_later_gaps(&mut self) {
+        if let Some(gaps) = self.gaps.as_mut().filter(|_| self.relayed.is_none()) {
+            Box::pin(gaps.request(&self.source, &self.rest)).await;
         }
     }
 

@@ -154,7 +154,7 @@ impl Sites {
                 .as_ref()
                 .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
             rules: Arc::new(origin.rules.clone()),
-            server: Some(Server::new(origin.place.clone(), client)),
+            server: Some(Server::new(origin.place.clone(), client, origin.parallel_ranges)),
             permits,
             rack: origin.rack.clone(),
             state,

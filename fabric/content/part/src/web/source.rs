@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::parallel::ConnectionLimit;
 use fabric_content::{Fault, FetchedFrom, Object, Stripe};
 use fabric_web::decision::Selection;
 use fabric_web::sparse::chunk_around;
@@ -29,6 +31,8 @@ use super::upstream::{Routed, Wanted};
 pub(super) const ATTEMPTS: usize = 3;
 /// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
 const MAX_RETRY_S: u64 = 30;
+/// The first pause after a 429 or a 503 without `Retry-After`. It doubles.
+const BACKOFF: Duration = Duration::from_millis(500);
 
 /// The reason why a reader does not get the next bytes.
 #[derive(Debug, thiserror::Error)]
@@ -109,6 +113,24 @@ impl Source {
         Box::pin(self.request_first_peer(&range, stripe)).await.ok_or(error)
     }
 
+    /// Returns the limit of further connections, if this node has the origin.
+    pub(super) fn parallel(&self) -> Option<&ConnectionLimit> {
+        Some(&self.request.site.server.as_ref()?.parallel)
+    }
+
+    /// Requests exactly this range from the origin, once.
+    pub(super) async fn request_part(&self, range: &Range<u64>) -> Result<Incoming, ReadError> {
+        let response = self
+            .cache
+            .upstream
+            .send(&self.request, Method::GET, self.headers(range, true), Body::empty())
+            .await?;
+        let status = response.status();
+        self.accept(response, FetchedFrom::Origin, range.start)
+            .filter(|incoming| incoming.skip == 0)
+            .ok_or(ReadError::Other(status))
+    }
+
     async fn request_first_peer(&self, range: &Range<u64>, stripe: Option<Stripe>) -> Option<Incoming> {
         let node = *self.download.first_peer.get().filter(|node| !self.request.hops.contains(node))?;
         let headers = self.headers(range, !self.request.http.fixes_range());
@@ -160,7 +182,7 @@ impl Source {
             && fields::range(&request.http.headers).is_none();
         let (mut narrows, mut may_pause, mut status) =
             (!request.http.fixes_range() && !is_whole_stripe, true, StatusCode::OK);
-        for _ in 0..=ATTEMPTS {
+        for attempt in 0..=ATTEMPTS {
             let headers = self.headers(range, narrows);
             let (response, from) =
                 self.cache.upstream.send_routed(self.tunneled(&headers, Role::Client), wanted).await?;
@@ -177,6 +199,8 @@ impl Source {
                 (429 | 503, Some(pause @ ..=MAX_RETRY_S)) if take(&mut may_pause) => {
                     sleep(Duration::from_secs(pause)).await
                 }
+                // The node's own further connections may be the cause.
+                (429 | 503, None) if attempt < ATTEMPTS => sleep(BACKOFF * (1 << attempt)).await,
                 (400 | 403 | 416 | 501, _) if take(&mut narrows) => {}
                 // A peer may have another version than the origin.
                 (200..300, _) if request.blame(from, Fault::Lacking) => {}

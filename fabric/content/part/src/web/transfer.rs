@@ -1,7 +1,9 @@
 //! Fills a range of an object from responses of the origin or of peers, while its readers read.
 //!
 //! A transfer follows its [route](Route): it continues at another peer after a move, and becomes two transfers if the stripes of the
-//! object come from different peers.
+//! object come from different peers. The module `ahead` adds transfers over further connections.
+
+mod ahead;
 
 use std::future::pending;
 use std::ops::Range;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::{self, CHUNK_LEN};
+use fabric_content::parallel::Meter;
 use fabric_content::{Fault, FetchedFrom, Route, Stripe, claim};
 use fabric_store::Buffer;
 use fabric_web::sparse::chunk_around;
@@ -25,6 +28,8 @@ use super::feed::Feed;
 use super::objects::Segment;
 use super::source::{ATTEMPTS, Incoming, ReadError, Source};
 use super::upstream::Routed;
+use ahead::Ahead;
+pub(super) use ahead::Gaps;
 
 /// How long readers wait for a whole segment before they get its start. For a range this begins short and doubles, because its reader
 /// may want only a few bytes.
@@ -59,40 +64,49 @@ pub(super) fn begin(source: &Arc<Source>, response: Response, from: FetchedFrom,
     spawn(source, range.clone(), source.incoming(response, from, range.start), memory);
 }
 
-/// Begins a transfer for the gap at `start`.
-pub(super) async fn fill(source: &Arc<Source>, start: u64, memory: Reservation) -> Result<(), ReadError> {
+/// Begins a transfer for the gap at `start`. Returns the later gaps, if they can be requested on their own.
+pub(super) async fn fill(
+    source: &Arc<Source>,
+    start: u64,
+    memory: Reservation,
+) -> Result<Option<Gaps>, ReadError> {
     source.ensure_digest().await?;
     let (rest, stripe) = (start..source.selection.range.end, source.request.stripe_of(&source.selection));
     let object = source.verified.as_ref().unwrap_or(source.object());
     let gap = start..source.cache.objects.gap_end(object, rest.clone()).await;
     let incoming = source.request_range(gap.clone(), stripe).await?;
+    let later = (incoming.can_seek && stripe.is_none()).then(|| Gaps::after(gap.end));
     // Otherwise each later gap would cost all the bytes before it again.
     spawn(source, if incoming.can_seek { gap } else { rest }, incoming, memory);
-    Ok(())
+    Ok(later)
 }
 
 fn spawn(source: &Arc<Source>, range: Range<u64>, incoming: Incoming, memory: Reservation) {
-    let (source, memory) = (Arc::clone(source), Arc::new(memory));
     let stripes: &[Option<Stripe>] = match incoming.stripe {
         // A peer wants only this stripe.
         stripe if stripe.is_none() || source.request.stripe.is_some() => &[stripe],
         _ => &Stripe::BOTH.map(Some),
     };
-    let mut transfers = Transfer::group(&source, &range, stripes, &memory);
+    drive(Transfer::group(source, &range, stripes, &Arc::new(memory)), incoming);
+}
+
+/// Runs the transfers of one range in a task. The first one begins with `incoming`.
+fn drive(mut transfers: Vec<Transfer>, incoming: Incoming) {
+    let (source, memory) = (Arc::clone(&transfers[0].source), Arc::clone(&transfers[0].memory));
     tokio::spawn(async move {
         source.withdraw_digest().await;
         let mut first = Some(incoming);
         loop {
-            match try_join_all(transfers.iter().map(|transfer| transfer.run(first.take()))).await {
+            match try_join_all(transfers.iter_mut().map(|transfer| transfer.run(first.take()))).await {
                 Ok(_) | Err(Stop::Unwanted) => return,
                 Err(Stop::Failed(error)) => {
                     return tracing::debug!(path = source.request.http.path, %error, "a transfer ends early");
                 }
                 Err(Stop::Regroup(stripes)) => {
                     let start = transfers.iter().map(|transfer| transfer.progress.position()).min();
+                    let end = transfers[0].range.end;
                     // The new transfers exist before the old ones end, so that no reader begins one of its own.
-                    transfers =
-                        Transfer::group(&source, &(start.unwrap_or(range.end)..range.end), stripes, &memory);
+                    transfers = Transfer::group(&source, &(start.unwrap_or(end)..end), stripes, &memory);
                 }
             }
         }
@@ -124,6 +138,9 @@ struct Transfer {
     max_ahead: u64,
     /// The memory of its segments, until their readers have passed.
     memory: Arc<Reservation>,
+    /// Present until a reader has reached a transfer that began ahead of it.
+    ahead: Option<Ahead>,
+    meter: Meter,
 }
 
 impl Transfer {
@@ -148,13 +165,16 @@ impl Transfer {
                 stripe,
                 max_ahead,
                 memory: Arc::clone(memory),
+                ahead: None,
+                meter: Meter::default(),
             }
         };
         stripes.iter().map(transfer).collect()
     }
 
+    /// Returns the route, unless the transfer is ahead. The arbiter takes its progress for that of the readers.
     fn route(&self) -> Option<&Route> {
-        self.source.request.route.get()
+        self.source.request.route.get().filter(|_| self.ahead.is_none())
     }
 
     /// Returns the first byte that this transfer fetches from `position` on.
@@ -163,26 +183,25 @@ impl Transfer {
     }
 
     /// Fetches one segment after the other. A segment ends at the next border of a chunk.
-    async fn run(&self, incoming: Option<Incoming>) -> Result<(), Stop> {
-        let Self { source, progress, range, .. } = self;
-        let object = source.object();
-        let mut position = range.start;
+    async fn run(&mut self, incoming: Option<Incoming>) -> Result<(), Stop> {
+        let mut position = self.range.start;
         let mut incoming = match incoming {
             Some(incoming) => incoming,
-            None if range.is_empty() => return Ok(()),
+            None if self.range.is_empty() => return Ok(()),
             None => self.request(position).await?,
         };
         loop {
             incoming.seek(position);
-            if position > range.start {
+            if position > self.range.start {
+                self.pace_ahead(position).await;
                 position = self.next_gap(position, &mut incoming).await.ok_or(Stop::Unwanted)?;
             }
-            if position >= range.end {
+            if position >= self.range.end {
                 return Ok(());
             }
-            let next = position..chunk_around(object, position).end.min(range.end);
+            let next = position..chunk_around(self.source.object(), position).end.min(self.range.end);
             let mut buffer = chunk::empty((next.end - next.start) as usize);
-            let lingers = self.lingers(&incoming, position);
+            let (lingers, began) = (self.lingers(&incoming, position), Instant::now());
             tokio::select! {
                 biased;
                 received = self.receive(&mut incoming, &next, &mut buffer) => received?,
@@ -193,11 +212,17 @@ impl Transfer {
                     return Err(Stop::Unwanted);
                 }
             }
+            let finding = self.meter.observe(Instant::now(), next.end - next.start, began.elapsed());
             let segment = self.store(position, buffer.freeze(), incoming.from).await?;
             position = self.next(next.end);
-            progress.advance(segment, position, &self.memory);
-            if position >= range.end {
+            self.progress.advance(segment, position, &self.memory);
+            if position >= self.range.end {
                 return Ok(());
+            }
+            if let Some(finding) =
+                finding.filter(|_| incoming.from == FetchedFrom::Origin && incoming.can_seek)
+            {
+                Box::pin(self.adapt(finding, position)).await;
             }
         }
     }
@@ -260,7 +285,9 @@ impl Transfer {
     async fn next_gap(&self, mut position: u64, incoming: &mut Incoming) -> Option<u64> {
         let Self { source, progress, range, stripe, .. } = self;
         let (cache, is_range) = (&source.cache, source.selection.is_range);
-        let mut ahead = if is_range && stripe.is_none() {
+        let mut ahead = if let Some(ahead) = &self.ahead {
+            ahead.max_bytes
+        } else if is_range && stripe.is_none() {
             MAX_AHEAD.min((position - range.start) / AHEAD_DIVISOR)
         } else {
             self.max_ahead
@@ -384,6 +411,7 @@ impl Transfer {
         let Source { selection, request, .. } = &*self.source;
         // Only the download of a whole object requests stripes.
         let may_seek = selection.may_be_seek()
+            && self.ahead.is_none()
             && request.stripe.is_none()
             && range.start - selection.range.start < SEEK_BYTES;
         let stripe = [Stripe::at(range.start)];
