@@ -36,6 +36,8 @@ fuzz_target!(|input: &[u8]| {
     assert!(!is_plain_http(input) || (input[0].is_ascii_uppercase() && text.contains(" /")));
     assert!(is_plain_http(&[b"PUT / HTTP/1.1\r\n\r\n", input].concat()), "a body does not count");
     _ = is_plain_http(&[b"GET / HTTP/1.1\r\n", input].concat());
+    let upgrading = [b"GET / HTTP/1.1\r\nhost: a\r\nupgrade: h2c\r\nhttp2-settings:\r\n", input].concat();
+    assert!(node_part::http::upgrade_frame(&upgrading).is_none_or(|(_, frame)| frame.len() <= 16 << 10));
     _ = (Manifest::parse(input), collection::commit(input), collection::tree(input));
     _ = (collection::objects(input), collection::next_query(&text));
     _ = (Token::parse(input), write::deleted_keys(&text).count(), region::explain(input, "advice"));

@@ -1,11 +1,14 @@
-//! HTTP/1 servers: a router behind an allowlist and limits.
+//! HTTP servers: a router behind an allowlist and limits.
 //!
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
+mod streams;
 mod unsent;
+mod upgrade;
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +24,12 @@ use hyper_util::server::graceful::GracefulShutdown;
 use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
+use streams::Streams;
 pub use unsent::OnDemand;
 use unsent::{Limited, Remaining};
+pub use upgrade::upgrade_frame;
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
@@ -32,6 +38,8 @@ use crate::{BoxError, Draining, listen};
 
 /// The first byte that a client of TLS sends.
 const HANDSHAKE: u8 = 22;
+/// The name of HTTP/2 in ALPN.
+const H2: &[u8] = b"h2";
 /// A connection's buffer for each direction. It limits the headers of a request, too. A response's next frame is only polled once
 /// fewer bytes are unsent.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -62,20 +70,29 @@ pub struct Limits {
     pub stall: Duration,
 }
 
+/// The versions of HTTP that a listener offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Versions {
+    /// Only HTTP/1.
+    Http1,
+    /// HTTP/2 too, with TLS and without.
+    All,
+}
+
 /// A server, and what it counts.
 pub struct Server {
     /// The label of its metrics.
     name: &'static str,
-    headers: Duration,
-    admission: Admission,
+    limits: Limits,
+    admission: Arc<Admission>,
 }
 
 impl Server {
     /// A server that answers the networks in `allow`.
     pub fn new(name: &'static str, allow: Vec<IpNet>, limits: Limits) -> Arc<Self> {
-        let Limits { connections, connections_per_client, headers, stall } = limits;
-        let limits = Connections { all: connections, per_client: connections_per_client, stall };
-        Arc::new(Self { name, headers, admission: Admission::new(allow, limits) })
+        let Limits { connections, connections_per_client, stall, .. } = limits;
+        let connections = Connections { all: connections, per_client: connections_per_client, stall };
+        Arc::new(Self { name, limits, admission: Arc::new(Admission::new(allow, connections)) })
     }
 
     /// Serves on `listener` until `draining` turns true and the open requests are answered: with a `service` for each connection, and
@@ -87,26 +104,31 @@ impl Server {
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         draining: Draining,
     ) where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
+        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+            + Send
+            + 'static,
     {
-        self.serve_over(listener, tls, |tcp| tcp, service, draining).await;
+        self.serve_over(listener, tls, |tcp| tcp, Versions::Http1, service, draining).await;
     }
 
-    /// The same, with `plain` wrapping each connection that has no TLS.
+    /// The same, with `plain` wrapping each connection of HTTP/1 that has no TLS.
     pub async fn serve_over<S, Io>(
         &self,
         listener: impl Into<listen::Listener>,
         tls: impl Fn() -> Option<Arc<Acceptor>>,
         plain: fn(TcpStream) -> Io,
+        versions: Versions,
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         mut draining: Draining,
     ) where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Send + 'static,
+        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+            + Send
+            + 'static,
         Io: Borrow<TcpStream> + AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let listener = listener.into();
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(self.headers);
+        http.timer(TokioTimer::new()).header_read_timeout(self.limits.headers);
         // Without vectored writes, hyper would copy each frame into a buffer that never shrinks.
         http.max_buf_size(BUFFER_BYTES).writev(true);
         // Relayed requests keep the case of their header names.
@@ -118,14 +140,25 @@ impl Server {
                 _ = draining.wait_for(|draining| *draining) => break,
             };
             let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
-            let (http, service, tls, watcher, greeting_timeout) =
-                (http.clone(), service.clone(), tls(), connections.watcher(), self.headers);
+            let (http, service, tls, watcher) = (http.clone(), service.clone(), tls(), connections.watcher());
+            let streams =
+                Streams { client: client.ip(), admission: Arc::clone(&self.admission), limits: self.limits };
+            let mut draining = draining.clone();
             let connection = async move {
                 let ends = Some((client, tcp.local_addr()?));
-                let peer = |is_encrypted| Peer { address: client.ip().to_canonical(), is_encrypted, ends };
-                let stream = tokio::time::timeout(greeting_timeout, greet(tcp, tls)).await??;
+                let (stream, http2_start) = tokio::select! {
+                    biased;
+                    greeted = timeout(streams.limits.headers, greet(tcp, tls, versions)) => greeted??,
+                    _ = draining.wait_for(|draining| *draining) => return Ok(()),
+                };
+                let is_encrypted = matches!(stream, Stream::Tls(_));
+                let service = service(Peer { address: client.ip().to_canonical(), is_encrypted, ends });
+                if let Some(start) = http2_start {
+                    // The server waits for `watcher` to be dropped.
+                    return Ok(Box::pin(streams.serve(start, stream, service, draining)).await?);
+                }
                 let remaining = Remaining::default();
-                let (service, shared) = (service(peer(matches!(stream, Stream::Tls(_)))), remaining.clone());
+                let shared = remaining.clone();
                 let service = service_fn(move |request| {
                     let remaining = shared.clone();
                     service.call(request).inspect_ok(move |response| remaining.begin(response))
@@ -165,9 +198,28 @@ impl Server {
     }
 }
 
+/// Settles TLS and the version of HTTP. For HTTP/2, also returns the bytes that precede the rest of the stream.
+async fn greet(
+    tcp: TcpStream,
+    tls: Option<Arc<Acceptor>>,
+    versions: Versions,
+) -> io::Result<(Stream, Option<Vec<u8>>)> {
+    let mut stream = handshake(tcp, tls, (versions == Versions::All).then_some(H2)).await?;
+    let http2_start = match &mut stream {
+        _ if versions == Versions::Http1 => None,
+        Stream::Plain(tcp) => upgrade::detect(tcp).await?,
+        Stream::Tls(tls) => (tls.get_ref().1.alpn_protocol() == Some(H2)).then(Vec::new),
+    };
+    Ok((stream, http2_start))
+}
+
 /// Does the handshake of TLS. Programs on the node's own machine, such as `smartswitch get`, may go without it, unless clients need
 /// certificates: their bytes pass no network.
-async fn greet(tcp: TcpStream, tls: Option<Arc<Acceptor>>) -> std::io::Result<Stream> {
+async fn handshake(
+    tcp: TcpStream,
+    tls: Option<Arc<Acceptor>>,
+    protocol: Option<&[u8]>,
+) -> io::Result<Stream> {
     // The header of a reply may leave before its body.
     tcp.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(Stream::Plain(tcp)) };
@@ -175,7 +227,7 @@ async fn greet(tcp: TcpStream, tls: Option<Arc<Acceptor>>) -> std::io::Result<St
     if !tls.checks_clients && tcp.peer_addr()?.ip() == tcp.local_addr()?.ip() {
         tcp.peek(&mut first).await?;
     }
-    if first == [HANDSHAKE] { tls.accept(tcp).await } else { Ok(Stream::Plain(tcp)) }
+    if first == [HANDSHAKE] { tls.accept_offering(tcp, protocol).await } else { Ok(Stream::Plain(tcp)) }
 }
 
 #[cfg(test)]

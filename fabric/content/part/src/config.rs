@@ -40,6 +40,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Whether each request gets a line in the log.
     pub log_requests: bool,
+    /// Whether clients may use HTTP/2.
+    pub http2: bool,
     /// Bytes a second that this node sends to all other nodes, at most.
     pub peer_bandwidth: Option<u64>,
     /// Origins by their name.
@@ -67,6 +69,7 @@ impl Default for Config {
             disk: None,
             tls: None,
             log_requests: false,
+            http2: true,
             peer_bandwidth: None,
             origins: BTreeMap::new(),
             registries: BTreeMap::new(),
@@ -112,6 +115,7 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     if let Some(disk) = config.disk.clone() {
         table.advise("capacity", move || disk.check_space());
     }
+    config.http2 = table.boolean("http2").is_none_or(|offers| offers.value);
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
     config.peer_bandwidth = bandwidth(&mut table, "peer_bandwidth");
     config.tls = tls(&mut table, "content.");

@@ -20,7 +20,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use node_part::BoxError;
-use node_part::http::{Peer, Server};
+use node_part::http::{Peer, Server, Versions};
 use node_part::listen::Listener;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -75,7 +75,9 @@ impl Intercepted {
                 };
                 let listener = Listener::Intercepted(backlog);
                 self.tasks.spawn(async move {
-                    server.serve_over(listener, || None, ZeroCopy::new, service, closed).await
+                    server
+                        .serve_over(listener, || None, ZeroCopy::new, Versions::Http1, service, closed)
+                        .await
                 });
                 open
             });

@@ -68,7 +68,7 @@ use futures_util::future::BoxFuture;
 use naming::{NodeId, Rack};
 use naming_directory_part::{Directory, Serve};
 use node_part::config::Document;
-use node_part::http::{Limits, Server};
+use node_part::http::{Limits, Server, Versions};
 use node_part::kind::Wiring;
 use node_part::metrics::Metrics;
 use node_part::report::Report;
@@ -214,7 +214,8 @@ impl ContentPart {
         self.files.set_own(own);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
-        self.listeners().serve(bound, &self.server, &self.frontend);
+        let versions = if self.config.http2 { Versions::All } else { Versions::Http1 };
+        self.listeners().serve(bound, versions, &self.server, &self.frontend);
         self.intercepted().serve(config, &self.server, &self.frontend);
     }
 

@@ -9,7 +9,7 @@ use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use node_part::BoxError;
-use node_part::http::Server;
+use node_part::http::{Server, Versions};
 use node_part::listen::{self, ListenError};
 use node_part::tls::Acceptor;
 use tokio::net::TcpListener;
@@ -83,7 +83,13 @@ impl Listeners {
     }
 
     /// Serves these addresses, and closes all others.
-    pub(crate) fn serve(&mut self, bound: Bound, server: &Arc<Server>, frontend: &Arc<Frontend>) {
+    pub(crate) fn serve(
+        &mut self,
+        bound: Bound,
+        versions: Versions,
+        server: &Arc<Server>,
+        frontend: &Arc<Frontend>,
+    ) {
         self.open.retain(|key, _| bound.0.contains_key(key));
         for (key, (settings, socket)) in bound.0 {
             let Some(socket) = socket else {
@@ -95,6 +101,7 @@ impl Listeners {
             self.tasks.spawn(serve(
                 Arc::clone(server),
                 socket,
+                versions,
                 settings.subscribe(),
                 Arc::clone(frontend),
                 open.subscribe(),
@@ -136,6 +143,7 @@ impl Listeners {
 async fn serve(
     server: Arc<Server>,
     socket: TcpListener,
+    versions: Versions,
     settings: watch::Receiver<Settings>,
     frontend: Arc<Frontend>,
     closed: watch::Receiver<bool>,
@@ -150,5 +158,7 @@ async fn serve(
             }
         })
     };
-    server.serve_over(socket, || settings.borrow().tls.clone(), ZeroCopy::new, service, closed).await;
+    server
+        .serve_over(socket, || settings.borrow().tls.clone(), ZeroCopy::new, versions, service, closed)
+        .await;
 }

@@ -54,7 +54,16 @@ fn start(limits: Limits) -> Running {
     let serving = {
         let server = Arc::clone(&server);
         tokio::spawn(async move {
-            server.serve_with(listener, || None, |_| TowerToHyperService::new(router), draining).await
+            server
+                .serve_over(
+                    listener,
+                    || None,
+                    |tcp| tcp,
+                    Versions::All,
+                    |_| TowerToHyperService::new(router),
+                    draining,
+                )
+                .await
         })
     };
     Running { server, address, drain, serving, asked, go_on }
@@ -156,5 +165,47 @@ async fn an_open_request_is_answered_while_the_server_drains() {
     rest(&mut idle).await;
     running.go_on.notify_one();
     assert!(rest(&mut asks).await.ends_with("slow"));
+    timeout(DEADLINE, running.serving).await.unwrap().unwrap();
+}
+
+/// Opens a connection of HTTP/2, and returns the response for a path. Its body gets no window beyond the first one.
+async fn get_over_http2(running: &Running, path: &str) -> hyper::Response<h2::RecvStream> {
+    let (mut client, connection) = h2::client::handshake(running.connect("127.0.0.1").await).await.unwrap();
+    tokio::spawn(connection);
+    let request = Request::get(format!("http://test{path}")).body(()).unwrap();
+    timeout(DEADLINE, client.send_request(request, true).unwrap().0).await.unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_stream_counts_as_a_connection_of_its_client() {
+    let running = start(Limits { connections: 9, connections_per_client: 3, ..LIMITS });
+    let first = get_over_http2(&running, "/endless").await;
+    assert_eq!((first.status().as_u16(), running.server.admission.open()), (200, 2));
+    assert_eq!(get_over_http2(&running, "/").await.status(), 503);
+    drop(first);
+    running.wait_for_open(0).await;
+}
+
+#[tokio::test]
+async fn a_client_that_opens_no_window_is_cut() {
+    let running = start(Limits { stall: Duration::from_secs(1), ..LIMITS });
+    let stalled = get_over_http2(&running, "/endless").await;
+    running.wait_for_open(0).await;
+    assert_eq!(stalled.status(), 200);
+}
+
+#[tokio::test]
+async fn draining_waits_for_an_open_stream_but_not_for_a_silent_client() {
+    let running = start(LIMITS);
+    let mut silent = running.connect("127.0.0.2").await;
+    silent.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    silent.read_u8().await.unwrap();
+    let drain = async {
+        running.asked.notified().await;
+        running.drain.send_replace(true);
+        running.wait_for_open(2).await;
+        running.go_on.notify_one();
+    };
+    assert_eq!(tokio::join!(get_over_http2(&running, "/slow"), drain).0.status(), 200);
     timeout(DEADLINE, running.serving).await.unwrap().unwrap();
 }

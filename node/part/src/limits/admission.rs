@@ -66,27 +66,34 @@ impl Admission {
     /// Returns a place for a new connection, and has the kernel end the connection if it stalls. `None` if the connection must be
     /// closed.
     pub fn admit(&self, tcp: &TcpStream, client: IpAddr) -> Option<Place> {
-        let count = |counter: &AtomicU64| _ = counter.fetch_add(1, Ordering::Relaxed);
         if !is_allowed(&self.allow, client) {
-            count(&self.refused_clients);
+            self.refused_clients.fetch_add(1, Ordering::Relaxed);
             *self.last_refused.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some((Instant::now(), client.to_canonical()));
             super::log_refused(tcp, client);
             return None;
         }
+        let place = self.take_place(client).inspect_err(|cause| refusals::log(tcp, client, cause)).ok()?;
+        self.limit_stall(tcp);
+        Some(place)
+    }
+
+    /// Returns a place for a stream of an admitted connection. `None` if the request must be refused.
+    pub(crate) fn admit_stream(&self, client: IpAddr) -> Option<Place> {
+        self.take_place(client).ok()
+    }
+
+    fn take_place(&self, client: IpAddr) -> Result<Place, &'static str> {
         // Without a limit of requests, the time makes no difference.
         let Some(share) = self.clients.admit(client, 0) else {
-            count(&self.crowded_clients);
-            refusals::log(tcp, client, "it has too many connections");
-            return None;
+            self.crowded_clients.fetch_add(1, Ordering::Relaxed);
+            return Err("it has too many connections");
         };
         let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() else {
-            count(&self.rejected_connections);
-            refusals::log(tcp, client, "the listener has too many connections");
-            return None;
+            self.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            return Err("the listener has too many connections");
         };
-        self.limit_stall(tcp);
-        Some(Place { _permit: permit, _share: share })
+        Ok(Place { _permit: permit, _share: share })
     }
 
     /// Has the kernel end the connection if the client acknowledges nothing or reads nothing for `stall`.

@@ -24,7 +24,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, HandshakeKind, RootCertStore, ServerConfig};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use files::File;
 pub use files::TlsError;
@@ -110,10 +110,26 @@ impl Acceptor {
     /// # Errors
     /// If the client does not go through with it, or not in time.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
-        match tokio::time::timeout(HANDSHAKE, TlsAcceptor::from(self.tls.current()).accept(tcp)).await {
-            Ok(stream) => Ok(Stream::Tls(Box::new(stream?.into()))),
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        }
+        self.accept_offering(tcp, None).await
+    }
+
+    /// Like [`Self::accept`], but chooses `protocol` by ALPN if the client names it. Other clients get no ALPN, whatever they name.
+    pub(crate) async fn accept_offering(
+        &self,
+        tcp: TcpStream,
+        protocol: Option<&[u8]>,
+    ) -> io::Result<Stream> {
+        let handshake = async {
+            let (start, mut config) =
+                (LazyConfigAcceptor::new(Default::default(), tcp).await?, self.tls.current());
+            if let Some(chosen) =
+                start.client_hello().alpn().into_iter().flatten().find(|name| Some(*name) == protocol)
+            {
+                Arc::make_mut(&mut config).alpn_protocols = vec![chosen.to_vec()];
+            }
+            start.into_stream(config).await
+        };
+        Ok(Stream::Tls(Box::new(tokio::time::timeout(HANDSHAKE, Box::pin(handshake)).await??.into())))
     }
 }
 

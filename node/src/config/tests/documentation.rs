@@ -41,7 +41,7 @@ fn section(line: &str) -> Option<&str> {
 /// `vip` for the lines `vip = "10.0.0.100"` and `# vip = "10.0.0.100"`.
 fn key(line: &str) -> Option<&str> {
     let (key, _) = line.strip_prefix("# ").unwrap_or(line).split_once(" = ")?;
-    key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_').then_some(key)
+    key.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_').then_some(key)
 }
 
 /// The configuration that `text` describes, with its defaults.
