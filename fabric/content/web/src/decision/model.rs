@@ -1,7 +1,8 @@
 //! A seeded model: users read ranges of one URL while its versions, its permissions and its origin's health change.
 //!
 //! While the origin is up, each user gets what the origin would have sent. During an outage, a user gets at most bytes of a version
-//! that the origin has given to that user.
+//! that the origin has given to that user. A hit has bytes that an anonymous user got within their lifetime. Two nodes send each
+//! other bodies by name.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -9,13 +10,15 @@ use naming::Name;
 use test_kit::random::Random;
 
 use super::*;
-use crate::Outcome;
 use crate::fields::tests::headers;
 use crate::request::tests::request;
+use crate::{Access, Outcome, Rules};
 
 const LENGTH: u64 = 24;
 /// User 0 is anonymous.
 const USERS: usize = 3;
+/// The `max-age` of responses that have one.
+const LIFETIME: Duration = Duration::from_secs(5);
 const KEY: &str = "x-amz-server-side-encryption-customer-key";
 
 /// Stands for one byte of a body: the file's owner, its version, and the byte's position.
@@ -38,6 +41,9 @@ struct Origin {
     is_down: bool,
     /// The users, each with the owners and versions of the files that the origin has offered to that user.
     offered: BTreeSet<(usize, usize, u32)>,
+    now: SystemTime,
+    /// The time at which the anonymous user was last offered each version.
+    public_at: BTreeMap<u32, SystemTime>,
 }
 
 impl Origin {
@@ -48,8 +54,9 @@ impl Origin {
             has_hashes: random.one_in(2),
             cache_control: random.choose(&[
                 "max-age=0",
+                "max-age=5",
                 "private",
-                if is_personal { "no-cache" } else { "public" },
+                if is_personal { "no-cache" } else { "public, max-age=5" },
             ]),
             ignores_conditions: random.one_in(4),
             ignores_ranges: random.one_in(6),
@@ -58,6 +65,8 @@ impl Origin {
             may_read: [true; USERS],
             is_down: false,
             offered: BTreeSet::new(),
+            now: SystemTime::UNIX_EPOCH,
+            public_at: BTreeMap::new(),
         }
     }
 
@@ -80,6 +89,7 @@ impl Origin {
         let has_key = !self.needs_key || request.get(KEY).is_some_and(|key| key == "right");
         if has_key {
             self.offered.insert((user, owner, version));
+            self.public_at.extend((user == 0).then_some((version, self.now)));
         }
         if !self.ignores_conditions && request.get(header::IF_NONE_MATCH).is_some_and(|known| *known == tag) {
             return (StatusCode::NOT_MODIFIED, response, Vec::new());
@@ -107,7 +117,7 @@ impl Origin {
     }
 }
 
-/// The shell, without concurrency and peers.
+/// The shell, without concurrency.
 #[derive(Default)]
 struct Node {
     records: Vec<Arc<Record>>,
@@ -126,14 +136,20 @@ impl Node {
             let (status, _, body) = origin.respond(user, &request.headers);
             return (Outcome::Bypass(reason), status, body);
         }
-        if let Some(cached) = self.lookup(request)
+        let cached = self.lookup(request, origin.now);
+        if let Some(Cached { selection, .. }) =
+            cached.as_ref().filter(|cached| plan(request, cached) == Plan::Hit)
+        {
+            return (Outcome::Hit, selection.status(), self.read(origin, user, request, selection));
+        }
+        if let Some(cached) = cached
             && let Plan::Revalidate(mut probe) = plan(request, &cached)
         {
             let selection = &cached.selection;
             loop {
                 let response = origin.respond(user, &probe.request(request, &selection.record).1);
                 let verdict = judge(request, &cached, probe, response.0, &response.1);
-                self.observe(request, &verdict, &response);
+                self.observe(request, &verdict, &response, origin.now);
                 match verdict {
                     Verdict::Retry(next) => probe = next,
                     Verdict::Confirmed { .. } => {
@@ -149,21 +165,36 @@ impl Node {
                         let body = self.read(origin, user, request, selection);
                         return (Outcome::Stale(Reason::OriginError), selection.status(), body);
                     }
-                    Verdict::Forward | Verdict::Unavailable => return self.admit(request, response),
+                    Verdict::Forward | Verdict::Unavailable => {
+                        return self.admit(request, response, origin.now);
+                    }
                     Verdict::Refetch => break,
                 }
             }
         }
         let response = origin.respond(user, &request.headers);
-        self.observe(request, &Verdict::Forward, &response);
-        self.admit(request, response)
+        self.observe(request, &Verdict::Forward, &response, origin.now);
+        self.admit(request, response, origin.now)
     }
 
     fn variant(&self, request: &Request) -> Option<usize> {
         self.records.iter().rposition(|record| record.is_variant_for(request))
     }
 
-    fn lookup(&mut self, request: &Request) -> Option<Cached> {
+    /// Takes the peer's body by name, if this node has none. Returns the bytes that have left the peer.
+    fn adopt(&mut self, peer: &Self, request: &Request) -> Option<Vec<Byte>> {
+        let sent = &peer.records[peer.variant(request)?];
+        if self.variant(request).is_some() || !may_serve_by_name(request, sent, false) {
+            return None;
+        }
+        let (record, bytes) =
+            (Record::decode(&sent.encode()).unwrap().adopted_by(request)?, &peer.objects[&sent.object.name]);
+        self.objects.entry(record.object.name.clone()).or_default().extend(bytes);
+        self.records.push(Arc::new(record));
+        Some(bytes.values().copied().collect())
+    }
+
+    fn lookup(&mut self, request: &Request, now: SystemTime) -> Option<Cached> {
         let selection = select(request, &self.records[self.variant(request)?])?;
         let name = &selection.record.object.name;
         let bytes = self.objects.entry(name.clone()).or_default();
@@ -175,10 +206,17 @@ impl Node {
         };
         let is_confirmed = self.confirmed.get(&request.fingerprint()) == Some(name);
         let confirmed = is_confirmed.then_some(Duration::from_secs(1));
-        Some(Cached { selection, coverage, confirmed, freshness: None, is_permitted: false })
+        let freshness = selection.record.freshness.and_then(|freshness| freshness.at(now));
+        Some(Cached { selection, coverage, confirmed, freshness, is_permitted: false })
     }
 
-    fn observe(&mut self, request: &Request, verdict: &Verdict, (status, response, _): &Response) {
+    fn observe(
+        &mut self,
+        request: &Request,
+        verdict: &Verdict,
+        (status, response, _): &Response,
+        now: SystemTime,
+    ) {
         let Some(index) = self.variant(request).filter(|_| !matches!(verdict, Verdict::Retry(_))) else {
             return;
         };
@@ -186,7 +224,9 @@ impl Node {
             self.confirmed.remove(&request.fingerprint());
         }
         if let Some(is_public) = is_public(request, &self.records[index], verdict, *status, response) {
-            Arc::make_mut(&mut self.records[index]).is_public = is_public;
+            let record = Arc::clone(&self.records[index]);
+            let public = Access::Public(Freshness::of(request, &record, response, now));
+            self.records[index] = record.with_access(if is_public { public } else { Access::Private });
         }
     }
 
@@ -194,13 +234,18 @@ impl Node {
         &mut self,
         request: &Request,
         (status, response, body): Response,
+        now: SystemTime,
     ) -> (Outcome, StatusCode, Vec<Byte>) {
         let known = self.variant(request).map(|index| &self.records[index]);
-        let Selection { record, range, .. } = match admit(request, known, status, &response) {
+        let Selection { mut record, range, .. } = match admit(request, known, status, &response) {
             Ok(Admission::Bytes(selection)) => selection,
             Ok(other) => panic!("{other:?}"),
             Err(reason) => return (Outcome::Bypass(reason), status, body),
         };
+        if request.is_anonymous() {
+            let freshness = Freshness::of(request, &record, &response, now);
+            record = record.with_access(Access::Public(freshness));
+        }
         // Bytes that are there already stay, as in the store.
         let bytes = self.objects.entry(record.object.name.clone()).or_default();
         let body = range.zip(body).map(|(position, byte)| *bytes.entry(position).or_insert(byte)).collect();
@@ -242,7 +287,7 @@ fn random_request(
     random: &mut Random,
     user: usize,
     origin: &Origin,
-    grace: Duration,
+    rules: &Arc<Rules>,
 ) -> (Request, Range<u64>) {
     let start = random.below(LENGTH as usize) as u64;
     let range = if random.one_in(3) {
@@ -264,7 +309,7 @@ fn random_request(
         (origin.needs_key && !random.one_in(3)).then(|| (KEY, random.choose(&["right", "wrong"]))),
     ];
     let mut request = request("", "/file", &fields.into_iter().flatten().collect::<Vec<_>>());
-    Arc::make_mut(&mut request.rules).grace = grace;
+    request.rules = Arc::clone(rules);
     (request, range)
 }
 
@@ -272,8 +317,16 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
     let random = &mut Random::new(seed);
     let (mut origin, mut node) = (Origin::new(random), Node::default());
     let grace = Duration::from_secs(random.choose(&[0, 60]));
+    let rules = Arc::new(Rules {
+        grace,
+        honor_max_age: random.one_in(2),
+        trust_peers: random.one_in(2),
+        ..Rules::default()
+    });
+    let (mut peer, has_peer) = (Node::default(), random.one_in(2));
     let mut was_refused = false;
     for step in 0..100 {
+        origin.now += Duration::from_secs(1);
         match random.below(24) {
             0 => origin.version += 1,
             1 => origin.may_read[random.below(USERS)] ^= true,
@@ -283,10 +336,18 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
                 .values_mut()
                 .for_each(|bytes| _ = bytes.remove(&(random.below(LENGTH as usize) as u64))),
             5 => _ = node.records.pop(),
+            6..12 if has_peer => std::mem::swap(&mut node, &mut peer),
             _ => {}
         }
         let user = random.below(USERS);
-        let (request, range) = random_request(random, user, &origin, grace);
+        let (request, range) = random_request(random, user, &origin, &rules);
+        for (owner, version, _) in node.adopt(&peer, &request).unwrap_or_default() {
+            *outcomes.entry("by name").or_default() += 1;
+            assert!(
+                rules.trust_peers || origin.offered.contains(&(0, owner, version)),
+                "seed {seed}, step {step}"
+            );
+        }
         let (outcome, status, body) = node.get(&mut origin, user, &request);
         *outcomes.entry(outcome.name()).or_default() += 1;
         let place = || {
@@ -295,7 +356,7 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
                 request.headers
             )
         };
-        if let Outcome::Stale(_) = outcome {
+        if let Outcome::Hit | Outcome::Stale(_) = outcome {
             let (owner, version, _) = body[0];
             assert_eq!(
                 body,
@@ -304,10 +365,17 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
                 place()
             );
             // A response that is marked as public, and that an anonymous client got, is for everybody.
-            let is_public = origin.cache_control == "public" && origin.offered.contains(&(0, owner, version));
+            let is_public =
+                origin.cache_control.starts_with("public") && origin.offered.contains(&(0, owner, version));
             let is_own = origin.offered.contains(&(user, owner, version)) && (user == 0 || !grace.is_zero());
-            assert!(origin.is_down && (is_public || is_own), "{}", place());
-            assert!(user > 0 || !was_refused, "{}", place());
+            let is_fresh = || origin.now < origin.public_at[&version] + LIFETIME && owner == 0;
+            let is_allowed = match outcome {
+                Outcome::Hit => rules.honor_max_age && is_fresh() && (is_public || user == 0),
+                _ => origin.is_down && (is_public || is_own),
+            };
+            assert!(is_allowed, "{}", place());
+            // A peer may not have seen the refusal.
+            assert!(user > 0 || has_peer || !was_refused, "{}", place());
             continue;
         }
         let place = place();
@@ -328,8 +396,8 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
 #[test]
 fn nobody_gets_bytes_that_the_origin_would_not_have_given() {
     let mut outcomes = BTreeMap::new();
-    (0..1000).for_each(|seed| run(seed, &mut outcomes));
-    for outcome in ["revalidated", "partial", "stale", "miss", "bypass"] {
+    (0..2000).for_each(|seed| run(seed, &mut outcomes));
+    for outcome in ["hit", "by name", "revalidated", "partial", "stale", "miss", "bypass"] {
         assert!(outcomes.get(outcome).is_some_and(|count| *count > 1000), "{outcomes:?}");
     }
 }
