@@ -208,12 +208,12 @@ fn pull_during_an_outage(pull: Client) {
     pull(&registry, 0, PRIVATE, ALICE).unwrap();
     let pushed = registry.server.output().len();
     pull(&registry, 0, PUBLIC, None).unwrap();
-    // The node learns that a blob is public from its own anonymous HEAD. The image has two blobs: configuration and layer.
-    wait("the node's HEAD of both blobs", || {
+    // The node learns that the blobs are public from its own anonymous HEAD for the first one.
+    wait("the node's HEAD of a blob", || {
         let log = registry.server.output();
         let is_head =
-            |line: &&str| line.contains(&format!("\"HEAD /v2/{PUBLIC}/blobs/")) && line.contains("\" 200 ");
-        (log[pushed..].lines().filter(is_head).count() >= 2).then_some(())
+            |line: &str| line.contains(&format!("\"HEAD /v2/{PUBLIC}/blobs/")) && line.contains("\" 200 ");
+        log[pushed..].lines().any(is_head).then_some(())
     });
     // The registry logs a response before it sends it. A further round trip lets the last one reach the node.
     assert_eq!(get(&registry.blob_url(0, PRIVATE, &registry.layer(PRIVATE)), &[]).status, 401);

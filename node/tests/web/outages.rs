@@ -163,7 +163,7 @@ fn a_grace_period_serves_only_credentials_that_were_not_refused() {
 }
 
 #[test]
-fn max_age_spares_the_origin_anonymous_requests_until_a_write() {
+fn max_age_spares_the_origin_requests_for_public_files_until_a_write() {
     let origin =
         Origin::start(|request| request.file("1", b"file").with("cache-control", "public, max-age=600"));
     let nodes = Nodes::start_each([&origin.section("web", "honor_max_age = true"), ""]);
@@ -175,7 +175,7 @@ fn max_age_spares_the_origin_anonymous_requests_until_a_write() {
     };
     let clients: [Headers; 4] =
         [&[], &[("user-agent", "other")], &[("cookie", "a")], &[("cache-control", "no-cache")]];
-    assert_eq!(clients.map(reaches_origin), [true, false, true, true]);
+    assert_eq!(clients.map(reaches_origin), [true, false, false, true]);
     assert_eq!(get(&url, &[("if-none-match", "\"1\"")]).status, 304);
     send("PUT", &url, &[], b"new");
     assert!(reaches_origin(&[]));

@@ -1,4 +1,4 @@
-//! TLS towards readers, and HTTP/2 over TLS towards origins.
+//! TLS and HTTP/2, towards readers and origins.
 
 use std::process::Stdio;
 
@@ -52,6 +52,43 @@ fn readers_use_tls_and_links_keep_it() {
 }
 
 #[test]
+fn readers_use_http_2_in_three_ways_unless_it_is_turned_off() {
+    let (shell, file) = (Shell::new(), random(1, 3 * MIB));
+    let origin = Origin::start(move |request| match request.method.as_str() {
+        "PUT" => Reply::new(201, request.body.clone()),
+        _ => request.file("1", file),
+    });
+    certify(&shell, "trusted");
+    shell.write("file", file);
+    let sections = format!(
+        "[content.tls]\ncertificate = '{0}/trusted.crt'\nkey = '{0}/trusted.key'\n{1}",
+        shell.home.display(),
+        origin.section("web", "host = 'client'")
+    );
+    let ways = [("https:", ""), ("http:", "--http2"), ("http:", "--http2-prior-knowledge")];
+    for (key, ways, version) in [("", &ways[..], "2"), ("http2 = false", &ways[..2], "1.1")] {
+        let node = start(&shell, &format!("{key}\n{sections}"));
+        for (scheme, option) in ways {
+            let url = listener(&node, "files").replace("https:", scheme);
+            let curl = format!(
+                "curl -sS --noproxy '*' --cacert trusted.crt {option} -w '%{{http_version}}' -o got {url}"
+            );
+            assert_eq!(
+                shell.run(&format!("{curl}/web/a -H 'Cookie: a=1' -H 'Cookie: b=2'; cmp got file")),
+                version,
+                "{option}"
+            );
+            let request = origin.requests().pop().unwrap();
+            assert!(url.ends_with(&format!("//{}", request.header("host"))));
+            assert_eq!(request.header("cookie") == "a=1; b=2", version == "2");
+            shell.run(&format!(
+                "{curl}/missing/a -I; grep 404 got; {curl}/web/a -H Expect: -T file; cmp got file"
+            ));
+        }
+    }
+}
+
+#[test]
 fn a_trusted_origin_is_read_over_http_2_or_1_and_an_untrusted_one_is_not() {
     let (shell, file) = (Shell::new(), random(1, 5 * MIB));
     ["trusted", "unknown"].iter().for_each(|name| certify(&shell, name));
@@ -74,7 +111,10 @@ fn a_trusted_origin_is_read_over_http_2_or_1_and_an_untrusted_one_is_not() {
     let node = start(&shell, &sections);
     let read =
         |name: &str| get(&format!("{}/{name}/file", listener(&node, "files")), &[("host", "bucket.example")]);
-    for (name, protocol) in [("two", "HTTP/2.0"), ("one", "HTTP/1.1")].repeat(2) {
+    // A download has its own connection. Its revalidation shares one.
+    for (name, protocol) in
+        [("two", "HTTP/1.1"), ("two", "HTTP/2.0"), ("one", "HTTP/1.1"), ("one", "HTTP/1.1")]
+    {
         let reply = read(name);
         reply.assert(200, file);
         assert_eq!(reply.header("x-protocol"), protocol);

@@ -1,0 +1,129 @@
+//! With `honor_max_age` and `remember_s`, the origin's decision lasts for a while.
+
+use crate::client::{Headers, get, send, sha256};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply};
+use crate::support::wait;
+
+const ALICE: Headers = &[("authorization", "Bearer alice")];
+
+/// Returns the status of a request, and whether the origin has seen its credentials.
+fn read(origin: &Origin, url: &str, headers: Headers) -> (u16, bool) {
+    let (before, login) = (
+        origin.requests().len(),
+        headers.iter().find(|(name, _)| *name == "authorization").map_or("", |(_, value)| value),
+    );
+    let status = get(url, headers).status;
+    (status, origin.requests()[before..].iter().any(|request| request.header("authorization") == login))
+}
+
+#[test]
+fn a_public_file_is_a_hit_at_a_peer_and_after_a_restart_until_it_is_written() {
+    let origin = Origin::start(|request| {
+        request
+            .file("1", b"file")
+            .with("cache-control", "public, max-age=9000")
+            .with("age", 700)
+            .with("set-cookie", "a=b")
+    });
+    let mut nodes = Nodes::start(&origin.section("web", "honor_max_age = true"));
+    // `public` in the response to a login proves nothing.
+    for user in [ALICE, ALICE, &[]] {
+        assert_eq!(read(&origin, &nodes.url(0, "web/a"), user), (200, true));
+    }
+    send("POST", &nodes.url(0, "web/audit"), &[], b"{}");
+    let assert_hit = |url: String| {
+        for user in [ALICE, &[]] {
+            assert_eq!(read(&origin, &url, user), (200, false), "{url} {user:?}");
+        }
+        let reply = get(&url, &[]);
+        assert!(
+            (700..900).contains(&reply.header("age").parse().unwrap())
+                && reply.header("set-cookie").is_empty()
+        );
+    };
+    (0..2).for_each(|node| assert_hit(nodes.url(node, "web/a")));
+    nodes.restart(1);
+    assert_hit(nodes.url(1, "web/a"));
+    send("PUT", &nodes.url(1, "web/a"), &[], b"new");
+    assert_eq!(read(&origin, &nodes.url(1, "web/a"), &[]), (200, true));
+    assert_hit(nodes.url(1, "web/a"));
+}
+
+#[test]
+fn a_release_needs_no_max_age_but_the_setting() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let nodes = Nodes::start_each(
+        ["honor_max_age = true", ""]
+            .map(|key| &*origin.section("web", &format!("kind = 'packages'\n{key}")).leak()),
+    );
+    for (path, node, is_revalidated) in
+        [("a-1.0.jar", 0, false), ("a-1.0-SNAPSHOT.jar", 0, true), ("a-1.0.jar", 1, true)]
+    {
+        let reads = [(); 2].map(|()| {
+            read(&origin, &nodes.url(node, &format!("web/{path}")), &[("cache-control", "no-cache")])
+        });
+        assert_eq!(reads, [(200, true), (200, is_revalidated)], "{path} at node {node}");
+    }
+}
+
+/// Starts a registry whose repository `app` has blobs with one letter each. All but `bob` may read it. After `closed`, they need a token.
+fn registry(closed: Flag) -> Origin {
+    let (manifest, blobs) = (sha256(b"{}"), [b"a", b"b", b"c"].map(|blob| (sha256(blob), blob)));
+    Origin::start(move |request| match request.header("authorization") {
+        "" if closed.is_set() => Reply::new(403, ""),
+        "Bearer bob" if request.target.contains("/app/") => Reply::new(403, ""),
+        _ if request.target.contains("/manifests/") => {
+            request.file("1", b"{}").with("docker-content-digest", format!("sha256:{manifest}"))
+        }
+        _ if request.target.contains("/app/") => {
+            request.file("1", blobs.iter().find(|(digest, _)| request.target.ends_with(digest)).unwrap().1)
+        }
+        _ => Reply::new(404, ""),
+    })
+}
+
+fn blob(repository: &str, content: &[u8]) -> String {
+    format!("web/v2/{repository}/blobs/sha256:{}", sha256(content))
+}
+
+#[test]
+fn a_permission_covers_the_blobs_of_one_repository_for_one_token() {
+    let closed = Flag::new();
+    closed.set();
+    let origin = registry(closed);
+    let nodes = Nodes::start(&origin.section("web", "kind = 'registry'\nremember_s = 60"));
+    let pull = |token: &str, path: &str| {
+        read(&origin, &nodes.url(0, path), &[("authorization", &format!("Bearer {token}"))])
+    };
+    let (tag, layer) = ("web/v2/app/manifests/1", &*blob("app", b"a"));
+    pull("first", layer);
+    assert_eq!([tag, tag, layer].map(|path| pull("alice", path)), [(200, true), (200, true), (200, false)]);
+    let of_bob = ["web/v2/other/manifests/1", &blob("other", b"a"), layer];
+    assert_eq!(of_bob.map(|path| pull("bob", path).0), [200, 404, 403]);
+    // This token has the claim `"exp":1`.
+    assert_eq!([tag, layer, layer].map(|path| pull("a.eyJleHAiOjF9.b", path)), [(200, true); 3]);
+}
+
+#[test]
+fn one_check_makes_a_pull_public_but_not_a_later_pull_of_a_closed_repository() {
+    let closed = Flag::new();
+    let origin = registry(closed);
+    let nodes = Nodes::start(&origin.section("web", "kind = 'registry'\nhonor_max_age = true"));
+    let [a, b, c] = [b"a", b"b", b"c"].map(|content| nodes.url(0, &blob("app", content)));
+    get(&nodes.url(0, "web/v2/app/manifests/1"), ALICE);
+    for url in [&a, &b] {
+        wait("a hit", || (read(&origin, url, ALICE) == (200, false)).then_some(()));
+    }
+    assert_eq!(
+        origin.requests().iter().filter(|request| request.header("authorization").is_empty()).count(),
+        1
+    );
+    assert_eq!(
+        read(&origin, &nodes.url(1, &blob("app", b"b")), &[("authorization", "Bearer carol")]),
+        (200, false)
+    );
+    closed.set();
+    get(&c, &[("authorization", "Bearer carol")]).assert(200, b"c");
+    assert_eq!(get(&c, &[]).status, 403);
+}
