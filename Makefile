@@ -27,7 +27,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package quick test-without-root test test-one test-all test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package quick test-without-root test test-one test-all test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -130,6 +130,10 @@ bench-fabric: setup-bench ## Files from a node beside nginx, and a crowd of rack
 bench-seeks: setup-test ## The origin's bytes for clients that leave a range early, beside direct access.
 	cargo build --release -p smartswitch
 	python3 -B cluster-tests/seeks.py $(RELEASE)/smartswitch
+
+bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
+	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)
+	python3 -B cluster-tests/jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON))
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE for scripts.
 	$(PROGRAMS)

@@ -3,7 +3,7 @@
 import contextlib
 import http.client
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
@@ -76,15 +76,23 @@ class Node(Shell):
 def peers_like(model: Node) -> Iterator[tuple[Node, Node]]:
     """Runs two connected nodes with the origins and ports of `model`. So its printed settings fit them, but for the address."""
     first, second = (Node(model.sandbox, model.binary, number) for number in [1, 2])
-    model.run(*(f"'{model.binary}' pki {arguments}" for arguments in ["init pki", "node pki --id 1", "node pki --id 2"]))
-    for node, peer in [(first, second), (second, first)]:
+    for node in [first, second]:
         for mirror, printed in model.settings.items():
             node.settings[mirror] = replace(printed, text=printed.text.replace(model.address, node.address))
+    with connected(first, second, lambda node: "".join(_origin(node, mirror) for mirror in node.settings)):
+        yield first, second
+
+
+@contextlib.contextmanager
+def connected(first: Node, second: Node, origins: Callable[[Node], str]) -> Iterator[None]:
+    """Runs the nodes 1 and 2 as peers in two racks. `origins` returns the `[[origin]]` sections of a node."""
+    first.run(*(f"'{first.binary}' pki {arguments}" for arguments in ["init pki", "node pki --id 1", "node pki --id 2"]))
+    for node, peer in [(first, second), (second, first)]:
         node.write("folder/file", "")
-        node.write("node.toml", _configuration(node, peer, model.home / "pki") + "".join(_origin(node, mirror) for mirror in node.settings))
+        node.write("node.toml", _configuration(node, peer, first.home / "pki") + origins(node))
     with first.running("--config=node.toml"), second.running("--config=node.toml"):
         wait("the peers to know each other", lambda: first.get("/folder-2/file")[0] == second.get("/folder-1/file")[0] == 200)
-        yield first, second
+        yield
 
 
 def _configuration(node: Node, peer: Node, pki: Path) -> str:

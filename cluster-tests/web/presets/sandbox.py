@@ -108,6 +108,12 @@ class Sandbox:
             f"{issue} -subj /CN=hosts -keyout hosts.key -out hosts.crt -CA ca.crt -CAkey ca.key {extensions}",
         )
 
+    def relocate(self, addresses: dict[str, str]) -> None:
+        """Gives each host one address for both nodes and clients, in place of loopback."""
+        lines = [f"127.0.0.1 localhost {os.uname().nodename}", *(f"{address} {host}" for host, address in addresses.items())]
+        for name in ["hosts-of-nodes", "hosts-of-clients"]:
+            (self.folder / name).write_text("\n".join(lines) + "\n")
+
     def new_home(self) -> Path:
         return Path(tempfile.mkdtemp(dir=self.folder))
 

@@ -1,11 +1,12 @@
 """Clients of OCI registries."""
 
+import contextlib
 import json
 import re
 
 from hosts.registries import has_operator_token
 from samples import payload, sha256
-from sandbox import expect
+from sandbox import Shell, expect
 
 from clients import Machine
 
@@ -18,12 +19,18 @@ def skopeo(machine: Machine) -> None:
     machine.expect_payload(f"image/{sha256(payload(machine.sample))}")
 
 
-def containerd(machine: Machine, further_setting: str = "") -> None:
-    home, registry = machine.home, machine.settings.find(r"certs\.d/(.+)/hosts\.toml")
-    machine.write(f"certs.d/{registry}/hosts.toml", f"{machine.settings.of('containerd')}\n{further_setting}")
+def containerd_daemon(machine: Shell) -> contextlib.AbstractContextManager[None]:
+    """Runs containerd at `~/socket`, with its content in `~/root`."""
+    home = machine.home
     machine.write("config.toml", f"version = 2\ndisabled_plugins = {[f'io.containerd.{name}' for name in UNUSED_PLUGINS]}")
     daemon = ["containerd", "--config=config.toml", f"--root={home}/root", f"--state={home}/state", f"--address={home}/socket"]
-    with machine.serve(daemon, ready="successfully booted"):
+    return machine.serve(daemon, ready="successfully booted")
+
+
+def containerd(machine: Machine, further_setting: str = "") -> None:
+    registry = machine.settings.find(r"certs\.d/(.+)/hosts\.toml")
+    machine.write(f"certs.d/{registry}/hosts.toml", f"{machine.settings.of('containerd')}\n{further_setting}")
+    with containerd_daemon(machine):
         machine.run(f"ctr --address ~/socket content fetch --hosts-dir certs.d {registry}/team/{machine.sample}:1 >/dev/null")
     machine.expect_payload(f"root/*/blobs/sha256/{sha256(payload(machine.sample))}")
 

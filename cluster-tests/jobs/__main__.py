@@ -1,0 +1,54 @@
+"""Times real clients with a distant origin: directly, through nginx, and through nodes. It needs root.
+
+workloads/ has the jobs, and measure.py takes each through the columns. results/methods.md describes the method.
+"""
+
+import argparse
+import os
+import shutil
+import sys
+from pathlib import Path
+
+# The shells and nodes are those of the test of presets. The delay comes from seeks.py, and the namespaces from the soak.
+sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder in ["web/presets", "."])
+
+import table
+from measure import measure_all
+from soak.isolation import isolate
+from workloads import JOBS
+
+# Maximum time for one run of all jobs over both links.
+RUN_TIMEOUT_S = 1200
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="jobs", description=__doc__)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("--only", action="append", choices=[job.name for job in JOBS], help="run this job; may be repeated")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="save each measurement")
+    parser.add_argument("--runs", type=int, default=1, metavar="N", help="print the medians of N runs")
+    parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.runs < 1:
+        parser.error("--runs must be at least 1")
+    if not shutil.which(options.binary.resolve()):
+        parser.error(f"{options.binary} is not an executable file")
+    if os.geteuid():
+        parser.error("network namespaces need root")
+    if not options.folder:
+        return isolate("jobs", RUN_TIMEOUT_S * options.runs)
+
+    jobs = [job for job in JOBS if not options.only or job.name in options.only]
+    results: list[table.Result] = []
+    try:
+        for result in measure_all(options.folder, options.binary.resolve(), jobs, options.runs):
+            print(result, file=sys.stderr)
+            results.append(result)
+    finally:
+        print(table.markdown(results))
+        if options.json:
+            options.json.write_text(table.as_json(results))
+    return int(any(result.seconds is None for result in results))
+
+
+sys.exit(main())

@@ -1,0 +1,72 @@
+"""Takes each job through the columns of the table, with new caches for each run and cap."""
+
+import contextlib
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from job import Client, Job
+from link import Link
+from nodes import SHARED_PORT, Node, connected
+from origin import Origin, address_of
+from proxy import Proxy, mirror_name
+from sandbox import Failure, Sandbox
+from table import Result
+
+# The caps for each connection of the origin.
+CAPS_MB_S = [None, 10]
+
+
+def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Iterator[Result]:
+    hosts = [host for job in jobs for host in job.hosts]
+    addresses = {host.name: address_of(host) for host in hosts} | {mirror_name(host): "127.0.0.1" for host in hosts}
+    sandbox = Sandbox(folder, list(addresses))
+    sandbox.relocate(addresses)
+    link = Link(sandbox)
+    origin, proxy = Origin(sandbox, link, jobs), Proxy(sandbox, jobs)
+    with origin.running():
+        for cap_mb_s in CAPS_MB_S * runs:
+            link.cap(cap_mb_s)
+            with proxy.running(), _nodes(sandbox, binary, jobs) as nodes:
+                for job in jobs:
+                    for column, url in _columns(job.hosts[0].url, proxy.url(job.hosts[0]), *(node + job.hosts[0].name for node in nodes)):
+                        seconds = _time(job, Client(sandbox, url))
+                        yield Result(job.name, job.workload, cap_mb_s, column, seconds, origin.new_requests())
+
+
+def _columns(origin: str, nginx: str, node: str, second_node: str) -> list[tuple[str, str]]:
+    """Returns the title and the URL of each column. The order matters, because a column warms the cache for the next."""
+    return [
+        ("direct", origin),
+        ("nginx cold", nginx),
+        ("nginx warm", nginx),
+        ("node cold", node),
+        ("node warm", node),
+        ("node from a peer", second_node),
+    ]
+
+
+def _time(job: Job, client: Client) -> float | None:
+    try:
+        job.run(client)
+    except Failure as failure:
+        print(f"{job.name} failed with {client.url}: {failure}", file=sys.stderr)
+        return None
+    shutil.rmtree(client.home)
+    return client.seconds
+
+
+@contextlib.contextmanager
+def _nodes(sandbox: Sandbox, binary: Path, jobs: list[Job]) -> Iterator[list[str]]:
+    """Runs two connected nodes with empty caches, and yields their URLs."""
+    first, second = nodes = [Node(sandbox, binary, number) for number in [1, 2]]
+    origins = "".join(
+        f"[[origin]]\nname = '{job.hosts[0].name}'\nurl = '{job.hosts[0].url}/'\nhonor_max_age = true\n{job.node_keys}\n" for job in jobs
+    )
+    try:
+        with connected(first, second, lambda _: origins):
+            yield [f"http://{node.address}:{SHARED_PORT}/" for node in nodes]
+    finally:
+        for node in nodes:
+            shutil.rmtree(node.home / "disk", ignore_errors=True)

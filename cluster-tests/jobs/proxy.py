@@ -1,0 +1,60 @@
+"""nginx as the cache to compare with. It has a virtual server for each public host, and points links and redirects at those."""
+
+import contextlib
+import shutil
+from collections.abc import Iterator
+
+import nginx
+from job import Host, Job
+from sandbox import Sandbox, Shell
+
+# The key has no query, because the signature in a CDN's URL changes with each redirect.
+COMMON = """
+    access_log off;
+    proxy_cache_path cache keys_zone=cache:10m inactive=1d use_temp_path=off;
+    proxy_cache cache; proxy_cache_key $host$uri$slice_range; proxy_cache_lock on; proxy_cache_revalidate on;
+    proxy_ignore_headers Set-Cookie; proxy_hide_header Set-Cookie;
+    proxy_http_version 1.1; proxy_buffer_size 64k; proxy_buffers 16 256k;
+    proxy_ssl_protocols TLSv1.3; proxy_ssl_server_name on; proxy_ssl_verify on;
+    sub_filter_types application/json application/vnd.pypi.simple.v1+json; sub_filter_once off;
+"""
+# Signed redirects are cached too, so the lifetime is shorter than that of a signature.
+IMMUTABLE = "proxy_ignore_headers Set-Cookie Cache-Control; proxy_cache_valid 200 206 302 307 10m;"
+
+
+def mirror_name(host: Host) -> str:
+    return f"{host.name}.nginx.example"
+
+
+class Proxy(Shell):
+    def __init__(self, sandbox: Sandbox, jobs: list[Job]) -> None:
+        super().__init__(sandbox.new_home(), sandbox.ca)
+        self.sandbox, self.jobs = sandbox, jobs
+
+    def url(self, host: Host) -> str:
+        return f"{'https' if host.needs_http2 else 'http'}://{mirror_name(host)}"
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Runs nginx with an empty cache."""
+        servers = "".join(self._server(job, host) for job in self.jobs for host in job.hosts)
+        with nginx.running(self.sandbox, self, f"{COMMON} proxy_ssl_trusted_certificate {self.sandbox.ca};\n{servers}"):
+            yield
+        shutil.rmtree(self.home / "cache")
+
+    def _server(self, job: Job, host: Host) -> str:
+        forward = f"proxy_pass {host.url};"
+        lines = [
+            f"listen 127.0.0.1:{'443 ssl http2' if host.needs_http2 else 80}; server_name {mirror_name(host)};",
+            "proxy_set_header Connection '';",
+            *(f"proxy_redirect {other.url}/ {self.url(other)}/;" for other in job.hosts),
+            nginx.location("/", forward),
+        ]
+        if host.immutable_paths:
+            lines.append(nginx.location(f"~ '{host.immutable_paths}'", forward, IMMUTABLE))
+        if host.has_links:
+            lines += ["proxy_set_header Accept-Encoding '';", *(f"sub_filter {other.url} {self.url(other)};" for other in job.hosts)]
+        if host.is_sliced:
+            lines.append("slice 1m; proxy_set_header Range $slice_range;")
+        upstream = f"upstream {host.name} {{ server {host.name}:{443 if host.scheme == 'https' else 80}; keepalive 128; }}"
+        return "\n".join([upstream, "server {", *lines, "}\n"])

@@ -1,0 +1,21 @@
+"""curl downloads one large file from a CDN."""
+
+from job import MIB, Client, Host, Job, Site, noise
+from nginx import header
+
+CDN = Host("downloads.example")
+SIZE_MIB = 256
+
+
+class Curl(Job):
+    name, workload = "curl", f"a file of {SIZE_MIB} MiB"
+    hosts = (CDN,)
+
+    def publish(self, site: Site) -> None:
+        self.data = noise("large", SIZE_MIB * MIB)
+        site.add(CDN, "/large", self.data)
+        site.configure(CDN, header("Cache-Control", "public, max-age=86400"))
+
+    def run(self, client: Client) -> None:
+        client.timed(f"curl -fsSO {client.url}/large")
+        client.expect_files("{}", {"large": self.data})
