@@ -106,7 +106,7 @@ fn a_permission_covers_the_blobs_of_one_repository_for_one_token() {
 }
 
 #[test]
-fn one_check_makes_a_pull_public_but_not_a_later_pull_of_a_closed_repository() {
+fn two_checks_make_a_pull_public_but_not_a_later_pull_of_a_closed_repository() {
     let closed = Flag::new();
     let origin = registry(closed);
     let nodes = Nodes::start(&origin.section("web", "kind = 'registry'\nhonor_max_age = true"));
@@ -117,7 +117,7 @@ fn one_check_makes_a_pull_public_but_not_a_later_pull_of_a_closed_repository() {
     }
     assert_eq!(
         origin.requests().iter().filter(|request| request.header("authorization").is_empty()).count(),
-        1
+        2
     );
     assert_eq!(
         read(&origin, &nodes.url(1, &blob("app", b"b")), &[("authorization", "Bearer carol")]),

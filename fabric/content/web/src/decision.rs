@@ -152,7 +152,7 @@ pub fn select(request: &Request, record: &Arc<Record>) -> Option<Selection> {
 
 /// Returns the first step for a request.
 pub fn plan(request: &Request, cached: &Cached) -> Plan {
-    let Selection { record, is_range, .. } = &cached.selection;
+    let record = &cached.selection.record;
     let is_usable = match cached.coverage {
         Coverage::Complete => true,
         Coverage::Nothing => false,
@@ -169,9 +169,14 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
     if (cached.is_permitted || is_fresh(request, cached)) && is_self_contained(request, cached) {
         return Plan::Hit;
     }
+    Plan::Revalidate(probe(request, &cached.selection))
+}
+
+/// Returns the first probe of a revalidation.
+pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) -> Probe {
     let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
     let has_no_body = request.method == Method::HEAD || record.body.length == 0;
-    Plan::Revalidate(if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
+    if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
         Probe::Original
     } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak
         || request.rules.is_hub && record.body.digest().is_some()
@@ -181,7 +186,7 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
         Probe::OneByte
     } else {
         Probe::Conditional
-    })
+    }
 }
 
 /// Whether a peer gets a body *by name*: without a revalidation at this node, because the peer revalidates for its client.
@@ -355,7 +360,7 @@ fn is_fresh(request: &Request, cached: &Cached) -> bool {
         || directive(&request.headers, "max-age")
             .is_some_and(|limit| freshness.age() >= limit && !has_directive(&record.headers, &["immutable"]));
     // Maven 3.8 sends `no-cache` with each request.
-    (!reloads || immutable::is_immutable(request))
+    (!reloads || record.status != StatusCode::NOT_FOUND && immutable::is_immutable(request))
         && is_public_for(request, record)
         && !request.is_tag()
         && !request.is_signed()

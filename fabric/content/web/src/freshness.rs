@@ -28,7 +28,8 @@ impl Freshness {
     /// Returns the freshness that the origin's `response` gives a record. Anybody must be able to get that response.
     /// `sent` is a time before its request was sent.
     pub fn of(request: &Request, record: &Record, response: &HeaderMap, sent: SystemTime) -> Option<Self> {
-        if !request.rules.honor_max_age {
+        // Without the setting, only an outage needs to know when `s-maxage` ends.
+        if !request.rules.honor_max_age && !has_directive(&record.headers, &["s-maxage"]) {
             return None;
         }
         // A 304 need not repeat the header.
@@ -47,6 +48,11 @@ impl Freshness {
             None => return None,
         };
         Self { at_ms: millis(sent), age_ms: age.as_millis() as u64, ttl_ms: ttl.as_millis() as u64 }.at(sent)
+    }
+
+    /// Returns the freshness that a record gets from its own headers, if a check at `sent` finds it public.
+    pub fn after_check(request: &Request, record: &Record, sent: SystemTime) -> Option<Self> {
+        Self::of(request, record, &record.headers, sent)
     }
 
     /// Returns the freshness that is left at a later time. Returns `None` if it has expired, or if the clock was set back.

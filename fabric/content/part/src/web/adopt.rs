@@ -9,7 +9,7 @@ use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_web::decision::{self, Coverage};
 use fabric_web::outcome::CACHE_STATUS;
-use fabric_web::{Access, Freshness, Outcome, Part, Reason, Record, fields};
+use fabric_web::{Freshness, Outcome, Part, Reason, Record, fields};
 
 use super::download::TRANSFER_BYTES;
 use super::reader::Reader;
@@ -48,14 +48,14 @@ impl Get<'_> {
         let mut record = Record::clone(sent).adopted_by(http)?;
         record.freshness =
             response.extensions().get::<Freshness>().map(|left| left.received(request.arrival()));
+        // A peer may continue the download of a former version. Only its grant then has the record.
+        let is_current = known.is_none() || asked == ByName::Any || asked != request.by_name;
         let record = match known {
-            None => Arc::new(record),
             // This node may have seen a refusal that the peer has not.
             Some(known) if known.body == record.body => known,
             // Either version may be the newer one.
             Some(_) if asked == ByName::Any => return None,
-            Some(_) if asked == request.by_name => Arc::new(record).with_access(Access::Private),
-            Some(_) => Arc::new(record),
+            _ => Arc::new(record),
         };
         let (selection, part) =
             (decision::select(http, &record)?, Part::of(response.status(), response.headers()).ok()?);
@@ -66,7 +66,9 @@ impl Get<'_> {
         let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
         let reader = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
-        cache.records.insert(http, &record, request.began).await;
+        if is_current {
+            cache.records.insert(http, &record, request.began).await;
+        }
         let found =
             Found { cached: self.cached(selection, Coverage::Complete), verified: None, is_borrowed: false };
         Some((found, Withheld { reader, from, cache_status }))
@@ -76,8 +78,11 @@ impl Get<'_> {
     pub(super) fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> (Outcome, Response) {
         let Withheld { reader, from, cache_status } = withheld;
         let Allowed { selection, mut headers, outcome, extensions } = allowed;
-        for member in cache_status {
-            headers.append(CACHE_STATUS, member);
+        // A further node would take the peer's `hit` for a response that the origin has not confirmed.
+        if !self.request.is_from_peer || outcome != Outcome::Revalidated {
+            for member in cache_status {
+                headers.append(CACHE_STATUS, member);
+            }
         }
         let outcome = if matches!(outcome, Outcome::Stale(_)) { outcome } else { Outcome::Miss(miss) };
         let (outcome, mut response) =

@@ -95,7 +95,10 @@ impl Get<'_> {
                 allowed.extensions.insert(Named(Arc::clone(record)));
                 return Authorization::Allowed(allowed);
             }
-            Plan::Hit => return Authorization::Allowed(self.allow_alone(found, Outcome::Hit)),
+            Plan::Hit if self.needs_no_origin(&cached.selection).await => {
+                return Authorization::Allowed(self.allow_alone(found, Outcome::Hit));
+            }
+            Plan::Hit => decision::probe(&request.http, &cached.selection),
             Plan::Revalidate(probe) => probe,
         };
         let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
@@ -139,6 +142,14 @@ impl Get<'_> {
         }
     }
 
+    /// Whether a selection whose start is cached can be served alone. A later gap would cut the response if the origin refuses it.
+    async fn needs_no_origin(self, selection: &Selection) -> bool {
+        let (Self { cache, request, .. }, Selection { record, range, .. }) = (self, selection);
+        !cache.records.is_superseded(&request.http, record).await
+            && (range.end - range.start <= LOOKAHEAD
+                || cache.locate(request, selection, u64::MAX).await.0 == Coverage::Complete)
+    }
+
     async fn serves_by_name(self, found: &Found) -> bool {
         let (Self { cache, request, .. }, record) = (self, &found.cached.selection.record);
         if request.by_name == ByName::Never || found.is_borrowed {
@@ -151,11 +162,8 @@ impl Get<'_> {
 
     /// Returns the permission for a record while the origin is unavailable.
     pub(super) async fn allow_stale(self, found: &Found, reason: Reason) -> Option<Allowed> {
-        let Self { cache, request, .. } = self;
-        // Without the origin, a gap far into the body would cut the response.
-        if !decision::may_serve_stale(&request.http, &found.cached, SystemTime::now())
-            || cache.records.is_superseded(&request.http, &found.cached.selection.record).await
-            || cache.locate(request, &found.cached.selection, u64::MAX).await.0 != Coverage::Complete
+        if !decision::may_serve_stale(&self.request.http, &found.cached, SystemTime::now())
+            || !self.needs_no_origin(&found.cached.selection).await
         {
             return None;
         }

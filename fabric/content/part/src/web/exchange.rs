@@ -51,8 +51,9 @@ pub(super) struct Server {
     pub(super) parallel: ConnectionLimit,
     /// The time at which each repository last refused an anonymous request of the node.
     pub(super) private: Cache<String, Instant>,
-    /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it.
-    pub(super) checks: Cache<Digest, Arc<PublicCheck>>,
+    /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it,
+    /// and by whether it was for a manifest. A registry may show manifests to anybody, but not their blobs.
+    pub(super) checks: Cache<(Digest, bool), Arc<PublicCheck>>,
     /// Whether the registry refuses the `HEAD` of a blob that it serves, as ECR Public does.
     pub(super) refuses_head: AtomicBool,
     /// The challenge of a registry that wants a password with each request.

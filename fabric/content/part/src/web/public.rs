@@ -1,14 +1,14 @@
 //! Asks a registry whether a manifest or a blob is public: by a request with the token that anybody gets.
 //!
-//! The result for a manifest also holds for the blobs that the same token then reads in that repository. So a pull costs one check, and
-//! an image that was pushed after its repository became private inherits nothing.
+//! Each manifest is checked. The result for a blob also holds for the further blobs that the same token reads in that repository.
+//! So a pull costs few checks, and an image that was pushed after its repository became private inherits nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, header};
+use axum::http::{HeaderValue, Method, header};
 use fabric_web::{Access, Freshness, Record, decision, fields, registry};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ pub(super) const RECHECK: Duration = Duration::from_secs(60);
 pub(super) fn has_expired(request: &Request, record: &Record) -> bool {
     let now = SystemTime::now();
     record.freshness.and_then(|freshness| freshness.at(now)).is_none()
-        && Freshness::of(&request.http, record, &HeaderMap::new(), now).is_some()
+        && Freshness::after_check(&request.http, record, now).is_some()
 }
 
 /// Marks a record that the registry has just served as public, if its repository is.
@@ -39,12 +39,12 @@ pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &A
     let (checks, pull) = (&request.site.server.as_ref()?.checks, request.http.repository_fingerprint()?);
     let new = new_check(record)?;
     let is_manifest = request.http.manifest_of().is_some();
-    checks.remove_if(&pull, |last| {
+    checks.remove_if(&(pull, is_manifest), |last| {
         last.began.elapsed() >= RECHECK
             || is_manifest && last.digest != new.digest
             || last.is_public.get() == Some(&None)
     });
-    let check = checks.get_or_insert_with(&pull, || Ok::<_, ()>(new)).ok()?;
+    let check = checks.get_or_insert_with(&(pull, is_manifest), || Ok::<_, ()>(new)).ok()?;
     apply(cache, request, record, check).await
 }
 
@@ -83,8 +83,7 @@ async fn apply(
         let (server, http) = (request.site.server.as_ref()?, &request.http);
         let run = async { timeout(STALL, is_public(server, &request, &record)).await.ok()? };
         if (*check.is_public.get_or_init(|| run).await)? {
-            let freshness =
-                Freshness::of(http, &record, &HeaderMap::new(), SystemTime::now() - check.began.elapsed());
+            let freshness = Freshness::after_check(http, &record, SystemTime::now() - check.began.elapsed());
             cache.records.set_access(http, &record, Access::Public(freshness), request.began).await;
         } else {
             server.private.insert(repository, check.began);

@@ -181,7 +181,6 @@ impl Request {
     /// Returns the access that a response with a public body gives its record.
     pub(super) fn public_access(&self, record: &Record, response: &Response, from: FetchedFrom) -> Access {
         Access::Public(match from {
-            _ if !self.http.rules.honor_max_age => None,
             // A lifetime must not begin anew at each node.
             FetchedFrom::Node(_) if outcome::is_unconfirmed(response.headers()) => {
                 response.extensions().get::<Freshness>().map(|left| left.received(self.arrival()))

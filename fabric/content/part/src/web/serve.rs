@@ -8,7 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
-use fabric_web::{Freshness, Outcome, Reason, Record, fields};
+use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 
 use super::cache::Cache;
 use super::error::UpstreamError;
@@ -96,7 +96,8 @@ impl Get<'_> {
 
     pub(super) fn remember(self, selection: &Selection, verified: &Option<Object>, fresh: &HeaderMap) {
         let request = self.request;
-        if request.role == Role::Client {
+        // A peer's hit must not begin a new period.
+        if request.role == Role::Client && !outcome::is_unconfirmed(fresh) {
             request.site.permits.remember(
                 &request.http,
                 request.client,
