@@ -127,3 +127,15 @@ fn two_checks_make_a_pull_public_but_not_a_later_pull_of_a_closed_repository() {
     get(&c, &[("authorization", "Bearer carol")]).assert(200, b"c");
     assert_eq!(get(&c, &[]).status, 403);
 }
+
+#[test]
+fn a_page_of_npm_comes_from_a_peer_with_its_lifetime() {
+    let origin =
+        Origin::start(|_| Reply::new(200, "{}").with("etag", "W/\"1\"").with("cache-control", "max-age=300"));
+    let nodes = Nodes::start(&origin.section("registry.npmjs.org", "kind = 'npm'\nhonor_max_age = true"));
+    for node in [0, 1, 1] {
+        get(&nodes.url(node, "registry.npmjs.org/a"), &[("user-agent", "npm/10.8.2 node/v22.0.0")])
+            .assert(200, b"{}");
+    }
+    assert_eq!(origin.requests().len(), 1);
+}

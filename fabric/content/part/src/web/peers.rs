@@ -24,7 +24,7 @@ use super::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::request::{ByName, Request, Role};
 use super::sites::Target;
 use super::spelling::Spelling;
-use super::tunnel::{RequestHeader, ResponseHeader};
+use super::tunnel::{HasRules, RequestHeader, ResponseHeader};
 use crate::trace;
 
 /// Answers the requests of other nodes.
@@ -118,7 +118,11 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
+    let has_rules = request.site.server.is_some();
     let mut response = web.answer(request, body).with_context(context).await;
+    if has_rules {
+        response.extensions_mut().insert(HasRules);
+    }
     if header.spelling.is_none() {
         response.headers_mut().remove(fields::SPELLING);
     }

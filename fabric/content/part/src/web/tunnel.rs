@@ -112,7 +112,14 @@ pub(super) struct ResponseHeader {
     /// Whether the response only says [`FetchAlone`].
     #[prost(bool, tag = "8")]
     fetch_alone: bool,
+    /// Whether the sender [has the origin's rules](HasRules).
+    #[prost(bool, tag = "9")]
+    has_rules: bool,
 }
+
+/// Marks a response from a node that has the origin, and rewrites the same pages as this one.
+#[derive(Clone, Copy)]
+pub(super) struct HasRules;
 
 /// Marks a response whose body comes by name, and has the peer's record. Nobody has checked that the client may read it.
 #[derive(Clone)]
@@ -135,6 +142,7 @@ impl ResponseHeader {
             is_striped: extensions.get::<Stripe>().is_some(),
             freshness: extensions.get().copied(),
             can_narrow: true,
+            has_rules: extensions.get::<HasRules>().is_some(),
             record: extensions.get().map(|Named(record)| record.encode()),
             fetch_alone: extensions.get::<FetchAlone>().is_some(),
         }
@@ -157,6 +165,9 @@ impl ResponseHeader {
         }
         if self.fetch_alone {
             response.extensions_mut().insert(FetchAlone);
+        }
+        if self.has_rules {
+            response.extensions_mut().insert(HasRules);
         }
         if !self.can_narrow {
             response.extensions_mut().insert(WideOnly);

@@ -19,7 +19,7 @@ use super::pipe;
 use super::records::Records;
 use super::request::{ByName, Request, Role};
 use super::sites::Sites;
-use super::tunnel::{Named, Tunneled};
+use super::tunnel::{HasRules, Named, Tunneled};
 use crate::http::CACHE;
 use crate::neighbours::Neighbours;
 
@@ -280,6 +280,7 @@ impl Upstream {
         // A peer of version 0.3.0 may have rewritten a file, which then has no length.
         let may_be_rewritten = response.status() == StatusCode::OK
             && !response.headers().contains_key(header::CONTENT_LENGTH)
+            && response.extensions().get::<HasRules>().is_none()
             && tunneled.request.http.resembles_page();
         if lacks || may_be_outdated || may_be_rewritten || !is_trusted(&tunneled, &response, format) {
             return Err(Some(Fault::Lacking));
@@ -328,7 +329,7 @@ impl Upstream {
 
 fn may_use_peers(request: &Request) -> bool {
     // The links in a page lead to the node that has rewritten them.
-    request.role <= Role::Parent && !request.http.may_have_links()
+    request.role <= Role::Parent && !request.http.has_links()
 }
 
 /// Whether a peer's response may reach the client. A peer with records of format 0 may have served it another user's body.
