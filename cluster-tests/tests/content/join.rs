@@ -140,7 +140,7 @@ fn long_three_machines_become_a_fabric_and_a_fourth_joins_under_load() {
         url.replace("//", "//user:hunter2@"),
     );
     let output = first.start(&format!(
-        "smartswitch init --capacity 1GiB\necho \"{origins}\" >> /etc/smartswitch/node.toml\n{RUN} &"
+        "smartswitch init --capacity 0\necho \"{origins}\" >> /etc/smartswitch/node.toml\n{RUN} &"
     ));
     assert!(output.contains(RUN) && output.contains("10.77.0.0/16"), "{output}");
     let join = format!("smartswitch join {} --capacity 0", token_in(&output));
@@ -171,10 +171,6 @@ fn long_three_machines_become_a_fabric_and_a_fourth_joins_under_load() {
             listed.contains("folder/") && listed.contains("private/")
         });
     }
-
-    // The fourth node may become the file's arbiter, and then knows only the copies on disks.
-    first.run(&read("web"));
-    first.wait_for("smartswitch directory ls /web", |listed| listed.contains("model.bin"));
 
     // No read of any origin fails in the three racks while the fourth joins.
     let (reads, rounds) = (["web", "folder", "private"].map(read).join("\n"), AtomicUsize::new(0));

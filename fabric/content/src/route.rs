@@ -3,9 +3,11 @@
 //! All readers of an object at a node share one [`Route`]. While they wait for bytes, its task sends claims to the object's arbiter, and
 //! pings a source that has stalled. So a slow peer stays until the arbiter knows a better one, and a dead peer is left within a second.
 
+mod handover;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -47,6 +49,8 @@ pub struct Routes {
     experience: Mutex<Experience>,
     arbiter: Arbiter,
     silent_peers: AtomicU64,
+    /// Present once [`Self::hand_over`] runs.
+    holdings: OnceLock<handover::Holdings>,
 }
 
 /// The sources of one object at this node. Clones are the same route.
@@ -90,7 +94,14 @@ pub struct Waiting<'a> {
 impl Routes {
     pub(crate) fn new(fabric: Fabric) -> Arc<Self> {
         let (open, experience, silent_peers) = Default::default();
-        Arc::new(Self { fabric, open, experience, arbiter: Arbiter::new(), silent_peers })
+        Arc::new(Self {
+            fabric,
+            open,
+            experience,
+            arbiter: Arbiter::new(),
+            silent_peers,
+            holdings: OnceLock::new(),
+        })
     }
 
     /// Returns the route of an object. If it is a new one, it begins at the byte `position`. `None` if this node has no peers.
@@ -179,10 +190,7 @@ impl Routes {
                 None if silent == MAX_SILENT_ARBITERS => (this, 0),
                 None => self.choose_arbiter(claim.demand.names.first()?),
             };
-            let answer = match node == this {
-                true => Ok(self.answer(this, claim).await),
-                false => self.fabric.peers.claim(node, claim, self.timeout(node, CLAIM_TIMEOUT)).await,
-            };
+            let answer = self.send_to(node, claim).await;
             *arbiter = answer.is_ok().then_some((node, epoch));
             match answer {
                 Ok(sources) => {
@@ -201,6 +209,13 @@ impl Routes {
                 }
             }
         }
+    }
+
+    async fn send_to(&self, node: NodeId, claim: &Claim) -> Result<Sources, PeerError> {
+        if node == self.fabric.this {
+            return Ok(self.answer(node, claim).await);
+        }
+        self.fabric.peers.claim(node, claim, self.timeout(node, CLAIM_TIMEOUT)).await
     }
 
     fn choose_arbiter(&self, key: &Name) -> (NodeId, u64) {
@@ -356,6 +371,7 @@ impl Shared {
             let claim = self.claim();
             let answer = self.routes.send(&claim, &mut arbiter).await;
             if claim.is_done {
+                self.routes.note_done(&claim, arbiter);
                 if self
                     .update(|follower, _| follower.is_idle() && self.has_task.swap(false, Ordering::Relaxed))
                 {

@@ -250,6 +250,9 @@ impl ContentPart {
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
         tasks.spawn(Arc::clone(&self).sweep_tables());
+        if let Some(routes) = self.content.routes().filter(|_| self.config.disk.is_none()) {
+            tasks.spawn(Arc::clone(routes).hand_over());
+        }
         _ = draining.wait_for(|draining| *draining).await;
         let (answering, intercepted) = (self.listeners().close(), self.intercepted().close());
         answering.join_all().await;

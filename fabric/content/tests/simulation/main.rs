@@ -161,3 +161,22 @@ fn nodes_of_an_earlier_release_are_no_arbiters() {
         assert_eq!(world.origin_reads(), 8);
     });
 }
+
+#[test]
+fn nodes_that_join_learn_of_the_copies_in_memory() {
+    run(async |mut random| {
+        let world = World::new(&mut random, Faults::none(), world::racks_of_two(), 0);
+        tokio::spawn(world.nodes()[0].content.routes().cloned().unwrap().hand_over());
+        (2..6).for_each(|node| world.pause(node));
+        sleep(Duration::from_secs(60)).await;
+        for object in 0..3 {
+            world.read(0, object, 1).await.unwrap();
+        }
+        sleep(Duration::from_secs(3)).await;
+        world.heal();
+        sleep(Duration::from_secs(1)).await;
+        for object in 0..3 {
+            assert_eq!(world.read(4, object, 1).await.unwrap().from, FetchedFrom::Node(world::id(0)));
+        }
+    });
+}
