@@ -83,3 +83,16 @@ fn a_started_download_outlasts_its_token_and_its_version() {
         assert!(get(&nodes.url(1, "web/a"), ALICE).body.len() <= new.len());
     }
 }
+
+#[test]
+fn another_user_fetches_a_personal_file_past_the_tree() {
+    let origin = Origin::start(|request| {
+        let user = request.header("authorization");
+        request.file(&format!("{:032}", user.len()), user.as_bytes())
+    });
+    let nodes = Nodes::start(&origin.section("web", "trust_peers = true"));
+    get(&nodes.url(0, "web/a"), ALICE).assert(200, b"alice");
+    let reply = get(&nodes.url(1, "web/a"), BOB);
+    reply.assert(200, b"bob");
+    assert_eq!((reply.header("x-cache"), origin.requests().len()), ("origin", 3));
+}

@@ -30,6 +30,9 @@ use crate::sharing::{self, Audience};
 use crate::{Freshness, Reason, Record, Request, hub, immutable, name, record, seek, vendor};
 pub use evidence::{is_public, is_refusal, revokes};
 
+/// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
+pub const MAX_UNSHARED_BYTES: u64 = 8 * CHUNK_LEN;
+
 /// The bytes of a record that a request wants.
 #[derive(Clone, Debug)]
 pub struct Selection {
@@ -200,8 +203,6 @@ pub fn may_serve_by_name(request: &Request, record: &Record, was_granted: bool) 
 
 /// Whether the requests that have waited for this response, and cannot use it, go to the origin at once. Otherwise they coalesce again.
 pub fn releases_waiters(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
-    /// Maximum length of a cacheable body that each waiter may fetch for itself.
-    const MAX_BYTES: u64 = 8 * CHUNK_LEN;
     match status.as_u16() {
         // These are about the first client's own condition or range.
         304 | 412 | 416 => false,
@@ -209,7 +210,7 @@ pub fn releases_waiters(request: &Request, status: StatusCode, response: &Header
         401 if request.is_anonymous() => false,
         _ => {
             !is_unavailable(status)
-                && !Part::of(status, response).is_ok_and(|part| part.body.length > MAX_BYTES)
+                && !Part::of(status, response).is_ok_and(|part| part.body.length > MAX_UNSHARED_BYTES)
         }
     }
 }

@@ -28,8 +28,8 @@ pub(super) enum Authorization {
     Unavailable(Result<Response, UpstreamError>, Reason),
     /// The wanted bytes are not cached.
     Missing,
-    /// The record is outdated. Peers may send this version in its place.
-    Outdated(ByName),
+    /// The origin has another body for this client. It is described if the response has told it.
+    Outdated(Option<fabric_web::Body>),
 }
 
 impl Get<'_> {
@@ -124,9 +124,7 @@ impl Get<'_> {
                 let status = response.status();
                 let new =
                     Part::of(status, &discard(response).await).ok().filter(|new| new.body != record.body);
-                return Authorization::Outdated(
-                    new.map_or(ByName::Never, |new| ByName::Version(new.body.version())),
-                );
+                return Authorization::Outdated(new.map(|new| new.body));
             }
             Ok((Verdict::Unavailable, mut response)) => {
                 if probe == Probe::Head {

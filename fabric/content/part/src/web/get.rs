@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::{FetchedFrom, Object};
-use fabric_web::decision::{self, Plan, Verdict};
+use fabric_web::decision::{self, MAX_UNSHARED_BYTES, Plan, Verdict};
 use fabric_web::{Outcome, Reason, fields, registry};
 
 use super::adopt::Withheld;
@@ -33,6 +33,8 @@ struct Miss {
     /// The cached object that the origin has not confirmed.
     outdated: Option<Object>,
     by_name: ByName,
+    /// Whether the origin has another small body for these credentials. It may have one for each user.
+    may_be_personal: bool,
 }
 
 impl Miss {
@@ -86,22 +88,27 @@ impl Get<'_> {
             Some(found) => self.handle_cached(&found).await,
             None => Continue(self.first_miss()),
         };
-        let mut attempts = 0..MAX_SHARED_ATTEMPTS;
+        let (mut attempts, has_origin) = (0, self.request.site.server.is_some());
         loop {
             step = match step {
                 Break(answer) => return answer,
                 Continue(_) if self.request.role == Role::Holder => return Ok(not_cached()),
-                Continue(miss) if attempts.next().is_some() => Box::pin(self.handle_miss(miss)).await,
+                // Another reader's response was of no use, and the next one would probably be no better.
+                Continue(miss) if attempts > 0 && miss.may_be_personal && has_origin => {
+                    Break(Box::pin(self.fetch_alone(miss.reason())).await)
+                }
+                Continue(miss) if attempts < MAX_SHARED_ATTEMPTS => Box::pin(self.handle_miss(miss)).await,
                 Continue(miss) => {
                     Box::pin(self.fetch_shared(Miss { by_name: ByName::Never, ..miss }, None)).await
                 }
             };
+            attempts += 1;
         }
     }
 
     fn first_miss(self) -> Miss {
         let by_name = if self.request.by_name == ByName::Never { ByName::Any } else { self.request.by_name };
-        Miss { outdated: None, by_name }
+        Miss { outdated: None, by_name, may_be_personal: false }
     }
 
     /// Answers with the help of a record.
@@ -134,9 +141,15 @@ impl Get<'_> {
             Authorization::Forward(response, miss) => {
                 Break(self.admit(response, FetchedFrom::Origin, miss).await)
             }
-            Authorization::Outdated(by_name) => Continue(Miss { outdated, by_name }),
-            // A peer may reach the origin, or may serve the request by its own rules for an outage.
-            Authorization::Unavailable(..) => Continue(Miss { outdated, by_name: ByName::Never }),
+            Authorization::Outdated(Some(new)) => Continue(Miss {
+                outdated,
+                by_name: ByName::Version(new.version()),
+                may_be_personal: !self.request.http.is_anonymous() && new.length <= MAX_UNSHARED_BYTES,
+            }),
+            // In an outage a peer may reach the origin, or may serve the request by its own rules.
+            Authorization::Outdated(None) | Authorization::Unavailable(..) => {
+                Continue(Miss { outdated, by_name: ByName::Never, may_be_personal: false })
+            }
             _ => Continue(self.first_miss()),
         }
     }
