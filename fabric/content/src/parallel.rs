@@ -17,14 +17,14 @@ const MAX_PARTS: u64 = 8;
 const MIN_PART: u64 = 4 * CHUNK_LEN;
 /// Minimum rest of a download that is split. The first connection is closed early, and its bytes in flight are wasted.
 const MIN_REST: u64 = 32 * CHUNK_LEN;
-/// Minimum seconds that this rest would take. New connections need some round trips to become fast.
+/// Minimum seconds that the parts would take over the one connection. New connections need some round trips to become fast.
 const MIN_REST_S: u64 = 3;
 /// Maximum bytes per second of a connection that is split. Parts wait on the disk, which would hold up faster ones.
 const MAX_THROUGHPUT: u64 = 150 << 20;
 /// Minimum time over which throughput is measured.
-const SAMPLE: Duration = Duration::from_millis(400);
+const SAMPLE: Duration = Duration::from_millis(250);
 /// Slow samples in a row after which a split counts as useless.
-const SLOW_SAMPLES: u32 = 2;
+const SLOW_SAMPLES: u32 = 3;
 /// How long an origin's downloads stay whole after a useless split.
 const SUSPENSION: Duration = Duration::from_secs(300);
 /// After a 429 or a 503, the limit grows by one connection in this time.
@@ -105,14 +105,14 @@ impl ConnectionLimit {
         room: u64,
     ) -> Vec<(Range<u64>, Slot)> {
         let len = rest.end - rest.start;
-        if throughput > MAX_THROUGHPUT
-            || len < MIN_REST.max(throughput * MIN_REST_S)
-            || self.is_suspended(now)
-        {
+        if throughput > MAX_THROUGHPUT || len < MIN_REST || self.is_suspended(now) {
             return Vec::new();
         }
         // Other split downloads need room too.
         let ahead = len.min(room / (1 + self.used() / (MAX_PARTS - 1)));
+        if ahead < throughput * MIN_REST_S {
+            return Vec::new();
+        }
         let slots: Vec<Slot> =
             (1..MAX_PARTS.min(ahead / MIN_PART)).map_while(|_| self.try_acquire(now)).collect();
         let count = slots.len() as u64 + 1;
@@ -149,6 +149,8 @@ pub struct Meter {
     began: Option<Instant>,
     bytes: u64,
     waited: Duration,
+    /// The throughput in the sample before.
+    previous: u64,
     /// After a split, the throughput below which that was useless.
     floor: Option<u64>,
     slow_samples: u32,
@@ -169,7 +171,11 @@ impl Meter {
         let (throughput, is_bottleneck) =
             ((self.bytes as f64 / time.as_secs_f64()) as u64, self.waited >= time * 3 / 4);
         (self.began, self.bytes, self.waited) = (Some(now), 0, Duration::ZERO);
-        let Some(floor) = self.floor else { return is_bottleneck.then_some(Finding::Waits(throughput)) };
+        // A connection that still speeds up may not need any help.
+        let is_steady = throughput <= std::mem::replace(&mut self.previous, throughput) / 4 * 5;
+        let Some(floor) = self.floor else {
+            return (is_bottleneck && is_steady).then_some(Finding::Waits(throughput));
+        };
         self.slow_samples = if is_bottleneck && throughput < floor { self.slow_samples + 1 } else { 0 };
         (self.slow_samples == SLOW_SAMPLES).then_some(Finding::SplitIsUseless)
     }
@@ -231,8 +237,9 @@ mod tests {
         };
         assert_eq!(findings(&mut meter, 8 * MIB, SECOND / 2), [None; 3]);
         assert_eq!(findings(&mut meter, 8 * MIB, SECOND), [Some(Finding::Waits(8 * MIB)); 3]);
+        assert_eq!(findings(&mut meter, 16 * MIB, SECOND)[0], None);
         meter.split(8 * MIB, 8);
         assert_eq!(findings(&mut meter, 4 * MIB, SECOND), [None; 3]);
-        assert_eq!(findings(&mut meter, MIB, SECOND), [None, Some(Finding::SplitIsUseless), None]);
+        assert_eq!(findings(&mut meter, MIB, SECOND), [None, None, Some(Finding::SplitIsUseless)]);
     }
 }
