@@ -16,6 +16,8 @@ from table import Result
 
 # The caps for each connection of the origin.
 CAPS_MB_S = [None, 10]
+# The disk cache of each node. The ranges of a split download may take a tenth of it.
+CAPACITY_MIB = 4096
 
 
 def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Iterator[Result]:
@@ -61,6 +63,7 @@ def _time(job: Job, client: Client) -> float | None:
 def _nodes(sandbox: Sandbox, binary: Path, jobs: list[Job]) -> Iterator[list[str]]:
     """Runs two connected nodes with empty caches, and yields their URLs."""
     first, second = nodes = [Node(sandbox, binary, number) for number in [1, 2]]
+    first.capacity_mib = second.capacity_mib = CAPACITY_MIB
     origins = "".join(
         f"[[origin]]\nname = '{job.hosts[0].name}'\nurl = '{job.hosts[0].url}/'\nhonor_max_age = true\n{job.node_keys}\n" for job in jobs
     )

@@ -39,6 +39,7 @@ class Node(Shell):
     """A node at a loopback address of its own. Its disk cache outlasts a run."""
 
     def __init__(self, sandbox: Sandbox, binary: Path, number: int) -> None:
+        self.capacity_mib = CAPACITY_MIB
         super().__init__(sandbox.new_home(), sandbox.ca)
         self.sandbox, self.binary, self.number = sandbox, binary, number
         self.address = f"127.0.{number}.1"
@@ -109,7 +110,7 @@ def _configuration(node: Node, peer: Node, pki: Path) -> str:
         [content]
         listen = '{node.address}:{SHARED_PORT}'
         disk = '{node.home}/disk'
-        capacity = '{CAPACITY_MIB}MiB'
+        capacity = '{node.capacity_mib}MiB'
         [[origin]]
         name = 'folder-{node.number}'
         path = '{node.home}/folder'
