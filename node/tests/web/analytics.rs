@@ -30,15 +30,19 @@ struct Cost {
     through_node: usize,
 }
 
-/// The first read may cost 1.1 times direct access. Each later read must cost less than 1 % of direct access.
+/// The first read may cost 1.1 times direct access, and 8 MiB for each `abandoned` request.
+/// Each later read must cost less than 1 % of direct access.
 #[track_caller]
-fn assert_cached(costs: &[(String, Cost)]) {
+fn assert_cached(costs: &[(String, Cost)], abandoned: usize) {
     for (read, Cost { direct, through_node }) in costs {
         let ratio = *through_node as f64 / *direct as f64;
         println!("{read}: {through_node} bytes, {ratio:.4} times the {direct} of direct access");
     }
     let ((read, first), later) = costs.split_first().unwrap();
-    assert!(first.through_node <= first.direct + first.direct / 10, "{read}: {first:?}");
+    assert!(
+        first.through_node <= first.direct + first.direct / 10 + abandoned * (8 << 20),
+        "{read}: {first:?}"
+    );
     for (read, cost) in later {
         assert!(cost.through_node < cost.direct / 100, "{read}: {cost:?}");
     }
@@ -63,7 +67,7 @@ fn scan_and_query(scanner: &str) {
         let [direct, through_node] = [DIRECT, Some(node)].map(|route| cost(&store, route, &query, &sums));
         (format!("{library} reads {columns} at node {node}"), Cost { direct, through_node })
     };
-    assert_cached(&queries.map(measure));
+    assert_cached(&queries.map(measure), 0);
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn read_splits(stream_type: &str) {
         let through_node = cost(&store, Some(node), &job, digest);
         (format!("pass {pass} at node {node}"), Cost { direct, through_node })
     };
-    assert_cached(&[(1, 0), (2, 0), (3, 1)].map(measure));
+    assert_cached(&[(1, 0), (2, 0), (3, 1)].map(measure), if stream_type == "classic" { 8 } else { 0 });
 }
 
 /// The classic stream requests all bytes from its offset on, and closes the connection after its split. It signs `Range`.

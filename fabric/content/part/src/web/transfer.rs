@@ -20,7 +20,7 @@ use fabric_store::Buffer;
 use fabric_web::sparse::chunk_around;
 use futures_util::future::try_join_all;
 use node_budget::Reservation;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::client::STALL;
 use super::download::{MAX_AHEAD, Progress};
@@ -46,11 +46,6 @@ const STRIPE_ROOM_DIVISOR: u64 = 4;
 /// Cached bytes for which a transfer gives up its connection: if they are all the rest, and if a further request can skip them.
 const MIN_CACHED_REST: u64 = 64 << 10;
 const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
-/// How long the paused transfer of a signed range keeps its connection for the next reader. Hadoop's S3A requests all the rest of a
-/// file and leaves after its split. The next split begins there, and its own request would fetch the buffered bytes again.
-const LINGER: Duration = Duration::from_secs(2);
-/// A reader that leaves before so many bytes has only probed the file.
-const MIN_SPLIT: u64 = 8 * CHUNK_LEN;
 /// The shortest rest of a range for which a transfer splits into stripes.
 const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
@@ -201,11 +196,11 @@ impl Transfer {
             }
             let next = position..chunk_around(self.source.object(), position).end.min(self.range.end);
             let mut buffer = chunk::empty((next.end - next.start) as usize);
-            let (lingers, began) = (self.lingers(&incoming, position), Instant::now());
+            let began = Instant::now();
             tokio::select! {
                 biased;
                 received = self.receive(&mut incoming, &next, &mut buffer) => received?,
-                () = self.unwanted(lingers) => {
+                () = self.unwanted() => {
                     let from = incoming.from;
                     drop(incoming);
                     self.store_start(position, chunk::filled(&buffer), from).await?;
@@ -235,26 +230,14 @@ impl Transfer {
             && is_authorized.load(Ordering::Relaxed)
     }
 
-    /// Whether the response is worth keeping for [`LINGER`] if its readers leave at `position`.
-    fn lingers(&self, incoming: &Incoming, position: u64) -> bool {
-        self.source.selection.may_be_seek()
-            && !incoming.can_seek
-            && incoming.skip == 0
-            && position - self.range.start >= MIN_SPLIT
-    }
-
-    /// Waits until the readers have left. If the transfer `lingers`, no new reader may come within [`LINGER`] either.
-    async fn unwanted(&self, lingers: bool) {
+    /// Waits until the readers have left, unless the transfer outlives them.
+    async fn unwanted(&self) {
         if !self.outlives_readers() {
             self.progress.abandoned().await;
         }
         // The client may have been authorized meanwhile.
         if self.outlives_readers() {
-            return pending().await;
-        }
-
-        while lingers && timeout(LINGER, self.progress.reader_arrives()).await.is_ok() {
-            self.progress.abandoned().await;
+            pending::<()>().await;
         }
     }
 
@@ -293,13 +276,11 @@ impl Transfer {
             self.max_ahead
         };
         loop {
-            while !progress.reader_reaches(position.saturating_sub(ahead)).await {
-                if self.outlives_readers() {
-                    cache.store.caught_up().await;
-                    break;
+            if !progress.reader_reaches(position.saturating_sub(ahead)).await {
+                if !self.outlives_readers() {
+                    return None;
                 }
-                self.lingers(incoming, position).then_some(())?;
-                timeout(LINGER, progress.reader_arrives()).await.ok()?;
+                cache.store.caught_up().await;
             }
             if incoming.skip > 0 && stripe.is_none() {
                 progress.give_way(position).await;
