@@ -82,6 +82,8 @@ class Job(abc.ABC):
     hosts: tuple[Host, ...]
     # Further keys of the node's `[[origin]]`.
     node_keys = ""
+    # The bytes that the client reads over one connection, if they are enough to check the cap.
+    serial_bytes = 0
 
     @abc.abstractmethod
     def publish(self, site: Site) -> None:

@@ -40,6 +40,8 @@ class Link(Shell):
 
     def cap(self, mb_s: int | None) -> None:
         """Limits the congestion window of each new connection, or lifts the limit. The origin must be running."""
+        # A connection that is still closing would leave TCP metrics with the old limit.
+        wait("the end of all connections", lambda: not self.run(f"{self.far} ss -Htn state connected exclude time-wait").strip())
         window = f"cwnd lock {round(mb_s * 1e6 * ROUND_TRIP_S / SEGMENT_BYTES)}" if mb_s else ""
         self.run(f"{self.far} ip route replace {NEAR} dev far congctl reno {window}", f"{self.far} ip tcp_metrics flush all")
         # Linux takes the limit from its TCP metrics, which exist only after a connection between the two addresses has ended.

@@ -11,7 +11,7 @@ from link import Link
 from nodes import SHARED_PORT, Node, connected
 from origin import Origin, address_of
 from proxy import Proxy, mirror_name
-from sandbox import Failure, Sandbox
+from sandbox import Failure, Sandbox, expect
 from table import Result
 
 # The caps for each connection of the origin.
@@ -34,6 +34,8 @@ def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Itera
                 for job in jobs:
                     for column, url in _columns(job.hosts[0].url, proxy.url(job.hosts[0]), *(node + job.hosts[0].name for node in nodes)):
                         seconds = _time(job, Client(sandbox, url))
+                        if column == "direct" and seconds and cap_mb_s:
+                            expect(job.serial_bytes / seconds <= cap_mb_s * 1e6, "the kernel has not applied the cap")
                         yield Result(job.name, job.workload, cap_mb_s, column, seconds, origin.new_requests())
 
 

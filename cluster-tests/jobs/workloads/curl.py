@@ -10,6 +10,7 @@ SIZE_MIB = 256
 class Curl(Job):
     name, workload = "curl", f"a file of {SIZE_MIB} MiB"
     hosts = (CDN,)
+    serial_bytes = SIZE_MIB * MIB
 
     def publish(self, site: Site) -> None:
         self.data = noise("large", SIZE_MIB * MIB)
