@@ -151,8 +151,11 @@ fuzz_target!(|data: &[u8]| {
     let authenticated = has(b"Authenticated") || has(b"STORED\r\n");
     assert!(authenticated || !proxied.forwarded, "a stranger reached a server");
     if authenticated {
+        // After a text login they differ on purpose: the proxy knows no administrative commands, such as `watch`.
+        let login = proxied.replies.windows(8).position(|window| window == b"STORED\r\n");
+        let compared = login.map_or(proxied.replies.len(), |start| start + 8);
         // The proxy waits for a value that the embedded server would not even begin to store.
-        assert!(whole.replies.starts_with(&proxied.replies));
+        assert!(whole.replies.starts_with(&proxied.replies[..compared]));
     } else {
         assert_eq!(proxied, whole);
     }
