@@ -23,6 +23,8 @@ struct Pair {
 impl Pair {
     fn new(name: &str) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "making veth pairs needs root: run the tests with sudo");
+        // DPDK derives the id of a fanout group from the process and the interface. Concurrent tests in one namespace could get the same.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         let (near, far) = (format!("fd{}{name}0", process::id()), format!("fd{}{name}1", process::id()));
         ip(&["link", "add", &near, "type", "veth", "peer", "name", &far]);
         let pair = Self { near, far };
