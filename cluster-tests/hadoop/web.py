@@ -43,7 +43,9 @@ for offset, length in [(MIB - 1, 2), (2 * MIB - 5, MIB), (3 * MIB, MIB)]:
     assert read(FILE, offset, length) == DATA[offset : offset + length]
 files = fsspec.filesystem("webhdfs", host=NODE, port=14000, user="root")
 assert files.cat_file(FILE, 7, 3 * MIB) == DATA[7 : 3 * MIB]
-assert count("origin_bytes") - origin == 512 + len(DATA)
+# The page of the first ten bytes is cached too, so no byte comes twice.
+fetched = count("origin_bytes") - origin
+assert fetched == len(DATA), f"{fetched} bytes were fetched for {len(DATA)}"
 
 # A read is redirected to the node. There the NameNode decides again, and no second redirect follows.
 reply = requests.get(f"{URL}/webhdfs/v1{FILE}?op=OPEN&user.name=root", allow_redirects=False)

@@ -54,6 +54,8 @@ pub struct Replica {
     pub address: SocketAddr,
     /// Its id at the NameNode.
     pub uuid: String,
+    /// Its rack as Hadoop names it, such as `/east/r1`. It is empty if the NameNode tells none.
+    pub rack: String,
 }
 
 /// The bridge, as one client sees it.
@@ -277,7 +279,11 @@ fn replicated(located: &LocatedBlock) -> Result<Served, Bypass> {
 /// the block.
 fn replica(node: &DataNode) -> Option<Replica> {
     let address = SocketAddr::new(node.id.address.parse().ok()?, node.id.port.try_into().ok()?);
-    (!is_bridge(node)).then(|| Replica { address, uuid: node.id.uuid.clone() })
+    (!is_bridge(node)).then(|| Replica {
+        address,
+        uuid: node.id.uuid.clone(),
+        rack: node.location().to_owned(),
+    })
 }
 
 pub(crate) fn is_bridge(node: &DataNode) -> bool {

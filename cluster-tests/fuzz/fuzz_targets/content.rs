@@ -2,6 +2,8 @@
 #![no_main]
 
 use bytes::Bytes;
+use fabric_content::extents::Extent;
+use fabric_content::read::wire;
 use fabric_content::{Object, chunk};
 use fabric_web::collection::{self, Manifest};
 use fabric_web::links::Links;
@@ -10,7 +12,6 @@ use fabric_web::protocol::is_plain_http;
 use fabric_web::range::{Wanted, wanted};
 use fabric_web::registry::{self, Challenge, Token};
 use fabric_web::rules::KINDS;
-use fabric_web::sparse::Extent;
 use fabric_web::{Part, Place, Record, Sha256, cookies, hub, namespace, npm, region, write};
 use libfuzzer_sys::fuzz_target;
 
@@ -18,7 +19,10 @@ fuzz_target!(|input: &[u8]| {
     let bytes = Bytes::copy_from_slice(input);
     if let (Some(data), Some(appendix)) = (chunk::data(&bytes), chunk::appendix(&bytes)) {
         assert_eq!(4 + data.len() + appendix.len(), bytes.len());
+        _ = chunk::join(&[(bytes.clone(), 0..data.len() / 2), (bytes, data.len() / 2..data.len())]);
     }
+    assert!(wire::decode_read(input).is_none_or(|(read, _)| read.range.end <= read.object.length));
+    assert!(wire::FrameHeader::decode(input).is_none_or(|header| header.encode() == input));
     if let Ok(record) = Record::decode(input) {
         assert_eq!(Record::decode(&record.encode()), Ok(record));
     }

@@ -30,11 +30,12 @@ fn chunks_and_bodies_travel_on_a_few_lasting_tcp_connections() {
     for name in ["a", "b", "c", "d"] {
         read_in_all_ways(&site, name);
     }
-    for node in [NEAR, FAR] {
+    // The node with the folder gets a request for each chunk, and other peers one for each file.
+    for (node, requests) in [(NEAR, 48), (FAR, 8)] {
         let [over_tcp, dialed] =
             ["bulk_over_tcp", "tcp_connections_dialed"].map(|name| count(&site, node, name));
         assert!(
-            over_tcp >= 48 && dialed < over_tcp / 2,
+            over_tcp >= requests && dialed < over_tcp / 2,
             "node {node}: {over_tcp} requests, {dialed} connections"
         );
     }

@@ -15,6 +15,8 @@ pub trait Store: Send + Sync {
     }
     /// Returns a chunk from memory or disk. A damaged chunk is none.
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>>;
+    /// Whether the chunk is certainly here. Does not read it.
+    fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
     /// Whether the chunk is certainly not here. `false` if the disk does not answer.
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
     /// Returns the first chunks on disk below `prefix`. `None` if the disk does not answer.
@@ -24,6 +26,10 @@ pub trait Store: Send + Sync {
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted.
     fn room_ahead(&self) -> u64 {
         u64::MAX
+    }
+    /// Waits until the disk has taken the chunks that came while it was behind.
+    fn caught_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
     /// Removes a chunk.
     fn remove(&self, name: NameRef<'_>);

@@ -10,7 +10,8 @@
 //! └────────────────────────┴──────────┴─────────────────────────────┘
 //! ```
 //!
-//! The digest of a chunk covers all of it.
+//! The digest of a chunk covers all of it. An appendix begins with its kind in one byte, and with a unit of data in four big-endian bytes.
+//! Values of equal length follow, one for each unit. So a node can cut and [`join`] chunks without knowing the kind.
 
 use std::ops::Range;
 
@@ -25,9 +26,11 @@ pub const CHUNK_LEN: u64 = 1 << 20;
 pub const MAX_APPENDIX: usize = 64 << 10;
 /// Bytes of the length in front of the data.
 const HEADER: usize = 4;
+/// Bytes of an appendix in front of its values.
+const APPENDIX_HEADER: usize = 5;
 
 /// One version of something that has content.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Object {
     /// The name, with its version: `/files/models/llama.bin/v=7`.
     pub name: Name,
@@ -108,6 +111,37 @@ pub fn appendix(chunk: &Bytes) -> Option<Bytes> {
     Some(chunk.slice(data_end(chunk)?..))
 }
 
+/// Returns one chunk with these ranges of the data of other chunks. `None` if their appendices differ in kind, or a range splits a unit.
+pub fn join(parts: &[(Bytes, Range<usize>)]) -> Option<Bytes> {
+    let first = appendix(&parts.first()?.0)?;
+    let header = first.first_chunk::<APPENDIX_HEADER>();
+    let (mut len, mut tail) = (0_usize, header.map(Vec::from).unwrap_or_default());
+    for (chunk, range) in parts {
+        let (data, appendix) = (data(chunk)?, appendix(chunk)?);
+        if data.get(range.clone())?.is_empty() || appendix.first_chunk() != header {
+            return None;
+        }
+        if let Some([_, unit @ ..]) = header {
+            let unit = u32::from_be_bytes(*unit) as usize;
+            let end =
+                if range.end == data.len() { range.end.checked_next_multiple_of(unit)? } else { range.end };
+            if ![len, range.start, end].iter().all(|offset| offset.is_multiple_of(unit)) {
+                return None;
+            }
+            let values = &appendix[APPENDIX_HEADER..];
+            let width = values.len() / data.len().div_ceil(unit);
+            tail.extend_from_slice(&values[range.start / unit * width..end / unit * width]);
+        }
+        len += range.len();
+    }
+    let mut joined = empty_with_appendix(len, tail.len());
+    for (chunk, range) in parts {
+        joined.extend_from_slice(&chunk[HEADER..][range.clone()]);
+    }
+    joined.extend_from_slice(&tail);
+    Some(joined.freeze())
+}
+
 /// Returns where the data ends, if the chunk holds it all.
 fn data_end(chunk: &Bytes) -> Option<usize> {
     let len = u32::from_le_bytes(*chunk.first_chunk::<HEADER>()?) as usize;
@@ -143,7 +177,27 @@ mod tests {
         assert_eq!(appendix(&chunk).unwrap(), "sum");
     }
 
+    fn framed(data: &[u8], unit: u8, values: &[u8]) -> Bytes {
+        [&[data.len() as u8, 0, 0, 0], data, &[1, 0, 0, 0, unit], values].concat().into()
+    }
+
+    #[test]
+    fn chunks_are_cut_and_joined_between_units_only() {
+        let (one, other) = (framed(b"aabbc", 2, b"ABC"), framed(b"xxy", 2, b"XY"));
+        let joined = |range| join(&[(one.clone(), range), (other.clone(), 0..3)]);
+        assert_eq!(joined(2..4), Some(framed(b"bbxxy", 2, b"BXY")));
+        assert_eq!([1..4, 2..3, 2..5, 2..6].map(joined), [const { None }; 4]);
+        assert_eq!(join(&[(one, 0..2), (framed(b"x", 1, b"X"), 0..1)]), None);
+    }
+
     proptest! {
+        #[test]
+        fn any_appendix_is_cut_or_refused(unit in 0..4_u8, values: Vec<u8>, start in 0..8_usize, end in 0..8_usize) {
+            if let Some(cut) = join(&[(framed(b"abcdef", unit, &values), start..end)]) {
+                prop_assert_eq!(&data(&cut).unwrap()[..], &b"abcdef"[start..end]);
+            }
+        }
+
         #[test]
         fn pieces_cover_a_range_once(length in 0..5 * CHUNK_LEN, start in 0..5 * CHUNK_LEN, len in 0..5 * CHUNK_LEN) {
             let object = object(length);

@@ -11,8 +11,6 @@ use crate::claim::{Claim, Demand, Progress, Source, Sources};
 
 /// The shortest time over which throughput is measured.
 const MIN_SAMPLE: Duration = Duration::from_millis(500);
-/// The bytes that a new source is credited with until its first chunk arrives, because that has to travel down the tree.
-const PIPELINE: u64 = 8 * CHUNK_LEN;
 /// The fewest bytes that tell something about a peer's throughput.
 const MIN_SAMPLE_BYTES: u64 = 256 << 10;
 /// The idle time after which a read counts as done. A read that has reached the object's end is done at once.
@@ -37,8 +35,6 @@ pub enum Fault {
 }
 
 pub(crate) struct Follower {
-    /// Whether the read requests single chunks, and not a stream.
-    pub(crate) is_by_chunk: bool,
     start: u64,
     /// The size of the object. 0 until bytes have arrived.
     length: u64,
@@ -69,8 +65,6 @@ struct Lane {
     sample: Sample,
     /// A lower bound for the source's bytes per second, from the last complete sample.
     throughput: u64,
-    /// The bytes of the last sample, divided by the time in which requests waited.
-    speed: Option<u64>,
 }
 
 struct Sample {
@@ -100,8 +94,7 @@ impl Lane {
         self.count_wait(now);
         let Sample { bytes, waited, .. } = std::mem::replace(&mut self.sample, Sample::new(now));
         (bytes >= MIN_SAMPLE_BYTES).then_some(())?;
-        self.speed = Some(per_second(bytes, waited));
-        self.source?.node().zip(self.speed)
+        Some((self.source?.node()?, per_second(bytes, waited)))
     }
 
     fn set_source(&mut self, now: Instant, source: Option<Source>) -> Option<(NodeId, u64)> {
@@ -130,11 +123,9 @@ impl Follower {
             piece: None,
             sample: Sample::new(now),
             throughput: 0,
-            speed: None,
         };
         let (lanes, failed, lacking) = (Stripe::BOTH.map(lane), Vec::new(), Vec::new());
         Self {
-            is_by_chunk: false,
             start: position,
             length: 0,
             has_bytes: false,
@@ -154,12 +145,6 @@ impl Follower {
 
     pub(crate) fn needs_source(&self) -> bool {
         self.lanes.iter().any(|lane| lane.source.is_none())
-    }
-
-    /// Returns the bytes per second at which a stripe arrives while requests wait for it.
-    pub(crate) fn speed(&self, stripe: Stripe) -> Option<u64> {
-        let Lane { sample, speed, .. } = &self.lanes[stripe.index()];
-        (sample.bytes >= MIN_SAMPLE_BYTES).then(|| per_second(sample.bytes, sample.waited)).or(*speed)
     }
 
     /// Notes that a request begins to wait for a stripe, or stops to.
@@ -267,21 +252,13 @@ impl Follower {
         let stripes = self.lanes.each_mut().map(|lane| {
             lane.count_wait(now);
             let Sample { began, bytes, waited, .. } = lane.sample;
-            let most = match lane.piece {
-                // The next piece may be about to arrive.
-                Some(piece) => Some(bytes.saturating_add(piece).max(CHUNK_LEN)),
-                // A stream begins only with the origin's permission, and another parent would have to ask anew.
-                None => self.is_by_chunk.then_some(PIPELINE),
-            };
+            // The next piece may be about to arrive. The first one may need the origin's permission, which another parent would need too.
+            let most = lane.piece.map(|piece| bytes.saturating_add(piece).max(CHUNK_LEN));
             let ceiling = most.filter(|_| waited >= MIN_SAMPLE).map(|most| per_second(most, waited));
             let is_complete = bytes >= CHUNK_LEN && now - began >= MIN_SAMPLE;
             if is_complete {
-                lane.throughput = match self.is_by_chunk {
-                    // Chunks flow only while a request waits. One is left out, because it may have begun before the sample.
-                    true => per_second(bytes - CHUNK_LEN, waited),
-                    // A stream fills buffers while nobody waits, and would seem faster than it is.
-                    false => per_second(bytes, now - began),
-                };
+                // A run fills buffers while nobody waits. So all the time counts, or it would seem faster than it is.
+                lane.throughput = per_second(bytes, now - began);
             }
             if is_done || is_complete {
                 self.measured.extend(lane.end_sample(now));

@@ -10,9 +10,11 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`content`] | [`Content`]: fetches chunks of folders and HDFS blocks, and folds equal fetches into one |
-//! | [`route`] | [`Route`]: the sources of one object at this node. The HTTP cache uses it too |
-//! | `follower`, `window`, `experience` | the progress of one read, its chunks in flight, and the failures and throughput of peers |
+//! | [`content`], `counters` | [`Content`]: the state that all reads share |
+//! | [`read`] | the engine that reads byte ranges for HTTP origins, folders and HDFS |
+//! | [`extents`], [`tracked`] | the cached ranges of an object, and the use of such a list |
+//! | [`route`] | [`Route`]: the sources of one object at this node |
+//! | `follower`, `experience` | the progress of one read, and the failures and throughput of peers |
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
 //! | [`claim`] | the messages between a reader and an arbiter |
 //! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
@@ -26,20 +28,30 @@ pub mod arbiter;
 pub mod chunk;
 pub mod claim;
 pub mod content;
+mod counters;
 mod experience;
+pub mod extents;
 mod follower;
 pub mod outside;
 pub mod parallel;
 pub mod publish;
+pub mod read;
 pub mod route;
 mod stripe;
 pub mod topology;
+pub mod tracked;
 pub mod tree;
-mod window;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use chunk::Object;
-pub use content::{Ahead, Content, Counters, Fetched, FetchedFrom};
+pub use content::Content;
+pub use counters::{Counters, FetchedBytes, FetchedFrom};
 pub use follower::Fault;
-pub use outside::{Directory, Fabric, OriginAt, OriginError, OriginObject, Peers, Store};
+pub use outside::{Directory, Fabric, Origin, OriginAt, OriginError, Peers, Store};
 pub use route::Route;
 pub use stripe::Stripe;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,16 +1,20 @@
 //! What is outside: the node's store, other nodes, the directory, and origins. [`Content`](crate::Content) knows them only by
 //! these traits, so that tests can lose messages, stop nodes and slow disks down.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 pub use fabric_chunk::Store;
-use fabric_chunk::{Keep, Stored};
+use fabric_chunk::Stored;
 use futures_util::future::BoxFuture;
-use naming::{Digest, Name, NameRef, NodeId, Rack};
+use naming::{Name, NodeId, Rack};
+use node_budget::Budget;
 
+use crate::chunk::CHUNK_LEN;
 use crate::claim::{Claim, Sources};
+use crate::read::{Frames, Intent};
+use crate::{Object, Stripe};
 
 /// This node's connection to the others.
 #[derive(Clone)]
@@ -42,34 +46,23 @@ pub trait Peers: Send + Sync {
         claim: &'a Claim,
         within: Duration,
     ) -> BoxFuture<'a, Result<Sources, PeerError>>;
-    /// Asks a node for a chunk, which passes the request to [`Content::give`](crate::Content::give). `Ok(None)`: it lacks the chunk.
-    fn fetch<'a>(
-        &'a self,
-        node: NodeId,
-        name: NameRef<'a>,
-        on_miss: OnMiss,
-    ) -> BoxFuture<'a, Result<Option<PeerChunk>, PeerError>>;
+    /// Reads a range at a node, which passes the request to [`Content::read_for_peer`](crate::Content::read_for_peer).
+    fn read(self: Arc<Self>, node: NodeId, read: PeerRead, budget: &Budget) -> Box<dyn Frames>;
 }
 
-/// What a node does if a peer wants a chunk that it lacks. The numbers are part of the protocol between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-#[repr(i32)]
-pub enum OnMiss {
-    /// It says so.
-    Refuse = 0,
-    /// It fetches the chunk, if it is reading the object.
-    Fetch = 1,
-    /// The same, and it also fetches the next chunks of that stripe.
-    FetchStripe = 2,
-}
-
-/// A chunk from a peer.
-#[derive(Clone, Debug)]
-pub struct PeerChunk {
-    /// The chunk, in the form of [`chunk`](crate::chunk).
-    pub bytes: Bytes,
-    /// The digest that the peer has for it. Earlier releases send none.
-    pub digest: Option<Digest>,
+/// A request for a range by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerRead {
+    /// The version.
+    pub object: Object,
+    /// The wanted bytes.
+    pub range: Range<u64>,
+    /// The only stripe of them that is wanted.
+    pub stripe: Option<Stripe>,
+    /// The intent of the client.
+    pub intent: Intent,
+    /// Whether the node may fetch bytes that it lacks.
+    pub may_fetch: bool,
 }
 
 /// The reason why a node gave no answer.
@@ -103,33 +96,30 @@ pub trait Directory: Send + Sync {
 pub struct DirectoryError(pub String);
 
 /// An object at its origin. Each reader brings its own, with its own address and credentials.
-pub trait OriginObject: Send + Sync {
-    /// Whether all readers have the same origin, so that a failure is everybody's. Otherwise each reader tries for itself.
-    fn is_shared(&self) -> bool {
-        true
-    }
-
-    /// Reads chunk `index` in the form of [`chunk`](crate::chunk).
-    fn read(&self, index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>>;
-    /// Where chunks of this object are kept. Objects that are on a disk of this node need no second copy there.
-    fn keep(&self) -> Keep;
-    /// Returns the length of the object in bytes.
-    fn length(&self) -> u64;
+pub trait Origin: Send + Sync {
+    /// Returns the object.
+    fn object(&self) -> &Object;
     /// Returns where the origin is.
-    fn at(&self) -> OriginAt {
-        OriginAt::Outside
+    fn at(&self) -> OriginAt;
+    /// Returns the [page](crate::read::Framing::page) of its ranges.
+    fn page(&self) -> u64 {
+        CHUNK_LEN
     }
+    /// Opens a range of whole pages. Only an origin at a node is asked for one stripe.
+    fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, budget: &Budget) -> Box<dyn Frames>;
 }
 
 /// The location of an origin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginAt {
     /// On this node. No peer is asked.
     ThisNode,
+    /// On a server that answers sooner than a peer could. No peer is asked.
+    Near,
     /// At another node, which is then the root of the distribution tree.
     Node(NodeId),
-    /// On a server outside the fabric.
-    Outside,
+    /// On a server outside the fabric, in this rack if that is known.
+    Outside(Option<Rack>),
 }
 
 /// An origin does not give a chunk.

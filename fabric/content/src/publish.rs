@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::content::{Counts, add};
+use crate::counters::{Counts, add};
 use crate::outside::{Directory, Store};
 
 /// Pause between two publications. All chunks that were stored meanwhile are one batch.

@@ -7,7 +7,7 @@ mod handover;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,15 +15,13 @@ use naming::{Name, NameRef, NodeId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Stripe;
 use crate::arbiter::{Arbiter, arbiter_of};
-use crate::chunk::CHUNK_LEN;
 use crate::claim::{Claim, Demand, MAX_LISTED, Progress, Source, Sources};
 use crate::experience::Experience;
 use crate::follower::{Fault, Follower};
-use crate::outside::{Fabric, OriginObject, PeerError};
+use crate::outside::{Fabric, Origin, PeerError, Peers};
 use crate::tree::PERIOD;
-use crate::window::{Turn, Window};
+use crate::{Stripe, lock};
 
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -37,10 +35,6 @@ const ROUND_TRIPS: u32 = 4;
 const MAX_SILENT_ARBITERS: usize = 3;
 /// How long bytes that are under way may still come from a former source.
 const GRACE: Duration = Duration::from_millis(500);
-/// The most chunks of a stripe that are requested at once.
-const MAX_WINDOW: usize = 16;
-/// The time that the requested chunks of a stripe should take, in addition to two round trips.
-const WINDOW_TIME: Duration = Duration::from_millis(100);
 
 /// The routes of a node, and its job as an arbiter.
 pub struct Routes {
@@ -66,9 +60,8 @@ struct Shared {
     /// Changes only while `follower` is locked.
     has_task: AtomicBool,
     needs_claim: Notify,
-    windows: [Window; 2],
-    /// The origin of the last reader of chunks, for the chunks that only children want.
-    origin: Mutex<Option<Arc<dyn OriginObject>>>,
+    /// The origin of the last reader by name, for the bytes that only children want.
+    origin: Mutex<Option<Arc<dyn Origin>>>,
     label: Mutex<Option<String>>,
 }
 
@@ -118,7 +111,6 @@ impl Routes {
             changed: Notify::new(),
             has_task: AtomicBool::new(false),
             needs_claim: Notify::new(),
-            windows: Default::default(),
             origin: Mutex::default(),
             label: Mutex::default(),
         });
@@ -293,36 +285,15 @@ impl Route {
         self.0.report(node, fault);
     }
 
-    /// Waits until the chunk `index` may be requested from `node`. `None` if its stripe has moved meanwhile.
-    pub(crate) async fn turn(&self, node: NodeId, index: u64) -> Option<Turn<'_>> {
-        let stripe = Stripe::at(index.saturating_mul(CHUNK_LEN));
-        let time = WINDOW_TIME + 2 * self.0.routes.fabric.peers.round_trip(node);
-        let chunks = |speed: u64| (speed as f64 * time.as_secs_f64() / CHUNK_LEN as f64) as usize;
-        let size = || self.0.follower().speed(stripe).map_or(1, chunks).clamp(1, MAX_WINDOW);
-        let turn = self.0.windows[stripe.index()].enter(index, size).await;
-        self.uses(Some(node), &[stripe]).then_some(turn)
+    pub(crate) fn peers(&self) -> Arc<dyn Peers> {
+        Arc::clone(&self.0.routes.fabric.peers)
     }
 
-    /// Returns twice the bandwidth-delay product of the sources, in chunks. A window that is too small so doubles until it is not.
-    pub(crate) fn chunks_in_flight(&self) -> u64 {
-        let bytes = |stripe| {
-            let (node, speed) = {
-                let follower = self.0.follower();
-                (follower.source(stripe)?.node()?, follower.speed(stripe)?)
-            };
-            Some(speed as f64 * self.0.routes.fabric.peers.round_trip(node).as_secs_f64())
-        };
-        let bytes: f64 = Stripe::BOTH.into_iter().filter_map(bytes).sum();
-        ((2.0 * bytes) as u64 / CHUNK_LEN).min(2 * MAX_WINDOW as u64)
-    }
-
-    pub(crate) fn origin(&self) -> Option<Arc<dyn OriginObject>> {
+    pub(crate) fn origin(&self) -> Option<Arc<dyn Origin>> {
         lock(&self.0.origin).clone()
     }
 
-    /// Notes that the object is read chunk by chunk, with this origin.
-    pub(crate) fn set_origin(&self, origin: &Arc<dyn OriginObject>) {
-        self.0.follower().is_by_chunk = true;
+    pub(crate) fn set_origin(&self, origin: &Arc<dyn Origin>) {
         *lock(&self.0.origin) = Some(Arc::clone(origin));
     }
 
@@ -450,8 +421,4 @@ impl Drop for Waiting<'_> {
             self.route.0.needs_claim.notify_one();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

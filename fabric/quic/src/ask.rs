@@ -68,10 +68,23 @@ pub(crate) async fn request_over_tcp(
     channel: &Bulk,
     request: &[u8],
 ) -> Result<Option<TcpReply>, Unreachable> {
+    let reply = try_over_tcp(shared, node, channel, request).await?;
+    if reply.is_none() {
+        one(&shared.counters.bulk_over_quic);
+    }
+    Ok(reply)
+}
+
+/// Like [`request_over_tcp`], but counts no fallback to QUIC.
+pub(crate) async fn try_over_tcp(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    channel: &Bulk,
+    request: &[u8],
+) -> Result<Option<TcpReply>, Unreachable> {
     let peer = shared.peer(node).ok_or(Unreachable::UnknownPeer(node))?;
     let reply = reply::request(shared, shared.connection(&peer).await?, channel, request).await;
-    one(if reply.is_some() { &shared.counters.bulk_over_tcp } else { &shared.counters.bulk_over_quic });
-    Ok(reply)
+    Ok(reply.inspect(|_| one(&shared.counters.bulk_over_tcp)))
 }
 
 /// Returns all chunks of a reply, over TCP or else over QUIC.

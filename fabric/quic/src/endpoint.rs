@@ -296,6 +296,19 @@ impl Endpoint {
         ask::request_over_tcp(self.shared(), node, &channel.into(), request).await
     }
 
+    /// Like [`Self::request_over_tcp`], for a caller that turns to another channel after `None`. So no fallback to QUIC is counted.
+    ///
+    /// # Errors
+    /// If QUIC does not reach the peer either.
+    pub async fn try_over_tcp(
+        &self,
+        node: NodeId,
+        channel: impl Into<Bulk>,
+        request: &[u8],
+    ) -> Result<Option<TcpReply>, Unreachable> {
+        ask::try_over_tcp(self.shared(), node, &channel.into(), request).await
+    }
+
     /// Returns the connected peers that TCP does not reach, each with the reason.
     pub fn tcp_fallbacks(&self) -> BTreeMap<NodeId, String> {
         let connections = self.shared().connections().into_iter();

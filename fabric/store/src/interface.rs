@@ -22,6 +22,14 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.get(name))
     }
 
+    fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
+        Box::pin(self.has(name))
+    }
+
+    fn caught_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.caught_up())
+    }
+
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
         Box::pin(self.lacks(name))
     }

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use fabric_content::{Object, OriginError};
-use futures_util::TryStreamExt as _;
 use naming::{Digest, Name};
 use quick_cache::sync::Cache;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -78,7 +77,7 @@ impl ReadAhead {
     }
 
     /// Takes room for bytes that will wait for their reader. `None` if too little is left.
-    pub(crate) fn take_room(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+    fn take_room(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.room).try_acquire_many_owned(bytes.div_ceil(1024).try_into().ok()?).ok()
     }
 
@@ -128,22 +127,21 @@ async fn fetch_ahead(part: &Arc<HdfsPart>, known: Known, reader: &Reader) -> Res
     let (Some(_room), Ok(running)) = (ahead.take_room(length), ahead.running.try_acquire()) else {
         return Ok(());
     };
-    let reading = Reading::on_behalf(part, known, reader, 0..length)?;
-    let (block, waiting) = (&reading.object.name, Arc::<Waiting>::default());
+    let mut reading = Reading::on_behalf(part, known, reader, 0..length).await?;
+    let (block, waiting) = (&reading.object().name.clone(), Arc::<Waiting>::default());
     // Other readers may have asked for it already.
     if ahead.waiting.get(block).is_some() {
         return Ok(());
     }
     ahead.waiting.insert(block.clone(), Arc::clone(&waiting));
-    let mut chunks = reading.fill();
-    while let Some(fetched) = chunks.try_next().await.inspect_err(|_| _ = ahead.waiting.remove(block))? {
+    while let Some(fetched) = reading.prefetch().await.inspect_err(|_| _ = ahead.waiting.remove(block))? {
         if fetched > 0 {
             ahead.fetched.fetch_add(fetched, Ordering::Relaxed);
             waiting.fetched.fetch_add(fetched, Ordering::Relaxed);
             ahead.pace(fetched).await;
         }
     }
-    drop(running);
+    drop((running, reading));
     if waiting.fetched.load(Ordering::Relaxed) > 0 {
         _ = timeout(UNREAD, waiting.read.notified()).await;
     }

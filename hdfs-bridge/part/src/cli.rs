@@ -103,11 +103,12 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
         say(format_args!("{}", serde_json::to_string(&status)?));
         return Ok(());
     }
-    let saved = status.served_bytes.saturating_sub(status.origin_bytes);
+    let saved = status.served_bytes.saturating_sub(status.origin_bytes + status.peer_bytes);
     let percent = saved * 100 / status.served_bytes.max(1);
     say(format_args!("cluster {}: {} connections", status.cluster, status.connections));
     say(format_args!("  read here        {:>12}", HumanBytes(status.served_bytes).to_string()));
     say(format_args!("  from DataNodes   {:>12}", HumanBytes(status.origin_bytes).to_string()));
+    say(format_args!("  from other nodes {:>12}", HumanBytes(status.peer_bytes).to_string()));
     say(format_args!("  saved            {:>12}  {percent} %", HumanBytes(saved).to_string()));
     if status.ahead_bytes > 0 {
         let [fetched, used] =

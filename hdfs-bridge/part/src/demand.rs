@@ -2,13 +2,16 @@
 //!
 //! Parquet, ORC and HBase read some KB here and there. A chunk for each such read would move hundreds of times as much.
 
+use std::ops::Range;
+
 use fabric_content::chunk::Piece;
+use fabric_content::{Content, Object};
 use quick_cache::sync::Cache;
 
-/// The least that a read counts in bytes, because each request costs the DataNode a seek.
-const REQUEST: usize = 64 << 10;
-/// A chunk is wanted once reads have asked for one in so many of its bytes.
-const SHARE: usize = 4;
+/// The longest read that counts. A longer one costs the DataNode more for its bytes than for its seek.
+const MAX_READ: u64 = 64 << 10;
+/// A chunk is wanted at this number of misses.
+const MISSES: u8 = 8;
 /// Chunks whose demand is remembered.
 const MAX_CHUNKS: usize = 100_000;
 
@@ -17,8 +20,8 @@ pub(crate) struct Demand(Cache<(u64, u64), State>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Small reads have asked for so many bytes.
-    Asked(usize),
+    /// So many small reads have missed.
+    Missed(u8),
     /// The chunk was fetched. If it is evicted, its demand begins anew.
     Met,
 }
@@ -30,20 +33,35 @@ impl Default for Demand {
 }
 
 impl Demand {
-    /// Counts a read in a missing chunk of `len` bytes. Returns whether the whole chunk is wanted now.
-    pub(crate) fn add(&self, block: u64, piece: &Piece, len: usize) -> bool {
-        let state = |chunk| self.0.get(&(block, chunk));
-        let asked = if let Some(State::Asked(bytes)) = state(piece.chunk) { bytes } else { 0 };
-        // Two reads at once may count as one. The chunk then comes a read later.
-        let asked = asked + piece.range.len().max(REQUEST);
-        self.0.insert((block, piece.chunk), State::Asked(asked));
-        // A reader that comes from a wanted chunk probably reads in order.
-        let goes_on = piece.range.start == 0 && piece.chunk > 0 && state(piece.chunk - 1) == Some(State::Met);
-        goes_on || asked >= len / SHARE
+    /// Counts a read of a block. Returns whether it is a small one, whose missing bytes are worth their whole chunks now.
+    pub(crate) async fn wants_chunks(
+        &self,
+        content: &Content,
+        block: u64,
+        object: &Object,
+        range: Range<u64>,
+    ) -> bool {
+        if range.end - range.start > MAX_READ {
+            return false;
+        }
+        let missing = content.objects().cached_until(object, range.clone()).await..range.end;
+        let wanted: Vec<bool> = object.pieces(missing.clone()).map(|piece| self.add(block, &piece)).collect();
+        if wanted.is_empty() || wanted.contains(&false) {
+            return false;
+        }
+        object.pieces(missing).for_each(|piece| self.0.insert((block, piece.chunk), State::Met));
+        true
     }
 
-    /// Notes that a wanted chunk is fetched.
-    pub(crate) fn meet(&self, block: u64, chunk: u64) {
-        self.0.insert((block, chunk), State::Met);
+    /// Counts a miss in a chunk. Returns whether the whole chunk is wanted now.
+    fn add(&self, block: u64, piece: &Piece) -> bool {
+        let state = |chunk| self.0.get(&(block, chunk));
+        // Two reads at once may count as one. The chunk then comes a read later.
+        let misses =
+            if let Some(State::Missed(misses)) = state(piece.chunk) { misses.saturating_add(1) } else { 1 };
+        self.0.insert((block, piece.chunk), State::Missed(misses));
+        // A reader that comes from a wanted chunk probably reads in order.
+        let goes_on = piece.range.start == 0 && piece.chunk > 0 && state(piece.chunk - 1) == Some(State::Met);
+        goes_on || misses >= MISSES
     }
 }

@@ -44,12 +44,13 @@ impl Kind for Hdfs {
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document) else { return Ok(None) };
-        let interceptor = interceptor(wiring);
+        let (interceptor, rack) = (interceptor(wiring), wiring.node.rack.clone());
         let content = content_part::kind::content(wiring)
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
         Ok(Some(Arc::new(HdfsPart::new(
             Opened::open(config)?,
+            rack,
             content.content(),
             content.store(),
             interceptor,

@@ -24,7 +24,6 @@
 //! | `demand` | when small reads are worth a whole chunk |
 //! | `reads` | serves blocks like a DataNode |
 //! | `reading` | loads a range of a block, chunk by chunk |
-//! | `window` | how many chunks are fetched ahead of a reader |
 //! | `origin` | reads blocks from the real DataNodes |
 //! | `login` | logins of clients, and at DataNodes |
 //! | `prefetch` | fetches whole files that nobody has read yet |
@@ -53,7 +52,6 @@ mod reading;
 mod reads;
 mod status;
 mod web;
-mod window;
 mod wire;
 
 use std::net::SocketAddr;
@@ -66,6 +64,7 @@ use fabric_switch::intercept::{Interceptor, Service};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hdfs_bridge::placement::Placement;
+use naming::Rack;
 use node_part::http::Server;
 use node_part::limits::Admission;
 use node_part::listen::{self, ListenError, Listener};
@@ -149,8 +148,8 @@ pub struct HdfsPart {
 }
 
 impl HdfsPart {
-    /// A bridge that serves blocks from `content`, which keeps them in `store`.
-    pub fn new(opened: Opened, content: Content, store: Store, interceptor: Interceptor) -> Self {
+    /// A bridge in `rack` that serves blocks from `content`, which keeps them in `store`.
+    pub fn new(opened: Opened, rack: Rack, content: Content, store: Store, interceptor: Interceptor) -> Self {
         let Opened { config, listeners } = opened;
         Self {
             admission: Admission::new(config.clients.clone(), CONNECTIONS),
@@ -165,7 +164,7 @@ impl HdfsPart {
             store,
             interceptor,
             blocks: Blocks::default(),
-            data_nodes: Arc::default(),
+            data_nodes: Arc::new(DataNodes::new(rack)),
             counts: Counts::default(),
             begins: Mutex::new(Some(listeners)),
         }

@@ -1,8 +1,9 @@
 //! Reads blocks from the real DataNodes.
 
-mod runs;
+mod run;
 mod transfer;
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -12,19 +13,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::OriginError;
 use fabric_content::chunk::{CHUNK_LEN, MAX_APPENDIX};
+use fabric_content::topology::closeness;
+use fabric_content::{Object, OriginError};
 use hdfs_bridge::checksums::Format;
 use hdfs_bridge::locations::Replica;
 use hdfs_bridge::login::{ANY_PROTECTION, Protection, offered};
 use hdfs_bridge::proto::{ClientHeader, ReadBlock, Status, TransferReply};
 use hdfs_bridge::transfer::{MAX_REQUEST, Operation, request};
+use naming::Rack;
 use prost::Message as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use runs::Runs;
 use transfer::Transfer;
 
 use crate::blocks::Known;
@@ -51,6 +53,8 @@ type Place = (SocketAddr, Option<Protection>);
 /// Connections to DataNodes.
 #[derive(Default)]
 pub(crate) struct DataNodes {
+    /// The rack of this node.
+    rack: Rack,
     idle: Mutex<HashMap<Place, Vec<(Instant, Stream)>>>,
     /// DataNodes that did not answer, and since when. There are as many at most as the cluster has.
     silent: Mutex<HashMap<SocketAddr, Instant>>,
@@ -66,6 +70,11 @@ pub(crate) struct DataNodes {
 
 /// A block at its DataNodes. It is read with the token of one client.
 pub(crate) struct BlockOrigin {
+    pub(crate) object: Object,
+    /// Missing bytes are fetched in multiples of this.
+    pub(crate) page: u64,
+    /// Whether the read is too short to be worth the search for a peer.
+    pub(crate) is_small: bool,
     pub(crate) data_nodes: Arc<DataNodes>,
     pub(crate) reports: Arc<Reports>,
     /// Whether the reader goes on at the DataNodes after an error, as a client of block transfers does.
@@ -90,24 +99,14 @@ impl BlockOrigin {
         self.known.served().block.length()
     }
 
-    /// Reads a range from the first replica that gives it. The result may begin earlier and end later.
-    pub(crate) async fn read_range(&self, range: Range<u64>) -> Result<Checked, OriginError> {
-        self.read(&range, range.end, &mut None).await
-    }
-
-    /// Reads the chunk with exactly this range, as [`Self::read`] does.
-    async fn read_chunk(
-        &self,
-        range: Range<u64>,
-        end: u64,
-        open: &mut Option<Transfer>,
-    ) -> Result<Bytes, OriginError> {
-        let checked = self.read(&range, end, open).await?;
-        if checked.range != range {
-            let text = "checksums that do not begin where chunks do cannot be kept";
-            return Err(OriginError::Unavailable(text.to_owned()));
-        }
-        Ok(checked.chunk)
+    /// Returns the replicas in the order in which they are tried: the `sender` of an open transfer, and then the nearest that answer.
+    fn replicas(&self, sender: Option<SocketAddr>) -> Vec<&Replica> {
+        let mut replicas: Vec<&Replica> = self.known.served().replicas.iter().collect();
+        replicas.sort_by_cached_key(|replica| {
+            let near = rack_of(replica).map_or(0, |rack| closeness(&rack, &self.data_nodes.rack));
+            (Some(replica.address) != sender, self.data_nodes.is_silent(replica.address), Reverse(near))
+        });
+        replicas
     }
 
     /// Reads a range from the `open` transfer, or else from the first replica that gives it. A new transfer goes up to the offset
@@ -118,11 +117,7 @@ impl BlockOrigin {
         end: u64,
         open: &mut Option<Transfer>,
     ) -> Result<Checked, OriginError> {
-        let sender = open.as_ref().map(|transfer| transfer.node);
-        let mut replicas: Vec<&Replica> = self.known.served().replicas.iter().collect();
-        replicas.sort_by_cached_key(|replica| {
-            (Some(replica.address) != sender, self.data_nodes.is_silent(replica.address))
-        });
+        let replicas = self.replicas(open.as_ref().map(|transfer| transfer.node));
         let (mut result, mut damaged) = (Err(OriginError::Gone), Vec::new());
         for replica in replicas {
             let node = replica.address;
@@ -227,7 +222,16 @@ impl BlockOrigin {
     }
 }
 
+/// Returns the rack of a replica, as `rack` in `[node]` names it. `None` if the cluster has no topology.
+fn rack_of(replica: &Replica) -> Option<Rack> {
+    replica.rack.strip_prefix('/').filter(|rack| *rack != "default-rack")?.parse().ok()
+}
+
 impl DataNodes {
+    pub(crate) fn new(rack: Rack) -> Self {
+        Self { rack, ..Self::default() }
+    }
+
     /// Returns the protections that DataNodes offer to clients who log in. The bridge offers no others.
     pub(crate) async fn offered(&self, data_node: Option<SocketAddr>) -> String {
         if let Some(offered) = self.offered_before() {

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use fabric_content::OriginError;
-use futures_util::{TryStreamExt as _, stream};
+use futures_util::stream;
 use hdfs_bridge::locations::{Outcome, blocks_of};
 use node_budget::Reservation;
 use serde::{Deserialize, Serialize};
@@ -178,10 +178,9 @@ impl Prefetch {
 
     async fn fetch(&mut self, block: Known) -> Result<(), OriginError> {
         let length = block.served().block.length();
-        let reading = Reading::on_behalf(&self.part, block, &self.reader, 0..length)?;
+        let mut reading = Reading::on_behalf(&self.part, block, &self.reader, 0..length).await?;
         let _prefetching = self.part.store.prefetching();
-        let mut chunks = reading.fill();
-        while let Some(fetched) = chunks.try_next().await? {
+        while let Some(fetched) = reading.prefetch().await? {
             self.progress.fetched += fetched;
             self.part.store.caught_up().await;
         }

@@ -155,11 +155,11 @@ async fn read(
     };
     let with_checksums = request.send_checksums();
     let reader = Reader { name: request.header.client.clone(), credentials: credentials.clone() };
-    let reading = Reading::new(part, known.clone(), request.header, credentials, true, range.clone());
+    let reading = Reading::new(part, known.clone(), request.header, credentials, true, range.clone()).await;
     let Some(mut reading) = reading else {
         return client.write_all(&part.refuse(Status::Error, "the name of the block pool is too long")).await;
     };
-    let mut loaded = match reading.begin(range.clone()).await {
+    let mut loaded = match reading.load(range.start).await {
         Ok(first) => first,
         Err(error) => {
             let status = match error {
@@ -171,31 +171,31 @@ async fn read(
     };
     let format = loaded.checksums.format;
     let format = if with_checksums { format } else { format.without_checksums() };
-    let (start, end) = format.align(range.start, range.end - range.start, reading.object.length);
+    let (start, end) = format.align(range.start, range.end - range.start, reading.object().length);
     let checksums = ReadChecksums { format: format.to_proto(), offset: start };
     let reply = TransferReply { status: Status::Success.into(), checksums: Some(checksums), message: None };
     let head = reply.encode_length_delimited_to_vec().into();
 
     part.counts.reads.fetch_add(1, Ordering::Relaxed);
-    part.ahead.count_use(&reading.object);
+    part.ahead.count_use(reading.object());
     let mut reply = Reply { client, head, format, at: start, end, packets: Packets::new(start) };
     loop {
         let before = reply.at;
-        reply.send(&reading, loaded).await?;
+        reply.send(&mut reading, loaded).await?;
         part.counts.served(reply.at - before, known.file());
         ahead::follow(part, &known, &reader, before..reply.at);
         if reply.at == end {
             break;
         }
         // If this fails, the client sees the connection end, and goes on at another replica.
-        loaded = reading.next().await.map_err(io::Error::other)?;
+        loaded = reading.load(reply.at).await.map_err(io::Error::other)?;
         if with_checksums && loaded.checksums.format != format {
             return Err(io::Error::other("the chunks of a block have different checksums"));
         }
     }
     let status: ReadStatus = timeout(STALL, read_message(client, MAX_STATUS)).await??;
     if status.status() == Status::ErrorChecksum {
-        tracing::warn!(block = %reading.object.name, "a client found wrong checksums in a block");
+        tracing::warn!(block = %reading.object().name, "a client found wrong checksums in a block");
     }
     Ok(())
 }
@@ -215,8 +215,9 @@ struct Reply<'c> {
 
 impl Reply<'_> {
     /// Sends what the reply needs of a chunk.
-    async fn send(&mut self, reading: &Reading, loaded: Loaded) -> io::Result<()> {
-        let (mut out, until, packets) = self.encode(&loaded);
+    async fn send(&mut self, reading: &mut Reading, loaded: Loaded) -> io::Result<()> {
+        let until = self.end.min(loaded.range().end);
+        let (mut out, packets) = self.encode(&loaded, until);
         let (all, mut pin) = (out.remaining(), reading.budget().pin(&loaded.data));
         drop(loaded);
         // Without room in the budget, the client gets only as much as its socket takes at once.
@@ -227,8 +228,8 @@ impl Reply<'_> {
             let sent = all - out.remaining();
             drop((out, pin));
             self.client.write_all(&little).await?;
-            let loaded = reading.again(self.at).await.map_err(io::Error::other)?;
-            (out, pin) = (self.encode(&loaded).0, reading.budget().pin(&loaded.data));
+            let loaded = reading.reload(self.at..until).await.map_err(io::Error::other)?;
+            (out, pin) = (self.encode(&loaded, until).0, reading.budget().pin(&loaded.data));
             out.advance(sent);
         }
         (self.head, self.at, self.packets) = (Bytes::new(), until, packets);
@@ -243,9 +244,8 @@ impl Reply<'_> {
         }
     }
 
-    /// Encodes the packets from `at` to the end of a chunk, or of the reply. Also returns where that is, and the state behind them.
-    fn encode(&self, loaded: &Loaded) -> (Pieces, u64, Packets) {
-        let until = self.end.min(loaded.start + loaded.data.len() as u64);
+    /// Encodes the packets from `at` up to `until`. Also returns the state behind them.
+    fn encode(&self, loaded: &Loaded, until: u64) -> (Pieces, Packets) {
         let range = (self.at - loaded.start) as usize..(until - loaded.start) as usize;
         let sums = self.format.len_for(range.start)..self.format.len_for(range.end);
         let (mut out, mut packets) = (Pieces::default(), self.packets.clone());
@@ -254,7 +254,7 @@ impl Reply<'_> {
         if until == self.end {
             out.push(packets.end());
         }
-        (out, until, packets)
+        (out, packets)
     }
 }
 

@@ -67,6 +67,9 @@ pub(crate) struct HdfsStatus {
     pub served_bytes: u64,
     /// Bytes that DataNodes sent to this node. All others came from copies.
     pub origin_bytes: u64,
+    /// Bytes that other nodes sent to this one.
+    #[serde(default)]
+    pub peer_bytes: u64,
     /// Bytes that were fetched ahead of readers.
     pub ahead_bytes: u64,
     /// Bytes of blocks that were fetched ahead and read then.
@@ -192,6 +195,7 @@ impl HdfsPart {
             lost_namenodes: read(&counts.lost_namenodes),
             served_bytes: read(&counts.served_bytes),
             origin_bytes: read(&data_nodes.bytes),
+            peer_bytes: self.content.fetched_bytes("hdfs").nodes,
             ahead_bytes: read(&self.ahead.fetched),
             ahead_used_bytes: read(&self.ahead.used),
             refused_requests: read(&counts.refused_requests),

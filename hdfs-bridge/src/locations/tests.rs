@@ -89,7 +89,11 @@ fn another_bridge_is_no_replica() {
         .into_iter()
         .map(|served| served.replicas)
         .collect();
-    let real = Replica { address: "10.0.0.1:9866".parse().unwrap(), uuid: "uuid".to_owned() };
+    let real = Replica {
+        address: "10.0.0.1:9866".parse().unwrap(),
+        uuid: "uuid".to_owned(),
+        rack: "/rack1".to_owned(),
+    };
     assert_eq!(replicas, [[real.clone()], [real]]);
 }
 
@@ -148,7 +152,7 @@ fn group(policy: u32, indices: &[u8]) -> Vec<u8> {
     let node = |index: &u8| {
         let address = format!("10.0.0.{}", 7 + index);
         let id = DataNodeId { host: address.clone(), uuid: address.clone(), address, port: 9866 };
-        DataNode { id, admin_state: None }
+        DataNode { id, location: None, admin_state: None }
     };
     let group = LocatedBlock {
         block: Block { id: 16, length: Some((4 << 20) + 5), ..Block::default() },

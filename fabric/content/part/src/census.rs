@@ -15,7 +15,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::ContentPart;
-use crate::describe::Server;
+use crate::wire::Server;
 
 /// A [`Query`], answered by a [`Holding`], or by a [`Server`]. The number is part of the protocol between nodes.
 pub(crate) const CENSUS: Calls = Calls::new(26, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);

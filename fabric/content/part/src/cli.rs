@@ -13,7 +13,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderName, HeaderValue};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::Admin;
@@ -26,7 +26,7 @@ pub use list::list;
 
 use crate::UNRESERVED;
 use crate::describe::Description;
-use crate::http::SOURCES;
+use crate::reply::{SOURCES, refusal};
 use crate::status::Whereabouts;
 use client::{Client, Headers};
 
@@ -162,20 +162,6 @@ fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
     let (name, value) = text.split_once(':').ok_or("give `NAME: VALUE`")?;
     HeaderValue::from_str(value)?;
     Ok((name.parse()?, value.trim().to_owned()))
-}
-
-/// Returns the reason for a refusal: the text of the reply if it is one plain line, else its status.
-pub(crate) fn refusal(status: StatusCode, headers: &HeaderMap, text: &str) -> String {
-    if let Some(advice) = fabric_web::region::advice(status, headers) {
-        return format!("the origin answers {status}: {advice}");
-    }
-    let text = text.trim();
-    let is_plain = text.starts_with(|first| first != '<' && first != '{') && !text.contains(char::is_control);
-    match status {
-        StatusCode::UNAUTHORIZED => format!("the origin answers {status}: give credentials with --header"),
-        _ if is_plain => text.to_owned(),
-        _ => format!("the origin answers {status}"),
-    }
 }
 
 /// Reads a file, and tells where its bytes come from.

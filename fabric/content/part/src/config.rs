@@ -59,6 +59,16 @@ pub enum Place {
     Web(Box<WebOrigin>),
 }
 
+impl Place {
+    /// Tries whether the folder of an origin can be served now.
+    pub(crate) fn probe(&self) -> Result<(), String> {
+        match self {
+            Self::Folder(path) => crate::origin::Folder::open(path).map(drop),
+            Self::Web(_) => Ok(()),
+        }
+    }
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -149,7 +159,7 @@ fn origin(
         }
     };
     if let Some(place) = place.clone() {
-        table.probe("path", move || crate::origin::probe(&place));
+        table.probe("path", move || place.probe());
     }
     table.finish_with(|table| {
         let name = name?;

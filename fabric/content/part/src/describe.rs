@@ -6,22 +6,11 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
 use naming::NameRef;
-use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Place;
-use crate::{ContentPart, http};
-
-/// The settings of an HTTP origin that commands need.
-#[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
-pub(crate) struct Server {
-    /// Its `kind`; empty if it has none.
-    #[prost(string, tag = "1")]
-    pub(crate) kind: String,
-    /// Its `url` without credentials.
-    #[prost(string, tag = "2")]
-    pub(crate) url: String,
-}
+use crate::wire::Server;
+use crate::{ContentPart, origin};
 
 /// The meaning of a path.
 #[derive(Serialize, Deserialize)]
@@ -45,7 +34,7 @@ pub(crate) async fn describe(
     State(part): State<Arc<ContentPart>>,
     Query(query): Query<PathQuery>,
 ) -> Response {
-    let name = match http::name(&query.path) {
+    let name = match origin::name(&query.path) {
         Ok(name) => name,
         Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
     };

@@ -1,6 +1,7 @@
 //! Finds files: at an origin of this node, or at one of another node.
 
 mod descriptions;
+mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -10,24 +11,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::outside::DirectoryError;
-use fabric_content::{Content, Directory as _, Fetched, Object, OriginAt, OriginError, OriginObject};
+use fabric_content::{Content, Directory as _, Object, OriginAt, OriginError};
 use fabric_store::Store;
-use naming::{Component, Name, NameError, NameRef, NodeId};
+use naming::{Component, Digest, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
-use node_budget::{Budget, Permit};
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::compat::http_files;
 use crate::config::Place;
-use crate::http::reader::Reader;
 use crate::neighbours::{Holder, Neighbours};
-use crate::origin::{self, Origin, OriginFile, Remote};
+use crate::origin::{self, Folder, Origin, OriginFile};
 use crate::tables::{Fill, NameTable, name_table};
-use crate::web::sites::MARK;
-use crate::wire::{Entry, Failure, File, Kind, MAX_QUESTIONS, Thing};
+use crate::wire::{Entry, Failure, File, Kind, MARK, MAX_QUESTIONS, Thing};
 pub(crate) use descriptions::Descriptions;
+use remote::Remote;
 
 /// How long the description of a file is used before its origin is asked again. Folders of this node are asked each time.
 const FRESH: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ const CHECK_ORIGINS: Duration = Duration::from_secs(10);
 pub(crate) struct Files {
     own: watch::Sender<OwnOrigins>,
     neighbours: Arc<Neighbours>,
-    content: Content,
+    pub(crate) content: Content,
     /// `/files`, below which files have their names.
     root: Name,
     /// `/origin`, below which nodes publish their origins.
@@ -86,22 +86,34 @@ pub(crate) fn open_origins(
 ) -> Result<OwnOrigins, String> {
     let own = |name: &str, place: &Place| match open.get(name).filter(|own| own.place == *place) {
         Some(own) => Ok(Arc::clone(own)),
-        None => origin::open(place).map(|origin| {
+        None => open_origin(place).map(|origin| {
             Arc::new(Own { origin, place: place.clone(), questions: Semaphore::new(MAX_QUESTIONS) })
         }),
     };
     places.iter().map(|(name, place)| Ok((name.clone(), own(name, place)?))).collect()
 }
 
+fn open_origin(place: &Place) -> Result<Arc<dyn Origin>, String> {
+    Ok(match place {
+        Place::Folder(path) => Arc::new(Folder::new(path)),
+        Place::Web(web) => Arc::new(http_files::Server::new(web.url.clone(), &web.proxy)?),
+    })
+}
+
+/// Returns the identity of an origin. Two nodes with the same URL have the same origin, two nodes with a folder have different
+/// ones.
+fn identity(name: &str, place: &Place, node: NodeId) -> Digest {
+    match place {
+        Place::Folder(path) => Digest::of(format!("folder {node} {}", path.display()).as_bytes()),
+        Place::Web(web) => web.identity(name),
+    }
+}
+
 /// The last answer of an origin about a file, with its time: the description, or an error.
 type Seen = Option<(Instant, Result<Arc<Thing>, Failure>)>;
 
 /// A file that was found, ready to be read.
-pub(crate) struct Found {
-    pub(crate) file: File,
-    pub(crate) object: Object,
-    pub(crate) origin: Arc<dyn OriginObject>,
-}
+pub(crate) type Found = Arc<OriginFile>;
 
 impl Files {
     pub(crate) fn new(
@@ -144,10 +156,6 @@ impl Files {
 
     pub(crate) fn fill(&self) -> Fill {
         Fill { table: "descriptions", bytes: self.seen.weight(), capacity: self.seen.capacity() }
-    }
-
-    pub(crate) fn budget(&self) -> &Budget {
-        self.content.budget()
     }
 
     /// The prefix of all files.
@@ -227,7 +235,7 @@ impl Files {
     }
 
     /// Forgets the description of a file if `error` says that its origin has another version. Returns the file's name then.
-    fn forget_changed(&self, object: &Object, error: &OriginError) -> Option<Name> {
+    pub(crate) fn forget_changed(&self, object: &Object, error: &OriginError) -> Option<Name> {
         let name = object.name.as_name().parent().filter(|_| *error == OriginError::Changed)?;
         self.seen.remove(name.as_bytes());
         Some(name.to_name())
@@ -247,45 +255,20 @@ impl Files {
     pub(crate) fn open(&self, name: NameRef<'_>, file: File) -> Result<Found, Failure> {
         let (origin, path) = self.origin(name)?;
         let object = origin::object(name, file).map_err(Failure::gone)?;
-        let origin = Arc::new(OriginFile { origin, path: path.to_name(), file });
-        Ok(Found { file, object, origin })
+        Ok(Arc::new(OriginFile { origin, path: path.to_name(), file, object }))
     }
 
     /// Fetches a chunk of a file from the nearest copy.
-    pub(crate) async fn fetch(&self, found: &Found, index: u64) -> Result<Fetched, OriginError> {
-        let name = found.object.chunk(index).map_err(|_| OriginError::Gone)?;
-        let fetched = self.content.fetch(&name, index, &found.origin).await;
-        fetched.inspect_err(|error| _ = self.forget_changed(&found.object, error))
+    pub(crate) async fn fetch(&self, found: &Found, index: u64) -> Result<Bytes, OriginError> {
+        let chunk = self.content.read_chunk(&(Arc::clone(found) as _), index).await;
+        Ok(chunk.inspect_err(|error| _ = self.forget_changed(&found.object, error))?.bytes)
     }
 
-    /// The same for a peer. The chunk's bytes hold `permit`.
-    pub(crate) async fn fetch_for_peer(
-        &self,
-        found: &Found,
-        index: u64,
-        permit: Permit,
-    ) -> Result<Bytes, OriginError> {
-        let name = found.object.chunk(index).map_err(|_| OriginError::Gone)?;
-        let fetched = self.content.fetch_with_permit(&name, index, &found.origin, permit).await;
-        fetched.inspect_err(|error| _ = self.forget_changed(&found.object, error))
-    }
-
-    /// Returns the first chunk of a file if this node has a copy of it.
-    pub(crate) async fn local(&self, found: &Found) -> Option<Fetched> {
-        self.content.local(&found.object.chunk(0).ok()?).await
-    }
-
-    /// Returns what sends a file to a client.
-    pub(crate) fn reader(self: &Arc<Self>, found: Found, with_sources: bool) -> Reader {
-        let Found { object, origin, .. } = found;
-        let (files, read) = (Arc::clone(self), object.clone());
-        let on_cut = Box::new(move |error: &OriginError| {
-            if let Some(name) = files.forget_changed(&read, error) {
-                files.cut.insert(name, Instant::now());
-            }
-        });
-        let (content, served_bytes) = (self.content.clone(), Arc::clone(&self.served_bytes));
-        Reader { content, object, origin, on_cut, with_sources, served_bytes }
+    /// Notes that an error has cut a download.
+    pub(crate) fn note_cut(&self, object: &Object, error: &OriginError) {
+        if let Some(name) = self.forget_changed(object, error) {
+            self.cut.insert(name, Instant::now());
+        }
     }
 
     /// Whether this node has started without reaching the directory, and so knows no origins of other nodes.
@@ -369,7 +352,7 @@ impl Files {
     /// Returns the entries of an origin in the directory. Its name is `/origin/NAME/IDENTITY`, so that it can move to another node
     /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end.
     fn entries(&self, name: &str, place: &Place, node: NodeId, listed: &[(Name, NodeId)]) -> Vec<Copy> {
-        let (digest, id) = (origin::identity(name, place, node), node.to_string());
+        let (digest, id) = (identity(name, place, node), node.to_string());
         let parts = [name.as_bytes(), digest.as_bytes(), MARK, id.as_bytes()].map(Component::generic);
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();

@@ -2,12 +2,13 @@
 
 use fabric_content::arbiter::TREE_BYTES;
 use fabric_content::content::LANE_BYTES;
+use fabric_content::read::EXTENT_BYTES;
 use node_part::footprint::{Footprint, TLS_BYTES};
 use node_part::http::CONNECTION_BYTES;
 
 use crate::config::{Config, Place};
 use crate::files::DESCRIPTION_BYTES;
-use crate::web::{EXTENT_BYTES, RECORD_BYTES};
+use crate::web::RECORD_BYTES;
 
 /// The file cache adds its `memory` and these bytes to the default of `buffers` in `[node]`.
 const BUFFER_BYTES: u64 = 128 << 20;

@@ -4,11 +4,10 @@
 
 mod listing;
 mod log;
-pub(crate) mod reader;
+mod reader;
 mod reply;
 pub(crate) mod zero_copy;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -17,21 +16,22 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use naming::{Component, Name, NameError};
 use node_part::http::Peer;
 use node_part::sampling::Sampling;
 use opentelemetry::trace::FutureExt as _;
-use percent_encoding::percent_decode_str;
 
 pub(crate) use listing::Listed;
-pub(crate) use reply::{CACHE, SOURCES};
 
 use crate::files::{Files, folder_of};
+use crate::origin::name;
 use crate::trace;
 use crate::web::sites::Target;
 use crate::web::{self, Web};
 use crate::wire::{Failure, Kind, Thing};
 
+/// The client of the requests that a node makes for a command.
+pub(crate) const THIS_NODE: Peer =
+    Peer { address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
 /// Attempts to open a file that changes all the time.
 const ATTEMPTS: usize = 3;
 
@@ -140,7 +140,7 @@ impl Frontend {
     /// The same with headers.
     pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<web::Request> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        web::Request::new(Method::GET, target, headers, crate::orders::THIS_NODE)
+        web::Request::new(Method::GET, target, headers, THIS_NODE)
     }
 }
 
@@ -198,15 +198,6 @@ fn resumes_blindly(headers: &HeaderMap) -> bool {
     let conditions = [header::IF_MATCH, header::IF_RANGE, header::IF_UNMODIFIED_SINCE];
     headers.get(header::RANGE).is_some_and(is_rest)
         && !conditions.iter().any(|name| headers.contains_key(name))
-}
-
-/// Returns the name of what a path of a URL stands for.
-pub(crate) fn name(path: &str) -> Result<Name, NameError> {
-    let parts = path.split('/').filter(|part| !part.is_empty());
-    let parts: Vec<Cow<'_, [u8]>> = parts.map(|part| percent_decode_str(part).into()).collect();
-    Name::of(
-        [Component::generic(b"files")].into_iter().chain(parts.iter().map(|part| Component::generic(part))),
-    )
 }
 
 /// Links in a listing are relative, so its URL has to end with a slash.

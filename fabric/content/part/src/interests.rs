@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
-use fabric_dataplane::packet::MacAddr;
 use fabric_interests::function::InterestCounters;
 use fabric_interests::host::QUESTIONS;
 use fabric_interests::{Answers, Node, Question};
@@ -33,7 +32,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::Semaphore;
 
 use crate::http::Frontend;
-use crate::neighbours::Neighbours;
+use crate::neighbours::{Neighbours, Station};
 use host::Host;
 
 /// The longest question with its length in front. The kernel writes as much to a pipe at once, or nothing (`PIPE_BUF`).
@@ -48,15 +47,6 @@ pub struct Interests {
     node: Arc<Node>,
     workers: Vec<Channel>,
     counters: CounterSet,
-}
-
-/// A node whose workers answer Interests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Station {
-    pub(crate) mac: MacAddr,
-    /// Digest of its network and its clients. Neighbours pass Interests on only if theirs is the same, because a node does not tell them
-    /// that it refuses a client.
-    pub(crate) serves: Digest,
 }
 
 /// The way between the host and a worker.

@@ -16,10 +16,12 @@
 //! | `intercept` | requests that clients have sent to an origin's own server |
 //! | `http` | the HTTP server: ranges, conditions, listings |
 //! | `files` | which origin has a file, and its current version |
-//! | `origin` | folders, HTTP servers, and origins of other nodes |
+//! | `origin` | folders as origins of the read engine |
 //! | `web` | the cache for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
-//! | `serve`, `claims` | answers to other nodes |
+//! | `serve` | answers to other nodes |
+//! | `compat` | the protocols of earlier releases |
+//! | `reply` | headers and texts that all replies share |
 //! | `orders` | prefetches, pins or purges a file on many nodes |
 //! | `describe` | tells commands what a path stands for |
 //! | `bandwidth` | limits toward origins and peers |
@@ -33,8 +35,8 @@
 
 mod bandwidth;
 mod census;
-mod claims;
 pub mod cli;
+mod compat;
 pub mod config;
 mod describe;
 mod files;
@@ -47,6 +49,7 @@ mod listeners;
 mod neighbours;
 mod orders;
 mod origin;
+mod reply;
 mod report;
 mod serve;
 mod status;
@@ -317,7 +320,7 @@ impl Part for ContentPart {
     }
 
     fn troubles(&self) -> Vec<String> {
-        self.files.own().values().filter_map(|own| origin::probe(&own.place).err()).collect()
+        self.files.own().values().filter_map(|own| own.place.probe().err()).collect()
     }
 
     fn faults(&self) -> Vec<String> {

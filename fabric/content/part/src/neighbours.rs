@@ -1,6 +1,7 @@
 //! Other nodes and the directory, as the content of this node uses them.
 
 mod addresses;
+mod run;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fabric_content::claim::{Claim, Sources, decode_sources};
-use fabric_content::outside::{DirectoryError, OnMiss, PeerChunk, PeerError};
+use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
+use fabric_content::read::Frames;
 use fabric_content::topology::closeness;
 use fabric_content::{Directory, Fabric, Peers};
 use fabric_dataplane::packet::MacAddr;
@@ -29,22 +31,20 @@ use naming_directory_client::client::Copy;
 use naming_directory_client::{Cache, Client, Error};
 use naming_directory_part::Directory as DirectoryPart;
 use naming_directory_transport::wire::Freshness;
+use node_budget::Budget;
 use node_part::BoxError;
 use opentelemetry::trace::{FutureExt as _, WithContext};
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::interests::Station;
 use crate::trace;
-use crate::wire::{CHECKED_CHUNKS, CHUNKS, STATIONS, Serves, TREES, Wanted};
+use crate::wire::{STATIONS, Serves, TREES};
 use addresses::Addresses;
 
 /// Origins that the node knows without asking: a thousand on each of a thousand nodes.
 const KNOWN_ORIGINS: Size = Size { names: 1 << 20, bytes: 256 << 20 };
 /// Pause between two attempts to get the directory's list of origins.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a node that answers pings may take to send a chunk. It may have to wait for its own parent.
-const FETCH: Duration = Duration::from_secs(20);
 /// How long a reader waits for the directory's list of holders, and how long readers do without it after that.
 const LOOKUP: Duration = Duration::from_millis(600);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(3);
@@ -56,6 +56,15 @@ const LISTING: Duration = Duration::from_secs(5);
 /// How long a node may take to tell its MAC address, and how long that is used.
 const STATION: Duration = Duration::from_secs(1);
 const STATION_LIFETIME: Duration = Duration::from_secs(60);
+
+/// A node whose workers answer Interests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Station {
+    pub(crate) mac: MacAddr,
+    /// Digest of its network and its clients. Neighbours pass Interests on only if theirs is the same, because a node does not tell them
+    /// that it refuses a client.
+    pub(crate) serves: Digest,
+}
 
 /// Another node that lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +83,8 @@ pub(crate) struct Neighbours {
     origins: OnceLock<Cache>,
     /// When a lookup last failed.
     lookup_failed_at: Mutex<Option<Instant>>,
+    /// The time at which each peer last gave no run.
+    run_refused_at: Mutex<HashMap<NodeId, Instant>>,
     /// MAC addresses at which nodes answer Interests, with the time of their answer.
     stations: Mutex<HashMap<NodeId, (Instant, Option<MacAddr>)>>,
 }
@@ -87,6 +98,7 @@ impl Neighbours {
             lookup_failed_at: Mutex::default(),
             origins: OnceLock::new(),
             stations: Mutex::default(),
+            run_refused_at: Mutex::default(),
         })
     }
 
@@ -200,22 +212,6 @@ impl Neighbours {
         let first = object.as_name().numbered(ComponentType::SEGMENT, 0)?;
         let found = client.resolve(&[object.as_name(), first.as_name()], Freshness::Local).await?;
         Ok(found.into_iter().flatten().flat_map(|copies| copies.holders).collect())
-    }
-
-    /// Fetches a chunk with its digest.
-    async fn fetch_checked(
-        &self,
-        endpoint: &Endpoint,
-        node: NodeId,
-        wanted: &Wanted,
-    ) -> Result<Option<PeerChunk>, StreamError> {
-        let request = wanted.encode_to_vec().into();
-        let mut reply =
-            endpoint.download(node, &CHECKED_CHUNKS, request, Buffer::with_len).await?.into_iter();
-        let Some(digest) = reply.next() else { return Ok(None) };
-        let digest = Digest::from_bytes(digest[..].try_into().or(Err(StreamError::CutOff))?);
-        let bytes = reply.next().ok_or(StreamError::CutOff)?.freeze();
-        Ok(Some(PeerChunk { bytes, digest: Some(digest) }))
     }
 
     /// Returns all other nodes that the directory knows, also those that are down.
@@ -369,25 +365,8 @@ impl Peers for Neighbours {
         })
     }
 
-    fn fetch<'a>(
-        &'a self,
-        node: NodeId,
-        name: NameRef<'a>,
-        on_miss: OnMiss,
-    ) -> BoxFuture<'a, Result<Option<PeerChunk>, PeerError>> {
-        Box::pin(async move {
-            let (context, name) = (trace::question(node), Bytes::copy_from_slice(name.as_bytes()));
-            let wanted = Wanted { name, trace: trace::place(&context), on_miss: on_miss.into() };
-            match timeout(FETCH, self.fetch_checked(self.endpoint()?, node, &wanted)).await {
-                Ok(Err(StreamError::Refused(Refusal::Channel))) => {
-                    let bytes = self.call_encoded(node, &CHUNKS, wanted.encode_to_vec(), FETCH).await?;
-                    Ok((!bytes.is_empty()).then_some(PeerChunk { bytes, digest: None }))
-                }
-                Ok(chunk) => chunk.map_err(|error| PeerError::Unreachable(error.to_string())),
-                // The node lives, or a ping would have told. It waits for the origin.
-                Err(_) => Ok(None),
-            }
-        })
+    fn read(self: Arc<Self>, node: NodeId, read: PeerRead, budget: &Budget) -> Box<dyn Frames> {
+        Box::new(run::PeerRun::New { neighbours: self, node, read, budget: budget.clone() })
     }
 }
 

@@ -13,7 +13,6 @@ mod pin;
 mod prefetch;
 mod purge;
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -24,20 +23,17 @@ use fabric_quic::{IncomingStream, Refusal, StreamError, Streams};
 use futures_util::{StreamExt as _, stream};
 use naming::NodeId;
 use node_part::BoxError;
-use node_part::http::Peer;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::ContentPart;
+use crate::http::THIS_NODE;
 use nodes::Selection;
 pub(crate) use prefetch::UNCACHEABLE;
 
 /// An [`Order`], answered by [`Report`]s. The number is part of the protocol between nodes.
 pub(crate) const ORDERS: Streams = Streams::new(22, "content-orders");
-/// The client of the requests that a node makes for a command.
-pub(crate) const THIS_NODE: Peer =
-    Peer { address: std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
 
 /// An order, as the admin server and other nodes get it.
 #[derive(Clone, PartialEq, Message, Deserialize)]

@@ -1,25 +1,27 @@
 //! Origins: where files really are.
 
 mod folder;
-mod http;
 mod numbering;
-mod remote;
 
+use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::{Object, OriginAt, OriginError, OriginObject};
-use fabric_store::Keep;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::read::{Frame, Frames, pipeline};
+use fabric_content::{Object, OriginAt, OriginError, Stripe};
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
-use naming::{Digest, Name, NameError, NameRef, NodeId};
+use naming::{Component, Name, NameError, NameRef};
+use node_budget::Budget;
+use percent_encoding::percent_decode_str;
 
-use crate::config::Place;
 use crate::wire::{Failure, File, Thing};
 
-pub(crate) use http::describe;
+pub(crate) use folder::Folder;
 pub(crate) use numbering::{NUMBER_BITS, Numbering};
-pub(crate) use remote::Remote;
 
 /// A place with files. Paths are names below the name of the origin.
 pub(crate) trait Origin: Send + Sync {
@@ -38,30 +40,9 @@ pub(crate) trait Origin: Send + Sync {
     ) -> BoxFuture<'a, Result<Bytes, OriginError>>;
     /// Where it is. One on a disk of this machine may be asked often, and needs no copies there.
     fn at(&self) -> OriginAt;
-}
-
-/// Opens an origin of this node.
-pub(crate) fn open(place: &Place) -> Result<Arc<dyn Origin>, String> {
-    Ok(match place {
-        Place::Folder(path) => Arc::new(folder::Folder::new(path)),
-        Place::Web(web) => Arc::new(http::Server::new(web.url.clone(), &web.proxy)?),
-    })
-}
-
-/// Tries whether the folder of an origin can be served now.
-pub(crate) fn probe(place: &Place) -> Result<(), String> {
-    match place {
-        Place::Folder(path) => folder::Folder::open(path).map(drop),
-        Place::Web(_) => Ok(()),
-    }
-}
-
-/// Returns the identity of an origin. Two nodes with the same URL have the same origin, two nodes with a folder have different
-/// ones.
-pub(crate) fn identity(name: &str, place: &Place, node: NodeId) -> Digest {
-    match place {
-        Place::Folder(path) => Digest::of(format!("folder {node} {}", path.display()).as_bytes()),
-        Place::Web(web) => web.identity(name),
+    /// Returns the round-trip time to it.
+    fn round_trip(&self) -> Duration {
+        Duration::ZERO
     }
 }
 
@@ -71,19 +52,22 @@ pub(crate) struct OriginFile {
     /// Below the name of the origin.
     pub(crate) path: Name,
     pub(crate) file: File,
+    pub(crate) object: Object,
 }
 
-impl OriginObject for OriginFile {
-    fn read(&self, index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        self.origin.read(self.path.as_name(), self.file, index)
+impl fabric_content::Origin for OriginFile {
+    fn object(&self) -> &Object {
+        &self.object
     }
 
-    fn keep(&self) -> Keep {
-        if self.at() == OriginAt::ThisNode { Keep::Memory } else { Keep::Disk }
-    }
-
-    fn length(&self) -> u64 {
-        self.file.length
+    fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, budget: &Budget) -> Box<dyn Frames> {
+        pipeline(budget, range, stripe, self.origin.round_trip(), move |index| {
+            let this = Arc::clone(&self);
+            async move {
+                let bytes = this.origin.read(this.path.as_name(), this.file, index).await?;
+                Ok(Frame { start: index * CHUNK_LEN, bytes, digest: None })
+            }
+        })
     }
 
     fn at(&self) -> OriginAt {
@@ -94,4 +78,13 @@ impl OriginObject for OriginFile {
 /// Returns the object that is a version of the file `name`.
 pub(crate) fn object(name: NameRef<'_>, file: File) -> Result<Object, NameError> {
     Ok(Object { name: name.numbered(ComponentType::VERSION, file.version)?, length: file.length })
+}
+
+/// Returns the name of what a path of a URL stands for.
+pub(crate) fn name(path: &str) -> Result<Name, NameError> {
+    let parts = path.split('/').filter(|part| !part.is_empty());
+    let parts: Vec<Cow<'_, [u8]>> = parts.map(|part| percent_decode_str(part).into()).collect();
+    Name::of(
+        [Component::generic(b"files")].into_iter().chain(parts.iter().map(|part| Component::generic(part))),
+    )
 }

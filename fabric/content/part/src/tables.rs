@@ -1,6 +1,5 @@
 //! Tables that grow with each new name. Each has a limit in bytes, and the large ones drop idle entries.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use naming::Name;
@@ -30,27 +29,6 @@ impl<V> Weighter<Name, V> for ByName {
 /// Creates a table of `capacity` bytes.
 pub(crate) fn name_table<V: Clone>(capacity: u64) -> NameTable<V> {
     Cache::with_weighter((capacity / (ENTRY_BYTES + NAME_BYTES)) as usize, capacity, ByName)
-}
-
-/// A value that notes whether it is used between two [sweeps](SWEEP).
-pub(crate) struct Tracked<V> {
-    pub(crate) value: V,
-    is_used: AtomicBool,
-}
-
-impl<V> Tracked<V> {
-    pub(crate) fn new(value: V) -> Self {
-        Self { value, is_used: AtomicBool::new(true) }
-    }
-
-    pub(crate) fn note_use(&self) {
-        self.is_used.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether the value was used since the last call.
-    pub(crate) fn take_use(&self) -> bool {
-        self.is_used.swap(false, Ordering::Relaxed)
-    }
 }
 
 /// The estimated memory of a table, and its limit, in bytes.

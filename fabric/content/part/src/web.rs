@@ -15,7 +15,7 @@
 //! | `public` | asks a registry whether an image is public |
 //! | `earlier` | objects that version 0.1.0 has stored |
 //! | `index` | caches a body without a strong validator |
-//! | `reader`, `transfer`, `source` | sends cached bytes to a client, and fetches the missing ones |
+//! | `reader`, `source`, `digest` | the front end of the read engine: makes bodies, opens runs, and checks SHA-256 |
 //! | `cache` | the state that all requests share |
 //! | `upstream` | sends a request to the peer that its route names, or to the origin |
 //! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
@@ -23,9 +23,9 @@
 //! | `exchange`, `redirect` | a request to the origin: redirects, digests and links |
 //! | `login` | the node's own tokens for a registry |
 //! | `permits`, `health`, `metrics`, `recent` | each origin's recent permissions, timeouts, counters and problems |
-//! | `records`, `gate`, `download`, `objects` | records, the cache lock, readers of one object, and sparse objects |
+//! | `records`, `gate` | records, and the cache lock |
 //! | `grants` | the downloads that have begun |
-//! | `digest`, `feed` | checks SHA-256 beside a transfer, and reads a body into chunks |
+//! | `feed` | reads a body into chunks |
 //! | `client`, `connector`, `dial`, `trust` | connections to origins, also through a proxy, and their certificates |
 //! | `spelling` | the case of header names |
 //! | `response`, `error` | builds responses, and names failures |
@@ -39,7 +39,6 @@ mod commands;
 mod connector;
 mod dial;
 mod digest;
-mod download;
 mod earlier;
 mod error;
 mod exchange;
@@ -52,7 +51,6 @@ mod hub;
 mod index;
 mod login;
 mod metrics;
-mod objects;
 pub(crate) mod peers;
 mod permits;
 mod pipe;
@@ -67,7 +65,6 @@ mod serve;
 pub(crate) mod sites;
 mod source;
 mod spelling;
-mod transfer;
 pub(crate) mod trust;
 pub(crate) mod tunnel;
 mod upstream;
@@ -78,6 +75,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::header;
 use axum::response::Response;
 use fabric_content::Content;
+use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
 use fabric_store::Store;
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
@@ -90,8 +88,6 @@ use crate::neighbours::Neighbours;
 use crate::tables::Fill;
 use cache::Cache;
 pub(crate) use commands::CachedEntry;
-pub(crate) use error::with_causes;
-pub(crate) use objects::EXTENT_BYTES;
 pub(crate) use records::RECORD_BYTES;
 pub(crate) use request::Request;
 use request::Role;
@@ -124,14 +120,15 @@ impl Web {
     }
 
     pub(crate) fn fills(&self) -> [Fill; 2] {
-        [self.cache.records.fill(), self.cache.objects.fill()]
+        let bytes = self.cache.content.objects().table_bytes();
+        [self.cache.records.fill(), Fill { table: "extents", bytes, capacity: EXTENT_BYTES }]
     }
 
     /// Drops idle records and extents from memory, if a disk can bring them back.
     pub(crate) fn sweep(&self) {
         if self.cache.store.status().disk.is_some_and(|disk| disk.bypassed.is_none()) {
             self.cache.records.sweep();
-            self.cache.objects.sweep();
+            self.cache.content.objects().sweep();
         }
     }
 
@@ -164,7 +161,7 @@ impl Web {
         if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))
             && seek::may_answer_seek(response.headers())
         {
-            response.extensions_mut().insert(OnDemand(transfer::SEEK_BYTES));
+            response.extensions_mut().insert(OnDemand(SEEK_BYTES));
         }
         if !request.is_from_peer {
             if response.headers().contains_key(header::SET_COOKIE)

@@ -3,30 +3,25 @@
 //! | channel | question | answer |
 //! |---|---|---|
 //! | [`TREES`] | a [claim](fabric_content::claim) | the sources of the two stripes |
-//! | [`CHECKED_CHUNKS`] | [`Wanted`]: the name of a chunk | its digest, and then the chunk; nothing if the node lacks it |
-//! | [`CHUNKS`] | the same, with nodes of earlier releases | the chunk alone |
+//! | [`RUNS`] | a [range](fabric_content::read::wire) of a file or a block | its frames, up to the first byte that the node cannot get |
 //! | [`ORIGINS`] | [`Question`] about an origin of the node | [`Thing`] or a chunk; or [`Failure`] |
 //! | [`STATIONS`] | [`Serves`] | the MAC address at which the node answers Interests of the same clients; else nothing |
 
 use bytes::{Buf as _, Bytes};
-use fabric_content::outside::OnMiss;
 use fabric_content::{OriginError, chunk};
 use fabric_quic::{Calls, Streams};
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 /// The longest chunk: data, appendix and the length in front.
-const MAX_CHUNK: usize = chunk::CHUNK_LEN as usize + chunk::MAX_APPENDIX + 4;
+pub(crate) const MAX_CHUNK: usize = chunk::CHUNK_LEN as usize + chunk::MAX_APPENDIX + 4;
 /// A listing of 100,000 files is about 6 MiB long.
 const MAX_ANSWER: usize = 128 << 20;
 
 /// Sends claims to an arbiter. The numbers are part of the protocol between nodes.
 pub(crate) const TREES: Calls = Calls::new(23, "content-trees").max_bytes(32 << 10, 1 << 10).concurrent(4096);
-/// Fetches chunks from a peer.
-pub(crate) const CHECKED_CHUNKS: Streams =
-    Streams::new(25, "content-checked-chunks").max_chunk_bytes(MAX_CHUNK).concurrent(1024);
-/// Fetches chunks between a node of an earlier release and any other.
-pub(crate) const CHUNKS: Calls =
-    Calls::new(16, "content-chunks").max_bytes(8 << 10, MAX_CHUNK).concurrent(256);
+/// Streams ranges over TCP. On QUIC, a run that stands still would use up the window of the connection.
+pub(crate) const RUNS: Streams = Streams::new(28, "content-runs").max_chunk_bytes(MAX_CHUNK).concurrent(4096);
 /// Asks a node about the files of its origins.
 pub(crate) const ORIGINS: Calls =
     Calls::new(17, "content-origins").max_bytes(8 << 10, MAX_ANSWER).concurrent(1024);
@@ -34,6 +29,21 @@ pub(crate) const ORIGINS: Calls =
 pub(crate) const STATIONS: Calls = Calls::new(18, "content-stations").max_bytes(64, 16).concurrent(64);
 /// Questions about one origin that a node answers at a time. So an origin that hangs leaves calls for the others.
 pub(crate) const MAX_QUESTIONS: usize = 256;
+
+/// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
+/// asked for files instead.
+pub(crate) const MARK: &[u8] = b"web";
+
+/// The settings of an HTTP origin that commands need.
+#[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
+pub(crate) struct Server {
+    /// Its `kind`; empty if it has none.
+    #[prost(string, tag = "1")]
+    pub(crate) kind: String,
+    /// Its `url` without credentials.
+    #[prost(string, tag = "2")]
+    pub(crate) url: String,
+}
 
 /// A question about a file or a folder.
 #[derive(Clone, PartialEq, Message)]
@@ -55,19 +65,6 @@ pub(crate) struct Serves {
     /// Digest of both.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) digest: Vec<u8>,
-}
-
-/// Asks for a chunk.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Wanted {
-    /// The components of the chunk's name, as NDN encodes them.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub(crate) name: Bytes,
-    /// The place in a [trace](crate::trace), if there is one.
-    #[prost(bytes = "vec", tag = "2")]
-    pub(crate) trace: Vec<u8>,
-    #[prost(enumeration = "OnMiss", tag = "3")]
-    pub(crate) on_miss: i32,
 }
 
 /// Which chunk of a file to read.

@@ -1,20 +1,18 @@
-//! Up to 1,000 racks read one new file. Each runs the product's [`Content`], with its routes and its arbiter.
+//! Up to 1,000 racks read one new file. Each runs the product's [`Content`], with its read engine, routes and arbiter.
 //!
 //! `cargo test -p fabric-content --test simulation crowd -- --nocapture` prints the figures. T is one transfer over one uplink.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use fabric_content::arbiter::arbiter_of;
+use fabric_content::read::Intent;
 use fabric_content::{Content, OriginError};
 use tokio::time::{Instant, sleep};
 
 use crate::world::{CHUNK_TIME, Faults, MAX_CHUNKS, Node, World, id, is_content_of};
 
 const T: Duration = CHUNK_TIME.saturating_mul(MAX_CHUNKS as u32);
-/// The chunks that a client's reader fetches ahead.
-const READ_AHEAD: u64 = 4;
 /// A slow link takes so many times as long.
 const SLOWNESS: u32 = 10;
 
@@ -76,14 +74,12 @@ struct Figures {
 
 /// Reads the file as a client's reader does, and returns how long that took.
 async fn read(world: World, node: usize, content: Content, chunks: u64) -> Result<Duration, OriginError> {
-    let ((object, origin), began) = (world.object(node, 0, chunks), Instant::now());
-    let mut ahead = VecDeque::new();
+    let (origin, began) = (world.object(node, 0, chunks), Instant::now());
+    let mut reader = content.read(&origin, 0..origin.object().length, Intent::Whole);
     for index in 0..chunks {
-        let end = if index == 0 { 1 } else { chunks.min(index + 1 + READ_AHEAD) };
-        for next in index + ahead.len() as u64..end {
-            ahead.push_back(content.fetch_ahead(object.chunk(next).unwrap(), next, &origin));
-        }
-        assert!(is_content_of(&ahead.pop_front().unwrap().get().await?, 0, index));
+        let segment = reader.peek().await?;
+        assert!(is_content_of(&segment, 0, index));
+        reader.consume(segment.range().end);
     }
     Ok(began.elapsed())
 }
@@ -105,7 +101,7 @@ async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> F
     });
     let specs = specs.collect();
     let world = World::new(&mut random, Faults::none(), specs, chunks as usize);
-    let arbiter = arbiter_of(&world.object(0, 0, chunks).0.name, (0..racks).map(id));
+    let arbiter = arbiter_of(&world.object(0, 0, chunks).object().name, (0..racks).map(id));
     if scenario.is_coarse {
         world.set_folder(0);
     }
@@ -200,9 +196,11 @@ fn check(racks: usize, seeds: u64) -> (u64, u64) {
             "all faults" => 3.0,
             _ => 2.5,
         };
+        // A folder also sends the chunks that are in flight when a stripe moves away from its node.
+        let calm_origin = if scenario.is_coarse { 1.1 } else { 1.0 };
         let holds = last <= longest
             && most_sent <= 3.0
-            && origin <= if is_calm { 1.0 } else { 2.5 }
+            && origin <= if is_calm { calm_origin } else { 2.5 }
             && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
         broken.extend((!holds).then_some(scenario.name));
         most = (most.0.max(messages[0]), most.1.max(entries[0]));

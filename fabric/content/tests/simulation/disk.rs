@@ -94,6 +94,10 @@ impl Store for Disk {
         })
     }
 
+    fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
+        Box::pin(async move { self.get(name).await.is_some() })
+    }
+
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
         Box::pin(async move { self.get(name).await.is_none() })
     }

@@ -2,16 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use fabric_chunk::Stored;
 use fabric_content::claim::{Claim, Sources};
-use fabric_content::outside::{DirectoryError, OnMiss, PeerChunk, PeerError};
-use fabric_content::{Directory, Peers};
+use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
+use fabric_content::read::{Frame, Frames, RunError};
+use fabric_content::{Directory, Fault, Peers};
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
-use naming::{Name, NameRef, NodeId, Rack};
+use naming::{Name, NodeId, Rack};
+use node_budget::Budget;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::world::{DIGEST, Node, World, id};
@@ -19,8 +23,10 @@ use crate::world::{DIGEST, Node, World, id};
 /// A chunk crosses a link in so many slices, so that concurrent chunks share the link as streams do.
 const SLICES: u32 = 4;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
-/// The timeout for a chunk.
-const FETCH: Duration = Duration::from_secs(20);
+/// The time after which a lost request is noticed.
+const LOST: Duration = Duration::from_secs(20);
+/// The frames that fit into the buffers of a connection.
+const BUFFERED: usize = 2;
 /// How long the directory lists a node that is dead.
 const LEASE: Duration = Duration::from_secs(10);
 /// The holders that the directory lists for a name.
@@ -60,6 +66,27 @@ pub(crate) async fn carry(links: &[&Link], nodes: &[&Node]) {
             std::future::pending().await
         }
         sleep_until(links.iter().map(|link| link.queue()).max().unwrap()).await;
+    }
+}
+
+/// A run whose sender is ahead of its receiver by the buffers of a connection.
+struct Connection {
+    sender: Option<BoxFuture<'static, Option<()>>>,
+    task: JoinSet<Option<()>>,
+    frames: mpsc::Receiver<Result<Frame, RunError>>,
+}
+
+pub(crate) fn connection<F: Future<Output = Option<()>> + Send + 'static>(
+    send: impl FnOnce(mpsc::Sender<Result<Frame, RunError>>) -> F,
+) -> Box<dyn Frames> {
+    let (sender, frames) = mpsc::channel(BUFFERED);
+    Box::new(Connection { sender: Some(Box::pin(send(sender))), task: JoinSet::new(), frames })
+}
+
+impl Frames for Connection {
+    fn next(&mut self, _: u64) -> BoxFuture<'_, Result<Frame, RunError>> {
+        self.task.extend(self.sender.take());
+        Box::pin(async { self.frames.recv().await.unwrap_or(Err(RunError::Broken(Fault::Lacking))) })
     }
 }
 
@@ -148,24 +175,29 @@ impl Peers for Network {
         Box::pin(async move { self.call(to, within, answer).await? })
     }
 
-    fn fetch<'a>(
-        &'a self,
-        node: NodeId,
-        name: NameRef<'a>,
-        on_miss: OnMiss,
-    ) -> BoxFuture<'a, Result<Option<PeerChunk>, PeerError>> {
-        let (from, to) = (self.other(node), self.this());
-        Box::pin(self.call(from, FETCH, async move {
-            let mut bytes = from.content.give(name, on_miss).await?.bytes;
+    fn read(self: Arc<Self>, node: NodeId, read: PeerRead, _: &Budget) -> Box<dyn Frames> {
+        connection(move |frames| async move {
+            let (from, to) = (self.other(node), self.this());
+            let Ok(mut reader) = self.call(from, LOST, async { from.content.read_for_peer(read) }).await
+            else {
+                return frames.send(Err(RunError::Broken(Fault::Failed))).await.ok();
+            };
             let border = (from.zone() != to.zone()).then_some(&to.across_zones);
-            carry(&[&from.up, &to.down].into_iter().chain(border).collect::<Vec<_>>(), &[from, to]).await;
-            let damages = self.world.damages();
-            if damages == Some(true) {
-                bytes = [&bytes[..], b"x"].concat().into();
+            let links: Vec<_> = [&from.up, &to.down].into_iter().chain(border).collect();
+            while !reader.rest().is_empty() {
+                let segment = reader.peek().await.ok()?;
+                reader.consume(segment.range().end);
+                let (room, mut bytes) = (frames.reserve().await.ok()?, segment.entry?.bytes);
+                carry(&links, &[from, to]).await;
+                let damages = self.world.damages();
+                if damages == Some(true) {
+                    bytes = [&bytes[..], b"x"].concat().into();
+                }
+                // Hashing would be most of the work of a large simulation.
+                room.send(Ok(Frame { start: segment.start, bytes, digest: damages.map(|_| *DIGEST) }));
             }
-            // Hashing would be most of the work of a large simulation.
-            Some(PeerChunk { bytes, digest: damages.map(|_| *DIGEST) })
-        }))
+            Some(())
+        })
     }
 }
 

@@ -8,22 +8,23 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_chunk::Keep;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::{Content, Fabric, Fetched, Object, OriginAt, OriginError, OriginObject};
-use futures_util::future::BoxFuture;
+use fabric_content::read::{Frame, Frames, Intent, Segment};
+use fabric_content::{Content, Fabric, Object, Origin, OriginAt, OriginError, Stripe};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NodeId, Rack};
 use node_budget::Budget;
 use tokio::time::{Instant, sleep};
 
 use crate::disk::Disk;
-use crate::network::{Book, Link, Network, carry};
+use crate::network::{Book, Link, Network, carry, connection};
 
 /// The chunks of the largest object, and of the objects of the small world.
 pub(crate) const MAX_CHUNKS: u64 = 256;
 const SMALL_CHUNKS: u64 = 4;
 const OBJECTS: u64 = 8;
+/// The time until an origin outside the fabric begins to answer.
+const ORIGIN_LATENCY: Duration = Duration::from_millis(100);
 /// The time of a chunk on a sound link.
 pub(crate) const CHUNK_TIME: Duration = Duration::from_millis(40);
 
@@ -38,8 +39,8 @@ fn content_of(object: u64, index: u64) -> Bytes {
     BYTES.slice(start..start + 4 + CHUNK_LEN as usize)
 }
 
-pub(crate) fn is_content_of(fetched: &Fetched, object: u64, index: u64) -> bool {
-    fetched.chunk.bytes.as_ptr() == content_of(object, index).as_ptr()
+pub(crate) fn is_content_of(segment: &Segment, object: u64, index: u64) -> bool {
+    segment.data.as_ptr() == content_of(object, index)[4..].as_ptr()
 }
 
 pub(crate) fn id(node: usize) -> NodeId {
@@ -163,10 +164,10 @@ impl World {
         self.0.nodes.get().unwrap()
     }
 
-    /// Returns an object of so many chunks, with its origin as `node` reaches it.
-    pub(crate) fn object(&self, node: usize, object: u64, chunks: u64) -> (Object, Arc<dyn OriginObject>) {
+    /// Returns an object of so many chunks at its origin, as `node` reaches it.
+    pub(crate) fn object(&self, node: usize, object: u64, chunks: u64) -> Arc<dyn Origin> {
         let (name, length) = (format!("/files/a/{object}/v=1").parse().unwrap(), chunks * CHUNK_LEN);
-        (Object { name, length }, Arc::new(Origin { world: self.clone(), node, object, length }))
+        Arc::new(Server { world: self.clone(), node, number: Some(object), object: Object { name, length } })
     }
 
     pub(crate) fn read(
@@ -174,18 +175,28 @@ impl World {
         node: usize,
         object: u64,
         index: u64,
-    ) -> impl Future<Output = Result<Fetched, OriginError>> + Send + use<> {
-        let (content, (object, origin)) =
-            (self.nodes()[node].content.clone(), self.object(node, object, SMALL_CHUNKS));
-        async move { content.fetch(&object.chunk(index).unwrap(), index, &origin).await }
+    ) -> impl Future<Output = Result<Segment, OriginError>> + Send + use<> {
+        let (content, origin) = (self.nodes()[node].content.clone(), self.object(node, object, SMALL_CHUNKS));
+        async move {
+            Ok(content
+                .read(&origin, index * CHUNK_LEN..(index + 1) * CHUNK_LEN, Intent::Range)
+                .peek()
+                .await?)
+        }
     }
 
     /// Begins reads from another origin, which never answers.
     pub(crate) fn read_silent_origin(&self, node: usize, reads: u64) {
         for file in 0..reads {
-            let name = format!("/files/silent/{file}/v=1/seg=0").parse().unwrap();
+            let name = format!("/files/silent/{file}/v=1").parse().unwrap();
+            let origin = Arc::new(Server {
+                world: self.clone(),
+                node,
+                number: None,
+                object: Object { name, length: CHUNK_LEN },
+            });
             let content = self.nodes()[node].content.clone();
-            tokio::spawn(async move { content.fetch(&name, 0, &(Arc::new(Silent) as _)).await });
+            tokio::spawn(async move { content.read_chunk(&(origin as _), 0).await });
         }
     }
 
@@ -292,53 +303,47 @@ impl World {
     }
 }
 
-struct Origin {
+struct Server {
     world: World,
     node: usize,
-    object: u64,
-    length: u64,
+    /// The number of the object. `None`: the origin never answers.
+    number: Option<u64>,
+    object: Object,
 }
 
-impl OriginObject for Origin {
-    fn read(&self, index: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        Box::pin(async move {
-            self.world.network_delay().await;
-            if self.world.0.origin_is_away.load(Relaxed) {
-                return Err(OriginError::Unavailable("the origin is away".to_owned()));
-            }
-            let node = &self.world.nodes()[self.node];
-            // A node of the small world that is cut off from its peers still reaches the origin.
-            let ends: &[&Node] = if self.world.faults().outages { &[] } else { &[node] };
-            carry(&[self.world.origin_link(), &node.down], ends).await;
-            Ok(content_of(self.object, index))
-        })
-    }
-
-    fn keep(&self) -> Keep {
-        Keep::Disk
-    }
-
-    fn length(&self) -> u64 {
-        self.length
+impl Origin for Server {
+    fn object(&self) -> &Object {
+        &self.object
     }
 
     fn at(&self) -> OriginAt {
-        self.world.0.folder.get().map_or(OriginAt::Outside, |node| OriginAt::Node(id(*node)))
-    }
-}
-
-struct Silent;
-
-impl OriginObject for Silent {
-    fn read(&self, _: u64) -> BoxFuture<'_, Result<Bytes, OriginError>> {
-        Box::pin(std::future::pending())
+        self.world.0.folder.get().map_or(OriginAt::Outside(None), |node| OriginAt::Node(id(*node)))
     }
 
-    fn keep(&self) -> Keep {
-        Keep::Disk
-    }
-
-    fn length(&self) -> u64 {
-        CHUNK_LEN
+    fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, _: &Budget) -> Box<dyn Frames> {
+        connection(move |frames| async move {
+            let (world, Some(number)) = (&self.world, self.number) else {
+                return std::future::pending().await;
+            };
+            world.network_delay().await;
+            if world.0.origin_is_away.load(Relaxed) {
+                return frames
+                    .send(Err(OriginError::Unavailable("the origin is away".to_owned()).into()))
+                    .await
+                    .ok();
+            }
+            if world.0.folder.get().is_none() {
+                sleep(ORIGIN_LATENCY).await;
+            }
+            let node = &world.nodes()[self.node];
+            // A node of the small world that is cut off from its peers still reaches the origin.
+            let ends: &[&Node] = if world.faults().outages { &[] } else { &[node] };
+            for start in range.step_by(CHUNK_LEN as usize * if stripe.is_some() { 2 } else { 1 }) {
+                let room = frames.reserve().await.ok()?;
+                carry(&[world.origin_link(), &node.down], ends).await;
+                room.send(Ok(Frame { start, bytes: content_of(number, start / CHUNK_LEN), digest: None }));
+            }
+            Some(())
+        })
     }
 }

@@ -17,7 +17,6 @@
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`mod@write`] | the URLs that a write invalidates |
-//! | [`sparse`] | the cached byte ranges of a body |
 //! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`], [`region`] | the headers of S3, Azure and Google Cloud Storage, and buckets in other regions |
 //! | [`registry`] | the login and the manifests of OCI registries |
@@ -59,7 +58,6 @@ pub mod seek;
 pub mod sha256;
 pub mod sharing;
 pub mod sigv4;
-pub mod sparse;
 pub mod vendor;
 pub mod write;
 

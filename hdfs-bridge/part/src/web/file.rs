@@ -52,14 +52,15 @@ pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -
     let length: u64 = ranges.iter().map(|range| range.end - range.start).sum();
     let (part, file) = (Arc::clone(part), Some(Arc::from(&*open.file)));
     let (blocks, counted) = (Located { file: file.clone(), blocks }.known(), Arc::clone(&part));
-    let streams = blocks.zip(ranges).map(move |(known, range)| {
+    let streams = stream::iter(blocks.zip(ranges)).then(move |(known, range)| {
         // The locations stay in memory until the client has the last block.
         let _held = &room;
-        Reading::on_behalf(&part, known, &reader, range.clone()).map(|reading| data(reading, range))
+        let (part, reader) = (Arc::clone(&part), reader.clone());
+        async move { Reading::on_behalf(&part, known, &reader, range).await.map(data) }
     });
     counted.counts.reads.fetch_add(1, Ordering::Relaxed);
     let count = move |data: &Bytes| counted.counts.served(data.len() as u64, file.as_ref());
-    let mut rest = stream::iter(streams).try_flatten().inspect_ok(count).boxed();
+    let mut rest = streams.try_flatten().inspect_ok(count).boxed();
     // An error before the first byte still leaves the way to a DataNode. A later one ends the connection.
     let first = rest.try_next().await?;
     let reply = Response::builder()
@@ -69,21 +70,12 @@ pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -
 }
 
 /// Yields exactly the bytes of a range of a block.
-fn data(reading: Reading, range: Range<u64>) -> impl Stream<Item = Result<Bytes, OriginError>> {
-    let Range { start, end } = range;
-    stream::try_unfold((reading, start, start), move |(mut reading, at, loaded_until)| async move {
-        if at == end {
+fn data(reading: Reading) -> impl Stream<Item = Result<Bytes, OriginError>> {
+    stream::try_unfold(reading.reader, |mut reader| async move {
+        if reader.rest().is_empty() {
             return Ok(None);
         }
-        let loaded = match at {
-            _ if at == start => reading.begin(start..end).await?,
-            _ if at == loaded_until => reading.next().await?,
-            _ => reading.again(at).await?,
-        };
-        let until = end.min(loaded.start + loaded.data.len() as u64);
-        let data = loaded.data.slice((at - loaded.start) as usize..(until - loaded.start) as usize);
-        let data = reading.budget().lend(&loaded.data, data);
-        let next = at + data.len() as u64;
-        Ok(Some((data, (reading, next, until))))
+        let (_, data) = reader.next().await?;
+        Ok(Some((data, reader)))
     })
 }

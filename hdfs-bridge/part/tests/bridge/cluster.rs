@@ -135,6 +135,7 @@ impl Cluster {
                 uuid: address.to_string(),
                 port: address.port().into(),
             },
+            location: Some(if address == data_nodes[0] { "/west/r1" } else { "/east/r1" }.to_owned()),
             admin_state: None,
         };
         let block = LocatedBlock {

@@ -43,10 +43,10 @@ impl Bridge {
     }
 
     async fn start_with(change: impl FnOnce(&mut Config)) -> Self {
-        Self::start_within(Budget::new(512 << 20), change).await
+        Self::start_within("default", Budget::new(512 << 20), change).await
     }
 
-    async fn start_within(budget: Budget, change: impl FnOnce(&mut Config)) -> Self {
+    async fn start_within(rack: &str, budget: Budget, change: impl FnOnce(&mut Config)) -> Self {
         let cluster = Cluster::start(LEN).await;
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut config = Config {
@@ -71,6 +71,7 @@ impl Bridge {
         let content = Content::new(Arc::new(store.clone()), None, budget);
         let part = Arc::new(HdfsPart::new(
             Opened::open(config).unwrap(),
+            rack.parse().unwrap(),
             content,
             store.clone(),
             Default::default(),
@@ -143,7 +144,7 @@ async fn the_report_for_the_page_counts_reads_and_spared_bytes() {
 
 #[tokio::test]
 async fn without_room_in_the_budget_stalled_readers_get_their_bytes_after_an_eviction() {
-    let bridge = Bridge::start_within(Budget::new(0), |_| {}).await;
+    let bridge = Bridge::start_within("default", Budget::new(0), |_| {}).await;
     Calls::connect(bridge.calls).await.locate().await;
     let mut stalled = Vec::new();
     for _ in 0..20 {
@@ -153,19 +154,46 @@ async fn without_room_in_the_budget_stalled_readers_get_their_bytes_after_an_evi
     }
     assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
     assert_eq!(bridge.store.remove_below(NameRef::default()).await, Some(3));
+    // The chunks come back in parts.
+    for start in [0, 1 << 20, 2 << 20] {
+        bridge.read(start..start + 100).await.unwrap();
+    }
     for mut reads in stalled {
         assert!(reads.take(0..LEN).await.unwrap() == bridge.cluster.data);
     }
 }
 
 #[tokio::test]
-async fn small_ranges_are_read_alone_until_their_chunk_is_in_demand() {
+async fn the_nearest_replica_is_read_first() {
+    let bridge = Bridge::start_within("east/r2", Budget::new(u64::MAX), |_| {}).await;
+    Calls::connect(bridge.calls).await.locate().await;
+    bridge.cluster.set_modes([Mode::IsGone, Mode::Serves]);
+    assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
+    assert_eq!(status(&bridge.part)["failed_reads"], 0);
+}
+
+#[tokio::test]
+async fn positional_reads_fetch_their_pages_once() {
+    let bridge = Bridge::located().await;
+    for range in [123_456..423_456, 900_000..1_200_000, 123_456..423_456, 1_000_000..1_100_000] {
+        assert!(bridge.read(range.clone()).await.unwrap() == bridge.cluster.data[range]);
+    }
+    assert_eq!(status(&bridge.part)["origin_bytes"], 2 * 74 * 4096);
+    for _ in 0..2 {
+        assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
+    }
+    assert_eq!(status(&bridge.part)["origin_bytes"], LEN);
+    assert_eq!(bridge.store.remove_below(NameRef::default()).await, Some(3), "the pages have become chunks");
+}
+
+#[tokio::test]
+async fn small_ranges_are_read_in_pages_until_their_chunk_is_in_demand() {
     const MIB: usize = 1 << 20;
     let bridge = Bridge::located().await;
     let mut expected = 0;
-    // The first range is in two chunks. The last one goes on where a wanted chunk ends.
-    for (start, fetched) in [(MIB - 512, 1024), (0, 1024), (8192, 1024), (4096, MIB), (70_000, 0), (MIB, MIB)]
-    {
+    // The eighth miss brings the chunk. The last range goes on where that chunk ends.
+    let pages = (1..8).map(|index| (index * 8192, 4096));
+    for (start, fetched) in pages.chain([(8192, 0), (500_000, MIB), (70_000, 0), (MIB, MIB)]) {
         let range = start..start + 1024;
         assert_eq!(bridge.read(range.clone()).await.unwrap(), bridge.cluster.data[range]);
         expected += fetched;
@@ -173,7 +201,7 @@ async fn small_ranges_are_read_alone_until_their_chunk_is_in_demand() {
     }
     assert_eq!(bridge.store.remove_below(NameRef::default()).await, Some(2));
     bridge.read(0..1024).await.unwrap();
-    assert_eq!(status(&bridge.part)["origin_bytes"], expected + 1024, "an evicted chunk needs new demand");
+    assert_eq!(status(&bridge.part)["origin_bytes"], expected + 4096, "an evicted chunk needs new demand");
 }
 
 #[tokio::test]

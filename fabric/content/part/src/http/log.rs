@@ -10,7 +10,7 @@ use axum::response::Response;
 use fabric_web::{Outcome, Reason};
 use http_body_util::BodyExt as _;
 
-use super::CACHE;
+use crate::reply::CACHE;
 
 /// The status of a request whose client left before the reply, as nginx logs it.
 const CLIENT_LEFT: u16 = 499;

@@ -1,14 +1,12 @@
 //! The reply with a file, or with a part of it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use fabric_content::chunk;
 use fabric_web::range::{self, Wanted};
 use headers::{
     ContentRange, ETag, HeaderMapExt as _, IfMatch, IfModifiedSince, IfNoneMatch, IfRange, IfUnmodifiedSince,
@@ -16,15 +14,11 @@ use headers::{
 };
 use naming::NameRef;
 
+use super::reader;
 use crate::files::{Files, Found};
-use crate::http::reader::from_copy;
+use crate::reply::{SOURCES, from_copy};
 use crate::web::response::respond;
 use crate::wire::{Failure, File};
-
-/// Asks for a body in frames that tell where the bytes come from. `smartswitch get` sends it.
-pub(crate) const SOURCES: &str = "x-smartswitch-sources";
-/// Tells where the first bytes come from: `memory`, `disk`, `node ID` or `origin`.
-pub(crate) const CACHE: header::HeaderName = header::HeaderName::from_static("x-cache");
 
 /// Answers with the part of a file that the request asks for. Reads the first chunk before it answers, so that failures still
 /// become an error of HTTP.
@@ -76,20 +70,7 @@ pub(super) async fn reply(
     if request.method == Method::HEAD || range.is_empty() {
         return Ok((status, reply, Body::empty()).into_response());
     }
-    let first = files.fetch(&found, range.start / chunk::CHUNK_LEN).await?;
-    let (from, offset) = (first.from, range.start % chunk::CHUNK_LEN);
-    let within_chunk = offset as usize..(offset + range.end - range.start) as usize;
-    // A range within one chunk needs no reader, if the budget has room for it.
-    let (bytes, len) = (&first.chunk.bytes, within_chunk.len());
-    let data = chunk::data(bytes).filter(|data| within_chunk.end <= data.len() && !with_sources);
-    let lent = data.map(|data| files.budget().lend(bytes, data.slice(within_chunk)));
-    let body = match lent.filter(|lent| lent.len() == len) {
-        Some(lent) => {
-            files.served_bytes.fetch_add(len as u64, Ordering::Relaxed);
-            lent.into()
-        }
-        None => files.reader(found, with_sources).body(range, &first)?,
-    };
+    let (from, body) = reader::body(files, found, range, with_sources).await?;
     Ok(from_copy(respond(status, reply, body), from))
 }
 

@@ -93,7 +93,7 @@ impl Folders {
             return Ok(Bytes::new());
         }
         let fetched = self.files.fetch(&self.files.open(wanted.file, file)?, wanted.chunk).await?;
-        chunk::data(&fetched.chunk.bytes).ok_or(OriginError::Gone)
+        chunk::data(&fetched).ok_or(OriginError::Gone)
     }
 
     /// Returns the MAC address of a node of this rack that answers Interests and has a small file, unless this node has it too.
@@ -103,7 +103,7 @@ impl Folders {
         }
         let file = self.files.find(name).await.ok()?.file.filter(|file| fits_packet(*file))?;
         let found = self.files.open(name, file).ok()?;
-        if self.files.local(&found).await.is_some() {
+        if self.files.content.objects().read(&found.object, 0).await.is_some() {
             return None;
         }
         let holders = self.neighbours.holders(std::slice::from_ref(&found.object.name)).await;

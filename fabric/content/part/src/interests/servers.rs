@@ -28,8 +28,9 @@ use node_part::http::Peer;
 use reqwest::Url;
 
 use super::host::Read;
+use crate::compat::http_files::describe;
 use crate::http::Frontend;
-use crate::origin::{Numbering, describe};
+use crate::origin::Numbering;
 
 /// Redirects within the node that a read follows.
 const MAX_REDIRECTS: usize = 5;

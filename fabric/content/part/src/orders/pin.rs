@@ -8,7 +8,7 @@ use fabric_store::{Pin, PinError};
 use naming::Name;
 use node_part::BoxError;
 
-use crate::{ContentPart, http, origin};
+use crate::{ContentPart, origin};
 
 /// How long the last chunks and the record of a file may take to reach the disk.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,7 +32,7 @@ impl ContentPart {
                 stored
             }
             None => {
-                let name = http::name(uri.path())?;
+                let name = origin::name(uri.path())?;
                 let thing = self.files.find(name.as_name()).await.map_err(|failure| failure.text)?;
                 (origin::object(name.as_name(), thing.file.ok_or("it is a folder")?)?, Vec::new())
             }

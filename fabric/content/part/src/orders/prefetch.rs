@@ -105,7 +105,7 @@ impl ContentPart {
                 let (head, body) = reply.into_parts();
                 let text = to_bytes(body, MAX_REFUSAL).await.unwrap_or_default();
                 return Err(
-                    crate::cli::refusal(status, &head.headers, &String::from_utf8_lossy(&text)).into()
+                    crate::reply::refusal(status, &head.headers, &String::from_utf8_lossy(&text)).into()
                 );
             };
             let place = place.to_str()?;

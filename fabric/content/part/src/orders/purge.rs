@@ -2,12 +2,12 @@
 
 use node_part::BoxError;
 
-use crate::{ContentPart, http};
+use crate::{ContentPart, origin};
 
 impl ContentPart {
     /// Removes all versions of the files at or below `path`, and their pins. Returns the number of chunks.
     pub(super) async fn purge(&self, path: &str) -> Result<u64, BoxError> {
-        let file = http::name(path)?;
+        let file = origin::name(path)?;
         if file.as_name().len() < 2 {
             return Err("give an origin, and perhaps a path: models/llama/weights.bin".into());
         }

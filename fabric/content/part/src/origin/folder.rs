@@ -43,7 +43,7 @@ const RECENT: Duration = Duration::from_secs(2);
 const MAX_THREADS: usize = 32;
 
 #[derive(Clone)]
-pub(super) struct Folder {
+pub(crate) struct Folder {
     path: Arc<Path>,
     reading: Arc<Reading>,
     numbering: Arc<Numbering>,
@@ -53,14 +53,14 @@ pub(super) struct Folder {
 
 impl Folder {
     /// The folder need not be there yet.
-    pub(super) fn new(path: &Path) -> Self {
+    pub(crate) fn new(path: &Path) -> Self {
         let path = Arc::<Path>::from(path);
         let unchanged = Arc::new(Unchanged::new(Arc::clone(&path)));
         let threads = Arc::new(Semaphore::new(MAX_THREADS));
         Self { path, reading: Arc::default(), numbering: Arc::default(), unchanged, threads }
     }
 
-    pub(super) fn open(path: &Path) -> Result<Self, String> {
+    pub(crate) fn open(path: &Path) -> Result<Self, String> {
         let folder = Self::new(path);
         let failed = |error: Errno| {
             format!(

@@ -4,19 +4,18 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use axum::response::Response;
+use fabric_content::read::TRANSFER_BYTES;
 use fabric_content::{FetchedFrom, Stripe};
 use fabric_web::decision::{self, Admission, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Sha256};
 
 use super::cache::LOOKAHEAD;
 use super::client::EndsWithConnection;
-use super::download::TRANSFER_BYTES;
 use super::index::{INDEX_BYTES, Index};
 use super::reader::Reader;
 use super::response::discard;
 use super::serve::{Answer, Get};
-use crate::http::CACHE;
-use crate::http::reader::from_copy;
+use crate::reply::{CACHE, from_copy};
 
 impl Get<'_> {
     /// Passes a response on, and caches it if it may be cached.
@@ -102,8 +101,7 @@ impl Get<'_> {
         }
         let (status, headers) = (response.status(), response.headers().clone());
         self.remember(&selection, &None, &headers);
-        let body =
-            Reader::new(cache, request, selection.clone(), None).follow(response, from, memory).body(None);
+        let body = Reader::follow(cache, request, &selection, (response, from), memory).body(None);
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache.records.insert(&request.http, &record, request.began).await;
         self.confirm(&record, from).await;

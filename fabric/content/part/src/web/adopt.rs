@@ -7,11 +7,11 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use fabric_content::FetchedFrom;
+use fabric_content::read::TRANSFER_BYTES;
 use fabric_web::decision::{self, Coverage};
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Freshness, Outcome, Part, Reason, Record, fields};
 
-use super::download::TRANSFER_BYTES;
 use super::reader::Reader;
 use super::request::ByName;
 use super::serve::{Allowed, Found, Get};
@@ -64,7 +64,7 @@ impl Get<'_> {
         }
         let memory = cache.reserve(TRANSFER_BYTES.min(part.range.end - part.range.start))?;
         let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
-        let reader = Reader::new(cache, request, selection.clone(), None).follow(response, from, memory);
+        let reader = Reader::follow(cache, request, &selection, (response, from), memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         if is_current {
             cache.records.insert(http, &record, request.began).await;

@@ -10,10 +10,8 @@ use fabric_web::decision::{Coverage, Selection};
 use fabric_web::{Record, Sha256};
 use node_budget::{Priority, Reservation};
 
-use super::download::Downloads;
 use super::gate::Gates;
 use super::grants::Grants;
-use super::objects::Objects;
 use super::records::Records;
 use super::request::{Request, Role};
 use super::sites::Sites;
@@ -31,8 +29,6 @@ pub(super) struct Cache {
     pub(super) store: Store,
     pub(super) sites: Arc<Sites>,
     pub(super) records: Arc<Records>,
-    pub(super) objects: Objects,
-    pub(super) downloads: Arc<Downloads>,
     pub(super) gates: Arc<Gates>,
     pub(super) grants: Grants,
     pub(super) upstream: Upstream,
@@ -52,9 +48,7 @@ impl Cache {
     ) -> Self {
         let records = Arc::new(Records::new(store.clone()));
         Self {
-            objects: Objects::new(store.clone(), content.clone()),
             upstream: Upstream::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
-            downloads: Arc::default(),
             gates: Arc::default(),
             grants: Grants::new(),
             commits: name_table(COMMIT_BYTES),
@@ -117,25 +111,27 @@ impl Cache {
         };
         let mut position = range.start;
         loop {
-            position = self.objects.cached_until(object, position..end).await;
+            position = self.content.objects().cached_until(object, position..end).await;
             if position == end {
                 return Coverage::Complete;
             }
             match self
-                .downloads
-                .brings(&object.name, range.start, position)
+                .content
+                .downloads()
+                .brings(object, range.start, position)
                 .filter(|_| request.role != Role::Holder)
             {
                 Some(coming) => position = coming.min(end),
                 // A transfer may have stored these bytes just before it ended.
-                None if self.objects.cached_until(object, position..position + 1).await > position => {}
+                None if self.content.objects().cached_until(object, position..position + 1).await
+                    > position => {}
                 None => break,
             }
         }
         if position > range.start {
             Coverage::Start
         } else if request.role != Role::Holder
-            && self.objects.gap_end(object, range.clone()).await < range.end
+            && self.content.objects().gap_end(object, range.clone()).await < range.end
         {
             Coverage::Later
         } else {

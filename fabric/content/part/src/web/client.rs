@@ -31,7 +31,7 @@ use crate::config::Proxy;
 /// How long an origin may take to answer a request without a body. A client that leaves earlier ends the request.
 const ANSWER: Duration = Duration::from_secs(600);
 /// How long an upload or a transfer may stand still.
-pub(super) const STALL: Duration = Duration::from_secs(60);
+pub(super) const STALL: Duration = fabric_content::read::STALL;
 /// How long an upload waits for `100 Continue`. Some servers never send it.
 const CONTINUE: Duration = Duration::from_secs(3);
 /// How long a connection without requests is kept.

@@ -4,14 +4,89 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::extents::chunk_around;
+use fabric_content::read::{ReadError, Segment, Verifier};
 use fabric_store::hash_beside;
-use fabric_web::Sha256;
 use fabric_web::sha256::Check;
+use fabric_web::{Record, Sha256};
+use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::cache::Cache;
+use super::sites::Site;
+
+/// Lets other URLs use a body that has its digest, and removes one that has not.
+pub(super) struct BodyVerifier {
+    cache: Arc<Cache>,
+    site: Arc<Site>,
+    record: Arc<Record>,
+    digest: Sha256,
+    check: DigestCheck,
+}
+
+impl BodyVerifier {
+    /// Returns `None` if the body has no digest.
+    pub(super) fn of(
+        cache: &Arc<Cache>,
+        site: &Arc<Site>,
+        record: &Arc<Record>,
+    ) -> Option<Arc<dyn Verifier>> {
+        let (digest, check) = (record.body.digest()?, DigestCheck::default());
+        Some(Arc::new(Self {
+            cache: Arc::clone(cache),
+            site: Arc::clone(site),
+            record: Arc::clone(record),
+            digest,
+            check,
+        }))
+    }
+}
+
+impl Verifier for BodyVerifier {
+    fn begin(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(name) = self.site.digest_name(Some(self.digest)) {
+                self.cache
+                    .records
+                    .replace(&name, None, |verified| verified.object == self.record.object)
+                    .await;
+            }
+        })
+    }
+
+    fn check<'a>(&'a self, segment: &'a Segment) -> BoxFuture<'a, Result<(), ReadError>> {
+        Box::pin(async {
+            let (cache, object) = (&self.cache, &self.record.object);
+            if segment.range() != chunk_around(object, segment.start) {
+                return Ok(());
+            }
+            let fed = self.check.feed(self.digest, segment.start / CHUNK_LEN, object.chunks(), &segment.data);
+            let Some(verdict) = fed.await else { return Ok(()) };
+            if verdict.is_wrong {
+                if verdict.is_new {
+                    cache.store.remove_below(object.name.as_name()).await;
+                    cache.content.downloads().abandon(object);
+                }
+                return Err(ReadError::WrongDigest);
+            }
+            if verdict.is_new
+                && let Some(name) = self.site.digest_name(Some(self.digest))
+            {
+                cache.records.replace(&name, Some(&self.record), |_| true).await;
+            }
+            Ok(())
+        })
+    }
+
+    fn has_failed(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.check.has_failed())
+    }
+}
 
 /// The check that all readers and transfers of an object feed. Each chunk is hashed once, in order.
 #[derive(Default)]
-pub(super) struct DigestCheck {
+struct DigestCheck {
     /// Locked while a chunk is hashed.
     check: Arc<Mutex<Option<Check>>>,
     /// The index of the first chunk whose hashing has not begun.
@@ -19,22 +94,16 @@ pub(super) struct DigestCheck {
 }
 
 /// The result of a check. Others wait for it until this is dropped.
-pub(super) struct Verdict {
-    pub(super) is_wrong: bool,
+struct Verdict {
+    is_wrong: bool,
     /// Whether this call has completed the check.
-    pub(super) is_new: bool,
+    is_new: bool,
     _lock: OwnedMutexGuard<Option<Check>>,
 }
 
 impl DigestCheck {
     /// Hashes chunk `index` of a body with so many `chunks`, if it is the next one. Only the last chunk waits, and gets a verdict.
-    pub(super) async fn feed(
-        &self,
-        wanted: Sha256,
-        index: u64,
-        chunks: u64,
-        data: &Bytes,
-    ) -> Option<Verdict> {
+    async fn feed(&self, wanted: Sha256, index: u64, chunks: u64, data: &Bytes) -> Option<Verdict> {
         let (is_last, is_next) = (index + 1 == chunks, || self.next.load(Ordering::Relaxed) == index);
         (is_last || is_next()).then_some(())?;
         let mut lock = Arc::clone(&self.check).lock_owned().await;
@@ -52,7 +121,7 @@ impl DigestCheck {
     }
 
     /// Whether the body has another digest. Waits for the chunk that is being hashed.
-    pub(super) async fn has_failed(&self) -> bool {
+    async fn has_failed(&self) -> bool {
         self.check.lock().await.as_ref().is_some_and(Check::has_failed)
     }
 }

@@ -8,7 +8,8 @@ use fabric_web::{Part, Record};
 
 use super::cache::Cache;
 use super::request::Request;
-use crate::origin::{self, describe};
+use crate::compat::http_files::describe;
+use crate::origin;
 
 /// Makes a record for such an object, if the origin still has the same version.
 pub(super) async fn adopt(cache: &Cache, request: &Request) -> Option<()> {
@@ -17,7 +18,7 @@ pub(super) async fn adopt(cache: &Cache, request: &Request) -> Option<()> {
     {
         return None;
     }
-    let file = crate::http::name(&format!("/{}{}", request.site.name, http.path)).ok()?;
+    let file = origin::name(&format!("/{}{}", request.site.name, http.path)).ok()?;
     cache.store.list(file.as_name(), 1).await.first()?;
     // That version read without a client's credentials, too.
     let anonymous = fabric_web::Request { headers: HeaderMap::new(), ..http.clone() };

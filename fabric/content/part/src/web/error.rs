@@ -1,7 +1,5 @@
 //! The ways in which a request to an origin fails.
 
-use std::error::Error;
-use std::iter;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
@@ -9,6 +7,8 @@ use axum::response::{IntoResponse as _, Response};
 use fabric_web::Reason;
 use naming::NodeId;
 use node_part::BoxError;
+
+use crate::reply::with_causes;
 
 /// A request that got no response from the origin.
 #[derive(Debug, thiserror::Error)]
@@ -51,12 +51,4 @@ impl UpstreamError {
             error => (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
         }
     }
-}
-
-/// Returns the text of an error with all that caused it.
-pub(crate) fn with_causes(error: &dyn Error) -> String {
-    iter::successors(Some(error), |&error| error.source())
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
 }

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::body::{Body, BodyDataStream};
 use axum::response::Response;
 use bytes::{Buf as _, Bytes, BytesMut};
+use fabric_content::read::ByteStream;
 use fabric_quic::{StreamError, TcpReply};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 /// The longest piece of a peer's body that is not read into a chunk.
@@ -20,7 +22,6 @@ pub(super) enum Feed {
         rest: Bytes,
     },
     Peer(Box<TcpReply>),
-    Closed,
 }
 
 /// The extension of a response whose body comes over TCP. The body or a [`Feed`] takes the reply, whichever is read first.
@@ -53,27 +54,32 @@ impl Feed {
             None => Self::Body { body: response.into_body().into_data_stream(), rest: Bytes::new() },
         }
     }
+}
 
-    /// Reads at least one byte into `buffer`, and returns their number. `None` if the body ends or breaks off. Cancel safe.
-    pub(super) async fn read(&mut self, mut buffer: &mut [u8]) -> Option<usize> {
-        match self {
-            Self::Body { body, rest } => {
-                let len = refill(body, rest).await?.min(buffer.len());
-                rest.copy_to_slice(&mut buffer[..len]);
-                Some(len)
+impl ByteStream for Feed {
+    fn read<'a>(&'a mut self, mut buffer: &'a mut [u8]) -> BoxFuture<'a, Option<usize>> {
+        Box::pin(async move {
+            match self {
+                Self::Body { body, rest } => {
+                    let len = refill(body, rest).await?.min(buffer.len());
+                    rest.copy_to_slice(&mut buffer[..len]);
+                    Some(len)
+                }
+                Self::Peer(reply) => reply.read(&mut buffer).await.ok().filter(|len| *len > 0),
             }
-            Self::Peer(reply) => reply.read(&mut buffer).await.ok().filter(|len| *len > 0),
-            Self::Closed => None,
-        }
+        })
     }
 
-    /// The same for at most `most` bytes that are not wanted.
-    pub(super) async fn skip(&mut self, most: u64) -> Option<usize> {
-        let most = usize::try_from(most).unwrap_or(usize::MAX);
-        let Self::Body { body, rest } = self else { return self.read(&mut vec![0; most.min(PIECE)]).await };
-        let len = refill(body, rest).await?.min(most);
-        rest.advance(len);
-        Some(len)
+    fn skip(&mut self, most: u64) -> BoxFuture<'_, Option<usize>> {
+        Box::pin(async move {
+            let most = usize::try_from(most).unwrap_or(usize::MAX);
+            let Self::Body { body, rest } = self else {
+                return self.read(&mut vec![0; most.min(PIECE)]).await;
+            };
+            let len = refill(body, rest).await?.min(most);
+            rest.advance(len);
+            Some(len)
+        })
     }
 }
 

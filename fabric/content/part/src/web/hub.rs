@@ -123,7 +123,9 @@ async fn commit(cache: &Cache, request: &Request, path: &str) -> Option<String> 
         let (_memory, mut json) = (cache.reserve(object.length).ok_or(())?, Vec::new());
         while (json.len() as u64) < object.length {
             let rest = json.len() as u64..object.length;
-            json.extend_from_slice(&cache.objects.read(object, rest.start).await.ok_or(())?.slice(&rest));
+            json.extend_from_slice(
+                &cache.content.objects().read(object, rest.start).await.ok_or(())?.slice(&rest),
+            );
         }
         Ok::<_, ()>(collection::commit(&json).ok())
     };
@@ -167,7 +169,7 @@ async fn keep_body(cache: &Cache, object: &Object) -> bool {
     for name in (0..object.chunks()).filter_map(|index| object.chunk(index).ok()) {
         cache.store.make_hot(name.as_name());
     }
-    cache.objects.cached_until(object, 0..object.length).await == object.length
+    cache.content.objects().cached_until(object, 0..object.length).await == object.length
 }
 
 /// Sends an anonymous request through the cache, which notes the response as it does for any client.

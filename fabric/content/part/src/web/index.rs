@@ -108,7 +108,7 @@ impl Index {
         let length = self.buffer.len().min(CHUNK_LEN as usize);
         let range = self.stored..self.stored + length as u64;
         let record = self.record.with_content(&self.request.http.key, self.id.as_ref()?, range.end)?;
-        let objects = &self.cache.objects;
+        let objects = self.cache.content.objects();
         (range.end <= self.cache.max_unattended).then_some(())?;
         // An unchanged index is there already. The read counts as a use, which keeps it cached.
         if length > 0 && objects.read(&record.object, range.start).await.is_none() {

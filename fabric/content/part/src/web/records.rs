@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use fabric_content::tracked::Tracked;
 use fabric_content::{Object, chunk};
 use fabric_store::{Chunk, Keep, Store};
 use fabric_web::record::{self, DecodeError};
@@ -13,7 +14,7 @@ use naming::component::ComponentType;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
-use crate::tables::{Fill, NameTable, Tracked, name_table};
+use crate::tables::{Fill, NameTable, name_table};
 
 /// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
 const KNOWN_BYTES: u64 = 160 << 20;

@@ -24,8 +24,7 @@ use super::exchange::Sender;
 use super::response::respond;
 use super::sites::{Site, Target};
 use super::spelling::Spelling;
-use crate::http::SOURCES;
-use crate::http::reader::frame;
+use crate::reply::{SOURCES, frame};
 
 /// The sources that a node may use for a request. The numbers are part of the protocol between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]

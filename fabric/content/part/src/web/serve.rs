@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use fabric_content::read::ReadError;
 use fabric_content::{FetchedFrom, Object, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
@@ -17,8 +18,7 @@ use super::public;
 use super::reader::Reader;
 use super::request::{Request, Role};
 use super::response::{discard, respond};
-use super::source::ReadError;
-use crate::http::reader::from_copy;
+use crate::reply::from_copy;
 
 pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
 

@@ -27,11 +27,8 @@ use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
+use crate::wire::MARK;
 use registries::Patterns;
-
-/// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
-/// asked for files instead.
-pub(crate) const MARK: &[u8] = b"web";
 
 /// An HTTP origin.
 pub(crate) struct Site {

@@ -7,6 +7,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::claim::{Demand, Source};
+use fabric_content::read::Routed;
 use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe};
 use fabric_web::{Sha256, decision, fields, outcome, write};
 use http_body_util::BodyExt as _;
@@ -20,8 +21,8 @@ use super::records::Records;
 use super::request::{ByName, Request, Role};
 use super::sites::Sites;
 use super::tunnel::{HasRules, Named, Tunneled};
-use crate::http::CACHE;
 use crate::neighbours::Neighbours;
+use crate::reply::CACHE;
 
 /// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,10 +31,6 @@ const MAX_HOLDERS: usize = 2;
 
 /// A response, and who sent it.
 type Fetched = (Response, FetchedFrom);
-
-/// Marks a response from the peer that the route has named, or from the origin if it has named none. Its transfer follows the route's moves.
-#[derive(Clone, Copy)]
-pub(super) struct Routed(pub(super) Option<NodeId>);
 
 /// The bytes of a response that a request wants. A response with only one [`Stripe`] has it as an extension.
 #[derive(Clone, Copy, PartialEq, Eq)]

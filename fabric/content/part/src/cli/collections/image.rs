@@ -145,7 +145,7 @@ impl Login {
                 self.origin.get(target, &Headers::from_iter(headers), HINT)?.body
             }
             None => self.request_directly(url).map_err(|error| {
-                format!("the registry's token server fails: {}", crate::web::with_causes(&*error))
+                format!("the registry's token server fails: {}", crate::reply::with_causes(&*error))
             })?,
         };
         let token = Token::parse(&body).ok_or("the registry's token server gives no token")?;

@@ -10,7 +10,7 @@ use quick_cache::sync::Cache;
 
 use super::{Permits, Site, Sites, State, Target};
 use crate::config::Registries;
-use crate::describe;
+use crate::wire;
 
 /// Maximum number of registries of one section whose connections and tokens are kept. Cached content does not depend on it.
 const MAX_REGISTRIES: usize = 256;
@@ -56,8 +56,8 @@ impl Sites {
     }
 
     /// Describes a registry that a pattern allows, for commands.
-    pub(crate) fn describe_registry(&self, registry: &str) -> Option<describe::Server> {
-        Some(describe::Server {
+    pub(crate) fn describe_registry(&self, registry: &str) -> Option<wire::Server> {
+        Some(wire::Server {
             kind: "registry".to_owned(),
             url: self.matching(registry)?.server.as_ref()?.place.root(),
         })

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::{OriginAt, OriginError, chunk};
+use fabric_content::{OriginAt, OriginError, Peers as _, chunk};
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 use prost::Message as _;
 
-use super::Origin;
 use crate::neighbours::{Holder, Neighbours};
+use crate::origin::Origin;
 use crate::wire::{Failure, File, Kind, ORIGINS, Question, Read, Thing, read_answer};
 
 /// How long a node may take for an answer. It may have to ask a slow server.
@@ -81,7 +81,11 @@ impl Origin for Remote {
         })
     }
 
+    fn round_trip(&self) -> Duration {
+        self.nodes.first().map_or(Duration::ZERO, |holder| self.neighbours.round_trip(holder.node))
+    }
+
     fn at(&self) -> OriginAt {
-        self.nodes.first().map_or(OriginAt::Outside, |holder| OriginAt::Node(holder.node))
+        self.nodes.first().map_or(OriginAt::Outside(None), |holder| OriginAt::Node(holder.node))
     }
 }

@@ -11,10 +11,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use fabric_content::Object;
-use fabric_content::chunk::CHUNK_LEN;
 use naming::component::ComponentType;
 use naming::{Component, Name, NameError, NameRef};
+
+use crate::chunk::{CHUNK_LEN, Object};
 
 /// Extents that one chunk may have. Further short reads are served, but not cached.
 const MAX_PER_CHUNK: usize = 512;

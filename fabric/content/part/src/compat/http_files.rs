@@ -14,23 +14,23 @@ use percent_encoding::percent_encode;
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, ETAG, HeaderMap, RANGE};
 use reqwest::{Client, Response, StatusCode, Url};
 
-use super::Origin;
 use crate::UNRESERVED;
 use crate::config::Proxy;
+use crate::origin::Origin;
 use crate::wire::{Failure, File, Thing};
 
 /// How long the server may take to accept a connection, and to send the next bytes.
 const CONNECT: Duration = Duration::from_secs(3);
 const STALL: Duration = Duration::from_secs(15);
 
-pub(super) struct Server {
+pub(crate) struct Server {
     /// Ends with a slash.
     url: Url,
     client: Client,
 }
 
 impl Server {
-    pub(super) fn new(url: Url, proxy: &Proxy) -> Result<Self, String> {
+    pub(crate) fn new(url: Url, proxy: &Proxy) -> Result<Self, String> {
         let client = Client::builder().connect_timeout(CONNECT).read_timeout(STALL);
         let client = match proxy {
             Proxy::Environment => client.build(),
@@ -107,12 +107,12 @@ impl Origin for Server {
     }
 
     fn at(&self) -> OriginAt {
-        OriginAt::Outside
+        OriginAt::Outside(None)
     }
 }
 
 fn unavailable(error: reqwest::Error) -> OriginError {
-    OriginError::Unavailable(crate::web::with_causes(&error))
+    OriginError::Unavailable(crate::reply::with_causes(&error))
 }
 
 fn checked(response: Result<Response, reqwest::Error>) -> Result<Response, OriginError> {

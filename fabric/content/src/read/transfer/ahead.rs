@@ -1,22 +1,23 @@
 //! Transfers that run ahead of their readers, each over a further connection: the parts of a large download, and the next gaps of a
-//! partly cached one. [`fabric_content::parallel`] has the limits.
+//! partly cached one. [`crate::parallel`] has the limits.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::parallel::{Finding, Slot};
 use futures_util::future::join_all;
 use node_budget::{Priority, Reservation};
 use tokio::time::{Instant, timeout};
 
 use super::{Transfer, drive};
-use crate::web::cache::LOOKAHEAD;
-use crate::web::download::{MAX_AHEAD, TRANSFER_BYTES};
-use crate::web::source::{Incoming, ReadError, Source};
+use crate::chunk::CHUNK_LEN;
+use crate::parallel::{Finding, Slot};
+use crate::read::plan::MAX_AHEAD;
+use crate::read::{Intent, PartError, Read, Run, TRANSFER_BYTES};
 
+/// Maximum distance of a gap from the reader for which it is requested.
+const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
 /// Maximum time for which a download pauses while its parts are requested. Some servers answer one request at a time.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between two chunks of a part whose split was useless. The origin would close a silent connection.
@@ -37,15 +38,15 @@ pub(super) struct Ahead {
     _slot: Slot,
 }
 
-fn reserve(source: &Source, range: &Range<u64>) -> Option<Reservation> {
-    source.cache.content.budget().try_reserve(TRANSFER_BYTES.min(range.end - range.start), Priority::Speed)
+fn reserve(read: &Read, range: &Range<u64>) -> Option<Reservation> {
+    read.content.budget().try_reserve(TRANSFER_BYTES.min(range.end - range.start), Priority::Speed)
 }
 
-fn spawn(source: &Arc<Source>, range: &Range<u64>, incoming: Incoming, memory: Reservation, ahead: Ahead) {
-    let mut transfers = Transfer::group(source, range, &[None], &Arc::new(memory));
+fn spawn(read: &Arc<Read>, range: &Range<u64>, run: Run, memory: Reservation, ahead: Ahead) {
+    let mut transfers = Transfer::group(read, range, &[None], &Some(Arc::new(memory)));
     transfers[0].progress.run_ahead();
     transfers[0].ahead = Some(ahead);
-    drive(transfers, incoming);
+    drive(transfers, Some(run));
 }
 
 impl Transfer {
@@ -53,52 +54,49 @@ impl Transfer {
     pub(super) async fn pace_ahead(&mut self, position: u64) {
         let Some(ahead) = &self.ahead else { return };
         let near = position.saturating_sub(MAX_AHEAD).max(self.range.start);
-        if ahead.is_part && self.source.parallel().is_some_and(|limit| limit.is_suspended(Instant::now())) {
+        if ahead.is_part && self.read.parallel().is_some_and(|(limit, _)| limit.is_suspended(Instant::now()))
+        {
             _ = timeout(TRICKLE, self.progress.reader_reaches(near)).await;
         }
-        if self.progress.has_reader_at(near) {
+        if self.progress.fastest() >= Some(near) {
             self.ahead = None;
         } else {
-            self.source.cache.store.caught_up().await;
+            self.read.content.store().caught_up().await;
         }
     }
 
     /// Acts on a measurement of the connection to the origin.
     pub(super) async fn adapt(&mut self, finding: Finding, position: u64) -> Option<()> {
-        let source = Arc::clone(&self.source);
-        let (limit, now, store) = (source.parallel()?, Instant::now(), &source.cache.store);
+        let read = Arc::clone(&self.read);
+        let ((limit, origin), now, store) = (read.parallel()?, Instant::now(), read.content.store());
         let Finding::Waits(throughput) = finding else {
             limit.suspend(now);
             return None;
         };
-        // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
-        let may_leave = source.selection.is_range && source.request.http.digest().is_none();
         let has_waiting_reader =
-            self.ahead.is_none() && self.progress.has_reader_at(position.saturating_sub(MAX_AHEAD));
-        if may_leave || !has_waiting_reader || store.status().disk.is_some_and(|disk| disk.bypassed.is_some())
-        {
+            self.ahead.is_none() && self.progress.fastest() >= Some(position.saturating_sub(MAX_AHEAD));
+        if !has_waiting_reader || !origin.are_useful() {
             return None;
         }
 
         let parts = limit.parts(now, &(position..self.range.end), throughput, store.room_ahead());
         let (end, count) = (parts.first()?.0.start, parts.len());
         let max_bytes = (end - position) * (count as u64 + 1);
-        let memories = parts.iter().map(|(range, _)| reserve(&source, range)).collect::<Option<Vec<_>>>()?;
+        let memories = parts.iter().map(|(range, _)| reserve(&read, range)).collect::<Option<Vec<_>>>()?;
         // All parts are open before this response gives up its rest. So a token that expires meanwhile breaks nothing.
         let opening =
-            timeout(OPEN_TIMEOUT, join_all(parts.iter().map(|(range, _)| source.request_part(range))));
-        let responses: Vec<Incoming> = match opening.await.map(Result::from_iter) {
-            Ok(Ok(responses)) => responses,
+            timeout(OPEN_TIMEOUT, join_all(parts.iter().map(|(range, _)| origin.open_part(range.clone()))));
+        let runs: Vec<Run> = match opening.await.map(Result::from_iter) {
+            Ok(Ok(runs)) => runs,
             // The limit has backed off, and the next sample tries fewer parts.
-            Ok(Err(ReadError::Other(status))) if matches!(status.as_u16(), 429 | 503) => return None,
-            // The token has expired, the file has changed, or the origin serves no parts.
+            Ok(Err(PartError::Throttled)) => return None,
             _ => {
                 self.meter.stop();
                 return None;
             }
         };
-        for (((range, slot), memory), incoming) in parts.into_iter().zip(memories).zip(responses) {
-            spawn(&source, &range, incoming, memory, Ahead { max_bytes, is_part: true, _slot: slot });
+        for (((range, slot), memory), run) in parts.into_iter().zip(memories).zip(runs) {
+            spawn(&read, &range, run, memory, Ahead { max_bytes, is_part: true, _slot: slot });
         }
         self.range.end = end;
         self.progress.truncate(end);
@@ -108,22 +106,24 @@ impl Transfer {
 }
 
 /// The gaps that were requested ahead of one reader.
-pub(in crate::web) struct Gaps {
+pub(in crate::read) struct Gaps {
     /// The end of the bytes that were searched for gaps.
     searched: u64,
     requested: VecDeque<Range<u64>>,
 }
 
 impl Gaps {
-    pub(super) fn after(position: u64) -> Self {
+    pub(in crate::read) fn after(position: u64) -> Self {
         Self { searched: position, requested: VecDeque::new() }
     }
 
     /// Requests the next gaps in the `rest` of a reader's range, as far as the limits allow.
-    pub(in crate::web) async fn request(&mut self, source: &Arc<Source>, rest: &Range<u64>) -> Option<()> {
-        let (objects, object) = (&source.cache.objects, source.verified.as_ref().unwrap_or(source.object()));
-        let horizon = rest.end.min(rest.start.saturating_add(LOOKAHEAD.min(source.cache.store.room_ahead())));
-        let max_bytes = if source.selection.may_be_seek() { MAX_SEEK_GAP_BYTES } else { MAX_GAP_BYTES };
+    pub(in crate::read) async fn request(&mut self, read: &Arc<Read>, rest: &Range<u64>) -> Option<()> {
+        let (objects, object) =
+            (read.content.objects(), read.resolved.verified.as_ref().unwrap_or(read.object()));
+        let horizon =
+            rest.end.min(rest.start.saturating_add(LOOKAHEAD.min(read.content.store().room_ahead())));
+        let max_bytes = if read.resolved.intent == Intent::Seek { MAX_SEEK_GAP_BYTES } else { MAX_GAP_BYTES };
         self.requested.retain(|gap| gap.end > rest.start);
         self.searched = self.searched.max(rest.start);
         while self.requested.len() < MAX_GAPS && self.searched < horizon {
@@ -131,7 +131,7 @@ impl Gaps {
             if self.searched == horizon {
                 break;
             }
-            if let Some(end) = source.download.brings(self.searched, self.searched) {
+            if let Some(end) = read.download.plan().brings(self.searched, self.searched) {
                 self.searched = end;
                 continue;
             }
@@ -139,7 +139,7 @@ impl Gaps {
             if self.requested.iter().chain([&gap]).map(|gap| gap.end - gap.start).sum::<u64>() > max_bytes {
                 break;
             }
-            request_gap(source, gap.clone())?;
+            request_gap(read, gap.clone())?;
             self.searched = gap.end;
             self.requested.push_back(gap);
         }
@@ -148,21 +148,15 @@ impl Gaps {
 }
 
 /// Requests a gap in the background. If that fails, its reader requests it again.
-fn request_gap(source: &Arc<Source>, gap: Range<u64>) -> Option<()> {
-    let slot = source.parallel()?.try_acquire(Instant::now())?;
-    let (memory, source) = (reserve(source, &gap)?, Arc::clone(source));
-    let alone = source.download.request_lock(gap.start).try_lock_owned().ok()?;
+fn request_gap(read: &Arc<Read>, gap: Range<u64>) -> Option<()> {
+    let slot = read.parallel()?.0.try_acquire(Instant::now())?;
+    let (memory, read) = (reserve(read, &gap)?, Arc::clone(read));
+    let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
     tokio::spawn(async move {
-        if let Ok(incoming) = source.request_range(gap.clone(), None).await
-            && incoming.can_seek
+        if let Ok(run) = read.open(gap.clone(), None).await
+            && run.can_seek
         {
-            spawn(
-                &source,
-                &gap,
-                incoming,
-                memory,
-                Ahead { max_bytes: u64::MAX, is_part: false, _slot: slot },
-            );
+            spawn(&read, &gap, run, memory, Ahead { max_bytes: u64::MAX, is_part: false, _slot: slot });
         }
         drop(alone);
     });

@@ -1,0 +1,231 @@
+//! Sparse objects in the store: reads and writes any byte range, and finds the gaps.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use fabric_chunk::{Chunk, Keep, Store};
+use node_budget::Budget;
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+
+use super::loads::Loads;
+use super::segment::Segment;
+use crate::chunk::{self, CHUNK_LEN};
+use crate::counters::Counts;
+use crate::extents::{Extent, Extents, chunk_around};
+use crate::tracked::Tracked;
+use crate::{FetchedFrom, Object, lock};
+
+/// Extents of all objects that are listed in memory. The lists of other objects are read from the disk again.
+const MAX_EXTENTS: u64 = 1 << 19;
+/// The approximate memory of an extent.
+const BYTES_PER_EXTENT: u64 = 100;
+/// Maximum memory of the lists of extents.
+pub const EXTENT_BYTES: u64 = MAX_EXTENTS * BYTES_PER_EXTENT;
+/// The memory of an empty list, in extents.
+const LIST_WEIGHT: u64 = 8;
+/// Cached bytes inside a gap that are fetched again, because a further request would cost more.
+const MAX_ISLAND: u64 = 64 << 10;
+/// Islands that are looked at to find the end of a gap.
+const MAX_ISLANDS: usize = 1024;
+
+struct ByCount;
+
+impl Weighter<Object, Tracked<Extents>> for ByCount {
+    fn weight(&self, _: &Object, extents: &Tracked<Extents>) -> u64 {
+        // The list of a huge object must still fit.
+        (LIST_WEIGHT + extents.value.count() as u64).min(MAX_EXTENTS / 2)
+    }
+}
+
+/// The cached bytes of all objects.
+pub struct Objects {
+    store: Arc<dyn Store>,
+    counts: Arc<Counts>,
+    pub(super) loads: Arc<Loads>,
+    /// The store evicts without notice, so each extent is checked before it counts.
+    extents: Mutex<Cache<Object, Tracked<Extents>, ByCount>>,
+}
+
+impl Objects {
+    pub(crate) fn new(store: Arc<dyn Store>, counts: Arc<Counts>, budget: &Budget) -> Self {
+        let extents = Mutex::new(Cache::with_weighter(MAX_EXTENTS, ByCount));
+        Self { loads: Loads::new(Arc::clone(&store), budget), store, counts, extents }
+    }
+
+    /// Returns the approximate memory of the lists of extents.
+    pub fn table_bytes(&self) -> u64 {
+        lock(&self.extents).weight() * BYTES_PER_EXTENT
+    }
+
+    /// Drops the lists that nobody has used since the last call. Only a disk can bring them back.
+    pub fn sweep(&self) {
+        lock(&self.extents).retain(|_, extents| extents.take_use());
+    }
+
+    /// Runs `action` on the extents of an object. `None` if the disk does not list them.
+    async fn with_extents<T>(&self, object: &Object, action: impl FnOnce(&mut Extents) -> T) -> Option<T> {
+        let lists = || lock(&self.extents);
+        if let Some(mut extents) = lists().get_mut(object) {
+            extents.note_use();
+            return Some(action(&mut extents.value));
+        }
+        let (stored, mut extents) =
+            (self.store.list(object.name.as_name(), usize::MAX).await?, Extents::default());
+        for extent in stored.iter().filter_map(|stored| Extent::parse(object, stored.name.as_name())) {
+            extents.insert(extent);
+        }
+        let mut lists = lists();
+        if !lists.contains_key(object) {
+            lists.insert(object.clone(), Tracked::new(extents));
+        }
+        lists.get_mut(object).map(|mut extents| action(&mut extents.value))
+    }
+
+    /// Returns the extent that the store has for the byte at `position`.
+    async fn extent_at(&self, object: &Object, position: u64) -> Option<Extent> {
+        if self.store.is_in_memory(object.chunk(position / CHUNK_LEN).ok()?.as_name()) {
+            return Some(Extent::new(object, chunk_around(object, position)));
+        }
+        loop {
+            let extent = self.with_extents(object, |extents| extents.at(position).cloned()).await??;
+            let name = extent.name(object).ok()?;
+            if self.store.has(name.as_name()).await {
+                return Some(extent);
+            }
+            // A disk that does not answer has not lost the extent.
+            self.store.lacks(name.as_name()).await.then_some(())?;
+            self.with_extents(object, |extents| extents.remove(&extent)).await;
+        }
+    }
+
+    /// Returns the first byte of `range` that is not cached, or its end.
+    pub async fn cached_until(&self, object: &Object, range: Range<u64>) -> u64 {
+        let mut position = range.start;
+        while position < range.end {
+            let Some(extent) = self.extent_at(object, position).await else { return position };
+            position = extent.range.end;
+        }
+        range.end
+    }
+
+    /// Returns the end of the gap at the start of `range`: the start of cached bytes that are worth a further request.
+    pub async fn gap_end(&self, object: &Object, range: Range<u64>) -> u64 {
+        let mut position = range.start + 1;
+        for _ in 0..MAX_ISLANDS {
+            let next = self.with_extents(object, |extents| extents.next(position)).await.flatten();
+            let Some(start) = next.filter(|start| *start < range.end) else { break };
+            let enough = range.end.min(start + MAX_ISLAND);
+            position = self.cached_until(object, start..enough).await;
+            if position == enough {
+                return start;
+            }
+        }
+        range.end
+    }
+
+    /// Returns the cached bytes around `position`, and counts the hit.
+    pub async fn read(&self, object: &Object, position: u64) -> Option<Segment> {
+        self.find(object, position).await.inspect(|segment| self.counts.hit(segment))
+    }
+
+    /// Returns the cached bytes around `position`.
+    pub(super) async fn find(&self, object: &Object, position: u64) -> Option<Segment> {
+        let read = async |extent: Extent| {
+            let (entry, from) = self.loads.get(extent.name(object).ok()?).await?;
+            let segment = Segment::of(entry, from, &extent.range);
+            // An HDFS block has grown under the same name.
+            if segment.is_none() {
+                self.store.remove(extent.name(object).ok()?.as_name());
+            }
+            segment
+        };
+        if let Some(extent) = self.extent_at(object, position).await
+            && let Some(segment) = read(extent).await
+        {
+            return Some(segment);
+        }
+        // The extent may just have become a part of its chunk.
+        read(Extent::new(object, chunk_around(object, position))).await
+    }
+
+    /// Returns the segment with exactly this range, if it is in memory.
+    pub(crate) fn in_memory(&self, object: &Object, range: &Range<u64>) -> Option<Segment> {
+        let name = Extent::new(object, range.clone()).name(object).ok()?;
+        Segment::of(self.store.in_memory(name.as_name())?, FetchedFrom::Memory, range)
+    }
+
+    /// Removes the segment with exactly this range.
+    pub(super) fn remove(&self, object: &Object, range: Range<u64>) {
+        if let Ok(name) = Extent::new(object, range).name(object) {
+            self.store.remove(name.as_name());
+        }
+    }
+
+    /// Counts and stores a [chunk](chunk::empty) with the bytes from `start` on. They must not cross a border of the object's chunks.
+    pub async fn write(
+        &self,
+        object: &Object,
+        start: u64,
+        bytes: Bytes,
+        from: FetchedFrom,
+    ) -> Option<Segment> {
+        self.counts.streamed(from, bytes.len());
+        let segment = Segment { from, start, data: chunk::data(&bytes)?, entry: Some(Chunk::of(bytes)) };
+        self.insert(object, segment, Keep::Disk).await
+    }
+
+    /// Stores the entry of a segment. Returns the same bytes, or their whole chunk if they have completed it.
+    pub(super) async fn insert(&self, object: &Object, segment: Segment, keep: Keep) -> Option<Segment> {
+        let (extent, around) = (Extent::new(object, segment.range()), chunk_around(object, segment.start));
+        let is_chunk = extent.is_chunk();
+        if !is_chunk && self.with_extents(object, |extents| extents.has_capacity(around)).await != Some(true)
+        {
+            return Some(segment);
+        }
+        self.store.put(extent.name(object).ok()?, segment.entry.clone()?, keep);
+        if keep == Keep::Disk {
+            self.add(object, extent).await;
+        }
+        if is_chunk {
+            return Some(segment);
+        }
+        Some(self.merge(object, &segment).await.unwrap_or(segment))
+    }
+
+    /// Lists a stored extent, and removes those that it makes needless.
+    async fn add(&self, object: &Object, extent: Extent) {
+        // A larger extent that the store has evicted must not displace this one.
+        if !extent.is_chunk() {
+            self.extent_at(object, extent.range.start).await;
+        }
+        let needless = self.with_extents(object, |extents| extents.insert(extent)).await.unwrap_or_default();
+        needless
+            .iter()
+            .filter_map(|extent| extent.name(object).ok())
+            .for_each(|name| self.store.remove(name.as_name()));
+    }
+
+    /// Joins the extents of the chunk around a `new` segment if they cover it.
+    async fn merge(&self, object: &Object, new: &Segment) -> Option<Segment> {
+        let around = chunk_around(object, new.start);
+        let parts = self.with_extents(object, |extents| extents.covering(&around)).await??;
+        if parts.iter().any(Extent::is_chunk) {
+            return None;
+        }
+        let (mut pieces, mut next) = (Vec::new(), around.start);
+        for part in parts {
+            let (entry, _) = self.store.get(part.name(object).ok()?.as_name()).await?;
+            pieces.push((
+                entry.bytes.clone(),
+                Segment::of(entry, new.from, &part.range)?.offsets(&(next..around.end)),
+            ));
+            next = part.range.end;
+        }
+        let (entry, extent) = (Chunk::of(chunk::join(&pieces)?), Extent::new(object, around.clone()));
+        self.store.put(extent.name(object).ok()?, entry.clone(), Keep::Disk);
+        self.add(object, extent).await;
+        Segment::of(entry, new.from, &around)
+    }
+}

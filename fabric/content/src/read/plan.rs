@@ -1,0 +1,328 @@
+//! The decisions for one object: which transfer a reader waits for, when a transfer pauses or ends, and which bytes stay in memory.
+//!
+//! It has no I/O, no lock and no clock. `download` wakes the readers and the transfers when the plan changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use node_budget::{Permit, Reservation};
+
+use super::segment::Segment;
+use crate::chunk::CHUNK_LEN;
+use crate::{FetchedFrom, Stripe};
+
+/// Bytes of a sequential download that a reader waits for, rather than to request a range of its own.
+pub(super) const REACH: u64 = 8 * CHUNK_LEN;
+/// Bytes by which a transfer may be ahead of its fastest reader.
+pub(super) const MAX_AHEAD: u64 = 3 * CHUNK_LEN;
+/// The memory that a transfer of plain bytes holds for a reader that stands still.
+pub const TRANSFER_BYTES: u64 = MAX_AHEAD + CHUNK_LEN;
+/// So many plain bytes of a [seek](Intent::Seek) pass piece by piece, at the reader's pace. Whole chunks follow.
+pub const SEEK_BYTES: u64 = 8 * CHUNK_LEN;
+/// The transfer of a range reads ahead by this fraction of what it has brought.
+pub(super) const AHEAD_DIVISOR: u64 = 16;
+/// A stripe of a whole object reads ahead by this fraction of the store's room for unread chunks.
+const STRIPE_ROOM_DIVISOR: u64 = 4;
+/// Maximum distance of a reader to a stored frame whose source is remembered for it.
+const MAX_LAG: u64 = 64 * CHUNK_LEN;
+
+/// How much of its range a client probably reads. The numbers are part of the protocol between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum Intent {
+    /// All of the range, but it may leave at any time.
+    Range = 0,
+    /// The whole object.
+    Whole = 1,
+    /// Perhaps only the first bytes. Many clients seek by requesting all the rest of a file.
+    Seek = 2,
+}
+
+/// The facts that set the pace of a transfer.
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    pub(super) intent: Intent,
+    pub(super) is_striped: bool,
+    /// Whether frames arrive. Unlike a response, their source need not have a socket buffer that reads ahead.
+    pub(super) is_framed: bool,
+}
+
+impl Pace {
+    /// Whether the reader may leave soon. Bytes ahead of it would then be fetched for nobody.
+    fn is_cautious(self) -> bool {
+        !self.is_striped && (self.intent == Intent::Seek || self.intent == Intent::Range && !self.is_framed)
+    }
+
+    /// Returns how far beyond the transfer's position a reader may wait for it.
+    pub(super) fn reach(self) -> u64 {
+        if self.is_cautious() { CHUNK_LEN } else { REACH }
+    }
+
+    /// Returns how far the transfer may be ahead of its fastest reader, once it has `brought` so many bytes. The store has this `room`
+    /// for unread chunks, and the source needs `in_flight` bytes to fill its path.
+    pub(super) fn max_ahead(self, brought: u64, room: u64, in_flight: u64) -> u64 {
+        // The other half is for other readers.
+        let usual = MAX_AHEAD + if self.is_framed { CHUNK_LEN + in_flight.min(room / 2) } else { 0 };
+        match self.intent {
+            _ if self.is_cautious() => usual.min(brought / AHEAD_DIVISOR),
+            // A slow stripe does not hold up the other one. Only so can the arbiter see that it is slow.
+            Intent::Whole if self.is_striped => usual.max(room / STRIPE_ROOM_DIVISOR),
+            _ => usual,
+        }
+    }
+}
+
+/// The memory of a new segment, which tells how long the plan holds it. A full store may evict a new segment at once.
+pub(super) enum Memory {
+    /// The reservation of its transfer. The segment stays until the readers close behind it have passed.
+    Transfer(Arc<Reservation>),
+    /// A permit that other transfers may be waiting for. The segment stays only for readers that wait for it now.
+    Frame { _permit: Permit },
+}
+
+/// Bytes that a transfer has brought.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// The plan holds them.
+    Held(Segment),
+    /// They wait in the store, unless it has evicted them.
+    Stored(Range<u64>, FetchedFrom),
+}
+
+impl Arrival {
+    pub(super) fn range(&self) -> Range<u64> {
+        match self {
+            Self::Held(segment) => segment.range(),
+            Self::Stored(range, _) => range.clone(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// The number of the last transfer or reader.
+    last: u64,
+    transfers: BTreeMap<u64, Coming>,
+    /// Each reader's range, by the reader's position and number.
+    readers: BTreeMap<(u64, u64), Range<u64>>,
+    /// The keys of the readers that wait for a transfer.
+    waiting: BTreeSet<(u64, u64)>,
+    /// The bytes that have come, until their readers have passed.
+    recent: Vec<(Arrival, Option<Memory>)>,
+}
+
+/// The bytes that a transfer still brings.
+pub(super) struct Coming {
+    pub(super) range: Range<u64>,
+    /// The only stripe of that range that it brings.
+    stripe: Option<Stripe>,
+    /// The end of the last bytes that it has brought. Cached bytes may lie between there and `range`.
+    brought: u64,
+    /// How far beyond the start of `range` a reader may wait.
+    reach: u64,
+    /// Whether its readers may be far behind: they wait for the other stripe, or for an earlier range.
+    pub(super) is_ahead: bool,
+    /// Whether it is receiving the frame at the start of `range`.
+    is_receiving: bool,
+    /// The pieces of the next segment that have arrived, in order. They are not stored yet.
+    pub(super) partial: Vec<Segment>,
+}
+
+impl Coming {
+    /// Whether a reader that began at `start` may use it. Otherwise the transfer would first discard many cached bytes that the
+    /// reader's own request does not ask for.
+    fn suits(&self, start: u64) -> bool {
+        start <= self.brought.saturating_add(REACH)
+    }
+
+    fn is_about_to_bring(&self, position: u64) -> bool {
+        self.range.contains(&position)
+            && position <= self.range.start + self.reach
+            && self.stripe.is_none_or(|stripe| stripe == Stripe::at(position))
+    }
+}
+
+impl Plan {
+    pub(super) fn number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    /// Adds a transfer, and returns its number.
+    pub(super) fn add_transfer(&mut self, range: Range<u64>, stripe: Option<Stripe>, reach: u64) -> u64 {
+        let (number, is_ahead) = (self.number(), stripe.is_some());
+        self.transfers.insert(
+            number,
+            Coming {
+                brought: range.start,
+                range,
+                stripe,
+                reach,
+                is_ahead,
+                is_receiving: false,
+                partial: Vec::new(),
+            },
+        );
+        number
+    }
+
+    pub(super) fn transfer(&mut self, number: u64) -> Option<&mut Coming> {
+        self.transfers.get_mut(&number)
+    }
+
+    pub(super) fn remove_transfer(&mut self, number: u64) {
+        self.transfers.remove(&number);
+    }
+
+    /// Moves the reader of `range` with this key to a byte. `None`: the reader leaves.
+    pub(super) fn move_reader(&mut self, key: (u64, u64), position: Option<u64>, range: &Range<u64>) {
+        self.readers.remove(&key);
+        self.waiting.remove(&key);
+        self.readers.extend(position.map(|position| ((position, key.1), range.clone())));
+        self.drop_passed();
+    }
+
+    pub(super) fn set_waiting(&mut self, reader: (u64, u64), is_waiting: bool) {
+        if is_waiting {
+            self.waiting.insert(reader);
+        } else if self.waiting.remove(&reader) {
+            self.drop_passed();
+        }
+    }
+
+    /// Lets a transfer receive the frame at `position`. Returns `false` if another one does already.
+    pub(super) fn claim(&mut self, transfer: u64, position: u64) -> bool {
+        let is_free =
+            !self.transfers.values().any(|other| other.is_receiving && other.range.start == position);
+        if let Some(coming) = self.transfer(transfer).filter(|_| is_free) {
+            (coming.brought, coming.is_receiving) = (position, true);
+        }
+        is_free
+    }
+
+    /// Notes a stored segment. Its transfer goes on at `next`.
+    pub(super) fn advance(&mut self, transfer: u64, segment: Segment, next: u64, memory: Memory) {
+        if let Some(coming) = self.transfer(transfer) {
+            (coming.range.start, coming.brought, coming.partial) = (next, next, Vec::new());
+            coming.is_receiving = false;
+        }
+        let reservation =
+            if let Memory::Transfer(reservation) = &memory { Some(Arc::clone(reservation)) } else { None };
+        self.recent.push((Arrival::Held(segment), Some(memory)));
+        self.drop_passed();
+        if let Some(reservation) = reservation {
+            self.drop_excess(&reservation);
+        }
+    }
+
+    /// Returns the new bytes around `position`.
+    pub(super) fn arrival(&self, position: u64) -> Option<Arrival> {
+        let recent = self
+            .recent
+            .iter()
+            .map(|(arrival, _)| arrival)
+            .rfind(|arrival| arrival.range().contains(&position));
+        let mut partial = self.transfers.values().flat_map(|coming| coming.partial.iter().rev());
+        recent.cloned().or_else(|| {
+            partial.find(|segment| segment.range().contains(&position)).cloned().map(Arrival::Held)
+        })
+    }
+
+    /// Notes that the store has evicted new bytes.
+    pub(super) fn forget(&mut self, evicted: &Arrival) {
+        self.recent.retain(|(arrival, _)| arrival != evicted);
+    }
+
+    /// Returns the end of the bytes from `position` on that come soon, for a reader that began at `start`.
+    pub(super) fn brings(&self, start: u64, position: u64) -> Option<u64> {
+        let chunk_end = (position / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
+        let has_other_stripe =
+            || self.transfers.values().any(|coming| coming.stripe == Some(Stripe::at(chunk_end)));
+        let coming = self
+            .transfers
+            .values()
+            .filter(|coming| coming.suits(start) && coming.is_about_to_bring(position));
+        let ends = coming.map(|coming| match coming.stripe.is_none() || has_other_stripe() {
+            true => coming.range.end,
+            false => coming.range.end.min(chunk_end),
+        });
+        let recent =
+            self.recent.iter().map(|(arrival, _)| arrival.range()).filter(|range| range.contains(&position));
+        ends.chain(recent.map(|range| range.end)).max()
+    }
+
+    /// Returns the position of the fastest reader that is near a transfer and wants its bytes.
+    pub(super) fn fastest(&self, transfer: u64) -> Option<u64> {
+        let coming @ Coming { range, is_ahead, brought, reach, .. } = self.transfers.get(&transfer)?;
+        let first = if *is_ahead { 0 } else { brought.saturating_sub(REACH) };
+        let near = (first.min(range.end), 0)..(range.end.min(range.start + reach + 1), 0);
+        let fastest = self
+            .readers
+            .range(near)
+            .rfind(|(_, wanted)| wanted.end > range.start && coming.suits(wanted.start));
+        fastest.map(|((position, _), _)| *position)
+    }
+
+    /// Whether the byte at `position` comes soon, but only after other chunks.
+    pub(super) fn is_queued(&self, position: u64) -> bool {
+        let nearest = self
+            .transfers
+            .values()
+            .filter(|coming| coming.is_about_to_bring(position))
+            .map(|coming| coming.range.start)
+            .max();
+        nearest.is_some_and(|start| start / CHUNK_LEN < position / CHUNK_LEN)
+            && self.arrival(position).is_none()
+    }
+
+    /// Returns the start of `range` up to the next transfer of the same stripe, which brings the rest.
+    pub(super) fn before_next_transfer(&self, range: Range<u64>, stripe: Option<Stripe>) -> Range<u64> {
+        let same = self
+            .transfers
+            .values()
+            .filter(|coming| coming.stripe.zip(stripe).is_none_or(|(one, other)| one == other));
+        range.start
+            ..same
+                .map(|coming| coming.range.start)
+                .filter(|start| *start > range.start)
+                .fold(range.end, u64::min)
+    }
+
+    /// Whether another transfer is about to bring the byte at `position`, and has no bytes to skip.
+    pub(super) fn has_nearer(&self, transfer: u64, position: u64) -> bool {
+        self.transfers.iter().any(|(number, other)| {
+            *number != transfer && other.brought == other.range.start && other.is_about_to_bring(position)
+        })
+    }
+
+    fn drop_passed(&mut self) {
+        let Self { readers, waiting, recent, .. } = self;
+        recent.retain_mut(|(arrival, memory)| {
+            let Range { start, end } = arrival.range();
+            if let (Arrival::Held(segment), Some(Memory::Frame { .. })) = (&arrival, &memory)
+                && waiting.range((start, 0)..(end, 0)).next().is_none()
+            {
+                (*arrival, *memory) = (Arrival::Stored(start..end, segment.from), None);
+            }
+            let lag = if memory.is_some() { MAX_AHEAD } else { MAX_LAG };
+            readers.range((start.saturating_sub(lag), 0)..(end, 0)).any(|(_, wanted)| wanted.end > start)
+        });
+    }
+
+    /// Drops the oldest segments of a transfer that exceed its reservation. Their readers lag, and find them in the store.
+    fn drop_excess(&mut self, reservation: &Arc<Reservation>) {
+        let own_bytes = |recent: &(Arrival, Option<Memory>)| match recent {
+            (Arrival::Held(segment), Some(Memory::Transfer(other))) if Arc::ptr_eq(other, reservation) => {
+                segment.data.len() as u64
+            }
+            _ => 0,
+        };
+        let mut held: u64 = self.recent.iter().map(own_bytes).sum();
+        self.recent.retain(|recent| {
+            let excess = if held > reservation.bytes() { own_bytes(recent) } else { 0 };
+            held -= excess;
+            excess == 0
+        });
+    }
+}

@@ -1,0 +1,313 @@
+//! Returns a range to one client, segment by segment: from the store, or from a transfer.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fabric_chunk::Keep;
+use node_budget::{PIECE_BYTES, Priority, Reservation};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use super::download::Position;
+use super::plan::Arrival;
+use super::transfer::{self, Failure, Gaps};
+use super::{FRAME_TIMEOUT, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, Segment, TRANSFER_BYTES, late};
+use crate::chunk::CHUNK_LEN;
+use crate::counters::add;
+use crate::extents::chunk_around;
+use crate::{Content, FetchedFrom, Object, Stripe, lock};
+
+/// Transfers that a reader begins for one byte before it gives up.
+const ATTEMPTS: usize = 3;
+/// Chunks that the disk reads before the reader wants them. They wait in the store's memory, not with the reader.
+const DISK_AHEAD: u64 = 4;
+
+/// Reads a [`Resolved`] range. It holds no segment, so a slow client costs only the bytes that it has been lent.
+pub struct Reader {
+    read: Arc<Read>,
+    position: Position,
+    /// The bytes that are not consumed yet.
+    rest: Range<u64>,
+    /// The range of the last segment. While the budget is short, a segment is consumed in pieces.
+    last: Range<u64>,
+    /// The next chunks, which the disk reads already, with their indices.
+    loading: VecDeque<(u64, JoinHandle<bool>)>,
+    /// The run with the remaining bytes, if there was no memory to cache them. It is relayed to this client alone.
+    relayed: Option<Box<Run>>,
+    /// Present once the reader has met a gap in plain bytes.
+    gaps: Option<Gaps>,
+    /// Present once the reader has begun a transfer of frames.
+    failure: Option<Failure>,
+    /// Whether hits count as bytes for clients.
+    pub(super) counts_hits: bool,
+}
+
+impl Reader {
+    /// Begins a read. Nothing is fetched before the first call.
+    pub fn new(content: &Content, mut resolved: Resolved) -> Self {
+        let download = content.downloads().of(&resolved.object);
+        resolved.verifier = resolved.verifier.map(|own| Arc::clone(download.verifier.get_or_init(|| own)));
+        let Range { start, end } = resolved.range;
+        let rest = resolved.stripe.map_or(start, |stripe| stripe.next(start))..end;
+        let position = download.add_reader(&rest);
+        let read = Arc::new(Read { content: content.clone(), resolved, download });
+        let (last, loading, relayed, gaps, failure) = Default::default();
+        Self { read, position, rest, last, loading, relayed, gaps, failure, counts_hits: true }
+    }
+
+    /// Fills the range from a run of plain bytes that is open already: the response by which the front end has resolved it.
+    pub fn follow(&self, run: Run, memory: Reservation) {
+        if let FetchedFrom::Node(node) = run.from {
+            self.read.download.first_peer.get_or_init(|| node);
+        }
+        transfer::follow(&self.read, self.read.resolved.range.clone(), run, memory);
+    }
+
+    /// Returns the object.
+    pub fn object(&self) -> &Object {
+        self.read.object()
+    }
+
+    /// Returns the bytes that are not consumed yet.
+    pub fn rest(&self) -> &Range<u64> {
+        &self.rest
+    }
+
+    /// Consumes and returns the next bytes, which may [wait for a client](node_budget::Budget::lend).
+    ///
+    /// # Errors
+    /// If no source has them.
+    pub async fn next(&mut self) -> Result<(FetchedFrom, Bytes), ReadError> {
+        let segment = self.peek().await?;
+        let Range { start, mut end } = self.rest;
+        if self.read.resolved.stripe.is_some() {
+            end = end.min(chunk_around(self.object(), start).end);
+        }
+        let bytes = self.read.content.budget().lend(&segment.data, segment.slice(&(start..end)));
+        self.consume(start + bytes.len() as u64);
+        Ok((segment.from, bytes))
+    }
+
+    /// Returns a segment that has the next byte. A further call may return a segment with other borders.
+    ///
+    /// # Errors
+    /// If no source has that byte.
+    pub async fn peek(&mut self) -> Result<Segment, ReadError> {
+        self.position.set(self.relayed.is_none().then_some(self.rest.start));
+        self.request_later_gaps().await;
+        let segment = self.segment(self.rest.start).await?;
+        if self.read.resolved.verified.is_none() {
+            self.read.check(&segment).await?;
+        }
+        self.last = segment.range();
+        Ok(segment)
+    }
+
+    /// Goes on at `position`.
+    pub fn consume(&mut self, position: u64) {
+        self.rest.start = self.read.resolved.stripe.map_or(position, |stripe| stripe.next(position));
+    }
+
+    /// Brings the next segment into the store, and returns the number of bytes that were fetched for it. Does not read a cached one:
+    /// the store would take a client's first read for a second one.
+    ///
+    /// # Errors
+    /// If no source has it.
+    pub async fn prefetch(&mut self) -> Result<u64, ReadError> {
+        let start = self.rest.start;
+        self.position.set(Some(start));
+        let (mut attempts, began) = (0, Instant::now());
+        let (end, is_new) = loop {
+            if let Some(arrival) = self.position.wait().await {
+                break (arrival.range().end, true);
+            }
+            match self.read.cached_until(start..chunk_around(self.read.object(), start).end).await {
+                end if end > start => break (end, false),
+                _ => self.request(&mut attempts, began).await?,
+            }
+        };
+        self.consume(end);
+        Ok(if is_new { end - start } else { 0 })
+    }
+
+    async fn segment(&mut self, position: u64) -> Result<Segment, ReadError> {
+        // A transfer of frames passes over cached bytes. They need not wait for its source.
+        let is_queued = self.read.is_framed() && self.read.download.plan().is_queued(position);
+        let may_wait = self.read.resolved.upstream.is_some();
+        if !may_wait || is_queued {
+            match self.stored(position).await {
+                None if may_wait => {}
+                stored => return stored.ok_or(ReadError::NotCached),
+            }
+        }
+        let (mut attempts, began) = (0, Instant::now());
+        loop {
+            if let Some(run) = &mut self.relayed {
+                match Box::pin(relay(&self.read.content, run)).await {
+                    Some(segment) => return Ok(segment),
+                    None => self.relayed = None,
+                }
+                self.position.set(Some(position));
+            }
+            if let Some(segment) = self.position.wait().await.and_then(|arrival| self.take(arrival)) {
+                return Ok(segment);
+            }
+            if let Some(segment) = self.stored(position).await {
+                return Ok(segment);
+            }
+            Box::pin(self.request(&mut attempts, began)).await?;
+        }
+    }
+
+    /// Returns bytes that a transfer has brought, unless they have left the memory.
+    fn take(&mut self, arrival: Arrival) -> Option<Segment> {
+        let Read { content, download, .. } = &*self.read;
+        // The lookup also tells the store that a frame has had its first reader.
+        let stored = self
+            .read
+            .is_framed()
+            .then(|| content.objects().in_memory(self.object(), &arrival.range()))
+            .flatten();
+        if self.read.is_framed() && self.counts_hits && self.failure.is_none() && self.last != arrival.range()
+        {
+            add(&content.counts().shared, 1);
+        }
+        match (arrival, stored) {
+            (Arrival::Held(segment), _) => Some(segment),
+            (Arrival::Stored(_, from), Some(segment)) => Some(Segment { from, ..segment }),
+            (evicted, None) => {
+                download.plan().forget(&evicted);
+                self.last = evicted.range();
+                None
+            }
+        }
+    }
+
+    /// Begins a transfer for the next byte, unless another reader just has. The reader has wanted that byte since `began`.
+    async fn request(&mut self, attempts: &mut usize, began: Instant) -> Result<(), ReadError> {
+        let (read, rest) = (Arc::clone(&self.read), self.rest.clone());
+        // The failure of another reader's transfer may be due to its credentials. That of a read ahead may be over.
+        if let Some(error) =
+            self.failure.as_mut().and_then(|failure| failure.try_recv().ok()).filter(|_| *attempts > 0)
+        {
+            return Err(error);
+        }
+        if let Some((_, error)) = lock(&read.download.vanished).clone().filter(|(at, _)| *at > began) {
+            return Err(error.into());
+        }
+        if read.is_framed() && began.elapsed() >= FRAME_TIMEOUT {
+            return Err(late().into());
+        }
+        let lock = read.download.request_lock(read.align(rest.clone()).start);
+        let _alone = lock.lock().await;
+        let is_coming = self.position.expect();
+        *attempts += usize::from(!is_coming || !read.is_framed());
+        if *attempts > ATTEMPTS {
+            return Err(ReadError::Broken);
+        }
+        match is_coming {
+            true => {}
+            false if read.is_framed() => {
+                // The store has evicted a segment before its use, and would do the same with a further read-ahead.
+                let end =
+                    if self.last.contains(&rest.start) { rest.end.min(self.last.end) } else { rest.end };
+                self.failure = Some(transfer::fill(&read, rest.start..end));
+            }
+            false => self.request_bytes(&read, rest).await?,
+        }
+        Ok(())
+    }
+
+    /// Begins a transfer for the first gap. Without memory for one, requests all the `rest` for this reader alone.
+    async fn request_bytes(&mut self, read: &Arc<Read>, rest: Range<u64>) -> Result<(), ReadError> {
+        read.ensure_digest().await?;
+        let (stripe, bytes) = (read.resolved.stripe, TRANSFER_BYTES.min(rest.end - rest.start));
+        match read.content.budget().try_reserve(bytes, Priority::Transfer) {
+            Some(memory) => {
+                let gap = read.gap(rest.clone()).await;
+                let run = read.open(gap.clone(), stripe).await?;
+                self.gaps = (run.can_seek && stripe.is_none()).then(|| Gaps::after(gap.end));
+                // Otherwise each later gap would cost all the bytes before it again.
+                transfer::follow(read, if run.can_seek { gap } else { rest }, run, memory);
+                self.request_later_gaps().await;
+            }
+            // The peer gets its stripe elsewhere.
+            None if stripe.is_some() => return Err(ReadError::NotCached),
+            None => self.relayed = Some(Box::new(read.open(rest, None).await?)),
+        }
+        Ok(())
+    }
+
+    async fn request_later_gaps(&mut self) {
+        if let Some(gaps) = self.gaps.as_mut().filter(|_| self.relayed.is_none()) {
+            Box::pin(gaps.request(&self.read, &self.rest)).await;
+        }
+    }
+
+    /// Returns a segment from this node's memory or disk.
+    async fn stored(&mut self, position: u64) -> Option<Segment> {
+        let (read, index) = (Arc::clone(&self.read), position / CHUNK_LEN);
+        let (objects, own) = (read.content.objects(), read.object());
+        let candidates = || read.resolved.verified.iter().chain([own]);
+        let in_memory = |range: &Range<u64>| candidates().find_map(|object| objects.in_memory(object, range));
+        if self.last.contains(&position)
+            && let Some(segment) = in_memory(&self.last)
+        {
+            return Some(segment);
+        }
+        self.loading.retain(|(loading, _)| *loading >= index);
+        let was_on_disk = match self.loading.pop_front_if(|(loading, _)| *loading == index) {
+            Some((_, load)) => load.await.unwrap_or(false),
+            None => false,
+        };
+        let mut found = objects.in_memory(candidates().next()?, &chunk_around(own, position));
+        for object in candidates() {
+            if found.is_none() && read.keep() == Keep::Disk {
+                found = Box::pin(objects.find(object, position)).await;
+            }
+        }
+        let mut segment = found?;
+        // It ends where an HDFS block ended in a snapshot, perhaps inside a checksum.
+        if read.is_framed()
+            && segment.range().end < own.length
+            && !segment.range().end.is_multiple_of(MIN_PAGE)
+        {
+            objects.remove(own, segment.range());
+            return None;
+        }
+        if was_on_disk || segment.from == FetchedFrom::Disk {
+            segment.from = FetchedFrom::Disk;
+            self.load_ahead(candidates().next()?, index);
+        }
+        if self.counts_hits {
+            read.content.counts().hit(&segment);
+        }
+        Some(segment)
+    }
+
+    /// Lets the disk read the chunks behind `index`.
+    fn load_ahead(&mut self, object: &Object, index: u64) {
+        let last = self.loading.back().map_or(index, |(last, _)| *last);
+        let next = last + 1..self.rest.end.div_ceil(CHUNK_LEN).min(index + 1 + DISK_AHEAD);
+        let wanted = next.filter(|next| {
+            self.read.resolved.stripe.is_none_or(|stripe| stripe == Stripe::at(next * CHUNK_LEN))
+        });
+        let loads = &self.read.content.objects().loads;
+        self.loading
+            .extend(wanted.filter_map(|next| Some((next, loads.prefetch(object.chunk(next).ok()?)?))));
+    }
+}
+
+/// Reads the next piece of a run that is not cached. `None` if it breaks off.
+async fn relay(content: &Content, run: &mut Run) -> Option<Segment> {
+    let (start, mut piece) = (run.rest.start, vec![0; PIECE_BYTES]);
+    while run.rest.start == start {
+        let len = timeout(STALL, run.read(&mut piece)).await.ok()??;
+        content.counts().streamed(run.from, len);
+    }
+    // A copy, because the client's connection may hold many short pieces.
+    let data = Bytes::copy_from_slice(&piece[..(run.rest.start - start) as usize]);
+    Some(Segment { from: run.from, start, data, entry: None })
+}

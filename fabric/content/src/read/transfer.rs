@@ -1,0 +1,421 @@
+//! Fills a range of an object from runs of the origin or of peers, while its readers read.
+//!
+//! A transfer follows its [route](Route): it continues at another peer after a move, and becomes two transfers if the stripes of the
+//! object come from different peers. `bytes` and `frames` receive one segment. `ahead` adds transfers over further connections.
+
+mod ahead;
+mod bytes;
+mod frames;
+
+use std::future::pending;
+use std::ops::Range;
+use std::sync::Arc;
+
+use fabric_chunk::Buffer;
+use futures_util::future::try_join_all;
+use node_budget::{Permit, Reservation};
+use opentelemetry::trace::FutureExt as _;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use self::bytes::Partial;
+use super::download::Progress;
+use super::plan::{Memory, Pace};
+use super::{Body, Read, ReadError, Routed, Run, RunError, Segment};
+use crate::chunk::{self, CHUNK_LEN};
+use crate::claim::Source;
+use crate::extents::chunk_around;
+use crate::parallel::Meter;
+use crate::route::Waiting;
+use crate::{Fault, FetchedFrom, OriginError, Route, Stripe, lock};
+use ahead::Ahead;
+pub(super) use ahead::Gaps;
+
+/// Runs of plain bytes that may break off in a row without a new byte.
+const MAX_BROKEN_RUNS: usize = 3;
+/// Maximum number of sources that are asked for one frame. The route leads to the origin before that.
+const MAX_SOURCES: usize = 16;
+/// Close a run if its remainder is cached and at least this long.
+const MIN_CACHED_REST: u64 = 64 << 10;
+/// End a transfer at cached bytes of at least this length, if a further run can skip them.
+const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
+/// The shortest rest of a range for which a transfer splits into stripes.
+const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
+
+/// Gets the error that ends a transfer, before its readers wake up.
+pub(super) type Failure = oneshot::Receiver<ReadError>;
+
+/// Begins a transfer with a run of plain bytes.
+pub(super) fn follow(read: &Arc<Read>, range: Range<u64>, run: Run, memory: Reservation) {
+    let stripes: &[Option<Stripe>] = match run.stripe {
+        // A peer wants only this stripe.
+        stripe if stripe.is_none() || read.resolved.stripe.is_some() => &[stripe],
+        _ => &Stripe::BOTH.map(Some),
+    };
+    drive(Transfer::group(read, &range, stripes, &Some(Arc::new(memory))), Some(run));
+}
+
+/// Begins a transfer of frames for the missing bytes of `range`.
+pub(super) fn fill(read: &Arc<Read>, range: Range<u64>) -> Failure {
+    let stripe = read.resolved.stripe;
+    let range = read.align(read.download.plan().before_next_transfer(range, stripe));
+    drive(Transfer::group(read, &range, &[stripe], &None), None)
+}
+
+/// Runs the transfers of one range in a task. The first one begins with the run `first`.
+fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
+    let (read, memory) = (Arc::clone(&transfers[0].read), transfers[0].memory.clone());
+    let (failed, failure) = oneshot::channel();
+    let task = async move {
+        if let Some(verifier) = &read.resolved.verifier {
+            verifier.begin().await;
+        }
+        loop {
+            match try_join_all(transfers.iter_mut().map(|transfer| transfer.run(first.take()))).await {
+                Ok(_) | Err(Stop::Unwanted) => return,
+                Err(Stop::Failed(error)) => {
+                    tracing::debug!(name = %read.object().name, %error, "a transfer ends early");
+                    if let ReadError::Origin(error @ (OriginError::Changed | OriginError::Gone)) = &error {
+                        *lock(&read.download.vanished) = Some((Instant::now(), error.clone()));
+                    }
+                    _ = failed.send(error);
+                    return;
+                }
+                Err(Stop::Regroup(stripes)) => {
+                    let start = transfers.iter().map(|transfer| transfer.progress.position()).min();
+                    let end = transfers[0].range.end;
+                    // The new transfers exist before the old ones end, so that no reader begins one of its own.
+                    transfers = Transfer::group(&read, &(start.unwrap_or(end)..end), stripes, &memory);
+                }
+            }
+        }
+    };
+    tokio::spawn(task.with_current_context());
+    failure
+}
+
+/// The reason why the transfers of a range end before their last byte.
+enum Stop {
+    /// The readers have left, or the next bytes are cached.
+    Unwanted,
+    /// The route has changed. The rest comes by one transfer for each of these stripes.
+    Regroup(&'static [Option<Stripe>]),
+    Failed(ReadError),
+}
+
+impl From<ReadError> for Stop {
+    fn from(error: ReadError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// A segment that is not stored yet.
+enum Received {
+    Bytes(Buffer),
+    Frame((Segment, Permit)),
+}
+
+struct Transfer {
+    read: Arc<Read>,
+    progress: Progress,
+    range: Range<u64>,
+    /// The only stripe of the range that it fetches.
+    stripe: Option<Stripe>,
+    pace: Pace,
+    /// The memory of its plain bytes, until their readers have passed.
+    memory: Option<Arc<Reservation>>,
+    /// Present until a reader has reached a transfer that began ahead of it.
+    ahead: Option<Ahead>,
+    meter: Meter,
+}
+
+impl Transfer {
+    fn group(
+        read: &Arc<Read>,
+        range: &Range<u64>,
+        stripes: &[Option<Stripe>],
+        memory: &Option<Arc<Reservation>>,
+    ) -> Vec<Self> {
+        let transfer = |&stripe: &Option<Stripe>| {
+            let range = stripe.map_or(range.start, |stripe| stripe.next(range.start))..range.end;
+            let pace = Pace {
+                intent: read.resolved.intent,
+                is_striped: stripe.is_some(),
+                is_framed: read.is_framed(),
+            };
+            let progress = read.download.add_transfer(range.clone(), stripe, pace.reach());
+            let (read, memory) = (Arc::clone(read), memory.clone());
+            Self { read, progress, range, stripe, pace, memory, ahead: None, meter: Meter::default() }
+        };
+        stripes.iter().map(transfer).collect()
+    }
+
+    /// Returns the route, unless the transfer is ahead. The arbiter takes its progress for that of the readers.
+    fn route(&self) -> Option<&Route> {
+        self.read.route().filter(|_| self.ahead.is_none())
+    }
+
+    /// Tells the route that the transfer waits for its source.
+    fn waiting(&self) -> Option<Waiting<'_>> {
+        Some(self.route()?.waiting(if self.stripe.is_some() {
+            self.stripe.as_slice()
+        } else {
+            &Stripe::BOTH
+        }))
+    }
+
+    /// Returns the first byte that this transfer fetches from `position` on.
+    fn next(&self, position: u64) -> u64 {
+        self.stripe.map_or(position, |stripe| stripe.next(position))
+    }
+
+    /// Returns the bytes by which `position` may be ahead of the fastest reader.
+    fn max_ahead(&self, position: u64, run: &Run) -> u64 {
+        let in_flight = if let Body::Frames(frames) = &run.body { frames.in_flight() } else { 0 };
+        match &self.ahead {
+            Some(ahead) => ahead.max_bytes,
+            None => self.pace.max_ahead(
+                position - self.range.start,
+                self.read.content.store().room_ahead(),
+                in_flight,
+            ),
+        }
+    }
+
+    /// Fetches one segment after the other. A segment ends at the next border of a chunk, or before.
+    async fn run(&mut self, first: Option<Run>) -> Result<(), Stop> {
+        let mut position = self.range.start;
+        let mut run = match first {
+            Some(run) => run,
+            None if self.range.is_empty() => return Ok(()),
+            None => self.request(position).await?,
+        };
+        loop {
+            run.seek(position);
+            if position > self.range.start {
+                self.pace_ahead(position).await;
+                position = self.next_gap(position, &mut run).await.ok_or(Stop::Unwanted)?;
+            }
+            if position >= self.range.end {
+                return Ok(());
+            }
+            // Two transfers that have met would both fetch all the rest.
+            if self.read.is_framed() && !self.progress.claim(position) {
+                self.progress.skip_to(self.range.end);
+                return Ok(());
+            }
+            let next = position..chunk_around(self.read.object(), position).end.min(self.range.end);
+            let (mut partial, began) = (None, Instant::now());
+            let received = tokio::select! {
+                biased;
+                received = self.receive(&mut run, &next, &mut partial) => received?,
+                () = self.unwanted() => {
+                    run.body = Body::Closed;
+                    self.store_start(position, partial, run.from).await?;
+                    return Err(Stop::Unwanted);
+                }
+            };
+            let finding = self.meter.observe(Instant::now(), next.end - next.start, began.elapsed());
+            let (segment, memory) = self.store(position, received, run.from).await?;
+            position = self.next(run.rest.start);
+            self.progress.advance(segment, position, memory);
+            if position >= self.range.end {
+                return Ok(());
+            }
+            if let Some(finding) = finding.filter(|_| run.from == FetchedFrom::Origin && run.can_seek) {
+                Box::pin(self.adapt(finding, position)).await;
+            }
+        }
+    }
+
+    fn outlives_readers(&self) -> bool {
+        self.read.resolved.upstream.as_ref().is_some_and(|upstream| upstream.outlives_readers())
+    }
+
+    /// Waits until the readers have left, unless the transfer outlives them.
+    async fn unwanted(&self) {
+        if !self.outlives_readers() {
+            self.progress.abandoned().await;
+        }
+        // The client may have been authorized meanwhile.
+        if self.outlives_readers() {
+            pending::<()>().await;
+        }
+    }
+
+    /// Opens a run for the bytes from `position` on.
+    async fn request(&self, position: u64) -> Result<Run, Stop> {
+        if let Some((route, stripe)) = self.route().zip(self.stripe)
+            && route.source(stripe).await == Source::Origin
+        {
+            return Err(Stop::Regroup(&[None]));
+        }
+        let mut range = position..self.range.end;
+        if self.read.is_framed() && self.stripe.is_none() {
+            range = self.read.gap(range).await;
+        }
+        let run = self.read.open(self.read.align(range), self.stripe).await?;
+        if self.stripe.is_some() && run.peer().is_none() {
+            return Err(Stop::Regroup(&[None]));
+        }
+        Ok(run)
+    }
+
+    /// Closes a run, and requests the bytes that it has not brought.
+    async fn replace(&self, run: &mut Run) -> Result<(), Stop> {
+        run.body = Body::Closed;
+        *run = self.request(run.rest.start).await?;
+        Ok(())
+    }
+
+    /// Waits until a reader needs the next bytes that are not cached, and returns their position. `None`: the transfer is to end.
+    ///
+    /// Cached bytes on the way are read from the run only then. So a reader that leaves inside them has cost nothing.
+    async fn next_gap(&self, mut position: u64, run: &mut Run) -> Option<u64> {
+        let Self { read, progress, range, stripe, .. } = self;
+        let first = position;
+        loop {
+            let must_discard = position > first && !read.is_framed();
+            let ahead = if must_discard { 0 } else { self.max_ahead(position, run) };
+            if !progress.reader_reaches(position.saturating_sub(ahead)).await {
+                if !self.outlives_readers() {
+                    return None;
+                }
+                read.content.store().caught_up().await;
+            }
+            if run.skip > 0 && stripe.is_none() {
+                progress.give_way(position).await;
+            }
+            let enough = if run.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
+            let gap = read.cached_until(position..enough).await;
+            // Frames are skipped only by a new run. Plain bytes are discarded, unless they are all the rest.
+            let costs_the_run = if read.is_framed() { !run.rest.is_empty() } else { gap == enough };
+            if gap == position || costs_the_run && gap - position < MIN_CACHED_REST {
+                return Some(position);
+            }
+            if gap == enough {
+                return None;
+            }
+            position = self.next(gap);
+            run.seek(position);
+            progress.skip_to(position);
+            if position >= range.end {
+                return Some(position);
+            }
+        }
+    }
+
+    /// Stores and checks a segment, and returns it for the readers.
+    async fn store(
+        &self,
+        start: u64,
+        received: Received,
+        from: FetchedFrom,
+    ) -> Result<(Segment, Memory), ReadError> {
+        let (objects, object) = (self.read.content.objects(), self.read.object());
+        self.read.ensure_digest().await?;
+        let (segment, memory) = match received {
+            Received::Bytes(buffer) => (
+                objects.write(object, start, buffer.freeze(), from).await,
+                self.memory.clone().map(Memory::Transfer),
+            ),
+            Received::Frame((segment, _permit)) => {
+                (objects.insert(object, segment, self.read.keep()).await, Some(Memory::Frame { _permit }))
+            }
+        };
+        let (segment, memory) = segment.zip(memory).ok_or(ReadError::Broken)?;
+        self.read.check(&segment).await?;
+        Ok((segment, memory))
+    }
+
+    /// Stores the bytes that had arrived when the last reader left.
+    async fn store_start(
+        &self,
+        start: u64,
+        partial: Option<Partial>,
+        from: FetchedFrom,
+    ) -> Result<(), ReadError> {
+        if let Some(data @ [_, ..]) = partial.as_ref().map(|partial| chunk::filled(&partial.buffer)) {
+            let mut buffer = chunk::empty(data.len());
+            buffer.extend_from_slice(data);
+            self.store(start, Received::Bytes(buffer), from).await?;
+        }
+        Ok(())
+    }
+
+    /// Receives the segment at the start of `range`. If the run breaks off or the route moves, requests the rest.
+    async fn receive(
+        &self,
+        run: &mut Run,
+        range: &Range<u64>,
+        partial: &mut Option<Partial>,
+    ) -> Result<Received, Stop> {
+        if self.read.is_framed() && (run.skip > 0 || run.rest.is_empty()) {
+            self.replace(run).await?;
+        }
+        let stripe = [Stripe::at(range.start)];
+        let (mut failures, mut is_first) = (0, true);
+        loop {
+            let before = run.rest.start;
+            // A request that cannot be narrowed stays with its peer, as long as that is the source of any stripe.
+            let stripes: &[Stripe] =
+                if run.can_seek || self.stripe.is_some() { &stripe } else { &Stripe::BOTH };
+            // Without ranges, a peer would have to send all earlier bytes too.
+            let may_move = |Routed(node): &Routed| node.is_some() || run.can_seek;
+            let peer = self.route().zip(run.routed.filter(may_move).map(|Routed(node)| node));
+            if let Some((route, node)) = peer.filter(|_| std::mem::take(&mut is_first)) {
+                if self.stripe.is_none()
+                    && run.can_seek
+                    && route.is_split()
+                    && self.range.end - range.start > MIN_STRIPED
+                {
+                    return Err(Stop::Regroup(&[Some(Stripe::Even), Some(Stripe::Odd)]));
+                }
+                if range.start > self.range.start && !route.uses(node, stripes) {
+                    self.replace(run).await?;
+                    continue;
+                }
+            }
+            let moved = async {
+                match peer {
+                    Some((route, node)) => route.abandoned(node, stripes).await,
+                    None => pending().await,
+                }
+            };
+            let taken = tokio::select! {
+                biased;
+                taken = self.take(run, range, partial) => Some(taken),
+                () = moved => None,
+            };
+            match taken {
+                Some(Ok(received)) => return Ok(received),
+                Some(Err(RunError::Origin(error))) => return Err(Stop::Failed(error.into())),
+                Some(Err(RunError::Broken(fault))) => {
+                    failures = if run.rest.start > before { 1 } else { failures + 1 };
+                    if failures > if self.read.is_framed() { MAX_SOURCES } else { MAX_BROKEN_RUNS } {
+                        return Err(ReadError::Broken.into());
+                    }
+                    if let Some((route, node)) = self.read.route().zip(run.peer()) {
+                        route.report(node, fault);
+                    }
+                }
+                None => {}
+            }
+            self.replace(run).await?;
+        }
+    }
+
+    async fn take(
+        &self,
+        run: &mut Run,
+        range: &Range<u64>,
+        partial: &mut Option<Partial>,
+    ) -> Result<Received, RunError> {
+        if self.read.is_framed() {
+            return self.take_frame(run, range).await.map(Received::Frame);
+        }
+        let is_complete = self.copy(run, range, partial.get_or_insert_with(|| Partial::new(range))).await;
+        let complete = partial.take_if(|_| is_complete).ok_or(RunError::Broken(Fault::BrokeOff))?;
+        Ok(Received::Bytes(complete.buffer))
+    }
+}

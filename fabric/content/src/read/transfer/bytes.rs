@@ -1,0 +1,93 @@
+//! Receives a segment from a run of plain bytes. Readers get its start early if the source is slow, or if they may be seeking.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fabric_chunk::Buffer;
+use tokio::time::{Instant, timeout_at};
+
+use super::Transfer;
+use crate::chunk::{self, CHUNK_LEN};
+use crate::read::plan::AHEAD_DIVISOR;
+use crate::read::{Intent, Run, SEEK_BYTES, STALL, Segment};
+
+/// How long readers wait for a whole segment before they get its start.
+const PARTIAL: Duration = Duration::from_millis(100);
+/// The first such wait for a range, whose reader may want only a few bytes. It doubles.
+const FIRST_PARTIAL: Duration = Duration::from_millis(2);
+/// The shortest piece that a seeking reader gets, unless the source pauses.
+const SEEK_PIECE: u64 = 32 << 10;
+
+/// The start of a segment. It outlasts a run that breaks off.
+pub(super) struct Partial {
+    pub(super) buffer: Buffer,
+    /// The end of the bytes that readers have got.
+    shown: u64,
+}
+
+impl Partial {
+    pub(super) fn new(range: &Range<u64>) -> Self {
+        Self { buffer: chunk::empty((range.end - range.start) as usize), shown: range.start }
+    }
+}
+
+impl Transfer {
+    /// Reads the run up to the end of `range`. Returns `false` if it breaks off.
+    pub(super) async fn copy(
+        &self,
+        run: &mut Run,
+        range: &Range<u64>,
+        Partial { buffer, shown }: &mut Partial,
+    ) -> bool {
+        let resolved = &self.read.resolved;
+        // A short range is probably wanted whole.
+        let is_probing = resolved.intent != Intent::Whole
+            && range.start - self.range.start < CHUNK_LEN
+            && range.end < self.range.end;
+        let mut pause = if is_probing { FIRST_PARTIAL } else { PARTIAL };
+        let mut show_at = Instant::now() + pause;
+        let may_seek = resolved.intent == Intent::Seek
+            && self.ahead.is_none()
+            && range.start - resolved.range.start < SEEK_BYTES;
+        let mut demand = self.waiting();
+        while run.rest.start < range.end {
+            let news = run.rest.start - *shown;
+            if !may_seek || news < SEEK_PIECE {
+                let deadline = if news > 0 { show_at } else { Instant::now() + STALL };
+                match timeout_at(deadline, self.append(run, buffer)).await {
+                    Ok(Some(())) => continue,
+                    Err(_) if news > 0 => pause = PARTIAL.min(2 * pause),
+                    _ => return false,
+                }
+            }
+            let data = Bytes::copy_from_slice(&chunk::filled(buffer)[(*shown - range.start) as usize..]);
+            self.progress.show(Segment { from: run.from, start: *shown, data, entry: None });
+            (*shown, show_at) = (run.rest.start, Instant::now() + pause);
+            if may_seek {
+                // A source is not slow because a reader is.
+                drop(demand);
+                let ahead = (run.rest.start - resolved.range.start) / AHEAD_DIVISOR;
+                // Without readers, the caller ends this wait.
+                while !self.progress.reader_reaches(run.rest.start - ahead).await {
+                    self.progress.reader_arrives().await;
+                }
+                demand = self.waiting();
+            }
+        }
+        true
+    }
+
+    /// Skips the body's next bytes, or appends them to `buffer`. `None` if the body breaks off. Cancel safe.
+    async fn append(&self, run: &mut Run, buffer: &mut Buffer) -> Option<()> {
+        let position = run.rest.start;
+        let len = run.read(buffer.spare()).await?;
+        if run.rest.start > position {
+            buffer.advance(len);
+        } else {
+            self.read.content.counts().streamed(run.from, len);
+        }
+        self.route().inspect(|route| route.received(position, len, self.read.object().length));
+        Some(())
+    }
+}
