@@ -107,19 +107,25 @@ public final class Client {
 
     private void lifetime() throws Exception {
         client.set("java-life", 0, "x").get();
-        expect("touch", client.touch("java-life", 1).get(), true);
-        expect("touch of nothing", client.touch("java-none", 1).get(), false);
         if (protocol == Protocol.BINARY) {
             expect("getAndTouch", client.getAndTouch("java-life", 1).getValue(), "x");
+            awaitExpiry();
         }
+        expect("touch of nothing", client.touch("java-none", 1).get(), false);
+        expect("touch", client.touch("java-life", 1).get(), true);
+        awaitExpiry();
+        expect("delete", client.delete("java-life").get(), true);
+        expect("delete of nothing", client.delete("java-life").get(), false);
+    }
+
+    /** Waits until the item has expired, and sets it again. A lifetime of 1 s ends at the server's next tick. */
+    private void awaitExpiry() throws Exception {
         long deadline = System.nanoTime() + 10_000_000_000L;
         while (client.get("java-life") != null) {
             expect("touch: the item is gone after its second", System.nanoTime() > deadline, false);
             Thread.sleep(50);
         }
         client.set("java-life", 0, "x").get();
-        expect("delete", client.delete("java-life").get(), true);
-        expect("delete of nothing", client.delete("java-life").get(), false);
     }
 
     private void wholeServer() throws Exception {
