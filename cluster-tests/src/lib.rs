@@ -20,6 +20,7 @@
 //! | [`wire`] | frames made by hand, injected and captured |
 //! | [`linearizability`] | histories of concurrent commands and the check that one register per key explains them |
 //! | [`kafka`] | a Kafka broker, its tools, and clients in several languages |
+//! | [`line`](mod@line) | a relay that puts a server at a distance |
 //! | `linked` | a node and its clients on two hosts, with a link that may be faulty (feature `directory`) |
 //! | [`load`] | load generators: open and closed loop, UDP and TCP |
 //! | [`loopback`] | programs that serve on the loopback interface |
@@ -42,6 +43,7 @@ pub mod fleet;
 #[cfg(feature = "directory")]
 pub mod hadoop;
 pub mod kafka;
+pub mod line;
 pub mod linearizability;
 #[cfg(feature = "directory")]
 pub mod linked;

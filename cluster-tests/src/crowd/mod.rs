@@ -14,6 +14,7 @@ mod nodes;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::nginx::Nginx;
 use crate::rack::{Host, Process};
 use crate::random::Random;
-use crate::{RackError, wait};
+use crate::{RackError, line, wait};
 use network::Network;
 pub use nodes::Origin;
 
@@ -39,6 +40,8 @@ const BEGUN_BYTES: u64 = 64 << 10;
 /// The racks and their processes. They are gone when this is dropped.
 pub struct Crowd {
     file: Vec<u8>,
+    /// The address at which readers reach nginx.
+    server: SocketAddr,
     // Dropped before the network, which has their folder.
     processes: BTreeMap<usize, Process>,
     _nginx: Nginx,
@@ -91,7 +94,19 @@ impl Crowd {
         let origin = &network.racks[ORIGIN];
         let (listen, root) = ((origin.address, NGINX_PORT).into(), format!("root {folder:?};"));
         let nginx = origin.run(|| Nginx::start(&network.path(""), listen, "", &root))?;
-        Ok(Self { file, processes: BTreeMap::new(), _nginx: nginx, network })
+        Ok(Self { file, server: listen, processes: BTreeMap::new(), _nginx: nginx, network })
+    }
+
+    /// Puts a long [line](mod@line) in front of nginx, for the nodes that start after this call.
+    ///
+    /// # Errors
+    /// If the relay cannot listen.
+    pub fn delay_origin(&mut self, round_trip: Duration) -> Result<(), RackError> {
+        let server = self.server;
+        self.server = self.racks()[ORIGIN]
+            .run(|| line::to(server, round_trip))
+            .map_err(RackError::io("start the relay"))?;
+        Ok(())
     }
 
     /// Returns the racks, with the origin first.
@@ -177,7 +192,7 @@ impl Crowd {
     }
 
     fn nginx_url(&self) -> String {
-        format!("http://{}:{NGINX_PORT}/", self.racks()[ORIGIN].address)
+        format!("http://{}/", self.server)
     }
 }
 

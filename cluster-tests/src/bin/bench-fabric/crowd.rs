@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fs;
+use std::time::Duration;
 
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
@@ -12,7 +13,7 @@ use crate::report::NODE;
 
 /// The numbers of racks.
 pub(crate) const SIZES: [usize; 3] = [4, 16, 48];
-/// The crowd of this size also reads from a folder, and loses a node.
+/// The crowd of this size also reads from a distant origin and from a folder, and loses a node.
 const ALL_CASES_AT: usize = 16;
 /// The nodes of larger crowds have only memory, because each disk reserves 1 GiB.
 const MOST_DISKS: usize = 16;
@@ -52,6 +53,8 @@ struct Case {
     origin: Origin,
     #[serde(skip)]
     fault: Fault,
+    #[serde(skip)]
+    round_trip: Option<Duration>,
 }
 
 /// Measures crowds of these sizes, once each.
@@ -70,12 +73,20 @@ pub(crate) fn measure(sizes: &[usize], uplink_mbit: u32) -> Result<Crowds, Box<d
 }
 
 fn cases(racks: usize) -> Vec<Case> {
-    let http = Case { racks, name: "HTTP origin", program: NODE, origin: Origin::Http, fault: Fault::None };
+    let http = Case {
+        racks,
+        name: "HTTP origin",
+        program: NODE,
+        origin: Origin::Http,
+        fault: Fault::None,
+        round_trip: None,
+    };
     let mut cases = vec![http, Case { name: "one seed", program: LIBTORRENT, ..http }];
     if racks == ALL_CASES_AT {
         let dies = Case { name: "first rack dies", fault: Fault::FirstDies, ..http };
         let folder = Case { name: "folder", origin: Origin::Folder, ..http };
-        cases.extend([folder, dies, Case { program: LIBTORRENT, ..dies }]);
+        let far = Case { name: "100 ms to the origin", round_trip: Some(Duration::from_millis(100)), ..http };
+        cases.extend([far, folder, dies, Case { program: LIBTORRENT, ..dies }]);
     }
     cases
 }
@@ -88,6 +99,9 @@ fn build(racks: usize, uplink_mbit: u32) -> Result<Crowd, Box<dyn Error>> {
 impl Case {
     fn measure(self, uplink_mbit: u32, transfer_s: f64) -> Result<Row, Box<dyn Error>> {
         let mut crowd = build(self.racks, uplink_mbit)?;
+        if let Some(round_trip) = self.round_trip {
+            crowd.delay_origin(round_trip)?;
+        }
         match self.program {
             NODE => crowd.start_nodes(self.origin, |_| self.racks <= MOST_DISKS)?,
             _ => start_libtorrent(&mut crowd)?,

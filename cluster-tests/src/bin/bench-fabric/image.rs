@@ -5,9 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use cluster_tests::line;
+
 use crate::ground::{Cache, Ground, Revalidation, in_turn, random_file};
 use crate::report::{NGINX, NODE, Report};
-use crate::{line, reader};
+use crate::{ROUND_TRIP, reader};
 
 const CLIENTS: usize = 50;
 const RACKS: u64 = 3;
@@ -33,7 +35,7 @@ pub(crate) fn measure(
         for &(origin, program) in in_turn(&[(NEAR, NODE), (NEAR, NGINX), (FAR, NODE), (FAR, NGINX)], round) {
             let mut ground = Ground::new(files)?;
             if origin == FAR {
-                ground.upstream = line::to(ground.upstream)?;
+                ground.upstream = line::to(ground.upstream, ROUND_TRIP)?;
             }
             let start = |rack| match program {
                 NODE => Ok(ground.node(rack, 2 * bytes, bytes, "kind = \"registry\"")),

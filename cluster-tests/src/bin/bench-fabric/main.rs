@@ -11,7 +11,6 @@ mod host_port;
 mod image;
 mod interests;
 mod large;
-mod line;
 mod ranges;
 mod reader;
 mod report;
@@ -21,6 +20,7 @@ mod spine;
 
 use std::error::Error;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use cluster_tests::bench::progress::Progress;
@@ -33,6 +33,8 @@ use spine::Keeping;
 
 /// Files that a process may open. nginx keeps each slice open until the reply ends.
 const OPEN_FILES: u64 = 16_384;
+/// The round trip to a distant origin.
+const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Parser)]
 #[command(about = "Measures how a node serves files, beside nginx, libtorrent, iperf3 and fio")]

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use cluster_tests::line;
+
 use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, in_turn, random_file};
 use crate::reader::Measured;
 use crate::report::{NGINX, NODE, Report};
-use crate::{line, reader};
+use crate::{ROUND_TRIP, reader};
 
 pub(crate) const FILE_BYTES: u64 = 4096;
 const HOT_FILES: usize = 100;
@@ -70,7 +72,7 @@ fn read_hot(cache: &Cache, paths: &[String]) -> io::Result<Measured> {
 /// Measures one reader who reads new files twice, with a long line between the caches and the origin.
 pub(crate) fn far(files: &Path, rounds: usize, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let mut ground = Ground::new(files)?;
-    ground.upstream = line::to(ground.upstream)?;
+    ground.upstream = line::to(ground.upstream, ROUND_TRIP)?;
     let arms = start(&mut ground)?;
     for round in 0..rounds {
         for (setting, program, cache) in in_turn(&arms, round) {

@@ -6,31 +6,38 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The time that a byte takes at 1 Gbit/s.
 const BYTE_TIME: Duration = Duration::from_nanos(8);
 /// Unused time that the line makes up for, because its threads wake up late.
 const BURST: Duration = Duration::from_millis(20);
 
 /// Returns an address that leads to `server` over the line. The relay ends with this program.
-pub(crate) fn to(server: SocketAddr) -> io::Result<SocketAddr> {
+///
+/// # Errors
+/// If it cannot listen.
+pub fn to(server: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((server.ip(), 0))?;
     let address = listener.local_addr()?;
     thread::spawn(move || {
         let busy_until = Arc::new(Mutex::new(Instant::now()));
         for client in listener.incoming().flatten() {
             let busy_until = Arc::clone(&busy_until);
-            thread::spawn(move || relay(&client, &TcpStream::connect(server)?, &busy_until));
+            thread::spawn(move || relay(&client, &TcpStream::connect(server)?, round_trip, &busy_until));
         }
     });
     Ok(address)
 }
 
-fn relay(mut client: &TcpStream, mut server: &TcpStream, busy_until: &Mutex<Instant>) -> io::Result<()> {
+fn relay(
+    mut client: &TcpStream,
+    mut server: &TcpStream,
+    round_trip: Duration,
+    busy_until: &Mutex<Instant>,
+) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     // TCP's handshake.
-    thread::sleep(ROUND_TRIP);
+    thread::sleep(round_trip);
     let (sender, under_way) = mpsc::channel();
     thread::scope(|scope| {
         scope.spawn(move || {
@@ -44,7 +51,7 @@ fn relay(mut client: &TcpStream, mut server: &TcpStream, busy_until: &Mutex<Inst
             }
         });
         for (sent, bytes) in under_way {
-            thread::sleep(ROUND_TRIP.saturating_sub(sent.elapsed()));
+            thread::sleep(round_trip.saturating_sub(sent.elapsed()));
             server.write_all(&bytes)?;
         }
         server.shutdown(Shutdown::Write)
