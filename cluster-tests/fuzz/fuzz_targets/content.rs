@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use fabric_content::extents::Extent;
 use fabric_content::read::wire;
-use fabric_content::{Object, chunk};
+use fabric_content::{Object, chunk, span};
 use fabric_web::collection::{self, Manifest};
 use fabric_web::links::Links;
 use fabric_web::page::Page;
@@ -30,6 +30,8 @@ fuzz_target!(|input: &[u8]| {
         assert_eq!(fabric_content::claim::Claim::decode(&claim.encode()), Ok(claim));
     }
     _ = fabric_content::claim::decode_sources(input);
+    assert!(span::Query::decode(input).ok().is_none_or(|query| !query.range.is_empty()));
+    _ = span::Location::decode(input);
     let object = Object { name: naming::Name::root(), length: 3 << 20 };
     if let Some(extent) =
         naming::NameRef::from_bytes(input).ok().and_then(|name| Extent::parse(&object, name))

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::claim::{Claim, Source, Sources};
 use crate::outside::Fabric;
-use crate::tree::Tree;
+use crate::span::{Location, Query};
+use crate::tree::versions::Versions;
 
 /// Members of all trees. The least used trees make room.
 const MAX_MEMBERS: u64 = 200_000;
@@ -26,14 +27,14 @@ const MAX_PUBLISHERS: usize = 16_384;
 
 struct ByMembers;
 
-impl Weighter<Name, Tree> for ByMembers {
-    fn weight(&self, _: &Name, tree: &Tree) -> u64 {
-        TREE_WEIGHT + tree.size() as u64
+impl Weighter<Name, Versions> for ByMembers {
+    fn weight(&self, _: &Name, versions: &Versions) -> u64 {
+        versions.iter().map(|tree| TREE_WEIGHT + tree.size() as u64).sum()
     }
 }
 
 pub(crate) struct Arbiter {
-    trees: Mutex<Cache<Name, Tree, ByMembers>>,
+    trees: Mutex<Cache<Name, Versions, ByMembers>>,
     /// The nodes that the directory has listed as holders. They have disks, so their copies are found without a tree.
     publishers: quick_cache::sync::Cache<NodeId, ()>,
 }
@@ -50,33 +51,55 @@ impl Arbiter {
         let Some(key) = names.first() else { return [Source::Origin; 2] };
         let racks = |node| fabric.peers.rack(node);
         let needs_source = !claim.is_done && claim.stripes.iter().any(|progress| progress.source.is_none());
-        if needs_source
-            && self.with_tree(key, |tree| tree.needs_listing(Instant::now()))
-            && let Ok(holders) = fabric.directory.holders(names).await
-        {
-            holders.iter().for_each(|holder| self.publishers.insert(*holder, ()));
-            self.with_tree(key, |tree| tree.list(Instant::now(), &holders, &racks));
+        if needs_source {
+            self.list_holders(fabric, key, names).await;
         }
-        let sources = self.with_tree(key, |tree| tree.claim(Instant::now(), from, claim, &racks));
+        let sources =
+            self.with_trees(key, |trees| trees.tree_for(claim).claim(Instant::now(), from, claim, &racks));
         tracing::trace!(object = %key, reader = %from, ?claim.stripes, ?claim.failed, ?claim.lacking, claim.is_done, ?sources, "a claim");
         sources
     }
 
-    fn with_tree<T>(&self, key: &Name, action: impl FnOnce(&mut Tree) -> T) -> T {
-        let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(mut tree) = trees.get_mut(key) {
-            return action(&mut tree);
+    /// Returns the sources of a span for the node that has sent `query`.
+    pub(crate) async fn locate(&self, fabric: &Fabric, from: NodeId, query: &Query) -> Location {
+        let Some(key) = query.names.first() else { return Location::default() };
+        self.list_holders(fabric, key, &query.names).await;
+        self.with_trees(key, |trees| {
+            trees.newest.locate(Instant::now(), from, query, &|node| fabric.peers.rack(node))
+        })
+    }
+
+    /// Looks an object up in the directory, unless that was done lately.
+    async fn list_holders(&self, fabric: &Fabric, key: &Name, names: &[Name]) {
+        if self.with_trees(key, |trees| trees.newest.needs_listing(Instant::now()))
+            && let Ok(holders) = fabric.directory.holders(names).await
+        {
+            holders.iter().for_each(|holder| self.publishers.insert(*holder, ()));
+            self.with_trees(key, |trees| {
+                trees.newest.list(Instant::now(), &holders, &|node| fabric.peers.rack(node))
+            });
         }
-        let mut tree = Tree::new(hash(key));
-        let result = action(&mut tree);
-        trees.insert(key.clone(), tree);
+    }
+
+    fn with_trees<T>(&self, key: &Name, action: impl FnOnce(&mut Versions) -> T) -> T {
+        let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(mut versions) = trees.get_mut(key) {
+            return action(&mut versions);
+        }
+        let mut versions = Versions::new(hash(key));
+        let result = action(&mut versions);
+        trees.insert(key.clone(), versions);
         result
     }
 
-    /// Drops the trees without a claim `since` then, if the directory knows their holders.
+    /// Drops the trees without a claim `since` then, if the directory knows as much as they do.
     pub(crate) fn drop_idle(&self, since: Instant) {
-        self.trees.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, tree| {
-            tree.is_used(since) || tree.holders().any(|holder| !self.publishers.contains_key(&holder))
+        self.trees.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, versions| {
+            versions.iter().any(|tree| {
+                tree.is_used(since)
+                    || tree.is_scattered()
+                    || tree.holders().any(|holder| !self.publishers.contains_key(&holder))
+            })
         });
     }
 
@@ -125,7 +148,7 @@ mod tests {
         let cases = [(early, with_disk, false), (early, without, true), (since, with_disk, true)];
         for (index, (at, holder, stays)) in cases.into_iter().enumerate() {
             let key: Name = format!("/{index}").parse().unwrap();
-            arbiter.with_tree(&key, |tree| tree.claim(at, holder, &done, &|_| None));
+            arbiter.with_trees(&key, |trees| trees.newest.claim(at, holder, &done, &|_| None));
             arbiter.drop_idle(since);
             assert_eq!(arbiter.trees.lock().unwrap().contains_key(&key), stays, "{key}");
         }

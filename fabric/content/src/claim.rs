@@ -50,6 +50,8 @@ pub struct Demand {
 pub struct Claim {
     /// The object, and how it may be read.
     pub demand: Demand,
+    /// A hash of the version that the node reads, if the names lack the version and the node knows it.
+    pub version: Option<u64>,
     /// The first byte that the node reads.
     pub start: u64,
     /// The progress of each stripe.
@@ -81,7 +83,7 @@ pub struct Progress {
 
 /// Bytes that are no valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the message is no valid claim, or no valid answer to one")]
+#[error("the message to or from an arbiter is malformed")]
 pub struct Malformed;
 
 #[derive(Clone, PartialEq, Message)]
@@ -108,6 +110,8 @@ struct WireClaim {
     lacking: Vec<u64>,
     #[prost(uint64, repeated, tag = "11")]
     slow: Vec<u64>,
+    #[prost(fixed64, optional, tag = "12")]
+    version: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -123,7 +127,7 @@ struct WireProgress {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct WireSource {
+pub(crate) struct WireSource {
     /// 0 for the origin.
     #[prost(uint64, tag = "1")]
     node: u64,
@@ -164,6 +168,7 @@ impl Claim {
             may_stripe: self.demand.may_stripe,
             origin_node: self.demand.origin_node.map_or(0, NodeId::get),
             origin_rack: self.demand.origin_rack.as_ref().map(|rack| rack.as_str().to_owned()),
+            version: self.version,
             start: self.start,
             stripes: self.stripes.map(progress).into(),
             has_bytes: self.has_bytes,
@@ -182,16 +187,15 @@ impl Claim {
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let wire = WireClaim::decode(bytes).map_err(|_| Malformed)?;
         let ids = |ids: Vec<u64>| ids.into_iter().filter_map(NodeId::new).take(MAX_LISTED).collect();
-        let name = |name: &Vec<u8>| NameRef::from_bytes(name).map(|name| name.to_name()).ok();
-        let names: Option<Vec<Name>> = wire.names.iter().take(MAX_NAMES).map(name).collect();
         let stripes: [WireProgress; 2] = wire.stripes.try_into().map_err(|_| Malformed)?;
         Ok(Self {
             demand: Demand {
-                names: names.filter(|names| !names.is_empty()).ok_or(Malformed)?,
+                names: decode_names(&wire.names)?,
                 may_stripe: wire.may_stripe,
                 origin_node: NodeId::new(wire.origin_node),
                 origin_rack: wire.origin_rack.map(|rack| rack.parse()).transpose().map_err(|_| Malformed)?,
             },
+            version: wire.version,
             start: wire.start,
             stripes: stripes.map(|WireProgress { source, position, throughput, ceiling }| Progress {
                 source: source.map(Into::into),
@@ -211,6 +215,12 @@ impl Claim {
     pub fn avoids(&self, node: NodeId) -> bool {
         self.failed.contains(&node) || self.lacking.contains(&node)
     }
+}
+
+pub(crate) fn decode_names(names: &[Vec<u8>]) -> Result<Vec<Name>, Malformed> {
+    let name = |name: &Vec<u8>| NameRef::from_bytes(name).map(|name| name.to_name()).ok();
+    let names: Option<Vec<Name>> = names.iter().take(MAX_NAMES).map(name).collect();
+    names.filter(|names| !names.is_empty()).ok_or(Malformed)
 }
 
 /// Returns the bytes of an arbiter's answer.
@@ -245,6 +255,7 @@ mod tests {
                 origin_node: NodeId::new(random.u64(..3)),
                 origin_rack: random.bool().then(Rack::default),
             },
+            version: random.bool().then(|| random.u64(..)),
             start: random.u64(..),
             stripes: [(); 2].map(|()| Progress {
                 source: random.bool().then(|| source(random)),

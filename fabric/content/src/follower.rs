@@ -208,6 +208,15 @@ impl Follower {
         stalled
     }
 
+    pub(crate) fn has_progress_since(&self, time: Instant) -> bool {
+        self.lanes.iter().any(|lane| lane.progress_at > time)
+    }
+
+    /// Whether the read is at the origin because holders lacked some bytes. They may have others.
+    pub(crate) fn has_passed_holders(&self) -> bool {
+        !self.lacking.is_empty() && self.source(Stripe::Even) == Some(Source::Origin)
+    }
+
     pub(crate) fn avoids(&self, node: NodeId) -> bool {
         self.lacking.contains(&node) || self.has_failed(node)
     }
@@ -267,6 +276,7 @@ impl Follower {
         });
         Claim {
             demand: demand.clone(),
+            version: None,
             start: self.start,
             stripes,
             has_bytes: self.has_bytes,

@@ -16,7 +16,7 @@
 //! | [`route`] | [`Route`]: the sources of one object at this node |
 //! | `follower`, `experience` | the progress of one read, and the failures and throughput of peers |
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
-//! | [`claim`] | the messages between a reader and an arbiter |
+//! | [`claim`], [`span`] | the messages between a reader and an arbiter |
 //! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
 //! | [`parallel`] | when a download uses several connections to its origin |
 //! | [`publish`] | tells the directory which objects this node has and which are gone |
@@ -37,6 +37,7 @@ pub mod parallel;
 pub mod publish;
 pub mod read;
 pub mod route;
+pub mod span;
 mod stripe;
 pub mod topology;
 pub mod tracked;

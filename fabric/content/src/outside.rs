@@ -14,6 +14,7 @@ use node_budget::Budget;
 use crate::chunk::CHUNK_LEN;
 use crate::claim::{Claim, Sources};
 use crate::read::{Frames, Intent};
+use crate::span::{Location, Query};
 use crate::{Object, Stripe};
 
 /// This node's connection to the others.
@@ -46,6 +47,13 @@ pub trait Peers: Send + Sync {
         claim: &'a Claim,
         within: Duration,
     ) -> BoxFuture<'a, Result<Sources, PeerError>>;
+    /// Sends a query to an arbiter, which passes it to [`Routes::locate`](crate::route::Routes::locate).
+    fn locate<'a>(
+        &'a self,
+        node: NodeId,
+        query: &'a Query,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Location, PeerError>>;
     /// Reads a range at a node, which passes the request to [`Content::read_for_peer`](crate::Content::read_for_peer).
     fn read(self: Arc<Self>, node: NodeId, read: PeerRead, budget: &Budget) -> Box<dyn Frames>;
 }

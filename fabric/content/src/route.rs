@@ -4,6 +4,7 @@
 //! pings a source that has stalled. So a slow peer stays until the arbiter knows a better one, and a dead peer is left within a second.
 
 mod handover;
+mod spans;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use naming::{Name, NameRef, NodeId};
+use naming::{Digest, Name, NameRef, NodeId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,6 +22,7 @@ use crate::experience::Experience;
 use crate::follower::{Fault, Follower};
 use crate::outside::{Fabric, Origin, PeerError, Peers};
 use crate::tree::PERIOD;
+use crate::tree::versions::MAX_VERSIONS;
 use crate::{Stripe, lock};
 
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
@@ -54,6 +56,10 @@ pub struct Route(Arc<Shared>);
 struct Shared {
     routes: Arc<Routes>,
     demand: Demand,
+    /// The [version](Claim::version) that its readers get.
+    version: OnceLock<u64>,
+    /// The route of the next version, if that is read while this route is open.
+    next: OnceLock<Route>,
     follower: Mutex<Follower>,
     /// Wakes the requests when a source changes.
     changed: Notify,
@@ -104,16 +110,7 @@ impl Routes {
         if let Some(shared) = open.get(&key).and_then(Weak::upgrade) {
             return Some(Route(shared));
         }
-        let shared = Arc::new(Shared {
-            routes: Arc::clone(self),
-            demand,
-            follower: Mutex::new(Follower::new(Instant::now(), position)),
-            changed: Notify::new(),
-            has_task: AtomicBool::new(false),
-            needs_claim: Notify::new(),
-            origin: Mutex::default(),
-            label: Mutex::default(),
-        });
+        let shared = Shared::new(self, demand, position);
         open.insert(key, Arc::downgrade(&shared));
         Some(Route(shared))
     }
@@ -126,13 +123,14 @@ impl Routes {
     /// Returns the routes on which bytes are arriving.
     pub fn active(&self) -> Vec<ActiveRoute> {
         // A route locks the table when it is dropped. So the lock must end first.
-        let open: Vec<Arc<Shared>> = lock(&self.open).values().filter_map(Weak::upgrade).collect();
-        let describe = |route: Arc<Shared>| {
-            let (length, stripes) = route.follower().progress(Instant::now())?;
-            let (name, label) = (route.demand.names.last()?.clone(), lock(&route.label).clone());
+        let open: Vec<Route> = lock(&self.open).values().filter_map(Weak::upgrade).map(Route).collect();
+        let describe = |route: &Route| {
+            let (length, stripes) =
+                route.versions().find_map(|route| route.0.follower().progress(Instant::now()))?;
+            let (name, label) = (route.0.demand.names.last()?.clone(), lock(&route.0.label).clone());
             Some(ActiveRoute { name, label, length, stripes })
         };
-        open.into_iter().filter_map(describe).collect()
+        open.iter().filter_map(describe).collect()
     }
 
     /// Answers the claim of another node.
@@ -169,6 +167,10 @@ impl Routes {
 
     fn timeout(&self, node: NodeId, least: Duration) -> Duration {
         least + ROUND_TRIPS * self.fabric.peers.round_trip(node)
+    }
+
+    async fn misses_ping(&self, node: NodeId) -> bool {
+        !self.fabric.peers.ping(node, self.timeout(node, PING_TIMEOUT)).await
     }
 
     /// Sends a claim to the object's arbiter, which is remembered in `arbiter`. `None` if the arbiter of a running read is silent once.
@@ -220,6 +222,41 @@ impl Routes {
 }
 
 impl Route {
+    /// Returns the route for one version of an object whose name has none. If it is a new one, it begins at the byte `position`.
+    pub fn for_version(&self, version: Digest, position: u64) -> &Self {
+        let version = u64::from_le_bytes(version.as_bytes().first_chunk().copied().unwrap_or_default());
+        let mut route = self;
+        while *route.0.version.get_or_init(|| version) != version {
+            route = route
+                .0
+                .next
+                .get_or_init(|| Self(Shared::new(&self.0.routes, self.0.demand.clone(), position)));
+        }
+        // Later readers begin a new list, so that steady traffic does not keep the routes of all former versions.
+        if self.versions().count() >= MAX_VERSIONS {
+            self.0.close();
+        }
+        route
+    }
+
+    /// Returns the route for a reader that knows no version yet.
+    pub fn newest(&self) -> &Self {
+        self.versions().last().unwrap_or(self)
+    }
+
+    fn versions(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |route| route.0.next.get())
+    }
+
+    /// Lets a route that has sent no claim yet go on with the sender of an open response. `None` stands for the origin.
+    pub fn begin_at(&self, node: Option<NodeId>) {
+        self.0.update(|follower, now| {
+            if follower.needs_source() && !self.0.has_task.load(Ordering::Relaxed) {
+                follower.assign(now, [node.map_or(Source::Origin, Source::Parent); 2]);
+            }
+        });
+    }
+
     /// Notes that a request waits for bytes of these stripes. Only that time counts when the source's speed is judged.
     pub fn waiting<'a>(&'a self, stripes: &'a [Stripe]) -> Waiting<'a> {
         let had_task = self.0.update(|follower, now| {
@@ -313,6 +350,31 @@ fn uses(follower: &Follower, node: Option<NodeId>, stripes: &[Stripe]) -> bool {
 }
 
 impl Shared {
+    fn new(routes: &Arc<Routes>, demand: Demand, position: u64) -> Arc<Self> {
+        Arc::new(Self {
+            routes: Arc::clone(routes),
+            demand,
+            version: OnceLock::new(),
+            next: OnceLock::new(),
+            follower: Mutex::new(Follower::new(Instant::now(), position)),
+            changed: Notify::new(),
+            has_task: AtomicBool::new(false),
+            needs_claim: Notify::new(),
+            origin: Mutex::default(),
+            label: Mutex::default(),
+        })
+    }
+
+    /// Keeps new readers from finding this route.
+    fn close(&self) {
+        let mut open = lock(&self.routes.open);
+        if let Some(key) = self.demand.names.first()
+            && open.get(key).is_some_and(|shared| std::ptr::eq(shared.as_ptr(), self))
+        {
+            open.remove(key);
+        }
+    }
+
     fn follower(&self) -> MutexGuard<'_, Follower> {
         lock(&self.follower)
     }
@@ -379,6 +441,7 @@ impl Shared {
         claim.failed.extend(experience.backed_off(now));
         claim.failed.truncate(MAX_LISTED);
         claim.slow = experience.slow(now);
+        claim.version = self.version.get().copied();
         claim
     }
 
@@ -389,8 +452,7 @@ impl Shared {
             sleep(STALL).await;
             let stalled = self.follower().stalled_since(began);
             let ping = async |node| {
-                let is_silent = !routes.fabric.peers.ping(node, routes.timeout(node, PING_TIMEOUT)).await;
-                if is_silent && self.follower().stalled_since(began).contains(&node) {
+                if routes.misses_ping(node).await && self.follower().stalled_since(began).contains(&node) {
                     routes.note_silent(node);
                     self.report(node, Fault::Failed);
                 }
@@ -402,12 +464,7 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        let mut open = lock(&self.routes.open);
-        if let Some(key) = self.demand.names.first()
-            && open.get(key).is_some_and(|shared| shared.strong_count() == 0)
-        {
-            open.remove(key);
-        }
+        self.close();
     }
 }
 

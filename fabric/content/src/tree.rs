@@ -5,13 +5,16 @@
 //!
 //! All state comes from claims and from the directory. So a new arbiter has rebuilt it after one [`PERIOD`].
 //!
-//! This module keeps the books. `choice` decides who reads from whom.
+//! This module keeps the books. `choice` decides who reads from whom. `spans` notes who has fetched which large ranges, and
+//! `versions` separates the readers of different versions.
 
 mod choice;
+mod spans;
 #[cfg(test)]
 mod tests;
+pub(crate) mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use naming::{NodeId, Rack};
@@ -46,8 +49,14 @@ pub type Racks<'a> = &'a dyn Fn(NodeId) -> Option<Rack>;
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
     members: BTreeMap<NodeId, Member>,
-    /// The node that fetches from the origin for all. It keeps that job while it is idle, so that it collects all ranges of an object.
+    /// The node that fetches from the origin for all. It keeps that job while it is idle, so that it collects the short ranges of an object.
     fetcher: Option<NodeId>,
+    /// The large ranges that single nodes have fetched, the oldest first.
+    spans: VecDeque<spans::Span>,
+    /// Whether the nodes probably read the same bytes: one reads all of them, has a copy of unknown extent, or overlaps the span of
+    /// another. No further span then goes past the tree.
+    is_shared: bool,
+    version: Option<u64>,
     /// Breaks ties, so that equal holders share the readers of different objects.
     salt: u64,
     listed_at: Option<Instant>,
@@ -81,6 +90,8 @@ struct Member {
     given: u32,
     misses: u8,
     is_listed: bool,
+    /// Whether its last claim named the version of the tree.
+    knows_version: bool,
     suspect_until: Option<Instant>,
 }
 
@@ -167,9 +178,9 @@ impl Tree {
         Self { salt, ..Self::default() }
     }
 
-    /// Returns the number of members.
+    /// Returns the number of members. Four spans take the memory of one.
     pub fn size(&self) -> usize {
-        self.members.len()
+        self.members.len() + self.spans.len() / 4
     }
 
     /// Whether a claim has come `since` then, give or take a [`PERIOD`].
@@ -201,6 +212,7 @@ impl Tree {
         // A copy of unknown age must not count as newer than the version that readers fetch now.
         let since = self.crowd.outdated_before.unwrap_or(now);
         for holder in holders {
+            self.is_shared |= !self.members.contains_key(holder);
             let member = self.member(*holder, racks);
             member.is_listed = true;
             if member.state == State::Empty {
@@ -212,6 +224,7 @@ impl Tree {
     /// Notes the claim of `node`, and returns its sources.
     pub fn claim(&mut self, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) -> Sources {
         self.sweep(now);
+        self.is_shared |= claim.demand.may_stripe;
         self.blame_former_parents(now, node, claim, racks);
         self.leave(node);
         if claim.is_done {
@@ -245,6 +258,7 @@ impl Tree {
             given: 0,
             misses: 0,
             is_listed: false,
+            knows_version: false,
             suspect_until: None,
         })
     }
@@ -255,22 +269,23 @@ impl Tree {
             return;
         }
         self.swept_at = Some(now);
-        let mut silent = Vec::new();
-        for (node, member) in &mut self.members {
-            if matches!(member.state, State::Reading(at) if now >= at + SILENCE) {
-                member.state = State::Empty;
-                silent.push(*node);
-            }
-        }
-        silent.iter().for_each(|node| self.leave(*node));
-        let fetcher = self.fetcher.filter(|fetcher| !silent.contains(fetcher));
-        self.fetcher = fetcher;
+        let is_silent = |member: &Member| matches!(member.state, State::Reading(at) if now >= at + SILENCE);
+        let silent: Vec<NodeId> =
+            self.members.iter().filter(|(_, member)| is_silent(member)).map(|(node, _)| *node).collect();
+        silent.into_iter().for_each(|node| self.drop_reader(node));
+        let fetcher = self.fetcher;
         self.members.retain(|node, member| {
             member.state != State::Empty || member.load() > 0 || fetcher == Some(*node)
         });
         if !self.members.values().any(Member::is_reading) {
             self.crowd = Crowd::default();
         }
+    }
+
+    fn drop_reader(&mut self, node: NodeId) {
+        self.leave(node);
+        self.members.entry(node).and_modify(|member| member.state = State::Empty);
+        self.fetcher.take_if(|fetcher| *fetcher == node);
     }
 
     fn blame_former_parents(&mut self, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) {
@@ -298,6 +313,7 @@ impl Tree {
             }
         }
         (member.state, member.start) = (State::Reading(now), claim.start);
+        member.knows_version = claim.version.is_some();
         for (link, progress) in member.links.iter_mut().zip(claim.stripes) {
             // One sample may be a burst out of buffers. And the origin's link says nothing of the links between racks.
             if progress.source.and_then(Source::node).is_some() {

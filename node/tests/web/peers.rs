@@ -96,3 +96,54 @@ fn another_user_fetches_a_personal_file_past_the_tree() {
     reply.assert(200, b"bob");
     assert_eq!((reply.header("x-cache"), origin.requests().len()), ("origin", 3));
 }
+
+#[test]
+fn nodes_fetch_their_own_large_ranges_and_share_them_later() {
+    let file = random(1, 16 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let read = |node, first: usize, length: usize| {
+        let range = format!("bytes={first}-{}", first + length - 1);
+        get(&nodes.url(node, "web/a"), &[("range", &range)]).assert(206, &file[first..][..length]);
+    };
+    // Readers of Parquet begin with the footer.
+    (0..2).for_each(|node| read(node, file.len() - 100, 100));
+    (0..4).for_each(|quarter| read(quarter % 2, quarter * 4 * MIB, 4 * MIB));
+    let received = [0, 1].map(|node| nodes[node].metric("smartswitch_content_received_bytes_total"));
+    assert_eq!(received.map(|bytes| (bytes / MIB as f64).round()), [8.0; 2]);
+    read(0, 5 * MIB + 1, 2 * MIB);
+    (0..2).for_each(|node| get(&nodes.url(node, "web/a"), &[]).assert(200, file));
+    assert!(origin.sent() < 17 * MIB, "{}", origin.sent());
+}
+
+#[test]
+fn two_versions_that_are_read_at_once_come_once_each() {
+    let (old, new, replaced, release) = (random(1, 8 * MIB), random(2, 4 * MIB), Flag::new(), Flag::new());
+    let origin = Origin::start(move |request| match replaced.is_set() {
+        false => request.file("old", old).hold(MIB, release),
+        true => request.file("new", new),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let running = [0, 1].map(|node| begin("GET", &nodes.url(node, "web/a"), &[], b"").unwrap());
+    replaced.set();
+    for node in [1, 0] {
+        get(&nodes.url(node, "web/a"), &[]).assert(200, new);
+    }
+    release.set();
+    running.into_iter().for_each(|reply| Received::read(reply).assert(200, old));
+    assert!(origin.sent() < 13 * MIB, "{}", origin.sent());
+}
+
+#[test]
+fn a_signed_range_ends_whole_although_a_peer_has_only_its_start() {
+    let file = random(1, 16 * MIB);
+    let origin = Origin::start(move |request| request.file(MD5, file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for (node, length) in [(0, MIB), (1, 8 * MIB)] {
+        let signature =
+            "AWS4-HMAC-SHA256 Credential=a/20260101/r/s3/aws4_request, SignedHeaders=host;range, Signature=0";
+        let range = format!("bytes=0-{}", length - 1);
+        get(&nodes.url(node, "web/a"), &[("authorization", signature), ("range", &range)])
+            .assert(206, &file[..length]);
+    }
+}

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use fabric_content::claim::{Claim, Sources, decode_sources};
 use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
 use fabric_content::read::Frames;
+use fabric_content::span::{Location, Query};
 use fabric_content::topology::closeness;
 use fabric_content::{Directory, Fabric, Peers};
 use fabric_dataplane::packet::MacAddr;
@@ -38,7 +39,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use crate::trace;
-use crate::wire::{STATIONS, Serves, TREES};
+use crate::wire::{SPANS, STATIONS, Serves, TREES};
 use addresses::Addresses;
 
 /// Origins that the node knows without asking: a thousand on each of a thousand nodes.
@@ -362,6 +363,18 @@ impl Peers for Neighbours {
         Box::pin(async move {
             let answer = self.call_encoded(node, &TREES, claim.encode(), within).await?;
             decode_sources(&answer).map_err(|error| PeerError::Unreachable(error.to_string()))
+        })
+    }
+
+    fn locate<'a>(
+        &'a self,
+        node: NodeId,
+        query: &'a Query,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Location, PeerError>> {
+        Box::pin(async move {
+            let answer = self.call_encoded(node, &SPANS, query.encode(), within).await?;
+            Location::decode(&answer).map_err(|error| PeerError::Unreachable(error.to_string()))
         })
     }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use fabric_content::Content;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::claim::{Claim, encode_sources};
+use fabric_content::span::Query;
 use fabric_quic::{IncomingCall, IncomingStream, TcpServer};
 use naming::NameRef;
 use naming_directory_part::Serve;
@@ -23,7 +24,7 @@ use crate::files::Files;
 use crate::neighbours::Station;
 use crate::trace;
 use crate::web::{peers, tunnel};
-use crate::wire::{Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, STATIONS, Serves, TREES, answer};
+use crate::wire::{Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES, answer};
 use crate::{ContentPart, census, orders};
 
 /// Chunks that can be on their way to peers when the budget for buffers is used up. The cache and the folders each have so many.
@@ -40,6 +41,7 @@ enum Served {
     Stations(mpsc::Receiver<IncomingCall>),
     CheckedChunks(mpsc::Receiver<IncomingStream>),
     Trees(mpsc::Receiver<IncomingCall>),
+    Spans(mpsc::Receiver<IncomingCall>),
     Fetchers(mpsc::Receiver<IncomingCall>),
     Census(mpsc::Receiver<IncomingCall>),
     Orders(mpsc::Receiver<IncomingStream>),
@@ -59,6 +61,7 @@ impl Calls {
             _ = sender.send(Served::Stations(builder.calls(&STATIONS)));
             _ = sender.send(Served::CheckedChunks(builder.streams(&CHECKED_CHUNKS)));
             _ = sender.send(Served::Trees(builder.calls(&TREES)));
+            _ = sender.send(Served::Spans(builder.calls(&SPANS)));
             _ = sender.send(Served::Fetchers(builder.calls(&fetchers::FETCHERS)));
             _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
             _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
@@ -90,6 +93,7 @@ impl Calls {
                     tokio::spawn(chunks::serve(streams, giver.clone(), limiter()))
                 }
                 Served::Trees(calls) => tokio::spawn(trees(calls, content.clone())),
+                Served::Spans(calls) => tokio::spawn(spans(calls, content.clone())),
                 Served::Fetchers(calls) => {
                     tokio::spawn(fetchers::serve(calls, Arc::clone(&part.neighbours) as _))
                 }
@@ -113,6 +117,18 @@ async fn trees(mut calls: mpsc::Receiver<IncomingCall>, content: Content) {
             // The other node may have gone.
             _ = call.reply(encode_sources(sources).into());
         });
+    }
+}
+
+/// Names the sources of large ranges.
+async fn spans(mut calls: mpsc::Receiver<IncomingCall>, content: Content) {
+    while let Some(call) = calls.recv().await {
+        if let (Some(routes), Ok(query)) = (content.routes().cloned(), Query::decode(call.request())) {
+            tokio::spawn(async move {
+                let location = routes.locate(call.from(), &query).await;
+                _ = call.reply(location.encode().into());
+            });
+        }
     }
 }
 

@@ -15,7 +15,7 @@
 //! | `public` | asks a registry whether an image is public |
 //! | `earlier` | objects that version 0.1.0 has stored |
 //! | `index` | caches a body without a strong validator |
-//! | `reader`, `source`, `digest` | the front end of the read engine: makes bodies, opens runs, and checks SHA-256 |
+//! | `reader`, `source`, `spans`, `digest` | the front end of the read engine: makes bodies, opens runs, locates large ranges, and checks SHA-256 |
 //! | `cache` | the state that all requests share |
 //! | `upstream` | sends a request to the peer that its route names, or to the origin |
 //! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
@@ -64,6 +64,7 @@ pub(crate) mod response;
 mod serve;
 pub(crate) mod sites;
 mod source;
+mod spans;
 mod spelling;
 pub(crate) mod trust;
 pub(crate) mod tunnel;

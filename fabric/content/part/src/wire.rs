@@ -3,6 +3,7 @@
 //! | channel | question | answer |
 //! |---|---|---|
 //! | [`TREES`] | a [claim](fabric_content::claim) | the sources of the two stripes |
+//! | [`SPANS`] | a [query](fabric_content::span) for a large range | its sources |
 //! | [`RUNS`] | a [range](fabric_content::read::wire) of a file or a block | its frames, up to the first byte that the node cannot get |
 //! | [`ORIGINS`] | [`Question`] about an origin of the node | [`Thing`] or a chunk; or [`Failure`] |
 //! | [`STATIONS`] | [`Serves`] | the MAC address at which the node answers Interests of the same clients; else nothing |
@@ -20,6 +21,8 @@ const MAX_ANSWER: usize = 128 << 20;
 
 /// Sends claims to an arbiter. The numbers are part of the protocol between nodes.
 pub(crate) const TREES: Calls = Calls::new(23, "content-trees").max_bytes(32 << 10, 1 << 10).concurrent(4096);
+/// Asks an arbiter for the sources of a large range.
+pub(crate) const SPANS: Calls = Calls::new(29, "content-spans").max_bytes(32 << 10, 1 << 10).concurrent(4096);
 /// Streams ranges over TCP. On QUIC, a run that stands still would use up the window of the connection.
 pub(crate) const RUNS: Streams = Streams::new(28, "content-runs").max_chunk_bytes(MAX_CHUNK).concurrent(4096);
 /// Asks a node about the files of its origins.

@@ -376,10 +376,12 @@ impl Transfer {
                     continue;
                 }
             }
+            let unrouted = self.read.route().zip(run.peer().filter(|_| run.routed.is_none()));
             let moved = async {
-                match peer {
-                    Some((route, node)) => route.abandoned(node, stripes).await,
-                    None => pending().await,
+                match (peer, unrouted) {
+                    (Some((route, node)), _) => route.abandoned(node, stripes).await,
+                    (_, Some((route, node))) => route.silence_of(node).await,
+                    _ => pending().await,
                 }
             };
             let taken = tokio::select! {
@@ -395,7 +397,9 @@ impl Transfer {
                     if failures > if self.read.is_framed() { MAX_SOURCES } else { MAX_BROKEN_RUNS } {
                         return Err(ReadError::Broken.into());
                     }
-                    if let Some((route, node)) = self.read.route().zip(run.peer()) {
+                    if let Some((route, node)) =
+                        self.read.route().zip(run.peer()).filter(|_| unrouted.is_none())
+                    {
                         route.report(node, fault);
                     }
                 }

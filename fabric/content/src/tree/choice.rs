@@ -27,11 +27,14 @@ const LASTING: u32 = 3;
 /// The order of the candidates. The first field counts most, and less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// This counts first, because starved CPUs make all readers unwell. They would then all go to one holder.
+    is_full: bool,
     /// The candidate has failed a child lately, or its own download is slow.
     is_unwell: bool,
-    is_full: bool,
     closeness: Reverse<u8>,
     fit: Fit,
+    /// The candidate has not fetched a span with the next byte.
+    lacks_span: bool,
     /// The reader has measured a low throughput from this candidate in earlier reads.
     was_slow: bool,
     misses: u8,
@@ -60,11 +63,14 @@ struct Search<'a> {
     claim: &'a Claim,
     stripes: &'a [Stripe],
     racks: Racks<'a>,
+    /// The node that has fetched a span with the reader's next byte.
+    span_fetcher: Option<NodeId>,
 }
 
 /// Gives a source to each stripe of `node` that has none, and moves those that can do better.
 pub(super) fn decide(tree: &mut Tree, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) {
-    let both = Search { now, node, claim, stripes: &Stripe::BOTH, racks };
+    let span_fetcher = tree.span_fetcher(claim.stripes[0].position.max(claim.stripes[1].position));
+    let both = Search { now, node, claim, stripes: &Stripe::BOTH, racks, span_fetcher };
     if tree.members[&node].reads_origin() {
         tree.attach(node, Stripe::Odd, Some(Source::Origin));
         return both.leave_origin(tree);
@@ -336,6 +342,7 @@ impl Search<'_> {
             is_full: load + self.stripes.len() > MAX_LOAD,
             closeness: Reverse(closeness(&reader.rack, &member.rack)),
             fit,
+            lacks_span: self.span_fetcher != Some(node),
             was_slow: self.claim.slow.contains(&node),
             misses: member.misses,
             is_origin: self.claim.demand.origin_node == Some(node),

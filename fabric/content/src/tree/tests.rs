@@ -3,6 +3,7 @@ use naming::NodeId;
 use super::*;
 use crate::chunk::CHUNK_LEN;
 use crate::claim::Demand;
+use crate::span::{Location, Order, Query};
 
 fn id(node: u64) -> NodeId {
     NodeId::new(node).unwrap()
@@ -182,4 +183,68 @@ fn no_claims_make_a_cycle_or_name_an_avoided_node() {
             }
         }
     }
+}
+
+#[test]
+fn each_version_that_is_being_read_has_its_own_tree() {
+    let (mut trees, now) = (versions::Versions::new(1), Instant::now());
+    let mut join = |node, version| {
+        let claim = Claim { version, ..Claim::default() };
+        trees.tree_for(&claim).claim(now, id(node), &claim, &racks)[0].node().map_or(0, NodeId::get)
+    };
+    let (old, new) = (Some(1), Some(2));
+    assert_eq!([join(1, old), join(2, old)], [0, 1]);
+    assert_eq!([join(2, new), join(3, None), join(4, old)], [0, 2, 1]);
+}
+
+fn locate(
+    readers: &mut Readers,
+    node: u64,
+    chunks: std::ops::Range<u64>,
+    is_new_read: bool,
+) -> (Order, Option<Source>) {
+    let query =
+        Query { names: Vec::new(), range: chunks.start * CHUNK_LEN..chunks.end * CHUNK_LEN, is_new_read };
+    let Location { order, peer } = readers.tree.locate(readers.now, id(node), &query, &racks);
+    (order, peer)
+}
+
+#[test]
+fn the_first_reader_of_a_span_fetches_it_and_a_crowd_uses_the_tree() {
+    let readers = &mut Readers::new(false);
+    let (parent, holder) = (Some(Source::Parent(id(2))), Some(Source::Holder(id(2))));
+    readers.join(1);
+    assert_eq!(locate(readers, 2, 8..16, true), (Order::NoTree, Some(Source::Holder(id(1)))));
+    assert_eq!(locate(readers, 3, 8..16, true), (Order::PeerFirst, parent));
+    assert_eq!(locate(readers, 4, 8..16, true), (Order::TreeFirst, parent));
+    assert_eq!(locate(readers, 4, 12..16, false), (Order::TreeFirst, parent));
+    assert_eq!(locate(readers, 5, 12..16, true), (Order::NoTree, holder));
+    readers.now += 60 * PERIOD;
+    readers.join(1);
+    readers.join(101);
+    assert_eq!(locate(readers, 102, 8..16, true), (Order::TreeFirst, holder), "its own site comes first");
+    assert_eq!(locate(readers, 6, 8..16, true), (Order::PeerFirst, holder));
+    assert_eq!(locate(readers, 7, 10..20, true), (Order::TreeFirst, holder), "other borders");
+    assert_eq!(locate(readers, 7, 20..30, true), (Order::TreeFirst, None));
+}
+
+#[test]
+fn no_span_goes_past_a_node_that_may_have_the_whole_object() {
+    let (mut reading, mut listed) = (Readers::new(true), Readers::new(false));
+    reading.join(1);
+    listed.holders(&[1]);
+    for mut readers in [reading, listed] {
+        assert_eq!(locate(&mut readers, 2, 8..16, true), (Order::TreeFirst, None));
+    }
+}
+
+#[test]
+fn the_only_holder_is_spared_although_all_readers_are_slow() {
+    let mut readers = Readers::new(true);
+    readers.holders(&[1]);
+    for node in 2..=9 {
+        readers.join(node);
+        readers.claim(node, |claim| claim.stripes.iter_mut().for_each(|progress| progress.ceiling = Some(1)));
+    }
+    assert_eq!(readers.highest_load(), 4);
 }

@@ -9,6 +9,7 @@ use fabric_chunk::Stored;
 use fabric_content::claim::{Claim, Sources};
 use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
 use fabric_content::read::{Frame, Frames, RunError};
+use fabric_content::span::{Location, Query};
 use fabric_content::{Directory, Fault, Peers};
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
@@ -173,6 +174,16 @@ impl Peers for Network {
             Ok(to.content.routes().unwrap().answer(id(self.node), claim).await)
         };
         Box::pin(async move { self.call(to, within, answer).await? })
+    }
+
+    fn locate<'a>(
+        &'a self,
+        node: NodeId,
+        query: &'a Query,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Location, PeerError>> {
+        let to = self.other(node);
+        Box::pin(self.call(to, within, to.content.routes().unwrap().locate(id(self.node), query)))
     }
 
     fn read(self: Arc<Self>, node: NodeId, read: PeerRead, _: &Budget) -> Box<dyn Frames> {

@@ -1,7 +1,7 @@
 //! Passes the selected bytes of a response to the read engine, and makes a body of them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use axum::response::Response;
@@ -35,6 +35,7 @@ impl Reader {
             request: Arc::clone(request),
             selection: selection.clone(),
             is_authorized: AtomicBool::new(false),
+            route: OnceLock::new(),
         });
         let resolved = Resolved {
             object: selection.record.object.clone(),

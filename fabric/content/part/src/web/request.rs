@@ -11,7 +11,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::{Fault, FetchedFrom, Route, Stripe};
+use fabric_content::{FetchedFrom, Route, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
 use fabric_web::{Access, Freshness, Record, cookies, fields, hub, name, outcome};
@@ -23,6 +23,7 @@ use node_part::http::Peer;
 use super::exchange::Sender;
 use super::response::respond;
 use super::sites::{Site, Target};
+use super::spans::Spans;
 use super::spelling::Spelling;
 use crate::reply::{SOURCES, frame};
 
@@ -86,6 +87,7 @@ pub(crate) struct Request {
     pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
     pub(super) route: OnceLock<Route>,
+    pub(super) spans: Spans,
 }
 
 impl Request {
@@ -128,6 +130,7 @@ impl Request {
             can_fetch_alone: false,
             hops: Vec::new(),
             route: OnceLock::new(),
+            spans: Spans::default(),
         })
     }
 
@@ -145,6 +148,7 @@ impl Request {
             can_fetch_alone: false,
             hops: self.hops.clone(),
             route: OnceLock::new(),
+            spans: Spans::default(),
             ..*self
         })
     }
@@ -216,13 +220,6 @@ impl Request {
         let Selection { record, range, .. } = selection;
         let has_both = range.end > (range.start / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
         self.stripe.filter(|_| has_both && record.body.validator != Validator::Weak)
-    }
-
-    /// Tells the route that a peer's response was of no use. Returns `false` if the response came from the origin.
-    pub(super) fn blame(&self, from: FetchedFrom, fault: Fault) -> bool {
-        let FetchedFrom::Node(node) = from else { return false };
-        self.route.get().inspect(|route| route.report(node, fault));
-        true
     }
 
     /// Returns the label of the request's route. A path that any client has read with credentials stays hidden, as it does in `ls`.

@@ -2,15 +2,15 @@
 
 use std::mem::take;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::parallel::ConnectionLimit;
-use fabric_content::read::{self, PartError, Parts, ReadError, Run, Upstream};
+use fabric_content::read::{self, PartError, Parts, ReadError, Routed, Run, Upstream};
 use fabric_content::{Fault, FetchedFrom, OriginError, Route, Stripe};
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
@@ -40,6 +40,8 @@ pub(super) struct Source {
     pub(super) selection: Selection,
     /// Whether the client may get the bytes. Until then they may be outdated, and are not worth fetching without a reader.
     pub(super) is_authorized: AtomicBool,
+    /// The route of this version, once the request has one for its URL.
+    pub(super) route: OnceLock<Route>,
 }
 
 impl Upstream for Source {
@@ -63,7 +65,8 @@ impl Upstream for Source {
     }
 
     fn route(&self) -> Option<&Route> {
-        self.request.route.get()
+        let (route, Selection { record, range, .. }) = (self.request.route.get()?, &self.selection);
+        Some(self.route.get_or_init(|| route.for_version(record.body.version(), range.start).clone()))
     }
 
     fn outlives_readers(&self) -> bool {
@@ -178,7 +181,10 @@ impl Source {
                 (429 | 503, None) if attempt < ATTEMPTS => sleep(BACKOFF * (1 << attempt)).await,
                 (400 | 403 | 416 | 501, _) if take(&mut narrows) => {}
                 // A peer may have another version than the origin.
-                (200..300, _) if request.blame(from, Fault::Lacking) => {}
+                (200..300, _) => {
+                    let FetchedFrom::Node(node) = from else { break };
+                    self.route().inspect(|route| route.report(node, Fault::Lacking));
+                }
                 _ => break,
             }
         }
@@ -193,6 +199,10 @@ impl Source {
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let can_seek = has_ranges && !self.request.http.fixes_range();
         let (stripe, routed) = (response.extensions().get().copied(), response.extensions().get().copied());
+        // The request may have followed the route of another version.
+        if let Some((route, Routed(node))) = self.route().zip(routed) {
+            route.begin_at(node);
+        }
         Run {
             body: read::Body::Bytes(Box::new(Feed::of(response))),
             from,

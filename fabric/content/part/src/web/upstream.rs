@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::claim::{Demand, Source};
 use fabric_content::read::Routed;
+use fabric_content::span::{Location, Order};
 use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe};
 use fabric_web::{Sha256, decision, fields, outcome, write};
 use http_body_util::BodyExt as _;
@@ -89,7 +90,16 @@ impl Upstream {
         let Some(route) = self.route(request) else {
             return self.toward_origin(tunneled, Body::empty()).await;
         };
-        if let Some(fetched) = Box::pin(self.follow(route, tunneled, wanted)).await {
+        let route = match tunneled.by_name {
+            ByName::Version(version) => route.for_version(version, request.first_byte()),
+            _ => route.newest(),
+        };
+        let first_byte = (!request.is_from_peer).then(|| request.first_byte());
+        let location = match wanted {
+            Wanted::All(_) => Box::pin(request.spans.locate(route, tunneled.headers, first_byte)).await,
+            _ => Location::default(),
+        };
+        if let Some(fetched) = Box::pin(self.ask_peers(route, location, tunneled, wanted)).await {
             return Ok(fetched);
         }
         // The arbiter does not know that this request may pass a peer, and may have made that peer a child of this node. Its cache
@@ -97,7 +107,7 @@ impl Upstream {
         let tunneled = Tunneled { role: Role::Relay, ..tunneled };
         let (_waiting, is_routed) = (route.waiting(&Stripe::BOTH), route.uses(None, &Stripe::BOTH));
         let (mut response, from) = self.toward_origin(tunneled, Body::empty()).await?;
-        if is_routed {
+        if is_routed && location.order != Order::NoTree {
             response.extensions_mut().insert(Routed(None));
         }
         Ok((response, from))
@@ -215,6 +225,36 @@ impl Upstream {
         let route = self.content.routes()?.open(demand, request.first_byte())?;
         route.set_label(|present| request.label(present));
         Some(request.route.get_or_init(|| route))
+    }
+
+    /// Asks the tree and the peer of a span, in the order that the arbiter has named.
+    async fn ask_peers(
+        &self,
+        route: &Route,
+        location: Location,
+        tunneled: Tunneled<'_>,
+        wanted: Wanted,
+    ) -> Option<Fetched> {
+        if location.order == Order::TreeFirst
+            && let Some(fetched) = self.follow(route, tunneled, wanted).await
+        {
+            return Some(fetched);
+        }
+        if let Some(node) = location.node().filter(|node| !tunneled.request.hops.contains(node))
+            && tunneled.request.spans.is_first_try(tunneled.headers)
+        {
+            let role = if location.peer == Some(Source::Parent(node)) { Role::Parent } else { Role::Holder };
+            tokio::select! {
+                biased;
+                asked = self.ask_peer(node, Tunneled { role, stripe: None, ..tunneled }) => {
+                    if let Ok(response) = asked {
+                        return Some((response, FetchedFrom::Node(node)));
+                    }
+                }
+                () = route.silence_of(node) => {}
+            }
+        }
+        if location.order == Order::PeerFirst { self.follow(route, tunneled, wanted).await } else { None }
     }
 
     /// Asks the peers that a route names, until one has the response. `None`: the route leads to the origin, or this node

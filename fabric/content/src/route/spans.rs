@@ -1,0 +1,69 @@
+//! Asks the arbiter for the sources of a [span](crate::span), and watches a peer that the route has not named.
+
+use std::ops::Range;
+
+use naming::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::{CLAIM_TIMEOUT, Route, Routes, STALL};
+use crate::lock;
+use crate::span::{Location, MIN_SPAN, Query};
+use crate::topology::closeness;
+
+impl Routes {
+    /// Answers the query of another node.
+    pub async fn locate(&self, from: NodeId, query: &Query) -> Location {
+        self.arbiter.locate(&self.fabric, from, query).await
+    }
+
+    async fn send_query(&self, query: &Query) -> Option<Location> {
+        let (arbiter, _) = self.choose_arbiter(query.names.first()?);
+        if arbiter == self.fabric.this {
+            return Some(self.locate(arbiter, query).await);
+        }
+        self.fabric.peers.locate(arbiter, query, self.timeout(arbiter, CLAIM_TIMEOUT)).await.ok()
+    }
+}
+
+impl Route {
+    /// Returns the sources of a range. `is_new_read` is that of the [`Query`].
+    pub async fn locate(&self, range: Range<u64>, is_new_read: bool) -> Location {
+        let is_short = range.end.saturating_sub(range.start) < MIN_SPAN;
+        if is_short && !self.0.follower().has_passed_holders() || self.origin_node().is_some() {
+            return Location::default();
+        }
+        let query = Query { names: self.0.demand.names.clone(), range, is_new_read };
+        let location = self.0.routes.send_query(&query).await.unwrap_or_default();
+        let is_useful = location.node().is_some_and(|node| self.is_worth_asking(node));
+        Location { peer: location.peer.filter(|_| is_useful), ..location }
+    }
+
+    /// Whether a peer is up, and no farther away than the origin.
+    fn is_worth_asking(&self, node: NodeId) -> bool {
+        let Routes { fabric, experience, .. } = &*self.0.routes;
+        let Some((own, other)) = fabric.peers.rack(fabric.this).zip(fabric.peers.rack(node)) else {
+            return false;
+        };
+        node != fabric.this
+            && lock(experience).backed_off(Instant::now()).all(|silent| silent != node)
+            && self
+                .0
+                .demand
+                .origin_rack
+                .as_ref()
+                .is_none_or(|origin| closeness(&own, origin) <= closeness(&own, &other))
+    }
+
+    /// Waits until no bytes arrive, and a peer does not answer a ping.
+    pub async fn silence_of(&self, node: NodeId) {
+        let routes = &self.0.routes;
+        loop {
+            let began = Instant::now();
+            let is_stalled = || !self.0.follower().has_progress_since(began);
+            sleep(STALL).await;
+            if is_stalled() && routes.misses_ping(node).await && is_stalled() {
+                return routes.note_silent(node);
+            }
+        }
+    }
+}
