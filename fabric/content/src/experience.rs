@@ -15,10 +15,17 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const THROUGHPUT_TTL: Duration = Duration::from_secs(300);
 /// A peer is slow if its throughput is below this fraction of the best peer's.
 const SLOW_DIVISOR: u64 = 4;
+/// How long the delay of an answer counts, and the most delay that does.
+const DELAY_TTL: Duration = Duration::from_secs(10);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 
-/// Has at most one entry for each node of the fleet.
 #[derive(Default)]
-pub(crate) struct Experience(BTreeMap<NodeId, Peer>);
+pub(crate) struct Experience {
+    /// Has at most one entry for each node of the fleet.
+    peers: BTreeMap<NodeId, Peer>,
+    /// The longest recent delay of an answer, and its time.
+    delay: Option<(Duration, Instant)>,
+}
 
 #[derive(Default)]
 struct Peer {
@@ -39,7 +46,7 @@ impl Peer {
 impl Experience {
     /// Notes that a peer did not answer. Many requests may notice the same failure.
     pub(crate) fn failed(&mut self, now: Instant, node: NodeId) {
-        let peer = self.0.entry(node).or_default();
+        let peer = self.peers.entry(node).or_default();
         if !peer.is_backed_off(now) {
             peer.backoff_until = Some(now + MAX_BACKOFF.min(BACKOFF * (1 << peer.failures.min(8))));
             peer.failures = peer.failures.saturating_add(1);
@@ -47,29 +54,41 @@ impl Experience {
     }
 
     pub(crate) fn answered(&mut self, node: NodeId) {
-        if let Some(peer) = self.0.get_mut(&node) {
+        if let Some(peer) = self.peers.get_mut(&node) {
             (peer.failures, peer.backoff_until) = (0, None);
         }
     }
 
+    /// Notes that an answer took so much longer than a round trip.
+    pub(crate) fn delayed(&mut self, now: Instant, delay: Duration) {
+        if delay >= self.delay(now) {
+            self.delay = Some((delay.min(MAX_DELAY), now));
+        }
+    }
+
+    /// Returns the longest recent delay. Starved CPUs cause it, and must not make live peers count as dead.
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.delay.filter(|(_, at)| now < *at + DELAY_TTL).map_or(Duration::ZERO, |(delay, _)| delay)
+    }
+
     /// Notes that a peer answers no claims until it restarts.
     pub(crate) fn is_no_arbiter(&mut self, node: NodeId, epoch: u64) {
-        self.0.entry(node).or_default().no_arbiter_in = Some(epoch);
+        self.peers.entry(node).or_default().no_arbiter_in = Some(epoch);
     }
 
     pub(crate) fn may_arbitrate(&self, now: Instant, node: NodeId, epoch: u64) -> bool {
-        self.0.get(&node).is_none_or(|peer| !peer.is_backed_off(now) && peer.no_arbiter_in != Some(epoch))
+        self.peers.get(&node).is_none_or(|peer| !peer.is_backed_off(now) && peer.no_arbiter_in != Some(epoch))
     }
 
     pub(crate) fn measured(&mut self, now: Instant, node: NodeId, bytes_per_s: u64) {
-        let throughput = &mut self.0.entry(node).or_default().throughput;
+        let throughput = &mut self.peers.entry(node).or_default().throughput;
         let earlier = throughput.filter(|(_, at)| now < *at + THROUGHPUT_TTL);
         *throughput = Some((earlier.map_or(bytes_per_s, |(earlier, _)| earlier.midpoint(bytes_per_s)), now));
     }
 
     /// Returns the peers that are left alone now.
     pub(crate) fn backed_off(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        self.0.iter().filter(move |(_, peer)| peer.is_backed_off(now)).map(|(node, _)| *node)
+        self.peers.iter().filter(move |(_, peer)| peer.is_backed_off(now)).map(|(node, _)| *node)
     }
 
     /// Returns the slow peers, the slowest first.
@@ -79,7 +98,7 @@ impl Experience {
                 .filter(|(_, at)| now < *at + THROUGHPUT_TTL)
                 .map(|(throughput, _)| (throughput, *node))
         };
-        let mut peers: Vec<(u64, NodeId)> = self.0.iter().filter_map(measured).collect();
+        let mut peers: Vec<(u64, NodeId)> = self.peers.iter().filter_map(measured).collect();
         let best = peers.iter().map(|(throughput, _)| *throughput).max().unwrap_or_default();
         peers.retain(|(throughput, _)| *throughput < best / SLOW_DIVISOR);
         peers.sort_unstable();
@@ -87,7 +106,7 @@ impl Experience {
     }
 
     pub(crate) fn peers(&self) -> usize {
-        self.0.len()
+        self.peers.len()
     }
 }
 

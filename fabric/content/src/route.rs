@@ -29,7 +29,7 @@ use crate::{Stripe, lock};
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// How long a source may send nothing before it is pinged.
 const STALL: Duration = Duration::from_millis(200);
-/// The timeouts for a ping and for a claim, in addition to [`ROUND_TRIPS`].
+/// The timeouts for a ping and for a claim, in addition to [`ROUND_TRIPS`] with the longest recent delay.
 const PING_TIMEOUT: Duration = Duration::from_millis(600);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 const ROUND_TRIPS: u32 = 4;
@@ -166,11 +166,24 @@ impl Routes {
     }
 
     fn timeout(&self, node: NodeId, least: Duration) -> Duration {
-        least + ROUND_TRIPS * self.fabric.peers.round_trip(node)
+        least
+            + ROUND_TRIPS
+                * (self.fabric.peers.round_trip(node) + lock(&self.experience).delay(Instant::now()))
+    }
+
+    /// Notes the answer to a request that was sent at `began`.
+    fn note_answer(&self, node: NodeId, began: Instant) {
+        let delay = began.elapsed().saturating_sub(self.fabric.peers.round_trip(node));
+        lock(&self.experience).delayed(Instant::now(), delay);
     }
 
     async fn misses_ping(&self, node: NodeId) -> bool {
-        !self.fabric.peers.ping(node, self.timeout(node, PING_TIMEOUT)).await
+        let began = Instant::now();
+        let is_answered = self.fabric.peers.ping(node, self.timeout(node, PING_TIMEOUT)).await;
+        if is_answered {
+            self.note_answer(node, began);
+        }
+        !is_answered
     }
 
     /// Sends a claim to the object's arbiter, which is remembered in `arbiter`. `None` if the arbiter of a running read is silent once.
@@ -209,7 +222,12 @@ impl Routes {
         if node == self.fabric.this {
             return Ok(self.answer(node, claim).await);
         }
-        self.fabric.peers.claim(node, claim, self.timeout(node, CLAIM_TIMEOUT)).await
+        let began = Instant::now();
+        self.fabric
+            .peers
+            .claim(node, claim, self.timeout(node, CLAIM_TIMEOUT))
+            .await
+            .inspect(|_| self.note_answer(node, began))
     }
 
     fn choose_arbiter(&self, key: &Name) -> (NodeId, u64) {

@@ -8,6 +8,8 @@ use std::time::Duration;
 use fabric_content::arbiter::arbiter_of;
 use fabric_content::read::Intent;
 use fabric_content::{Content, OriginError};
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::world::{CHUNK_TIME, Faults, MAX_CHUNKS, Node, World, id, is_content_of};
@@ -220,4 +222,46 @@ fn long_a_crowd_of_1000_racks_costs_a_node_what_a_small_one_does() {
     let (small, large) = (check(10, 10), check(1000, 1));
     // The logarithm of the fleet grows threefold.
     assert!(large.0 <= 3 * small.0 && large.1 <= 3 * small.1, "{small:?} {large:?}");
+}
+
+/// One rack has the file, and eleven read it. Each node pauses again and again, for `mean_pause` on average.
+///
+/// Returns the copies from the holder and from the origin, and the time of the last rack in seconds.
+async fn starved(mean_pause: Duration, mut random: fastrand::Rng) -> [f64; 3] {
+    const CHUNKS: u64 = 64;
+    let specs = (0..12).map(|node| (node.to_string(), CHUNK_TIME / 10, CHUNK_TIME / 10)).collect();
+    let world = World::new(&mut random, Faults::none(), specs, CHUNKS as usize);
+    let read_at = |node: usize| read(world.clone(), node, world.nodes()[node].content.clone(), CHUNKS);
+    read_at(0).await.unwrap();
+    sleep(T).await;
+    for node in 0..world.nodes().len() {
+        let (world, mut random) = (world.clone(), random.fork());
+        tokio::spawn(async move {
+            loop {
+                let pause = mean_pause.mul_f64(-(1.0 - random.f64()).ln());
+                *world.nodes()[node].starved_until.lock().unwrap() = Instant::now() + pause;
+                sleep(pause + mean_pause / 3).await;
+            }
+        });
+    }
+    let readers =
+        (1..world.nodes().len()).map(|node| sleep(T.mul_f64(random.f64())).then(move |()| read_at(node)));
+    let last = try_join_all(readers).await.unwrap().into_iter().max().unwrap();
+    [
+        world.nodes()[0].up.chunks() / CHUNKS as f64,
+        world.origin_reads() as f64 / CHUNKS as f64 - 1.0,
+        last.as_secs_f64(),
+    ]
+}
+
+#[test]
+fn a_crowd_with_starved_cpus_spares_the_holder_and_the_origin() {
+    let run = |seed| crate::simulate(seed, async |random| starved(Duration::from_millis(300), random).await);
+    let runs: Vec<[f64; 3]> = crate::seeds(10).into_iter().map(run).collect();
+    let [holder, origin, last] =
+        [0, 1, 2].map(|figure| runs.iter().map(|run| run[figure]).sum::<f64>() / runs.len() as f64);
+    println!(
+        "starved CPUs, means: {holder:.2} copies from the holder, {origin:.2} from the origin, {last:.1} s"
+    );
+    assert!(holder <= 2.5 && origin <= 0.7);
 }

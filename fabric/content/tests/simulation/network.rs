@@ -66,6 +66,9 @@ pub(crate) async fn carry(links: &[&Link], nodes: &[&Node]) {
         if nodes.iter().any(|node| node.is_stopped()) {
             std::future::pending().await
         }
+        for node in nodes {
+            node.scheduled().await;
+        }
         sleep_until(links.iter().map(|link| link.queue()).max().unwrap()).await;
     }
 }
@@ -119,6 +122,8 @@ impl Network {
             if self.world.loses() || to.is_stopped() || self.this().is_stopped() {
                 std::future::pending().await
             }
+            self.this().scheduled().await;
+            to.scheduled().await;
             to.messages.fetch_add(1, Relaxed);
             answer.await
         };

@@ -97,6 +97,8 @@ pub(crate) struct Node {
     /// Counts what comes from other zones, and takes no time.
     pub(crate) across_zones: Link,
     stopped_at: Mutex<Option<Instant>>,
+    /// Until then the node gets no CPU time.
+    pub(crate) starved_until: Mutex<Instant>,
     pub(crate) is_old: AtomicBool,
     /// Requests that it has sent or answered, and the claims among those that it has answered.
     pub(crate) messages: AtomicU64,
@@ -110,6 +112,14 @@ impl Node {
 
     pub(crate) fn is_stopped_for(&self, time: Duration) -> bool {
         self.stopped_at.lock().unwrap().is_some_and(|at| at.elapsed() >= time)
+    }
+
+    /// Waits until the node gets CPU time.
+    pub(crate) async fn scheduled(&self) {
+        let until = *self.starved_until.lock().unwrap();
+        if until > Instant::now() {
+            tokio::time::sleep_until(until).await;
+        }
     }
 
     fn set_stopped(&self, is_stopped: bool) {
@@ -151,6 +161,7 @@ impl World {
                 down: Link::new(down),
                 across_zones: Link::new(Duration::ZERO),
                 stopped_at: Mutex::default(),
+                starved_until: Mutex::new(Instant::now()),
                 is_old: AtomicBool::new(false),
                 messages: AtomicU64::new(0),
                 claims: AtomicU64::new(0),
