@@ -23,6 +23,8 @@ use crate::shared::{Shared, guard};
 
 /// The timeout of a handshake, and of a request that has begun.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a handshake waits for its QUIC connection. The dialer has that first, and this end registers it on another thread.
+const QUIC_LAG: Duration = Duration::from_millis(500);
 /// The pause after the port could not be opened.
 const LISTEN_PAUSE: Duration = Duration::from_secs(5);
 /// The pause after a failed accept. Usually the process has no file descriptors left.
@@ -110,8 +112,17 @@ async fn admit(
     let is_named = |connection: &Arc<Connection>| {
         connection.peer == node && wire::token(&connection.quic) == Some(token)
     };
-    let connection = shared.connections().into_iter().find(is_named);
-    let connection = connection.ok_or_else(|| io::Error::other("it names no QUIC connection of its node"))?;
+    let find = async {
+        loop {
+            match shared.connections().into_iter().find(is_named) {
+                Some(connection) => return connection,
+                None => sleep(QUIC_LAG / 50).await,
+            }
+        }
+    };
+    let connection = timeout(QUIC_LAG, find)
+        .await
+        .map_err(|_| io::Error::other("it names no QUIC connection of its node"))?;
     tls.write_all(&[&[WELCOME][..], &[0; PADDING]].concat()).await?;
     tls.flush().await?;
     Ok((Box::new(tls.into()), connection))
