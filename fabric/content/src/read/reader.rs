@@ -215,6 +215,8 @@ impl Reader {
                     if self.last.contains(&rest.start) { rest.end.min(self.last.end) } else { rest.end };
                 self.failure = Some(transfer::fill(&read, rest.start..end));
             }
+            // The transfer of a short gap may have ended while this reader waited for the lock.
+            false if *attempts == 1 && read.cached_until(rest.start..rest.start + 1).await > rest.start => {}
             false => self.request_bytes(&read, rest).await?,
         }
         Ok(())
