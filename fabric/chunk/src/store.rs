@@ -27,7 +27,7 @@ pub trait Store: Send + Sync {
     fn room_ahead(&self) -> u64 {
         u64::MAX
     }
-    /// Waits until the disk has taken the chunks that came while it was behind.
+    /// Waits until the disk has accepted its backlog of writes.
     fn caught_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }

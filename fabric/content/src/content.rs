@@ -21,7 +21,7 @@ use crate::{Object, publish};
 
 /// The number of [queues](Lane) in which readers wait for memory. A hash of the origin picks one, so a hanging origin delays few others.
 const LANES: usize = 8;
-/// The chunks that a lane may load while the budget is used up.
+/// The number of chunks that each kind of read may still load at once when the buffer budget is exhausted.
 pub(crate) const LANE_SLOTS: usize = 4;
 /// A lane may take this fraction of the budget.
 const LANE_DIVISOR: u64 = 4;

@@ -109,7 +109,7 @@ pub trait Origin: Send + Sync {
     fn object(&self) -> &Object;
     /// Returns where the origin is.
     fn at(&self) -> OriginAt;
-    /// Returns the [page](crate::read::Framing::page) of its ranges.
+    /// Returns the [page size](crate::read::Framing::page) in bytes. Ranges from this origin are aligned to it.
     fn page(&self) -> u64 {
         CHUNK_LEN
     }
@@ -122,7 +122,7 @@ pub trait Origin: Send + Sync {
 pub enum OriginAt {
     /// On this node. No peer is asked.
     ThisNode,
-    /// On a server that answers sooner than a peer could. No peer is asked.
+    /// The origin has a lower latency than any peer, so reads go directly to it.
     Near,
     /// At another node, which is then the root of the distribution tree.
     Node(NodeId),

@@ -240,7 +240,7 @@ impl Routes {
 }
 
 impl Route {
-    /// Returns the route for one version of an object whose name has none. If it is a new one, it begins at the byte `position`.
+    /// Returns the route for one version of a URL. If there is none yet, creates one that begins at the byte offset `position`.
     pub fn for_version(&self, version: Digest, position: u64) -> &Self {
         let version = u64::from_le_bytes(version.as_bytes().first_chunk().copied().unwrap_or_default());
         let mut route = self;

@@ -14,7 +14,7 @@ use crate::claim::{Malformed, Source, WireSource, decode_names};
 /// The shortest span. A shorter range follows the tree, and is looked up only after holders have lacked bytes.
 pub const MIN_SPAN: u64 = 2 * CHUNK_LEN;
 
-/// A request for the [`Location`] of a span.
+/// Asks the arbiter where a node should get a large byte range. The answer is a [`Location`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
     /// The object's [names](crate::claim::Demand::names).

@@ -54,7 +54,7 @@ pub struct Tree {
     /// The large ranges that single nodes have fetched, the oldest first.
     spans: VecDeque<spans::Span>,
     /// Whether the nodes probably read the same bytes: one reads all of them, has a copy of unknown extent, or overlaps the span of
-    /// another. No further span then goes past the tree.
+    /// another. New ranges then follow the tree, and do not become spans.
     is_shared: bool,
     version: Option<u64>,
     /// Breaks ties, so that equal holders share the readers of different objects.
@@ -178,7 +178,7 @@ impl Tree {
         Self { salt, ..Self::default() }
     }
 
-    /// Returns the number of members. Four spans take the memory of one.
+    /// Returns the memory of the tree in units of one member. Four spans count as one member.
     pub fn size(&self) -> usize {
         self.members.len() + self.spans.len() / 4
     }

@@ -174,7 +174,7 @@ impl Store {
         running.call(move |disk| disk.has(name.as_name())).await
     }
 
-    /// Waits until the disk has taken the chunks that came while it was behind. Does not wait for a disk that is bypassed.
+    /// Waits until the disk has accepted its backlog of writes. Does not wait for a disk that is bypassed.
     pub async fn caught_up(&self) {
         while self.0.disk.as_ref().is_some_and(|running| running.disk.health.is_well())
             && !self.0.late.names().is_empty()

@@ -172,7 +172,7 @@ impl Progress {
         self.update(|coming| coming.range.start = next);
     }
 
-    /// Gives readers stored bytes. The transfer goes on at `next`.
+    /// Passes a newly cached segment to the waiting readers, and moves the transfer to the byte offset `next`.
     pub(super) fn advance(&self, segment: Segment, next: u64, memory: Memory) {
         self.download.plan().advance(self.number, segment, next, memory);
         self.download.arrived.notify_waiters();

@@ -19,7 +19,7 @@ use crate::{FetchedFrom, Object, lock};
 
 /// Extents of all objects that are listed in memory. The lists of other objects are read from the disk again.
 const MAX_EXTENTS: u64 = 1 << 19;
-/// The approximate memory of an extent.
+/// The approximate size of the index entry for one cached range.
 const BYTES_PER_EXTENT: u64 = 100;
 /// Maximum memory of the lists of extents.
 pub const EXTENT_BYTES: u64 = MAX_EXTENTS * BYTES_PER_EXTENT;

@@ -42,13 +42,13 @@ const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
 /// The shortest rest of a range for which a transfer splits into stripes.
 const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
-/// Gets the error that ends a transfer, before its readers wake up.
+/// Receives the error of a failed transfer. The error is sent before the waiting readers are woken.
 pub(super) type Failure = oneshot::Receiver<ReadError>;
 
 /// Begins a transfer with a run of plain bytes.
 pub(super) fn follow(read: &Arc<Read>, range: Range<u64>, run: Run, memory: Reservation) {
     let stripes: &[Option<Stripe>] = match run.stripe {
-        // A peer wants only this stripe.
+        // One transfer suffices if the run has both stripes, or if the reader is a peer that has requested only one.
         stripe if stripe.is_none() || read.resolved.stripe.is_some() => &[stripe],
         _ => &Stripe::BOTH.map(Some),
     };

@@ -88,7 +88,7 @@ impl Tree {
         around.max_by_key(|(_, span)| span.range.start).map(|(index, _)| index)
     }
 
-    /// Another span may have had these bytes. Or they came in short ranges, which the root collects.
+    /// Names one cache that the fetcher of a span tries before the origin: a node with an overlapping span, the root, or a holder.
     fn location_for_fetcher(&self, node: NodeId, position: u64) -> Location {
         let other = self.span_at(position, |fetcher| fetcher != node).map(|index| self.spans[index].fetcher);
         let holder =

@@ -97,7 +97,7 @@ pub(crate) struct Node {
     /// Counts what comes from other zones, and takes no time.
     pub(crate) across_zones: Link,
     stopped_at: Mutex<Option<Instant>>,
-    /// Until then the node gets no CPU time.
+    /// The end of the node's current pause, which simulates an overloaded CPU.
     pub(crate) starved_until: Mutex<Instant>,
     pub(crate) is_old: AtomicBool,
     /// Requests that it has sent or answered, and the claims among those that it has answered.
@@ -339,7 +339,7 @@ impl Origin for Server {
             world.network_delay().await;
             if world.0.origin_is_away.load(Relaxed) {
                 return frames
-                    .send(Err(OriginError::Unavailable("the origin is away".to_owned()).into()))
+                    .send(Err(OriginError::Unavailable("the origin is down".to_owned()).into()))
                     .await
                     .ok();
             }

@@ -16,7 +16,8 @@ use super::{BlockOrigin, Transfer};
 
 /// Maximum pause after which an open request goes on. DataNodes give up on a reader after eight minutes, by default.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// A request may exceed the read-ahead by this fraction of the bytes that the run has brought. That limits the waste if the reader leaves.
+/// A request to a DataNode may exceed the read-ahead by the bytes received so far, divided by this number.
+/// That limits the wasted bytes if the client disconnects.
 const GROWTH_DIVISOR: u64 = 2;
 
 impl Origin for BlockOrigin {
