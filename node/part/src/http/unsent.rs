@@ -4,28 +4,33 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The value of `TCP_NOTSENT_LOWAT` during the limit. Zero restores the system's default.
-const UNSENT_BYTES: u32 = 16 << 10;
+/// The value of `TCP_NOTSENT_LOWAT` for the first bytes of a response.
+const FIRST_UNSENT_BYTES: u32 = 16 << 10;
+/// The value of `TCP_NOTSENT_LOWAT` for its rest, which is written in larger pieces. Bytes in flight do not count.
+const LATER_UNSENT_BYTES: u32 = 512 << 10;
 
-/// An extension of a response: for so many bytes, its body is read only as fast as the client's TCP accepts it.
+/// An extension of a response: its body is read only as fast as the client's TCP accepts it, and so many first bytes in small pieces.
 #[derive(Clone, Copy, Debug)]
 pub struct OnDemand(pub u64);
 
-/// The bytes that a connection still sends on demand.
+/// The bytes that a connection still sends in small pieces. `None` if the response is not [`OnDemand`].
 #[derive(Clone, Default)]
-pub(super) struct Remaining(Arc<AtomicU64>);
+pub(super) struct Remaining(Arc<Mutex<Option<u64>>>);
 
 impl Remaining {
     pub(super) fn begin<B>(&self, response: &hyper::Response<B>) {
-        self.0.store(response.extensions().get().map_or(0, |OnDemand(bytes)| *bytes), Relaxed);
+        *self.lock() = response.extensions().get().map(|OnDemand(bytes)| *bytes);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -34,12 +39,13 @@ pub(super) struct Limited<Io> {
     io: Io,
     tcp: fn(&Io) -> &TcpStream,
     remaining: Remaining,
-    is_limited: bool,
+    /// The socket's `TCP_NOTSENT_LOWAT`. Zero is the system's default.
+    limit: u32,
 }
 
 impl<Io> Limited<Io> {
     pub(super) fn new(io: Io, tcp: fn(&Io) -> &TcpStream, remaining: Remaining) -> Self {
-        Self { io, tcp, remaining, is_limited: false }
+        Self { io, tcp, remaining, limit: 0 }
     }
 }
 
@@ -53,18 +59,20 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for Limited<Io> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let remaining = self.remaining.0.load(Relaxed);
-        if self.is_limited != (remaining > 0) {
-            self.is_limited = remaining > 0;
+        let remaining = *self.remaining.lock();
+        let limit = match remaining {
+            None => 0,
+            Some(0) => LATER_UNSENT_BYTES,
+            Some(_) => FIRST_UNSENT_BYTES,
+        };
+        if std::mem::replace(&mut self.limit, limit) != limit {
             // A system that refuses the option only buffers more.
-            _ = SockRef::from((self.tcp)(&self.io)).set_tcp_notsent_lowat(if self.is_limited {
-                UNSENT_BYTES
-            } else {
-                0
-            });
+            _ = SockRef::from((self.tcp)(&self.io)).set_tcp_notsent_lowat(limit);
         }
         let written = ready!(Pin::new(&mut self.io).poll_write_vectored(context, slices))?;
-        self.remaining.0.store(remaining.saturating_sub(written as u64), Relaxed);
+        if let Some(remaining) = self.remaining.lock().as_mut() {
+            *remaining = remaining.saturating_sub(written as u64);
+        }
         Poll::Ready(Ok(written))
     }
 
@@ -99,21 +107,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_limit_ends_after_its_bytes_or_with_the_next_response() {
+    async fn the_limit_rises_after_the_first_bytes_and_ends_with_the_next_response() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (tcp, remaining) =
             (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), Remaining::default());
         let mut connection = Limited::new(tcp, |tcp| tcp, remaining.clone());
-        let mut is_limited = async || {
+        let mut limit = async || {
             connection.write_all(b"abc").await.unwrap();
-            SockRef::from(&connection.io).tcp_notsent_lowat().unwrap() == UNSENT_BYTES
+            SockRef::from(&connection.io).tcp_notsent_lowat().unwrap()
         };
         let on_demand = hyper::Response::builder().extension(OnDemand(4)).body(()).unwrap();
         remaining.begin(&on_demand);
-        assert_eq!([is_limited().await, is_limited().await, is_limited().await], [true, true, false]);
+        assert_eq!(
+            [limit().await, limit().await, limit().await],
+            [FIRST_UNSENT_BYTES, FIRST_UNSENT_BYTES, LATER_UNSENT_BYTES]
+        );
         remaining.begin(&on_demand);
-        assert!(is_limited().await);
+        assert_eq!(limit().await, FIRST_UNSENT_BYTES);
         remaining.begin(&hyper::Response::new(()));
-        assert!(!is_limited().await);
+        assert_eq!(limit().await, 0);
     }
 }
