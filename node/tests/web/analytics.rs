@@ -83,6 +83,8 @@ fn long_a_scan_by_polars_serves_later_queries() {
 /// Reads a file of 96 MB in eight splits: directly, twice at node 0, and at node 1.
 fn read_splits(stream_type: &str) {
     let store = Store::empty();
+    // Up to 4 MiB of each abandoned response would count although they never leave the origin.
+    store.origin.use_small_buffers();
     store.shell.write("file", random(1, 96_000_005));
     let digest = &store.run(0, "boto3 put file; sha256sum file")[..64];
     let job = format!(
