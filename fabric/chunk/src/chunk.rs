@@ -45,6 +45,15 @@ impl PartialEq for Chunk {
     }
 }
 
+/// A range of a chunk on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Excerpt {
+    /// The bytes of the range.
+    pub bytes: Bytes,
+    /// The length of the whole chunk.
+    pub chunk_len: usize,
+}
+
 /// The place where a chunk was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {

@@ -6,14 +6,16 @@
 //! |---|---|
 //! | `chunk` | [`Chunk`], and where it is kept |
 //! | `buffer`, [`pages`] | the memory of chunks: a [`Buffer`] to fill, and the [`Lender`] of its pages |
+//! | [`placement`] | chooses the node or the drive for a segment of an object |
 //! | `store` | the trait [`Store`] |
 
 mod buffer;
 mod chunk;
 pub mod pages;
+pub mod placement;
 mod store;
 
 pub use buffer::Buffer;
-pub use chunk::{Chunk, Keep, MAX_CHUNK, Stored, Tier};
+pub use chunk::{Chunk, Excerpt, Keep, MAX_CHUNK, Stored, Tier};
 pub use pages::Lender;
 pub use store::Store;

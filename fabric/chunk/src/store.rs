@@ -1,9 +1,11 @@
 //! The trait of a node's store. Simulations implement it with a disk that is slow or fails.
 
+use std::ops::Range;
+
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 
-use crate::{Chunk, Keep, Stored, Tier};
+use crate::{Chunk, Excerpt, Keep, Stored, Tier};
 
 /// Chunks of this node.
 pub trait Store: Send + Sync {
@@ -15,6 +17,10 @@ pub trait Store: Send + Sync {
     }
     /// Returns a chunk from memory or disk. A damaged chunk is none.
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>>;
+    /// Reads a range of a chunk from disk, and does not keep it in memory. `None`: only [`get`](Self::get) may find these bytes.
+    fn excerpt<'a>(&'a self, _name: NameRef<'a>, _range: Range<usize>) -> BoxFuture<'a, Option<Excerpt>> {
+        Box::pin(async { None })
+    }
     /// Whether the chunk is certainly here. Does not read it.
     fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
     /// Whether the chunk is certainly not here. `false` if the disk does not answer.

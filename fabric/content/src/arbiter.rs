@@ -4,7 +4,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use naming::{Digest, Name, NodeId};
+use fabric_chunk::placement::{hash, mix};
+use naming::{Name, NodeId};
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::time::Instant;
@@ -86,7 +87,7 @@ impl Arbiter {
         if let Some(mut versions) = trees.get_mut(key) {
             return action(&mut versions);
         }
-        let mut versions = Versions::new(hash(key));
+        let mut versions = Versions::new(hash(key.as_bytes()));
         let result = action(&mut versions);
         trees.insert(key.clone(), versions);
         result
@@ -117,20 +118,8 @@ impl Arbiter {
 
 /// Returns the arbiter of an object among `nodes`. The function is part of the protocol between nodes.
 pub fn arbiter_of(key: &Name, nodes: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
-    let hash = hash(key);
-    nodes.into_iter().max_by_key(|node| mix(hash, *node))
-}
-
-fn hash(key: &Name) -> u64 {
-    u64::from_le_bytes(Digest::of(key.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default())
-}
-
-/// Returns the score of a node for a hash, by the finalizer of SplitMix64.
-pub(crate) fn mix(hash: u64, node: NodeId) -> u64 {
-    let mut bits = hash ^ node.get().wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
+    let hash = hash(key.as_bytes());
+    nodes.into_iter().max_by_key(|node| mix(hash, node.get()))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub const CHUNK_LEN: u64 = 1 << 20;
 /// Bytes that a bridge may append to a chunk.
 pub const MAX_APPENDIX: usize = 64 << 10;
 /// Bytes of the length in front of the data.
-const HEADER: usize = 4;
+pub(crate) const HEADER: usize = 4;
 /// Bytes of an appendix in front of its values.
 const APPENDIX_HEADER: usize = 5;
 
@@ -121,16 +121,8 @@ pub fn join(parts: &[(Bytes, Range<usize>)]) -> Option<Bytes> {
         if data.get(range.clone())?.is_empty() || appendix.first_chunk() != header {
             return None;
         }
-        if let Some([_, unit @ ..]) = header {
-            let unit = u32::from_be_bytes(*unit) as usize;
-            let end =
-                if range.end == data.len() { range.end.checked_next_multiple_of(unit)? } else { range.end };
-            if ![len, range.start, end].iter().all(|offset| offset.is_multiple_of(unit)) {
-                return None;
-            }
-            let values = &appendix[APPENDIX_HEADER..];
-            let width = values.len() / data.len().div_ceil(unit);
-            tail.extend_from_slice(&values[range.start / unit * width..end / unit * width]);
+        if header.is_some() {
+            tail.extend_from_slice(values(&appendix, data.len(), range, len)?);
         }
         len += range.len();
     }
@@ -140,6 +132,30 @@ pub fn join(parts: &[(Bytes, Range<usize>)]) -> Option<Bytes> {
     }
     joined.extend_from_slice(&tail);
     Some(joined.freeze())
+}
+
+/// Returns a chunk with `data`, which is the `range` of a chunk with this `appendix` and `len` bytes of data. `None` if that splits a unit.
+pub(crate) fn cut(data: &[u8], range: &Range<usize>, appendix: &[u8], len: usize) -> Option<Bytes> {
+    let tail = match appendix.get(..APPENDIX_HEADER) {
+        Some(header) => [header, values(appendix, len, range, 0)?].concat(),
+        None => Vec::new(),
+    };
+    let mut chunk = empty_with_appendix(data.len(), tail.len());
+    chunk.extend_from_slice(data);
+    chunk.extend_from_slice(&tail);
+    Some(chunk.freeze())
+}
+
+/// Returns the values for a `range` of `len` bytes of data, which moves to `offset` in another chunk. `None` if that splits a unit.
+fn values<'a>(appendix: &'a [u8], len: usize, range: &Range<usize>, offset: usize) -> Option<&'a [u8]> {
+    let ([_, unit @ ..], values) = appendix.split_first_chunk::<APPENDIX_HEADER>()?;
+    let unit = u32::from_be_bytes(*unit) as usize;
+    let end = if range.end == len { range.end.checked_next_multiple_of(unit)? } else { range.end };
+    if ![offset, range.start, end].iter().all(|offset| offset.is_multiple_of(unit)) {
+        return None;
+    }
+    let width = values.len() / len.div_ceil(unit);
+    values.get(range.start / unit * width..end / unit * width)
 }
 
 /// Returns where the data ends, if the chunk holds it all.

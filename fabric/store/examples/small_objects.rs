@@ -50,7 +50,7 @@ async fn main() {
     fs::create_dir(&folder).expect("the folder must be new, in an existing one");
     let capacity = capacity_mib.map_or(objects * (2 * size as u64 + 4096) + (1 << 30), |mib| mib << 20);
     let disk = DiskSettings { path: folder.clone(), capacity };
-    let (settings, before) = (Settings { memory: 0, disk: Some(disk.clone()) }, resident("VmRSS:"));
+    let (settings, before) = (Settings { memory: 0, disks: vec![disk] }, resident("VmRSS:"));
     let store = Store::open(settings.clone()).await.unwrap();
     println!("empty:    {:.0} MiB of memory", (resident("VmRSS:") - before) / MIB);
 
@@ -70,7 +70,7 @@ async fn main() {
     drop(store);
 
     let start = Instant::now();
-    let store = Store::open(settings).await.unwrap();
+    let store = Store::open(settings.clone()).await.unwrap();
     println!("start:    {:.2} s", start.elapsed().as_secs_f64());
     for number in (objects - kept / 2..objects).step_by(101) {
         assert_eq!(store.get(name(number, "v=1/seg=0").as_name()).await.unwrap().0.bytes.len(), size);
@@ -80,7 +80,7 @@ async fn main() {
     bypasses += store.status().disk.unwrap().bypasses;
     drop(store);
     println!("folder:   {:.0} MiB at most, of {:.0} MiB", peak as f64 / MIB, capacity as f64 / MIB);
-    let (memory, limit) = (resident("VmHWM:") - before, disk.max_memory() as f64);
+    let (memory, limit) = (resident("VmHWM:") - before, settings.disk_memory() as f64);
     println!("memory:   {:.0} MiB at most, of {:.0} MiB", memory / MIB, limit / MIB);
     println!("bypasses: {bypasses}");
     fs::remove_dir_all(&folder).unwrap();

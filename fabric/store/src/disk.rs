@@ -1,31 +1,20 @@
 //! Chunks on disk: regions in one file, and an index.
-//!
-//! Threads of their own do all of the I/O, so that a disk that hangs holds up nobody else:
-//!
-//! | thread | does |
-//! |---|---|
-//! | three readers | [`Job`]s: reading chunks, and questions to the index |
-//! | writer | appends chunks to the open region |
-//! | eviction | empties regions, and has their hot chunks written again |
-//! | care | probes a bypassed disk, and reads all chunks slowly to find damage |
 
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use naming::{Name, NameRef};
-use tokio::sync::{oneshot, watch};
 
-use crate::policy::History;
 use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
 
 mod attach;
 mod buffer;
 mod care;
+mod checksums;
 mod eviction;
 mod file;
 mod health;
@@ -36,25 +25,23 @@ mod queue;
 mod read;
 mod regions;
 mod row;
+mod shares;
+mod threads;
 mod write;
 
 pub(crate) use file::Device;
 pub use leaving::Leaving;
 pub use pins::{Pin, PinError};
 pub(crate) use queue::{Change, Why};
+pub use shares::Shares;
+pub(crate) use threads::{Job, Running};
 
 /// The folder of the index in the folder of the store.
 const INDEX: &str = "smartswitch-index";
 /// All that the store has in its folder.
 pub(crate) const FILES: [&str; 2] = [file::NAME, INDEX];
-/// Threads that read.
-const READERS: usize = 3;
-/// Jobs that wait for them at most.
-const MAX_JOBS: usize = 512;
-/// The memory of these jobs, of the chunks that are being read, and of the threads' stacks, roughly.
+/// The memory of the threads' stacks, roughly. The callers count the chunks that are being read.
 const READ_MEMORY: u64 = 6 << 20;
-/// While the store closes, it looks this often whether its threads have ended, or hang.
-const CLOSE_STEP: Duration = Duration::from_millis(1);
 
 /// Returns the most memory that a disk of this capacity takes.
 pub(crate) fn max_memory(capacity: u64) -> u64 {
@@ -65,15 +52,15 @@ pub(crate) fn max_memory(capacity: u64) -> u64 {
     threads + tables + index::max_memory(capacity) + pins::max_memory(capacity)
 }
 
-/// Puts a layer around the file. Tests inject faults with it.
-pub(crate) type Wrap = Box<dyn Fn(Box<dyn Device>) -> Box<dyn Device> + Send + Sync>;
+/// Puts a layer around the file in a folder. Tests inject faults with it.
+pub(crate) type Wrap = Arc<dyn Fn(&Path, Box<dyn Device>) -> Box<dyn Device> + Send + Sync>;
 
 /// Lengths and times. Tests choose smaller ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Tuning {
     /// The length of a region in bytes.
     pub(crate) region: u64,
-    /// The disk is bypassed if reading a chunk takes longer.
+    /// The disk is bypassed if it completes no read for so long.
     pub(crate) read_limit: Duration,
     /// The disk is bypassed if writing takes longer.
     pub(crate) write_limit: Duration,
@@ -110,7 +97,8 @@ pub(crate) struct Disk {
     index_condition: Mutex<index::Condition>,
     /// Empty until the disk could be opened.
     storage: OnceLock<attach::Storage>,
-    settings: DiskSettings,
+    pub(crate) settings: DiskSettings,
+    pub(crate) shares: Mutex<Shares>,
     wrap: Wrap,
     regions: regions::Regions,
     pins: pins::Pins,
@@ -123,71 +111,46 @@ pub(crate) struct Disk {
     pub(crate) epoch: AtomicU64,
     counting: Arc<Counting>,
     tuning: Tuning,
-    is_new: bool,
+    is_new: AtomicBool,
     /// The filesystem has no space for the file, so the disk has no chunks.
     has_no_space: AtomicBool,
 }
 
-type Job = Box<dyn FnOnce(&Disk) + Send>;
-
-/// A disk with its threads. They end when this is dropped.
-pub(crate) struct Running {
-    pub(crate) disk: Arc<Disk>,
-    /// `None` once the store is closed.
-    jobs: Mutex<Option<SyncSender<Job>>>,
-    /// Each thread has a receiver.
-    threads: watch::Sender<()>,
-}
-
 impl Disk {
-    /// Opens a disk. It is bypassed if that fails for a reason that may pass.
-    pub(crate) fn open(
+    /// Returns a disk that is still closed. Does no I/O.
+    pub(crate) fn new(
         settings: DiskSettings,
         tuning: Tuning,
         wrap: Wrap,
         counting: Arc<Counting>,
     ) -> Result<Self, OpenError> {
         file::check_capacity(&settings, tuning.region)?;
-        let mut disk = Self {
+        let regions = regions::Regions::new(file::regions_in(settings.capacity, tuning.region) as u32);
+        regions.reset(0);
+        Ok(Self {
             index: index::Index::new(settings.path.join(INDEX), settings.capacity),
             index_condition: Mutex::default(),
             storage: OnceLock::new(),
+            health: health::Health::opening(settings.path.clone()),
             settings,
+            shares: Mutex::default(),
             wrap,
-            regions: regions::Regions::new(0),
+            regions,
             pins: pins::Pins::default(),
             queue: queue::Queue::default(),
-            health: health::Health::default(),
             leaving: leaving::Departures::default(),
             news: tokio::sync::Notify::new(),
             epoch: AtomicU64::new(0),
             counting,
             tuning,
-            is_new: true,
+            is_new: AtomicBool::new(false),
             has_no_space: AtomicBool::new(false),
-        };
-        match disk.attach() {
-            Ok(()) => {
-                disk.is_new = disk.regions.totals().chunks == 0;
-                // A start may be slow.
-                disk.health.recover();
-            }
-            Err(problem) if problem.kind() == io::ErrorKind::ResourceBusy => {
-                return Err(OpenError::InUse { path: disk.settings.path });
-            }
-            Err(problem) if disk.has_no_space() => disk.health.fail(&problem),
-            Err(problem) => {
-                disk.is_new = false;
-                disk.counting.disk_errors.add(1);
-                disk.health.fail(&problem);
-            }
-        }
-        Ok(disk)
+        })
     }
 
     /// Whether it certainly had no chunks when it was opened.
     pub(crate) fn is_new(&self) -> bool {
-        self.is_new
+        self.is_new.load(Ordering::SeqCst)
     }
 
     pub(crate) fn has_no_space(&self) -> bool {
@@ -196,7 +159,7 @@ impl Disk {
 
     pub(crate) fn status(&self) -> DiskStatus {
         let totals = self.regions.totals();
-        let wanted = file::regions_in(self.settings.capacity, self.tuning.region);
+        let wanted = self.wanted_regions();
         DiskStatus {
             path: self.settings.path.clone(),
             capacity: totals.regions * self.tuning.region,
@@ -221,6 +184,10 @@ impl Disk {
     /// Returns the bytes of all regions. Unlike [`status`](Self::status), it does not wait for the table of pins.
     pub(crate) fn capacity(&self) -> u64 {
         self.regions.totals().regions * self.tuning.region
+    }
+
+    pub(crate) fn chunks(&self) -> u64 {
+        self.regions.totals().chunks
     }
 
     /// Returns the oldest chunks that are not published.
@@ -269,145 +236,5 @@ impl Disk {
         *condition = index::Condition::after(problem).max(*condition);
         drop(condition);
         self.health.fail(problem);
-    }
-}
-
-impl Running {
-    /// Starts the threads.
-    pub(crate) fn start(disk: Disk, history: Arc<History>) -> io::Result<Self> {
-        let (disk, threads) = (Arc::new(disk), watch::Sender::new(()));
-        let (jobs, waiting) = mpsc::sync_channel(MAX_JOBS);
-        let running = Self { disk, jobs: Mutex::new(Some(jobs)), threads };
-        let waiting = Arc::new(Mutex::new(waiting));
-        for _ in 0..READERS {
-            let waiting = Arc::clone(&waiting);
-            running.spawn("store-read", move |disk| work(disk, &waiting))?;
-        }
-        running.spawn("store-write", write::run)?;
-        running.spawn("store-evict", move |disk| eviction::run(disk, &history))?;
-        running.spawn("store-care", care::run)?;
-        Ok(running)
-    }
-
-    fn spawn(&self, name: &str, run: impl FnOnce(&Disk) + Send + 'static) -> io::Result<()> {
-        let (disk, alive) = (Arc::clone(&self.disk), self.threads.subscribe());
-        let run = move || {
-            run(&disk);
-            // In this order, because whoever waits for the threads wants the disk for itself.
-            drop(disk);
-            drop(alive);
-        };
-        thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
-    }
-
-    /// Lets a reader do `job`. Returns `None` if the disk is bypassed, busy or closed, or if the job fails or takes too
-    /// long.
-    pub(crate) async fn call<T: Send + 'static>(
-        &self,
-        job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
-    ) -> Option<T> {
-        self.call_within(self.disk.tuning.read_limit, job).await
-    }
-
-    /// The same as [`call`](Self::call) for a job with thousands of rows. It may take as long as a write.
-    pub(crate) async fn call_bulk<T: Send + 'static>(
-        &self,
-        job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
-    ) -> Option<T> {
-        self.call_within(self.disk.tuning.write_limit, job).await
-    }
-
-    async fn call_within<T: Send + 'static>(
-        &self,
-        limit: Duration,
-        job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
-    ) -> Option<T> {
-        if !self.disk.health.is_well() {
-            return None;
-        }
-        let (reply, answer) = oneshot::channel();
-        let job = Box::new(move |disk: &Disk| {
-            if reply.is_closed() {
-                return;
-            }
-            let operation = disk.health.start("reading", limit);
-            let result = job(disk);
-            drop(operation);
-            // The receiver may have given up.
-            _ = reply.send(result.inspect_err(|problem| disk.fail(problem)).ok());
-        });
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-        if let Err(TrySendError::Full(_)) = jobs.try_send(job) {
-            self.disk.counting.busy.add(1);
-            return None;
-        }
-        drop(jobs);
-        match tokio::time::timeout(limit, answer).await {
-            Ok(result) => result.ok().flatten(),
-            Err(_) => {
-                self.disk.counting.busy.add(1);
-                None
-            }
-        }
-    }
-
-    /// Ends the threads when they have written what waits. If the disk is bypassed, what waits is lost.
-    fn stop(&self) {
-        let disk = &self.disk;
-        let is_well = disk.health.is_well();
-        disk.queue.stop(!is_well);
-        disk.leaving.stop();
-        disk.health.stop();
-        if !is_well {
-            disk.regions.stop();
-        }
-        drop(self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take());
-        self.disk.news.notify_waiters();
-    }
-
-    /// Ends the threads, and gives the folder free. Does not wait for a disk that hangs.
-    pub(crate) async fn close(&self) {
-        self.stop();
-        while !self.has_ended() {
-            tokio::time::sleep(CLOSE_STEP).await;
-        }
-        self.release();
-    }
-
-    /// Whether there is nothing more to wait for.
-    fn has_ended(&self) -> bool {
-        self.threads.receiver_count() == 0 || self.disk.health.hangs()
-    }
-
-    fn release(&self) {
-        if self.threads.receiver_count() > 0 {
-            tracing::warn!("the store's disk hangs: what was to be written is lost");
-            return;
-        }
-        self.disk.index.close();
-        // The lock goes with the process in any case.
-        _ = self.disk.storage().and_then(|storage| storage.file.unlock());
-    }
-}
-
-impl Drop for Running {
-    /// Waits as [`close`](Self::close) does: RocksDB aborts a process that ends while threads use it.
-    fn drop(&mut self) {
-        self.stop();
-        while !self.has_ended() {
-            thread::sleep(CLOSE_STEP);
-        }
-        self.release();
-    }
-}
-
-/// Does jobs until the store is closed.
-fn work(disk: &Disk, jobs: &Mutex<Receiver<Job>>) {
-    loop {
-        let job = jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        match job {
-            Ok(job) => job(disk),
-            Err(_) => return,
-        }
     }
 }

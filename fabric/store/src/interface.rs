@@ -1,9 +1,11 @@
 //! [`Store`] as `fabric-content` sees it.
 
+use std::ops::Range;
+
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 
-use crate::{Chunk, Keep, Store, Stored, Tier};
+use crate::{Chunk, Excerpt, Keep, Store, Stored, Tier};
 
 impl fabric_chunk::Store for Store {
     fn room_ahead(&self) -> u64 {
@@ -20,6 +22,10 @@ impl fabric_chunk::Store for Store {
 
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>> {
         Box::pin(self.get(name))
+    }
+
+    fn excerpt<'a>(&'a self, name: NameRef<'a>, range: Range<usize>) -> BoxFuture<'a, Option<Excerpt>> {
+        Box::pin(self.excerpt(name, range))
     }
 
     fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {

@@ -1,7 +1,7 @@
 //! A node's chunks of immutable content: in memory, and on an NVMe disk.
 //!
 //! It is a cache: whatever is damaged, too old or too much is thrown away, and content is fetched again. It never
-//! returns a wrong byte: chunks from disk are checked against their digest.
+//! returns a wrong byte: chunks from disk are checked against their checksums or their digest.
 //!
 //! It does not fetch, and knows no other nodes. It says which chunks should be [published](Store::unpublished), and
 //! which [leave](Store::leaving).
@@ -15,18 +15,21 @@
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
 //! | `hashing` | computes digests beside transfers |
-//! | `disk` | the chunks on disk: threads, and what they share |
+//! | `drives` | several drives as one disk |
+//! | `disk`, `disk::threads` | the chunks on one drive, and the threads that do its I/O |
 //! | `disk::attach` | opens file and index, and throws away a damaged index |
 //! | `disk::file` | the file of regions, and the trait for disks |
 //! | `disk::index`, `disk::row` | which chunk is where, in RocksDB |
 //! | `disk::regions` | which regions are free, written and read |
 //! | `disk::queue`, `disk::write` | from [`Store::put`] to the disk |
-//! | `disk::read`, `disk::buffer` | from the disk to [`Store::get`] |
+//! | `disk::read`, `disk::buffer`, `disk::checksums` | from the disk to [`Store::get`] |
 //! | `disk::eviction`, `disk::leaving` | makes space, and tells which names go |
+//! | `disk::shares` | limits origins to shares of the disk |
 //! | `disk::pins` | chunks that eviction must keep until a time |
 //! | `disk::health`, `disk::care` | bypasses a disk that fails, probes it, and looks for damage |
 
 mod disk;
+mod drives;
 mod hashing;
 mod interface;
 mod late;
@@ -39,8 +42,8 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use disk::{Leaving, Pin, PinError};
-pub use fabric_chunk::{Buffer, Chunk, Keep, Lender, MAX_CHUNK, Stored, Tier};
+pub use disk::{Leaving, Pin, PinError, Shares};
+pub use fabric_chunk::{Buffer, Chunk, Excerpt, Keep, Lender, MAX_CHUNK, Stored, Tier};
 pub use hashing::hash_beside;
 pub use settings::{DiskSettings, OpenError, Settings};
 pub use status::{Counters, DiskStatus, MemoryStatus, Status};

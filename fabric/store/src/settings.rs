@@ -11,11 +11,27 @@ use crate::{disk, late, space};
 pub struct Settings {
     /// Memory for chunks in bytes.
     pub memory: u64,
-    /// `None` keeps chunks in memory only.
-    pub disk: Option<DiskSettings>,
+    /// One for each drive. Without any, chunks are kept in memory only.
+    pub disks: Vec<DiskSettings>,
 }
 
-/// The settings of the disk.
+impl Settings {
+    /// Returns the sum of the drives' capacities.
+    pub fn disk_capacity(&self) -> u64 {
+        self.disks.iter().fold(0, |sum, disk| sum.saturating_add(disk.capacity))
+    }
+
+    /// Returns the most resident memory in bytes that full drives add to [`memory`](Self::memory): the write queues, the caches and
+    /// buffers of the indexes, pins, and the history of uses. A store takes it as it fills, and most of it only under load.
+    pub fn disk_memory(&self) -> u64 {
+        match self.disks.iter().map(|disk| disk::max_memory(disk.capacity)).sum() {
+            0_u64 => 0,
+            drives => drives + History::max_memory(self.disk_capacity()) + late::MAX_BYTES,
+        }
+    }
+}
+
+/// The settings of one drive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSettings {
     /// A folder for this store alone. It is created if it is missing.
@@ -26,12 +42,6 @@ pub struct DiskSettings {
 }
 
 impl DiskSettings {
-    /// Returns the most resident memory in bytes that a full disk adds to [`Settings::memory`]: the write queue, the caches and buffers
-    /// of the index, pins, and the history of uses. A store takes it as it fills, and most of it only under load.
-    pub fn max_memory(&self) -> u64 {
-        disk::max_memory(self.capacity) + History::max_memory(self.capacity) + late::MAX_BYTES
-    }
-
     /// Checks that the filesystem has the capacity.
     ///
     /// # Errors

@@ -10,8 +10,10 @@ use serde::Serialize;
 pub struct Status {
     /// The chunks in memory.
     pub memory: MemoryStatus,
-    /// The chunks on disk. `None` if there should be no disk.
+    /// The sum of all drives, with the path of the first. It is bypassed if all of them are. `None` without drives.
     pub disk: Option<DiskStatus>,
+    /// Each drive.
+    pub drives: Vec<DiskStatus>,
     /// What happened since the start.
     pub counters: Counters,
 }
@@ -56,6 +58,26 @@ pub struct DiskStatus {
     pub bypasses: u64,
 }
 
+impl DiskStatus {
+    /// Adds another drive.
+    pub(crate) fn merge(self, other: Self) -> Self {
+        Self {
+            path: self.path,
+            capacity: self.capacity + other.capacity,
+            bytes: self.bytes + other.bytes,
+            used_bytes: self.used_bytes + other.used_bytes,
+            chunks: self.chunks + other.chunks,
+            pinned_bytes: self.pinned_bytes + other.pinned_bytes,
+            max_pinned_bytes: self.max_pinned_bytes + other.max_pinned_bytes,
+            regions: self.regions + other.regions,
+            free_regions: self.free_regions + other.free_regions,
+            is_short_of_space: self.is_short_of_space || other.is_short_of_space,
+            bypassed: other.bypassed.and(self.bypassed),
+            bypasses: self.bypasses + other.bypasses,
+        }
+    }
+}
+
 macro_rules! counters {
     ($($(#[$documentation:meta])* $name:ident,)*) => {
         /// What happened since the start.
@@ -94,11 +116,15 @@ counters! {
     not_kept,
     /// Chunks that left the disk to make space.
     evicted,
+    /// Bytes that were fetched again after their eviction, as far as the history remembers.
+    refetched_bytes,
+    /// Regions whose pins have ended early, because the disk was full of pinned chunks.
+    unpinned_regions,
     /// Chunks on disk whose bytes were wrong. They are gone.
     damaged,
     /// Chunks that were checked in the background.
     scrubbed,
-    /// Reads that were given up, because the disk had too many to do.
+    /// Reads that were given up, because the disk was bypassed while they waited.
     busy,
     /// Operations of the disk that failed.
     disk_errors,

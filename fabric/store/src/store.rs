@@ -1,30 +1,28 @@
 //! The store: memory in front of the disk.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
-use std::{future, io, thread};
 
+use futures_util::future::{join_all, try_join_all};
 use naming::{Name, NameRef};
-use tokio::sync::oneshot;
 
-use crate::disk::{Change, Disk, Running, Tuning, Why, Wrap};
+use crate::disk::{Change, Disk, Job, Running, Tuning, Wrap};
+use crate::drives::{Drives, RETRY};
 use crate::hashing::hash_beside;
 use crate::late::Late;
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
 use crate::status::Counting;
 use crate::{
-    Chunk, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings, Status, Stored, Tier,
+    Chunk, DiskStatus, Excerpt, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings,
+    Shares, Status, Stored, Tier,
 };
 
-/// The pause before a question to a disk that is bypassed or busy is asked again.
-const RETRY: Duration = Duration::from_millis(200);
 /// The pause before a disk that is writing is looked at again.
 const POLL: Duration = Duration::from_millis(10);
-/// Rows of the index that one job reads. A job that takes too long makes the store bypass its disk.
-const PAGE: usize = 4096;
 
 /// A node's chunks of immutable content. Clones are the same store.
 #[derive(Clone)]
@@ -43,7 +41,9 @@ struct Inner {
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
     late: Late,
-    disk: Option<Running>,
+    drives: Drives,
+    /// See [`Store::is_new`].
+    is_new: bool,
     counting: Arc<Counting>,
     /// Removals so far.
     removals: AtomicU64,
@@ -55,40 +55,33 @@ impl Store {
     /// # Errors
     /// If the capacity is too small, or the folder is in use.
     pub async fn open(settings: Settings) -> Result<Self, OpenError> {
-        Self::open_with(settings, Tuning::default(), Box::new(|device| device)).await
+        Self::open_with(settings, Tuning::default(), Arc::new(|_, device| device)).await
     }
 
     pub(crate) async fn open_with(settings: Settings, tuning: Tuning, wrap: Wrap) -> Result<Self, OpenError> {
         let counting = Arc::new(Counting::default());
-        let capacity = settings.disk.as_ref().map_or(0, |disk| disk.capacity).max(settings.memory);
-        let history = Arc::new(History::new(capacity));
-        let disk = match settings.disk.clone() {
-            None => None,
-            Some(disk) => {
-                let (reply, opened) = oneshot::channel();
-                let (counting, history) = (Arc::clone(&counting), Arc::clone(&history));
-                let failed = move |path, problem| OpenError::Threads { path, problem };
-                let path = disk.path.clone();
-                // Takes a while if there are many chunks.
-                let open = move || {
-                    let path = disk.path.clone();
-                    let running = Disk::open(disk, tuning, wrap, counting).and_then(|disk| {
-                        Running::start(disk, history).map_err(|problem| failed(path, problem))
-                    });
-                    // Whoever wanted the store may be gone.
-                    _ = reply.send(running);
-                };
-                let thread = thread::Builder::new().name("store-open".to_owned()).spawn(open);
-                thread.map_err(|problem| failed(path.clone(), problem))?;
-                Some(opened.await.map_err(|problem| failed(path, io::Error::other(problem)))??)
-            }
-        };
+        let history = Arc::new(History::new(settings.disk_capacity().max(settings.memory)));
+        let mut opening = Vec::new();
+        for disk in &settings.disks {
+            let disk = Disk::new(disk.clone(), tuning.clone(), Arc::clone(&wrap), Arc::clone(&counting))?;
+            opening.push(Running::open(disk, Arc::clone(&history)));
+        }
+        let drives = Drives(try_join_all(opening).await?);
+        let is_new = drives.disks().all(Disk::is_new);
         let memory = Memory::new(settings.memory);
         let (prefetches, late, removals) = (Arc::default(), Late::default(), AtomicU64::new(0));
-        let store = Arc::new(Inner { settings, memory, history, prefetches, late, disk, counting, removals });
-        if store.disk.is_some() {
-            tokio::spawn(catch_up(Arc::downgrade(&store)));
-        }
+        let store = Arc::new(Inner {
+            settings,
+            memory,
+            history,
+            prefetches,
+            late,
+            drives,
+            is_new,
+            counting,
+            removals,
+        });
+        tokio::spawn(maintain(Arc::downgrade(&store)));
         Ok(Self(store))
     }
 
@@ -112,12 +105,7 @@ impl Store {
     }
 
     fn peek(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
-        let waiting = || match self.0.disk.as_ref()?.disk.queue.get(name)? {
-            // It is on disk, or gone.
-            Change::Put(_, Why::Hot) | Change::Remove => None,
-            Change::Put(chunk, _) => Some(chunk),
-        };
-        self.0.memory.get(key, name).or_else(waiting)
+        self.0.memory.get(key, name).or_else(|| self.0.drives.queued(name))
     }
 
     /// Returns a chunk from memory or disk. What comes from disk was checked, and is in memory from then on.
@@ -126,7 +114,7 @@ impl Store {
             return Some((chunk, Tier::Memory));
         }
         let removals = self.0.removals.load(Ordering::SeqCst);
-        let found = self.read(name).await;
+        let found = self.0.drives.find(Job::Read, name, Disk::read).await.flatten();
         let Inner { memory, counting, .. } = &*self.0;
         let Some(chunk) = found else {
             counting.misses.add(1);
@@ -142,13 +130,14 @@ impl Store {
         Some((chunk, Tier::Disk))
     }
 
-    async fn read(&self, name: NameRef<'_>) -> Option<Chunk> {
-        let running = self.0.disk.as_ref()?;
-        if running.disk.queue.get(name) == Some(Change::Remove) {
-            return None;
-        }
-        let name = name.to_name();
-        running.call(move |disk| disk.read(name.as_name())).await.flatten()
+    /// Reads and checks a range of a chunk on disk, without the rest. `None`: only [`get`](Self::get) may find these bytes.
+    pub async fn excerpt(&self, name: NameRef<'_>, range: Range<usize>) -> Option<Excerpt> {
+        let excerpt =
+            self.0.drives.find(Job::Read, name, move |disk, name| disk.read_excerpt(name, &range)).await??;
+        self.0.counting.disk_hits.add(1);
+        // Unlike a whole chunk from disk, it is not read from memory afterwards.
+        self.0.note_read(Key::of(name), Tier::Memory);
+        Some(excerpt)
     }
 
     /// Whether the store certainly does not have a chunk. `false` if the disk is bypassed or does not answer.
@@ -169,16 +158,13 @@ impl Store {
         if self.is_in_memory(name) {
             return Some(true);
         }
-        let Some(running) = self.0.disk() else { return Some(false) };
-        let name = name.to_name();
-        running.call(move |disk| disk.has(name.as_name())).await
+        let found = self.0.drives.find(Job::Lookup, name, |disk, name| Ok(disk.has(name)?.then_some(())));
+        Some(found.await?.is_some())
     }
 
     /// Waits until the disk has accepted its backlog of writes. Does not wait for a disk that is bypassed.
     pub async fn caught_up(&self) {
-        while self.0.disk.as_ref().is_some_and(|running| running.disk.health.is_well())
-            && !self.0.late.names().is_empty()
-        {
+        while self.0.drives.healthy().next().is_some() && !self.0.late.names().is_empty() {
             tokio::time::sleep(POLL).await;
             self.0.write_late();
         }
@@ -187,7 +173,7 @@ impl Store {
     /// Keeps a chunk. Never waits. If the disk is behind or bypassed, the chunk is counted, and in memory only until the disk has
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
-        if keep == Keep::Disk && self.0.disk.is_some() && !chunk.has_digest() {
+        if keep == Keep::Disk && !self.0.drives.is_empty() && !chunk.has_digest() {
             // The disk's single writer would otherwise do it.
             let chunk = chunk.clone();
             hash_beside(chunk.bytes.len(), move || _ = chunk.digest());
@@ -195,6 +181,10 @@ impl Store {
         let fits = chunk.bytes.len() <= MAX_CHUNK;
         let key = Key::of(name.as_name());
         let used = self.0.note_prefetch(key).unwrap_or_else(|| self.0.history.put(key));
+        let was_evicted = used.has_left_disk || self.0.drives.is_empty() && used.is_return();
+        if keep == Keep::Disk && was_evicted && self.0.memory.get(key, name.as_name()).is_none() {
+            self.0.counting.refetched_bytes.add(chunk.bytes.len() as u64);
+        }
         self.0.memory.put(key, name.clone(), chunk.clone(), used);
         if keep == Keep::Disk && !self.0.write(&name, chunk) {
             if fits {
@@ -207,7 +197,7 @@ impl Store {
     /// Returns a number that grows as the disk turns over. Whoever uses a decoded copy of a chunk [restores](Self::restore) the chunk
     /// once in each epoch.
     pub fn epoch(&self) -> u64 {
-        self.0.disk.as_ref().map_or(0, |running| running.disk.epoch.load(Ordering::Relaxed))
+        self.0.drives.disks().map(|disk| disk.epoch.load(Ordering::Relaxed)).max().unwrap_or(0)
     }
 
     /// Writes a chunk again if the disk has lost it. Counts as no use, unless the chunk has to wait in memory for the disk.
@@ -233,8 +223,7 @@ impl Store {
     /// # Errors
     /// Without a disk, or if pins would take more than [their share](crate::DiskStatus::max_pinned_bytes).
     pub async fn pin(&self, prefix: Name, length: u64) -> Result<Pin, PinError> {
-        let running = self.0.disk().ok_or(PinError::NoDisk)?;
-        running.call(move |disk| disk.pin(prefix, length)).await.ok_or(PinError::Unavailable)?
+        self.0.drives.pin(prefix, length).await
     }
 
     /// Lets a pin hold for at least `time` from now, also after a restart. Removing its chunks [by prefix](Self::remove_below) ends it.
@@ -242,21 +231,20 @@ impl Store {
     /// # Errors
     /// If the disk does not answer, or the pin has ended in that way.
     pub async fn keep_pin(&self, pin: Pin, time: Duration) -> Result<(), PinError> {
-        let running = self.0.disk().ok_or(PinError::NoDisk)?;
         // The clock of pins has whole seconds.
-        let keep = move |disk: &Disk| disk.keep_pin(&pin.prefix, time.as_secs().saturating_add(1));
-        (running.call(keep).await == Some(true)).then_some(()).ok_or(PinError::Unavailable)
+        self.0.drives.keep_pin(pin, time.as_secs().saturating_add(1)).await
     }
 
     /// Returns the time until which a chunk is pinned, in seconds since 1970.
     pub fn pinned_until(&self, name: NameRef<'_>) -> Option<u64> {
-        self.0.disk.as_ref()?.disk.pinned_until(name)
+        self.0.drives.disks().filter_map(|disk| disk.pinned_until(name)).max()
     }
 
     /// Whether a chunk is on disk, and is not being evicted. If it is not, it is written if the store still has it: ask again later.
     pub async fn persist(&self, name: &Name) -> bool {
-        let (Some(running), wanted) = (&self.0.disk, name.clone()) else { return false };
-        if running.call(move |disk| disk.keeps(wanted.as_name())).await == Some(true) {
+        let kept =
+            self.0.drives.find(Job::Lookup, name.as_name(), |disk, name| Ok(disk.keeps(name)?.then_some(())));
+        if kept.await.flatten().is_some() {
             return true;
         }
         if let Some((chunk, _)) = self.get(name.as_name()).await {
@@ -267,8 +255,25 @@ impl Store {
 
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted. Readers fetch no further ahead.
     pub fn room_ahead(&self) -> u64 {
-        let disk = self.0.disk.as_ref().map_or(0, |running| running.disk.capacity());
-        self.0.memory.passing_room().max(disk / 100 * PASSING_PERCENT)
+        let disk: u64 = self.0.drives.disks().map(Disk::capacity).sum();
+        self.room_in_memory().max(disk / 100 * PASSING_PERCENT)
+    }
+
+    /// Like [`room_ahead`](Self::room_ahead), for chunks that are kept in memory only.
+    pub fn room_in_memory(&self) -> u64 {
+        self.0.memory.passing_room()
+    }
+
+    /// Returns the space for chunks on the drives that are not bypassed.
+    pub fn healthy_capacity(&self) -> u64 {
+        self.0.drives.healthy().map(|drive| drive.disk.capacity()).sum()
+    }
+
+    /// Replaces the limits of origins. One that is beyond its share of a full drive evicts only its own chunks.
+    pub fn set_shares(&self, shares: &Shares) {
+        for disk in self.0.drives.disks() {
+            disk.shares.lock().unwrap_or_else(PoisonError::into_inner).clone_from(shares);
+        }
     }
 
     /// Removes a chunk that is damaged or wrong.
@@ -278,7 +283,7 @@ impl Store {
         self.0.memory.remove(key);
         let mut late = self.0.late.names();
         late.remove(name);
-        if let Some(Running { disk, .. }) = self.0.disk() {
+        for Running { disk, .. } in self.0.drives.allocated() {
             disk.queue.remove(name.to_name());
         }
         drop(late);
@@ -287,7 +292,7 @@ impl Store {
     }
 
     /// Removes all chunks and pins whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
-    /// the disk does not answer.
+    /// a drive does not answer. The other drives are purged even then.
     pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
         self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await
     }
@@ -303,16 +308,24 @@ impl Store {
         let prefixes: Vec<&Name> = prefixes.iter().filter(is_outermost).collect();
         let mut names: BTreeSet<Name> = self.names_in_memory().filter(&is_below).collect();
         names.iter().for_each(|name| self.remove(name.as_name()));
-        if let Some(running) = self.0.disk() {
-            running.call(move |disk| disk.unpin(is_below)).await?;
+        let mut is_done = true;
+        for drive in Vec::from_iter(self.0.drives.allocated()) {
+            let is_below = is_below.clone();
+            is_done &= drive.call(Job::Lookup, move |disk| disk.unpin(is_below)).await.is_some()
+                && self.purge(drive, &prefixes, &mut names).await.is_some();
         }
-        while let Some(running) = self.0.disk() {
+        is_done.then_some(names.len() as u64)
+    }
+
+    /// Removes the chunks below some prefixes from a drive, and adds them to `names`.
+    async fn purge(&self, running: &Running, prefixes: &[&Name], names: &mut BTreeSet<Name>) -> Option<()> {
+        loop {
             let mut stored = Vec::new();
-            for prefix in &prefixes {
-                stored.extend(self.try_list(prefix.as_name(), usize::MAX).await?);
+            for prefix in prefixes {
+                stored.extend(running.list(prefix.as_name(), usize::MAX).await?);
             }
             if stored.is_empty() {
-                break;
+                return Some(());
             }
             for Stored { name, .. } in stored {
                 // A full queue takes the removal in a later round.
@@ -323,7 +336,6 @@ impl Store {
             }
             tokio::time::sleep(POLL).await;
         }
-        Some(names.len() as u64)
     }
 
     /// Returns the names in memory and on disk that begin with `prefix`, or `None` if the disk does not answer.
@@ -336,45 +348,24 @@ impl Store {
 
     /// Returns the names in memory, and those that wait for the disk.
     fn names_in_memory(&self) -> impl Iterator<Item = Name> {
-        self.0.memory.names().chain(self.0.disk.iter().flat_map(|running| running.disk.queue.names()))
+        self.0.memory.names().chain(self.0.drives.disks().flat_map(|disk| disk.queue.names()))
     }
 
     /// Returns chunks on disk that are not [marked](Self::mark_published) as published, the oldest first. Waits until
     /// there is one. Never returns without a disk.
     pub async fn unpublished(&self, limit: usize) -> Vec<Stored> {
-        let Some(running) = &self.0.disk else { return future::pending().await };
-        loop {
-            let news = running.disk.news.notified();
-            tokio::pin!(news);
-            news.as_mut().enable();
-            match running.call_bulk(move |disk| disk.unpublished(limit.max(1))).await {
-                Some(stored) if !stored.is_empty() => return stored,
-                Some(_) => news.await,
-                None => tokio::time::sleep(RETRY).await,
-            }
-        }
+        self.0.drives.unpublished(limit.max(1)).await
     }
 
     /// Notes that chunks are published. If the disk is bypassed, they are told again later.
     pub async fn mark_published(&self, names: &[Name]) {
-        let Some(running) = &self.0.disk else { return };
-        let names: Arc<[Name]> = names.into();
-        while running.disk.health.is_well() {
-            let names = Arc::clone(&names);
-            if running.call_bulk(move |disk| disk.mark_published(&names)).await.is_some() {
-                return;
-            }
-            tokio::time::sleep(RETRY).await;
-        }
+        self.0.drives.mark_published(names.into()).await;
     }
 
     /// Returns names that leave the disk. Waits until there are some. Their region is used again when [`Leaving`] is
     /// dropped, or after 5 s. Never returns without a disk.
     pub async fn leaving(&self) -> Leaving {
-        match &self.0.disk {
-            Some(running) => running.disk.leaving.next().await,
-            None => future::pending().await,
-        }
+        self.0.drives.leaving().await
     }
 
     /// Returns the first chunks on disk whose names begin with `prefix`, in the order of names.
@@ -384,69 +375,43 @@ impl Store {
 
     /// The same as [`list`](Self::list), but `None` if the disk is bypassed or does not answer.
     pub async fn try_list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
-        let Some(running) = self.0.disk() else { return Some(Vec::new()) };
-        let mut all: Vec<Stored> = Vec::new();
-        loop {
-            let (prefix, after) = (prefix.to_name(), all.last().map(|stored| stored.name.clone()));
-            let wanted = (limit - all.len()).min(PAGE);
-            let page = running.call(move |disk| disk.list(prefix.as_name(), after.as_ref(), wanted)).await?;
-            let is_last = page.len() < PAGE;
-            all.extend(page);
-            if is_last {
-                return Some(all);
-            }
-        }
+        self.0.drives.list(prefix, limit).await
     }
 
     /// Returns the names on disk that begin with `prefix` and are [marked](Self::mark_published) as published, or `None` if the disk does
     /// not answer.
     pub async fn published_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
-        let mut published = BTreeSet::new();
-        for page in self.try_list(prefix, usize::MAX).await?.chunks(PAGE) {
-            let page = page.to_vec();
-            let filter = move |disk: &Disk| {
-                let name = |Stored { name, .. }| Ok(disk.is_published(name.as_name())?.then_some(name));
-                page.into_iter().map(name).collect::<io::Result<Vec<_>>>()
-            };
-            published.extend(self.0.disk.as_ref()?.call_bulk(filter).await?.into_iter().flatten());
-        }
-        Some(published)
+        self.0.drives.published_below(prefix).await
     }
 
     /// Whether there was nothing on disk when the store was opened: earlier copies are gone.
     pub fn is_new(&self) -> bool {
-        self.0.disk.as_ref().is_none_or(|running| running.disk.is_new())
+        self.0.is_new
     }
 
     /// Returns the state of the store.
     pub fn status(&self) -> Status {
-        let Inner { settings, memory, disk, counting, .. } = &*self.0;
-        let disk = disk.as_ref().map(|running| running.disk.status());
+        let Inner { settings, memory, drives, counting, .. } = &*self.0;
+        let drives: Vec<_> = drives.disks().map(Disk::status).collect();
+        let disk = drives.iter().cloned().reduce(DiskStatus::merge);
         let memory =
             MemoryStatus { capacity: settings.memory, bytes: memory.bytes(), chunks: memory.chunks() };
-        Status { memory, disk, counters: counting.read() }
+        Status { memory, disk, drives, counters: counting.read() }
     }
 
     /// Returns the memory of the disk's index as of its last write, and the most that it takes. `None` without a disk.
     pub fn index_memory(&self) -> Option<(u64, u64)> {
-        Some(self.0.disk.as_ref()?.disk.index_memory())
+        self.0.drives.disks().map(Disk::index_memory).reduce(|sum, more| (sum.0 + more.0, sum.1 + more.1))
     }
 
     /// Finishes writes, and gives the folder free. Does not wait for a disk that hangs. Dropping the last clone does the
     /// same, but blocks the thread.
     pub async fn close(&self) {
-        if let Some(running) = &self.0.disk {
-            running.close().await;
-        }
+        join_all(self.0.drives.0.iter().map(Running::close)).await;
     }
 }
 
 impl Inner {
-    /// Returns the disk, unless it has no space and so is known to be empty.
-    fn disk(&self) -> Option<&Running> {
-        self.disk.as_ref().filter(|running| !running.disk.has_no_space())
-    }
-
     /// Makes a chunk hot in the history. `None` if no prefetch is under way.
     fn note_prefetch(&self, key: Key) -> Option<Use> {
         (Arc::strong_count(&self.prefetches) > 1).then(|| self.history.prefetch(key))
@@ -458,10 +423,7 @@ impl Inner {
 
     /// Lets the disk write a chunk. Returns `false` if it cannot do so now.
     fn write(&self, name: &Name, chunk: Chunk) -> bool {
-        let Some(Running { disk, .. }) = &self.disk else { return true };
-        chunk.bytes.len() <= MAX_CHUNK
-            && disk.health.is_well()
-            && disk.queue.put(name.clone(), chunk, Why::New)
+        self.drives.is_empty() || chunk.bytes.len() <= MAX_CHUNK && self.drives.write(name, chunk)
     }
 
     /// Lets the disk write chunks that came while it was behind, as many as it takes now.
@@ -479,10 +441,11 @@ impl Inner {
     }
 }
 
-/// Writes late chunks until the store is dropped.
-async fn catch_up(store: Weak<Inner>) {
+/// Writes late chunks and sizes the history, until the store is dropped.
+async fn maintain(store: Weak<Inner>) {
     while let Some(store) = store.upgrade() {
         store.write_late();
+        store.history.fit(store.memory.chunks().max(store.drives.disks().map(Disk::chunks).sum()));
         drop(store);
         tokio::time::sleep(RETRY).await;
     }

@@ -1,6 +1,7 @@
 //! A store on small regions, over disks that can hang, fail and lie.
 
 mod damage;
+mod drives;
 mod small;
 
 use std::cell::Cell;
@@ -46,6 +47,7 @@ struct Faults {
     changed: Condvar,
     /// Operations that hang.
     hanging: AtomicUsize,
+    read_bytes: AtomicUsize,
 }
 
 impl Faults {
@@ -77,6 +79,7 @@ impl Device for Faulty {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let fault = self.1.pass(true)?;
         self.0.read_at(buffer, offset)?;
+        self.1.read_bytes.fetch_add(buffer.len(), Ordering::SeqCst);
         if fault == Fault::FlipsBits {
             buffer[buffer.len() / 2] ^= 1;
         }
@@ -113,16 +116,16 @@ async fn open(folder: &Path, tuning: Tuning) -> (Store, Arc<Faults>) {
 
 fn faulty(faults: &Arc<Faults>) -> Wrap {
     let faults = Arc::clone(faults);
-    Box::new(move |disk| Box::new(Faulty(disk, Arc::clone(&faults))))
+    Arc::new(move |_, disk| Box::new(Faulty(disk, Arc::clone(&faults))))
 }
 
 fn plain() -> Wrap {
-    Box::new(|disk| disk)
+    Arc::new(|_, disk| disk)
 }
 
 /// Without memory, so that everything comes from disk.
 fn settings(folder: &Path) -> Settings {
-    Settings { memory: 0, disk: Some(DiskSettings { path: folder.to_owned(), capacity: CAPACITY }) }
+    Settings { memory: 0, disks: vec![DiskSettings { path: folder.to_owned(), capacity: CAPACITY }] }
 }
 
 fn name(number: usize) -> Name {
@@ -267,8 +270,8 @@ async fn pins_that_understate_their_length_do_not_stop_the_writer() {
 #[tokio::test]
 async fn a_list_of_several_pages_has_each_name_once() {
     let folder = TempDir::new().unwrap();
-    let disk = Some(DiskSettings { path: folder.path().to_owned(), capacity: 1 << 30 });
-    let store = Store::open(Settings { memory: 0, disk }).await.unwrap();
+    let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 1 << 30 }];
+    let store = Store::open(Settings { memory: 0, disks }).await.unwrap();
     (0..5000).for_each(|number| store.put(name(number), Chunk::of(&b"a"[..]), Keep::Disk));
     until(&store, |status| status.counters.written == 5000).await;
     let file = name(0).as_name().parent().unwrap().to_name();
@@ -436,12 +439,12 @@ async fn root_a_full_filesystem_is_used_as_far_as_it_goes() {
     run("mount --make-rprivate /");
     let path = folder.path().display();
     run(&format!("mount -t tmpfs -o size=120m none {path}"));
-    let disk = Some(DiskSettings { path: folder.path().to_owned(), capacity: 10 * CAPACITY });
-    let settings = Settings { memory: 0, disk };
+    let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 10 * CAPACITY }];
+    let settings = Settings { memory: 0, disks };
     let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
     let status = store.status().disk.unwrap();
     assert!(status.is_short_of_space && status.regions == 12, "the floor takes one: {status:?}");
-    assert!(settings.disk.as_ref().unwrap().check_space().unwrap_err().contains("has only 114 MiB"));
+    assert!(settings.disks[0].check_space().unwrap_err().contains("has only 114 MiB"));
     fill(&store, 0..60).await;
     assert_eq!(get(&store, 59).await, Some(chunk(59)));
     assert_eq!(store.status().counters.disk_errors, 0);
@@ -611,7 +614,7 @@ async fn read_through(store: &Store, numbers: std::ops::Range<usize>) -> usize {
 
 /// Returns a store on disk and one in memory, for 24 chunks each.
 async fn both_tiers(folder: &TempDir) -> [Store; 2] {
-    let memory = Store::open(Settings { memory: 23 << 20, disk: None }).await.unwrap();
+    let memory = Store::open(Settings { memory: 23 << 20, disks: Vec::new() }).await.unwrap();
     [open(folder.path(), tuning()).await.0, memory]
 }
 
@@ -684,7 +687,7 @@ async fn a_prefetched_file_stays_in_a_hot_store() {
 
 #[tokio::test]
 async fn small_hot_chunks_outlive_a_scan_although_the_history_forgets_them() {
-    let store = Store::open(Settings { memory: 8 << 20, disk: None }).await.unwrap();
+    let store = Store::open(Settings { memory: 8 << 20, disks: Vec::new() }).await.unwrap();
     let small = Chunk::of(vec![0; 100]);
     store.put(name(0), small.clone(), Keep::Memory);
     for number in 1..=45_000 {
@@ -702,7 +705,7 @@ async fn small_hot_chunks_outlive_a_scan_although_the_history_forgets_them() {
 
 #[tokio::test]
 async fn chunks_in_memory_need_no_disk() {
-    let store = Store::open(Settings { memory: 100 << 20, disk: None }).await.unwrap();
+    let store = Store::open(Settings { memory: 100 << 20, disks: Vec::new() }).await.unwrap();
     assert!(store.is_new());
     for number in 0..200 {
         store.put(name(number), chunk(number), Keep::Disk);
@@ -719,8 +722,8 @@ async fn chunks_in_memory_need_no_disk() {
 #[tokio::test]
 async fn a_capacity_of_a_few_regions_is_refused() {
     let folder = TempDir::new().unwrap();
-    let disk = Some(DiskSettings { path: folder.path().to_owned(), capacity: 1 << 20 });
-    let refused = Store::open(Settings { memory: 0, disk }).await.err().unwrap();
+    let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 1 << 20 }];
+    let refused = Store::open(Settings { memory: 0, disks }).await.err().unwrap();
     let text = refused.to_string();
     assert!(text.contains("needs at least 613416960 bytes"), "{text}");
 }

@@ -31,8 +31,8 @@ fn chunk(number: usize) -> Chunk {
 }
 
 async fn open(folder: &Path) -> Store {
-    let disk = Some(DiskSettings { path: folder.to_owned(), capacity: CAPACITY });
-    Store::open(Settings { memory: 0, disk }).await.unwrap()
+    let disks = vec![DiskSettings { path: folder.to_owned(), capacity: CAPACITY }];
+    Store::open(Settings { memory: 0, disks }).await.unwrap()
 }
 
 #[tokio::test]

@@ -98,7 +98,7 @@ impl ContentPart {
 
     /// Counts the chunks of an object at this node. Those on disk count once they are published, because peers find them only then.
     async fn holding(&self, object: NameRef<'_>) -> Holding {
-        let is_in_memory = self.config.disk.is_none();
+        let is_in_memory = self.config.disks.is_empty();
         let names = match is_in_memory {
             true => self.store.names_below(object).await,
             false => self.store.published_below(object).await,

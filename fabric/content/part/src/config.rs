@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use fabric_store::DiskSettings;
+use fabric_store::{DiskSettings, Settings};
 use ipnet::IpNet;
-use node_part::config::values::{absolute, disk, integer, listen, loopback, name, networks, size, tls};
+use node_part::config::machine::on_drive;
+use node_part::config::values::{absolute, disks, integer, listen, loopback, name, networks, size, tls};
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
 
@@ -34,8 +35,8 @@ pub struct Config {
     pub max_connections: usize,
     /// Bytes of memory for chunks.
     pub memory: u64,
-    /// Space on disk for chunks, if there is any.
-    pub disk: Option<DiskSettings>,
+    /// The drives for chunks.
+    pub disks: Vec<DiskSettings>,
     /// TLS at `listen`.
     pub tls: Option<Tls>,
     /// Whether each request gets a line in the log.
@@ -76,7 +77,7 @@ impl Default for Config {
             clients: loopback(),
             max_connections: 4096,
             memory: 256 << 20,
-            disk: None,
+            disks: Vec::new(),
             tls: None,
             log_requests: false,
             http2: true,
@@ -90,7 +91,11 @@ impl Default for Config {
 impl Config {
     /// Returns the bytes that the node can keep.
     pub(crate) fn capacity(&self) -> u64 {
-        self.disk.as_ref().map_or(self.memory, |disk| disk.capacity)
+        if self.disks.is_empty() { self.memory } else { self.store().disk_capacity() }
+    }
+
+    pub(crate) fn store(&self) -> Settings {
+        Settings { memory: self.memory, disks: self.disks.clone() }
     }
 
     /// Reads `[content]` and `[[origin]]`; `None` without `[content]`.
@@ -120,10 +125,10 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     if let Some(memory) = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX) {
         config.memory = memory.value.0;
     }
-    config.disk = disk(&mut table, LEAST_CAPACITY, LEAST_CAPACITY, "/var/lib/smartswitch/content")
-        .map(|(path, capacity)| DiskSettings { path, capacity: capacity.0 });
-    if let Some(disk) = config.disk.clone() {
-        table.advise("capacity", move || disk.check_space());
+    for (path, capacity) in disks(&mut table, LEAST_CAPACITY, "/var/lib/smartswitch/content") {
+        let disk = DiskSettings { path: path.clone(), capacity: capacity.0 };
+        config.disks.push(disk.clone());
+        table.advise("capacity", move || on_drive(&path, move |_| disk.check_space()).flatten());
     }
     config.http2 = table.boolean("http2").is_none_or(|offers| offers.value);
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);

@@ -34,7 +34,7 @@ pub(crate) fn of(config: &Config) -> Footprint {
     // An origin may redirect to HTTPS, whatever its URL.
     let to_origins = servers().next().is_some();
     let connection = CONNECTION_BYTES + TLS_BYTES * (u64::from(to_clients) + u64::from(to_origins));
-    let disk = config.disk.as_ref().map_or(0, |disk| disk.max_memory());
+    let disk = config.store().disk_memory();
     Footprint {
         caches: config.memory,
         buffers: config.memory.saturating_add(BUFFER_BYTES),

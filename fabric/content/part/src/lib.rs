@@ -64,7 +64,7 @@ use std::time::Duration;
 
 use axum::Router;
 use fabric_content::Content;
-use fabric_store::{Settings, Store};
+use fabric_store::Store;
 use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -125,7 +125,7 @@ impl Opened {
     pub async fn open(config: Config) -> Result<Self, BoxError> {
         let bound = Listeners::default().bind(&config)?;
         let own = open_origins(&config.origins, &OwnOrigins::new())?;
-        let store = Store::open(Settings { memory: config.memory, disk: config.disk.clone() }).await?;
+        let store = Store::open(config.store()).await?;
         Ok(Self { config, bound, own, store })
     }
 }
@@ -253,7 +253,7 @@ impl ContentPart {
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
         tasks.spawn(Arc::clone(&self).sweep_tables());
-        if let Some(routes) = self.content.routes().filter(|_| self.config.disk.is_none()) {
+        if let Some(routes) = self.content.routes().filter(|_| self.config.disks.is_empty()) {
             tasks.spawn(Arc::clone(routes).hand_over());
         }
         _ = draining.wait_for(|draining| *draining).await;
@@ -324,7 +324,7 @@ impl Part for ContentPart {
     }
 
     fn faults(&self) -> Vec<String> {
-        status::disk::fault(&self.store.status()).into_iter().chain(self.web.sites.faults()).collect()
+        status::disk::faults(&self.store.status()).chain(self.web.sites.faults()).collect()
     }
 
     fn details(&self) -> Vec<String> {
@@ -332,7 +332,12 @@ impl Part for ContentPart {
     }
 
     fn notes(&self) -> Vec<String> {
-        [self.transport_notes(), self.web.sites.notes()].concat()
+        [
+            self.transport_notes(),
+            self.web.sites.notes(),
+            Vec::from_iter(status::disk::note(&self.store.status())),
+        ]
+        .concat()
     }
 
     fn routes(self: Arc<Self>) -> Router {

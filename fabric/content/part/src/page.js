@@ -8,10 +8,12 @@ function contentTiles({ content }) {
   const disk = content.store.disk;
   const tiles = [];
   if (disk) {
-    const { evicted, damaged, disk_errors, index_resets } = content.store.counters;
+    const failed = content.store.drives.find(drive => drive.bypassed);
+    const { evicted, damaged, disk_errors, index_resets, refetched_bytes } = content.store.counters;
     const fill = `of ${bytes(disk.capacity)}; ${short(evicted)} chunks evicted`;
-    tiles.push(tile("Disk for files", bytes(disk.used_bytes), disk.bypassed ? `bypassed: ${disk.bypassed}` : fill,
-      { part: share(disk.used_bytes, disk.capacity), alarm: Boolean(disk.bypassed) }));
+    tiles.push(tile("Disk for files", bytes(disk.used_bytes), failed ? `${failed.path} is bypassed: ${failed.bypassed}` : fill,
+      { part: share(disk.used_bytes, disk.capacity), alarm: Boolean(failed) }));
+    if (evicted > 0) tiles.push(tile("Fetched again", bytes(refetched_bytes), "after eviction; more disk would save them"));
     if (damaged + disk_errors + index_resets + disk.bypasses > 0) {
       tiles.push(tile("Disk errors", short(disk_errors),
         `damaged chunks: ${short(damaged)}, bypasses: ${short(disk.bypasses)}, index resets: ${short(index_resets)}`));

@@ -1,17 +1,27 @@
-//! Reads entries from the disk. Concurrent readers of an entry share one read.
+//! Reads entries from the disk. Concurrent readers of an entry share one read, and a short range costs only its pages.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use fabric_chunk::{Chunk, Store, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use naming::Name;
 use node_budget::{Budget, Lane, Permit, Priority};
+use quick_cache::sync::Cache;
 use tokio::task::JoinHandle;
 
-use crate::chunk::CHUNK_LEN;
+use crate::chunk::{self, CHUNK_LEN, HEADER};
 use crate::content::LANE_SLOTS;
 use crate::{FetchedFrom, lock};
+
+/// Nothing is read ahead while so many loads run. The drive is busy then, and such chunks would be evicted before their use.
+const BACKLOG: usize = 32;
+/// Maximum number of entries whose short reads are counted.
+const MAX_COUNTED: usize = 1024;
+/// The bytes that a short read costs the drive beside its own.
+const READ_OVERHEAD: usize = 16 << 10;
 
 type Load = Shared<BoxFuture<'static, Option<(Chunk, FetchedFrom)>>>;
 
@@ -19,11 +29,18 @@ pub(super) struct Loads {
     store: Arc<dyn Store>,
     lane: Lane,
     running: Mutex<HashMap<Name, Load>>,
+    /// The bytes that short reads of an entry have cost since it was last loaded.
+    spent: Cache<Name, usize>,
 }
 
 impl Loads {
     pub(super) fn new(store: Arc<dyn Store>, budget: &Budget) -> Arc<Self> {
-        Arc::new(Self { store, lane: Lane::new(budget, LANE_SLOTS), running: Mutex::default() })
+        Arc::new(Self {
+            store,
+            lane: Lane::new(budget, LANE_SLOTS),
+            running: Mutex::default(),
+            spent: Cache::new(MAX_COUNTED),
+        })
     }
 
     /// Returns an entry from memory or disk.
@@ -36,9 +53,32 @@ impl Loads {
         self.begin(name, Arc::clone(&permit)).await
     }
 
+    /// Returns a new entry with a `range` of the `len` bytes of data in an entry on disk. `None`: the whole entry is to be loaded.
+    /// That is also so once short reads have cost as much as that, so that hot entries reach the memory.
+    pub(super) async fn excerpt(&self, name: Name, range: Range<usize>, len: usize) -> Option<Chunk> {
+        let spent = self.spent.remove(&name).map_or(0, |(_, spent)| spent) + range.len() + READ_OVERHEAD;
+        if spent >= len || self.store.is_in_memory(name.as_name()) {
+            return None;
+        }
+        self.spent.insert(name.clone(), spent);
+        let _permit = self.lane.acquire(range.len() as u64).await;
+        let read = |range| self.store.excerpt(name.as_name(), range);
+        let data = read(HEADER + range.start..HEADER + range.end).await?;
+        let mut appendix = Bytes::new();
+        if data.chunk_len != HEADER + len {
+            let (header, tail) = tokio::join!(read(0..HEADER), read(HEADER + len..data.chunk_len));
+            // An HDFS block may have had another length when it was stored.
+            if header?.bytes[..] != (len as u32).to_le_bytes() {
+                return None;
+            }
+            appendix = tail?.bytes;
+        }
+        chunk::cut(&data.bytes, &range, &appendix, len).map(Chunk::of)
+    }
+
     /// Begins to bring an entry into memory. The task tells whether it was on disk. `None` if it is in memory, or the budget is short.
     pub(super) fn prefetch(self: &Arc<Self>, name: Name) -> Option<JoinHandle<bool>> {
-        if self.store.is_in_memory(name.as_name()) {
+        if self.store.is_in_memory(name.as_name()) || lock(&self.running).len() >= BACKLOG {
             return None;
         }
         let permit = self.lane.try_reserve(CHUNK_LEN, Priority::Speed)?;

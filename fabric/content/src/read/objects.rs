@@ -9,6 +9,7 @@ use node_budget::Budget;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
+use super::MIN_PAGE;
 use super::loads::Loads;
 use super::segment::Segment;
 use crate::chunk::{self, CHUNK_LEN};
@@ -148,6 +149,17 @@ impl Objects {
         }
         // The extent may just have become a part of its chunk.
         read(Extent::new(object, chunk_around(object, position))).await
+    }
+
+    /// Reads the start of a short range from disk, without the rest of its extent. `None`: only [`Self::find`] may have it.
+    pub(super) async fn excerpt(&self, object: &Object, wanted: &Range<u64>) -> Option<Segment> {
+        let extent = self.with_extents(object, |extents| extents.at(wanted.start).cloned()).await??;
+        let Range { start, end } = extent.range;
+        let range =
+            start.max(wanted.start - wanted.start % MIN_PAGE)..end.min(wanted.end.next_multiple_of(MIN_PAGE));
+        let offsets = (range.start - start) as usize..(range.end - start) as usize;
+        let entry = self.loads.excerpt(extent.name(object).ok()?, offsets, (end - start) as usize).await?;
+        Segment::of(entry, FetchedFrom::Disk, &range)
     }
 
     /// Returns the segment with exactly this range, if it is in memory.

@@ -23,6 +23,8 @@ use crate::{Content, FetchedFrom, Object, Stripe, lock};
 const ATTEMPTS: usize = 3;
 /// Chunks that the disk reads before the reader wants them. They wait in the store's memory, not with the reader.
 const DISK_AHEAD: u64 = 4;
+/// Maximum length of a range for which the disk reads pages, and not whole chunks.
+const MAX_SHORT: u64 = CHUNK_LEN / 2;
 
 /// Reads a [`Resolved`] range. It holds no segment, so a slow client costs only the bytes that it has been lent.
 pub struct Reader {
@@ -164,12 +166,8 @@ impl Reader {
     /// Returns bytes that a transfer has brought, unless they have left the memory.
     fn take(&mut self, arrival: Arrival) -> Option<Segment> {
         let Read { content, download, .. } = &*self.read;
-        // The lookup also tells the store that a frame has had its first reader.
-        let stored = self
-            .read
-            .is_framed()
-            .then(|| content.objects().in_memory(self.object(), &arrival.range()))
-            .flatten();
+        // The lookup also tells the store that a new chunk has had its first reader.
+        let stored = content.objects().in_memory(self.object(), &arrival.range());
         if self.read.is_framed() && self.counts_hits && self.failure.is_none() && self.last != arrival.range()
         {
             add(&content.counts().shared, 1);
@@ -265,7 +263,12 @@ impl Reader {
             None => false,
         };
         let mut found = objects.in_memory(candidates().next()?, &chunk_around(own, position));
+        let Range { start, end } = read.resolved.range;
+        let is_short = position < end && end - start <= MAX_SHORT;
         for object in candidates() {
+            if found.is_none() && read.keep() == Keep::Disk && is_short {
+                found = Box::pin(objects.excerpt(object, &(position..end))).await;
+            }
             if found.is_none() && read.keep() == Keep::Disk {
                 found = Box::pin(objects.find(object, position)).await;
             }
@@ -279,7 +282,7 @@ impl Reader {
             objects.remove(own, segment.range());
             return None;
         }
-        if was_on_disk || segment.from == FetchedFrom::Disk {
+        if was_on_disk || segment.from == FetchedFrom::Disk && !is_short {
             segment.from = FetchedFrom::Disk;
             self.load_ahead(candidates().next()?, index);
         }

@@ -2,6 +2,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
+use fabric_chunk::placement::mix;
 use naming::NodeId;
 use tokio::time::Instant;
 
@@ -348,7 +349,7 @@ impl Search<'_> {
             is_origin: self.claim.demand.origin_node == Some(node),
             position: if is_leaf { (load as u32, link.depth) } else { (link.depth, load as u32) },
             given: member.given,
-            tie_break: crate::arbiter::mix(tree.salt, node),
+            tie_break: mix(tree.salt, node.get()),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::index::{self, Condition};
 use super::{Device, Disk, FILES, file, pins};
-use crate::space;
+use crate::{OpenError, space};
 
 /// The open file of regions.
 pub(super) struct Storage {
@@ -21,10 +21,31 @@ impl Disk {
         self.storage.get().ok_or_else(|| io::Error::other("the disk is not open"))
     }
 
+    /// Opens the disk for the first time. It is bypassed if that fails for a reason that may pass.
+    pub(super) fn open(&self) -> Result<(), OpenError> {
+        let operation = self.health.start("opening", self.tuning.write_limit);
+        let problem = self.attach().err();
+        drop(operation);
+        let is_empty = match &problem {
+            None => self.regions.totals().chunks == 0,
+            Some(problem) if problem.kind() == io::ErrorKind::ResourceBusy => {
+                return Err(OpenError::InUse { path: self.settings.path.clone() });
+            }
+            Some(_) if self.has_no_space() => true,
+            Some(_) => {
+                self.counting.disk_errors.add(1);
+                false
+            }
+        };
+        self.is_new.store(is_empty, Ordering::SeqCst);
+        self.health.opened(problem);
+        Ok(())
+    }
+
     /// Opens the disk. After an error, none of its files is open.
     pub(super) fn attach(&self) -> io::Result<()> {
         let file = file::open(&self.settings.path)?;
-        let storage = Storage { device: (self.wrap)(Box::new(file.try_clone()?)), file };
+        let storage = Storage { device: (self.wrap)(&self.settings.path, Box::new(file.try_clone()?)), file };
         if let Err(problem) = self.restore(&storage) {
             self.index.close();
             self.regions.reset(0);
@@ -40,15 +61,15 @@ impl Disk {
     /// Sizes the file, and reads the index. Regions that hold chunks stay, even if the filesystem is below its floor.
     fn restore(&self, Storage { file, device }: &Storage) -> io::Result<()> {
         let (path, region) = (&self.settings.path, self.tuning.region);
-        let wanted = file::regions_in(self.settings.capacity, region);
+        let wanted = self.wanted_regions();
         let usable = file::regions_in(space::usable(path, &FILES)?, region).min(wanted);
-        let count = file::resize(file, region, usable, wanted)?;
+        let count = file::resize(file, region, usable)?;
         if count == 0 {
             self.has_no_space.store(true, Ordering::SeqCst);
             return Err(io::Error::other("the filesystem is full"));
         }
-        self.regions.reset(count);
-        match self.open_index(&**device).and_then(|()| self.read_index()) {
+        self.regions.reset(count.min(wanted));
+        match self.open_index(&**device).and_then(|()| self.read_index(count)) {
             Err(problem) if index::is_damage(&problem) => {
                 // If the whole disk fails, the index may be sound.
                 file::probe(&**device)?;
@@ -65,7 +86,7 @@ impl Disk {
         }
         // Without the four free regions and the open one, eviction would begin at once.
         let needed = self.regions.full().len() as u64 + 5;
-        let count = self.regions.trim(usable.max(file::MIN_REGIONS).max(needed));
+        let count = self.regions.trim(usable.max(file::MIN_REGIONS).max(needed).min(wanted));
         if count < wanted {
             tracing::warn!(
                 "{} has less space than `capacity`: {} MiB are used",
@@ -86,8 +107,19 @@ impl Disk {
         }
     }
 
-    /// Finds out which regions have content, and which chunks are pinned.
-    fn read_index(&self) -> io::Result<()> {
+    /// Returns the number of regions that the capacity allows.
+    pub(super) fn wanted_regions(&self) -> u64 {
+        file::regions_in(self.settings.capacity, self.tuning.region)
+    }
+
+    /// Finds out which chunks are pinned, and which of the file's `count` regions have content.
+    fn read_index(&self, count: u64) -> io::Result<()> {
+        let (kept, ended): (Vec<_>, Vec<_>) =
+            self.index.pins()?.into_iter().partition(|(_, _, until)| *until > pins::now());
+        if !kept.is_empty() {
+            // If the capacity was lowered, eviction moves the pinned chunks before it truncates the file.
+            self.regions.reset(count);
+        }
         // Regions that the capacity has no space for any more, or that are older than another in their slot.
         let mut void = Vec::new();
         self.index.contents(|content| {
@@ -101,8 +133,6 @@ impl Disk {
             self.index.forget(&page)?;
         }
         self.index.sync()?;
-        let (kept, ended): (Vec<_>, Vec<_>) =
-            self.index.pins()?.into_iter().partition(|(_, _, until)| *until > pins::now());
         kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(prefix, bytes, until));
         self.index.remove_pins(ended.iter().map(|(prefix, ..)| prefix))
     }
@@ -121,7 +151,7 @@ impl Disk {
     }
 
     fn clear(&self, device: &dyn Device) -> io::Result<()> {
-        let (regions, id) = (self.regions.full(), fastrand::u64(1..));
+        let (regions, id) = ([self.regions.full(), self.regions.surplus()].concat(), fastrand::u64(1..));
         self.regions.close(&regions);
         self.pins.clear();
         let cleared = self.index.clear(id).and_then(|()| file::write_id(device, self.tuning.region, id));

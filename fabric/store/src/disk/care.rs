@@ -74,7 +74,7 @@ fn scrub(disk: &Disk, place: &mut Place) -> io::Result<()> {
         if let Some(row) = disk.index.get(name)?.filter(|row| content.is_at(row))
             && let Some(_reader) = disk.regions.read(row.region)
         {
-            disk.read_checked(name, &row)?;
+            disk.read_checked(name, &row, None)?;
             disk.counting.scrubbed.add(1);
         }
         bytes += u64::from(content.length).max(MIN_READ);
@@ -89,7 +89,10 @@ fn scrub(disk: &Disk, place: &mut Place) -> io::Result<()> {
 /// the holes, and write too few rows to make RocksDB compact. `compacted` has the evictions at the last time.
 fn trim_index(disk: &Disk, compacted: &mut u64) -> io::Result<()> {
     let (evicted, limit) = (disk.counting.read().evicted, disk.settings.capacity - file::INDEX_BASE / 2);
-    if evicted != *compacted && space::used(&disk.settings.path, &FILES) > limit {
+    if evicted != *compacted
+        && disk.regions.surplus().is_empty()
+        && space::used(&disk.settings.path, &FILES) > limit
+    {
         *compacted = evicted;
         disk.index.compact()?;
     }

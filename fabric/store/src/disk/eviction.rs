@@ -9,7 +9,8 @@ use naming::component::ComponentType;
 use naming::{Name, NameRef};
 
 use super::index::PAGE_ROWS;
-use super::row::{Content, RegionId, Row, index_bytes};
+use super::row::{Content, RegionId, Row};
+use super::shares::Usage;
 use super::{Change, Disk, Why, queue};
 use crate::policy::{History, Item, Key, Rotation};
 
@@ -28,28 +29,47 @@ const EPOCHS_PER_TURN: u64 = 16;
 /// that pin has ended.
 type Held = HashMap<u64, Name>;
 
+/// The state of the thread that evicts.
+struct Eviction<'a> {
+    disk: &'a Disk,
+    history: &'a History,
+    rotation: Rotation,
+    /// Chooses among the regions of the origins that exceed their shares.
+    excess: Rotation,
+    usage: Usage,
+    held: Held,
+}
+
 /// Keeps regions free until the store is closed.
 pub(super) fn run(disk: &Disk, history: &History) {
-    let (mut rotation, mut held) = (Rotation::new(disk.tuning.region), Held::new());
+    let [rotation, excess] = [disk.tuning.region; 2].map(Rotation::new);
+    let mut eviction =
+        Eviction { disk, history, rotation, excess, usage: Usage::default(), held: Held::new() };
     let mut evicted = 0;
     while disk.health.wait()
         && let Some(missing) = disk.regions.missing()
     {
         let (mut regions, mut is_rescued) = (Vec::new(), true);
-        let chosen = (0..missing).try_for_each(|_| {
+        let chosen = (0..missing.max(1)).try_for_each(|_| {
             // A writer that has no region gets one at once, so that the pinned chunks of only one region wait for it.
             if !regions.is_empty() && disk.regions.are_exhausted() {
                 return Ok(());
             }
-            let Some(region) = choose(disk, &mut rotation, &mut held, history)? else { return Ok(()) };
+            let chosen = match missing {
+                0 => disk.regions.surplus().pop().map(|region| (region, HashSet::new())),
+                _ => eviction.choose()?,
+            };
+            let Some((region, mut survivors)) = chosen else { return Ok(()) };
             regions.push(region);
-            rescue_region(disk, region, &rotation, history).map(|is_done| is_rescued &= is_done)
+            survivors.extend(eviction.rotation.survivors(items(disk, region.sequence)?, history));
+            rescue_region(disk, region, &survivors).map(|is_done| is_rescued &= is_done)
         });
         if !is_rescued {
             disk.regions.stay(&regions);
             break;
         }
-        if let Err(problem) = chosen.and_then(|()| evict(disk, &regions, history)) {
+        let emptied = chosen.and_then(|()| evict(disk, &regions, history));
+        if let Err(problem) = emptied.and_then(|()| if missing == 0 { truncate(disk) } else { Ok(()) }) {
             disk.regions.stay(&regions);
             disk.fail(&problem);
         }
@@ -59,35 +79,57 @@ pub(super) fn run(disk: &Disk, history: &History) {
     disk.regions.stop();
 }
 
+/// Gives the empty surplus regions at the end of the file back to the filesystem.
+fn truncate(disk: &Disk) -> io::Result<()> {
+    let _operation = disk.health.start("truncating", disk.tuning.sync_limit);
+    let count = disk.regions.trim(disk.wanted_regions());
+    disk.storage()?.file.set_len(disk.offset(count as u32, 0))
+}
+
+impl Eviction<'_> {
+    /// Chooses the next region. If it leaves because an origin exceeds its share, also returns the chunks of other origins in it.
+    fn choose(&mut self) -> io::Result<Option<(RegionId, HashSet<Key>)>> {
+        let Self { disk, history, rotation, excess, usage, held } = self;
+        let full = disk.regions.full();
+        held.retain(|_, name| disk.pinned_until(name.as_name()).is_some());
+        if let Some(region) = choose_among(disk, &usage.excess(disk, &full)?, excess, held, history)? {
+            return Ok(Some((region, usage.bystanders(disk, region)?)));
+        }
+        let mut chosen = choose_among(disk, &full, rotation, held, history)?;
+        if chosen.is_none() {
+            // Other pins of a held region may have ended.
+            held.clear();
+            chosen = choose_among(disk, &full, rotation, held, history)?;
+        }
+        if let (None, Some(oldest)) = (chosen, full.first()) {
+            // Pins take more than their share, as after the capacity was lowered. The writer must not wait for ever.
+            unpin(disk, oldest.sequence)?;
+            chosen = Some(*oldest);
+        }
+        Ok(chosen.map(|region| (region, HashSet::new())))
+    }
+}
+
 /// Chooses a region that is not mostly pinned.
-fn choose(
+fn choose_among(
     disk: &Disk,
+    regions: &[RegionId],
     rotation: &mut Rotation,
     held: &mut Held,
     history: &History,
 ) -> io::Result<Option<RegionId>> {
-    let full = disk.regions.full();
-    held.retain(|_, name| disk.pinned_until(name.as_name()).is_some());
-    let mut is_fresh = held.is_empty();
     loop {
-        let sequences = full.iter().map(|region| region.sequence).filter(|region| !held.contains_key(region));
+        let sequences =
+            regions.iter().map(|region| region.sequence).filter(|region| !held.contains_key(region));
         let items_of = |region| items(disk, region);
         let Some(chosen) = rotation.choose(&sequences.collect::<Vec<_>>(), history, items_of)? else {
-            if is_fresh {
-                // Pins take more than their share, as after the capacity was lowered. The writer must not wait for ever.
-                let Some(&oldest) = full.first() else { return Ok(None) };
-                return unpin(disk, oldest.sequence).map(|()| Some(oldest));
-            }
-            // Other pins of a held region may have ended.
-            held.clear();
-            is_fresh = true;
-            continue;
+            return Ok(None);
         };
         match pinned(disk, chosen)? {
             (bytes, Some(first)) if bytes * 100 > disk.tuning.region * HELD_PERCENT => {
                 held.insert(chosen, first)
             }
-            _ => return Ok(full.into_iter().find(|region| region.sequence == chosen)),
+            _ => return Ok(regions.iter().copied().find(|region| region.sequence == chosen)),
         };
     }
 }
@@ -98,7 +140,7 @@ fn pinned(disk: &Disk, sequence: u64) -> io::Result<(u64, Option<Name>)> {
     for page in disk.pages(sequence) {
         for chunk in page? {
             if let Some(until) = disk.pinned_until(chunk.name.as_name()) {
-                bytes += space(&chunk);
+                bytes += chunk.space();
                 first = first.into_iter().chain([(until, chunk.name)]).min();
             }
         }
@@ -109,6 +151,7 @@ fn pinned(disk: &Disk, sequence: u64) -> io::Result<(u64, Option<Name>)> {
 /// Ends the pins of the chunks in a region.
 fn unpin(disk: &Disk, sequence: u64) -> io::Result<()> {
     tracing::warn!("the disk is too small for its pins: some have ended early");
+    disk.counting.unpinned_regions.add(1);
     disk.pages(sequence).try_for_each(|page| {
         let page = page?;
         let names = page.iter().map(|chunk| chunk.name.as_name());
@@ -123,19 +166,16 @@ fn items(disk: &Disk, sequence: u64) -> io::Result<Vec<Item>> {
     let mut items = Vec::new();
     for page in disk.pages(sequence) {
         items.extend(
-            page?.iter().map(|chunk| Item { key: Key::of(chunk.name.as_name()), bytes: space(chunk) }),
+            page?.iter().map(|chunk| Item { key: Key::of(chunk.name.as_name()), bytes: chunk.space() }),
         );
     }
     Ok(items)
 }
 
-fn space(chunk: &Content) -> u64 {
-    u64::from(chunk.length) + index_bytes(&chunk.name)
-}
-
-/// Rescues the hot and the pinned chunks of a region and the metadata of chunks that stay, and marks it as leaving. Returns what [`rescue`] does.
-fn rescue_region(disk: &Disk, region: RegionId, rotation: &Rotation, history: &History) -> io::Result<bool> {
-    rescue(disk, region, &rotation.survivors(items(disk, region.sequence)?, history))?;
+/// Rescues the `survivors` and the pinned chunks of a region and the metadata of chunks that stay, and marks it as leaving.
+/// Returns what [`rescue`] does.
+fn rescue_region(disk: &Disk, region: RegionId, survivors: &HashSet<Key>) -> io::Result<bool> {
+    rescue(disk, region, survivors)?;
     rescue(disk, region, &live_metadata(disk, region)?)?;
     disk.regions.leave(region);
     // Whoever has pinned a chunk meanwhile has seen it in a region that stays.

@@ -106,11 +106,11 @@ fn open_direct(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Gives the file `usable` regions. It keeps those that it has beyond that, up to `wanted`. Returns their number, or 0 if there is no
+/// Gives the file `usable` regions. It keeps those that it has beyond that. Returns their number, or 0 if there is no
 /// space for [`MIN_REGIONS`].
-pub(super) fn resize(file: &File, region: u64, usable: u64, wanted: u64) -> io::Result<u64> {
+pub(super) fn resize(file: &File, region: u64, usable: u64) -> io::Result<u64> {
     // These are not allocated again, because the index may need their holes.
-    let mut count = (file.metadata()?.len().saturating_sub(START) / region).min(wanted);
+    let mut count = file.metadata()?.len().saturating_sub(START) / region;
     if usable >= MIN_REGIONS {
         count = space::allocate(file, START, region, count..usable)?;
     }

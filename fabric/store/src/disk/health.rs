@@ -6,8 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+/// Maximum time by which an operation may exceed its limit while other reads complete. It then waits in the drive's queue.
+const MAX_QUEUEING: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Health {
@@ -17,8 +21,12 @@ pub(crate) struct Health {
 
 #[derive(Default)]
 struct State {
-    /// The operations that run, by deadline.
-    running: BTreeMap<(Instant, u64), &'static str>,
+    /// The folder, for the log.
+    path: PathBuf,
+    /// The name and the limit of each operation that runs, by deadline.
+    running: BTreeMap<(Instant, u64), (&'static str, Duration)>,
+    /// When the drive last completed a read.
+    progress_at: Option<Instant>,
     started: u64,
     /// Why the disk is bypassed.
     bypassed: Option<String>,
@@ -34,6 +42,31 @@ pub(crate) struct Operation<'a> {
 }
 
 impl Health {
+    /// Returns the health of a disk that is bypassed until it is [opened](Self::opened).
+    pub(crate) fn opening(path: PathBuf) -> Self {
+        let state =
+            State { path, bypassed: Some("opening it takes too long".to_owned()), ..State::default() };
+        Self { state: Mutex::new(state), changed: Condvar::new() }
+    }
+
+    /// Notes the result of the first attempt to open the disk.
+    pub(crate) fn opened(&self, problem: Option<io::Error>) {
+        let mut state = self.state();
+        state.bypassed = None;
+        if let Some(problem) = problem {
+            state.bypass(problem.to_string());
+        }
+        drop(state);
+        self.changed.notify_all();
+    }
+
+    /// Notes that the drive has completed a read.
+    pub(crate) fn note_progress(&self) {
+        let mut state = self.state();
+        state.notice_slowness();
+        state.progress_at = Some(Instant::now());
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -43,7 +76,7 @@ impl Health {
         let mut state = self.state();
         state.started += 1;
         let key = (Instant::now() + limit, state.started);
-        state.running.insert(key, what);
+        state.running.insert(key, (what, limit));
         Operation { health: self, key }
     }
 
@@ -78,7 +111,7 @@ impl Health {
     pub(crate) fn recover(&self) {
         let mut state = self.state();
         if state.overdue().is_none() && state.bypassed.take().is_some() {
-            tracing::info!("the store's disk is well, and used again");
+            tracing::info!(path = %state.path.display(), "the store's disk is well, and used again");
         }
         drop(state);
         self.changed.notify_all();
@@ -113,8 +146,12 @@ impl Health {
 
 impl State {
     fn overdue(&self) -> Option<&'static str> {
-        let ((deadline, _), what) = self.running.first_key_value()?;
-        (*deadline < Instant::now()).then_some(what)
+        let now = Instant::now();
+        self.running.range(..(now, 0)).find_map(|(&(deadline, _), &(what, limit))| {
+            let is_queued =
+                now < deadline + MAX_QUEUEING && self.progress_at.is_some_and(|at| now < at + limit);
+            (!is_queued).then_some(what)
+        })
     }
 
     fn notice_slowness(&mut self) {
@@ -127,7 +164,7 @@ impl State {
 
     fn bypass(&mut self, why: String) {
         if self.bypassed.is_none() {
-            tracing::warn!("the store's disk is bypassed: {why}; it is probed every second");
+            tracing::warn!(path = %self.path.display(), "the store's disk is bypassed: {why}; it is probed every second");
             self.bypasses += 1;
         }
         self.bypassed.get_or_insert(why);

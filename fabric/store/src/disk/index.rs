@@ -15,7 +15,8 @@ use rocksdb::{
     LruCacheOptions, Options, PrefixRange, ReadOptions, WriteBatch, properties,
 };
 
-use super::row::{CONTENT, Content, PIN, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
+use super::checksums::Checksums;
+use super::row::{CHECKSUMS, CONTENT, Content, PIN, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
 use crate::{Stored, space};
 
 /// Memory for rows before they are written to a file. Also decides how long the write-ahead log becomes.
@@ -167,26 +168,37 @@ impl Index {
         row_of(&*self.db()?, name)
     }
 
+    /// Returns the checksums of a chunk's pages, if it has any.
+    pub(super) fn checksums(&self, row: &Row) -> io::Result<Option<Checksums>> {
+        if !Checksums::are_kept_for(row.length) {
+            return Ok(None);
+        }
+        Ok(self.db()?.get(row.key(CHECKSUMS)).map_err(io::Error::other)?.map(Checksums))
+    }
+
     /// Adds chunks whose bytes are on disk. A chunk that was published, and `stays` where it was, need not be published
     /// again. Returns the former places of these chunks.
     pub(super) fn add(
         &self,
-        chunks: &[(Name, Row)],
+        chunks: &[(Name, Row, Option<Checksums>)],
         stays: impl Fn(RegionId) -> bool,
     ) -> io::Result<Vec<Row>> {
         let db = self.db()?;
         let _changing = self.change();
         let (mut batch, mut former) = (WriteBatch::default(), Vec::new());
-        for (name, row) in chunks {
+        for (name, row, checksums) in chunks {
             let mut is_published = false;
             if let Some(old) = row_of(&db, name.as_name())? {
                 let unpublished = db.get_pinned(old.key(UNPUBLISHED)).map_err(io::Error::other)?.is_some();
                 is_published = !unpublished && old.digest == row.digest && stays(old.region);
-                forget(&mut batch, &old);
+                forget(&mut batch, old.region, old.offset, old.length);
                 former.push(old);
             }
             batch.put(named(name.as_name()), row.to_bytes());
             batch.put(row.key(CONTENT), row.content(name.as_name()));
+            if let Some(Checksums(checksums)) = checksums {
+                batch.put(row.key(CHECKSUMS), checksums);
+            }
             if !is_published {
                 batch.put(row.key(UNPUBLISHED), name.as_bytes());
             }
@@ -206,7 +218,7 @@ impl Index {
         if let Some(row) = &row {
             let mut batch = WriteBatch::default();
             batch.delete(named(name));
-            forget(&mut batch, row);
+            forget(&mut batch, row.region, row.offset, row.length);
             db.write(batch).map_err(io::Error::other)?;
         }
         Ok(row)
@@ -236,8 +248,7 @@ impl Index {
             if row_of(&db, content.name.as_name())?.is_some_and(|row| content.is_at(&row)) {
                 batch.delete(named(content.name.as_name()));
             }
-            batch.delete(place(CONTENT, content.region.sequence, content.offset));
-            batch.delete(place(UNPUBLISHED, content.region.sequence, content.offset));
+            forget(&mut batch, content.region, content.offset, content.length);
         }
         db.write(batch).map_err(io::Error::other)
     }
@@ -387,9 +398,11 @@ fn row_of(db: &DB, name: NameRef<'_>) -> io::Result<Option<Row>> {
 }
 
 /// Deletes the rows of a place.
-fn forget(batch: &mut WriteBatch, row: &Row) {
-    batch.delete(row.key(CONTENT));
-    batch.delete(row.key(UNPUBLISHED));
+fn forget(batch: &mut WriteBatch, region: RegionId, offset: u32, length: u32) {
+    for kind in [CONTENT, UNPUBLISHED].into_iter().chain(Checksums::are_kept_for(length).then_some(CHECKSUMS))
+    {
+        batch.delete(place(kind, region.sequence, offset));
+    }
 }
 
 /// Returns the content of regions from a place to the end of region `last`. Skips damaged rows.

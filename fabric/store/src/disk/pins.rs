@@ -46,7 +46,8 @@ pub enum PinError {
 #[must_use]
 pub struct Pin {
     pub(crate) prefix: Name,
-    _holder: Arc<()>,
+    /// One for each drive.
+    pub(crate) holders: Vec<Arc<()>>,
 }
 
 #[derive(Default)]
@@ -119,12 +120,12 @@ impl Pins {
 
 impl Disk {
     /// Returns the space that pins may take.
-    pub(super) fn pin_limit(&self) -> u64 {
+    pub(crate) fn pin_limit(&self) -> u64 {
         self.regions.usable() * self.tuning.region * PINNED_PERCENT / 100
     }
 
-    /// Pins the chunks below `prefix`, which have `length` bytes.
-    pub(crate) fn pin(&self, prefix: Name, length: u64) -> io::Result<Result<Pin, PinError>> {
+    /// Pins the chunks below `prefix`, which have `length` bytes. The pin holds while the result lives.
+    pub(crate) fn pin(&self, prefix: Name, length: u64) -> io::Result<Result<Arc<()>, PinError>> {
         let (bytes, limit) = (length.saturating_add(index_bytes(&prefix) + EXTRA_BYTES), self.pin_limit());
         let refusal = |table: &Table| {
             let known = table.entries.get(&prefix).map_or(0, |entry| entry.bytes);
@@ -145,11 +146,11 @@ impl Disk {
         if !table.entries.contains_key(&prefix) {
             table.memory += memory(&prefix);
         }
-        let entry = table.entries.entry(prefix.clone()).or_default();
-        let (more, _holder) = (bytes.saturating_sub(entry.bytes), Arc::clone(&entry.holders));
+        let entry = table.entries.entry(prefix).or_default();
+        let (more, holder) = (bytes.saturating_sub(entry.bytes), Arc::clone(&entry.holders));
         entry.bytes += more;
         table.bytes += more;
-        Ok(Ok(Pin { prefix, _holder }))
+        Ok(Ok(holder))
     }
 
     /// Lets a pin hold for at least `seconds` from now. Returns `false` if it has been removed.

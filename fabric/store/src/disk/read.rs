@@ -1,22 +1,56 @@
 //! Reads chunks from disk, and checks them.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use fabric_chunk::pages::{self, Pages};
 use naming::{Name, NameRef};
 
-use super::buffer::BLOCK;
+use super::buffer::{BLOCK, Buffer};
+use super::checksums::Checksums;
 use super::row::Row;
 use super::{Disk, file};
-use crate::{Chunk, MAX_CHUNK};
+use crate::{Chunk, Excerpt, MAX_CHUNK};
 
 impl Disk {
     /// Reads a chunk. Returns `None` if the disk does not have it, or if it was damaged.
     pub(crate) fn read(&self, name: NameRef<'_>) -> io::Result<Option<Chunk>> {
         let Some(row) = self.index.get(name)? else { return Ok(None) };
         let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
-        self.read_checked(name, &row)
+        let chunk = self.read_checked(name, &row, self.index.checksums(&row)?)?;
+        self.health.note_progress();
+        Ok(chunk)
+    }
+
+    /// Reads only the pages of a chunk that have `range`. Returns `None` for any problem with them: [`read`](Self::read) deals with it.
+    pub(crate) fn read_excerpt(
+        &self,
+        name: NameRef<'_>,
+        range: &Range<usize>,
+    ) -> io::Result<Option<Excerpt>> {
+        let Some(row) = self.index.get(name)? else { return Ok(None) };
+        let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
+        let (Some(checksums), chunk_len) = (self.index.checksums(&row)?, row.length as usize) else {
+            return Ok(None);
+        };
+        if ![range.start, range.end, chunk_len, MAX_CHUNK].is_sorted() {
+            return Ok(None);
+        }
+        let pages = Checksums::pages(&row, range);
+        let start = row.offset as usize + pages.start;
+        let mut buffer = Buffer::new(start % BLOCK + pages.len());
+        let from = self.offset(row.region.slot, (start - start % BLOCK) as u64);
+        let result = self.storage()?.device.read_at(buffer.as_mut_slice(), from);
+        let bytes = &buffer.as_slice()[start % BLOCK..][..pages.len()];
+        if result.is_err() || !checksums.verify(&row, pages.start, bytes) {
+            return Ok(None);
+        }
+        self.health.note_progress();
+        Ok(Some(Excerpt {
+            bytes: Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]),
+            chunk_len,
+        }))
     }
 
     /// Whether the disk has a chunk.
@@ -25,8 +59,13 @@ impl Disk {
     }
 
     /// Reads a chunk from its place. The caller holds the region. A chunk that is damaged or cannot be read is removed,
-    /// so that nobody fails on it again.
-    pub(super) fn read_checked(&self, name: NameRef<'_>, row: &Row) -> io::Result<Option<Chunk>> {
+    /// so that nobody fails on it again. The digest decides unless the `checksums` match.
+    pub(super) fn read_checked(
+        &self,
+        name: NameRef<'_>,
+        row: &Row,
+        checksums: Option<Checksums>,
+    ) -> io::Result<Option<Chunk>> {
         let (start, length) = (row.offset as usize, row.length as usize);
         let skipped = start % BLOCK;
         let read = (skipped + length).next_multiple_of(BLOCK);
@@ -36,7 +75,9 @@ impl Disk {
             let from = self.offset(row.region.slot, (start - skipped) as u64);
             let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
             let range = skipped..skipped + length;
-            if result.is_ok() && row.digest.matches(&buffer.as_ref()[range.clone()]) {
+            let is_intact =
+                |bytes| checksums.is_some_and(|sums| sums.verify(row, 0, bytes)) || row.digest.matches(bytes);
+            if result.is_ok() && is_intact(&buffer.as_ref()[range.clone()]) {
                 let bytes = match pages::LENGTHS.contains(&length) {
                     true => buffer.freeze(range),
                     false => Bytes::copy_from_slice(&buffer.as_ref()[range]),

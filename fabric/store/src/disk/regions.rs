@@ -14,6 +14,8 @@ pub(crate) struct Regions {
 
 struct Table {
     slots: Vec<Slot>,
+    /// The number of slots that the capacity allows. Further ones are *surplus*: they are emptied, and not used again.
+    limit: usize,
     /// The sequence of the next region.
     next: u64,
     /// Nobody waits any more.
@@ -58,7 +60,12 @@ pub(crate) struct Reader<'a> {
 
 impl Regions {
     pub(crate) fn new(count: u32) -> Self {
-        let table = Table { slots: vec![Slot::default(); count as usize], next: 1, stopped: false };
+        let table = Table {
+            slots: vec![Slot::default(); count as usize],
+            limit: count as usize,
+            next: 1,
+            stopped: false,
+        };
         Self { table: Mutex::new(table), changed: Condvar::new() }
     }
 
@@ -115,7 +122,7 @@ impl Regions {
         let no_region = |table: &mut Table| !table.stopped && table.free() == 0;
         let mut table = self.wait_while(no_region);
         let sequence = table.next;
-        let slot = table.slots.iter().position(|slot| slot.state == State::Free)?;
+        let slot = table.allowed().iter().position(|slot| slot.state == State::Free)?;
         table.slots[slot] = Slot { state: State::Open, sequence, ..Slot::default() };
         table.next += 1;
         drop(table);
@@ -143,16 +150,19 @@ impl Regions {
 
     /// Whether the writer has no region, and finds none until one is emptied.
     pub(crate) fn are_exhausted(&self) -> bool {
-        !self.table().slots.iter().any(|slot| matches!(slot.state, State::Free | State::Open))
+        !self.table().allowed().iter().any(|slot| matches!(slot.state, State::Free | State::Open))
     }
 
-    /// Waits until fewer than two to four regions are free, and returns how many are missing. Returns `None` if the store is closed.
+    /// Waits until fewer than two to four regions are free, or until a slot is surplus. Returns how many free regions are missing, or
+    /// `None` if the store is closed.
     pub(crate) fn missing(&self) -> Option<usize> {
         let enough = |table: &mut Table| {
-            !table.stopped && (table.free() >= table.reserve() || table.full().is_empty())
+            !table.stopped
+                && table.slots.len() <= table.limit
+                && (table.free() >= table.reserve() || table.full().is_empty())
         };
         let table = self.wait_while(enough);
-        (!table.stopped).then(|| table.reserve() - table.free())
+        (!table.stopped).then(|| table.reserve().saturating_sub(table.free()))
     }
 
     /// Notes that the names of a full region are about to be told.
@@ -190,7 +200,15 @@ impl Regions {
         self.changed.notify_all();
     }
 
-    /// Returns all regions that the writer is done with, the oldest first.
+    /// Returns the regions in surplus slots, in the order of the file.
+    pub(crate) fn surplus(&self) -> Vec<RegionId> {
+        let table = self.table();
+        let used =
+            table.slots.iter().zip(0..).skip(table.limit).filter(|(slot, _)| slot.state == State::Full);
+        used.map(|(slot, index)| RegionId { slot: index, sequence: slot.sequence }).collect()
+    }
+
+    /// Returns the regions that the writer is done with, the oldest first. Surplus ones are left out.
     pub(crate) fn full(&self) -> Vec<RegionId> {
         self.table().full()
     }
@@ -211,14 +229,14 @@ impl Regions {
     /// Returns the number of regions that can be full at a time. The others are kept free, or are open.
     pub(crate) fn usable(&self) -> u64 {
         let table = self.table();
-        table.slots.len().saturating_sub(table.reserve() + 1) as u64
+        table.allowed().len().saturating_sub(table.reserve() + 1) as u64
     }
 
     pub(crate) fn totals(&self) -> Totals {
         let table = self.table();
         let sum = |of: fn(&Slot) -> u64| table.slots.iter().map(of).sum();
         Totals {
-            regions: table.slots.len() as u64,
+            regions: table.allowed().len() as u64,
             free: table.free() as u64,
             chunks: sum(|slot| slot.chunks),
             bytes: sum(|slot| slot.bytes),
@@ -247,17 +265,21 @@ impl Table {
         (slot.sequence == region.sequence && slot.state != State::Free).then_some(slot)
     }
 
+    fn allowed(&self) -> &[Slot] {
+        &self.slots[..self.limit.min(self.slots.len())]
+    }
+
     fn free(&self) -> usize {
-        self.slots.iter().filter(|slot| slot.state == State::Free).count()
+        self.allowed().iter().filter(|slot| slot.state == State::Free).count()
     }
 
     /// The number of regions that should be free.
     fn reserve(&self) -> usize {
-        (self.slots.len() / 8).clamp(2, 4)
+        (self.allowed().len() / 8).clamp(2, 4)
     }
 
     fn full(&self) -> Vec<RegionId> {
-        let full = self.slots.iter().enumerate().filter(|(_, slot)| slot.state == State::Full);
+        let full = self.allowed().iter().enumerate().filter(|(_, slot)| slot.state == State::Full);
         let mut full: Vec<RegionId> =
             full.map(|(index, slot)| RegionId { slot: index as u32, sequence: slot.sequence }).collect();
         full.sort_unstable_by_key(|region| region.sequence);

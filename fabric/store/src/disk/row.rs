@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `n`, name | region, offset, length, digest: a [`Row`] |
 //! | `c`, place | slot, length, name: the content of a region in order, valid while the name's row has this place |
+//! | `h`, place | the [checksums](super::checksums) of the pages; chunks of releases up to 0.3.0 have none |
 //! | `u`, place | name: not published yet |
 //! | `k`, prefix | bytes, time: the chunks below the prefix are pinned until then |
 //! | `s` | the id of the store |
@@ -44,6 +45,7 @@ pub(crate) struct Content {
 const NAME: u8 = b'n';
 pub(super) const CONTENT: u8 = b'c';
 pub(super) const UNPUBLISHED: u8 = b'u';
+pub(super) const CHECKSUMS: u8 = b'h';
 pub(super) const PIN: u8 = b'k';
 pub(super) const STORE: [u8; 1] = *b"s";
 pub(super) const PROBE: [u8; 1] = *b"p";
@@ -97,6 +99,11 @@ impl Content {
         let (length, rest) = number(rest)?;
         let name = NameRef::from_bytes(rest).ok()?.to_name();
         Some(Self { region: RegionId { slot, sequence }, offset, length, name })
+    }
+
+    /// Returns the space that the chunk takes, with its rows.
+    pub(super) fn space(&self) -> u64 {
+        u64::from(self.length) + index_bytes(&self.name)
     }
 
     /// Whether the name's row has this place. If not, the chunk was written again elsewhere.

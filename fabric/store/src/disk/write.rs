@@ -10,6 +10,7 @@ use std::io;
 use naming::Name;
 
 use super::buffer::{BLOCK, Buffer};
+use super::checksums::Checksums;
 use super::queue::Taken;
 use super::row::{RegionId, Row, index_bytes};
 use super::{Change, Disk, Why, file};
@@ -32,7 +33,7 @@ struct Writer<'a> {
     /// What is written next, with the rows for it.
     buffer: Buffer,
     filled: usize,
-    rows: Vec<(Name, Row)>,
+    rows: Vec<(Name, Row, Option<Checksums>)>,
     /// Chunks that were taken from the queue, and are not on disk.
     left: u64,
 }
@@ -109,7 +110,8 @@ impl Writer<'_> {
         self.buffer.as_mut_slice()[self.filled..][..length].copy_from_slice(&chunk.bytes);
         self.filled += step;
         self.index += index;
-        self.rows.push((name.clone(), Row { region, offset, length: length as u32, digest: chunk.digest() }));
+        let row = Row { region, offset, length: length as u32, digest: chunk.digest() };
+        self.rows.push((name.clone(), row, Checksums::of(&row, &chunk.bytes)));
         Ok(())
     }
 
@@ -147,7 +149,7 @@ impl Writer<'_> {
             regions.subtract(old.region, old.length.into());
         }
         let chunks = self.rows.len() as u64;
-        regions.add(region, chunks, self.rows.iter().map(|(_, row)| u64::from(row.length)).sum());
+        regions.add(region, chunks, self.rows.iter().map(|(_, row, _)| u64::from(row.length)).sum());
         counting.written.add(chunks);
         self.left -= chunks;
         self.rows.clear();

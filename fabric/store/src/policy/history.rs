@@ -8,8 +8,12 @@ use naming::NameRef;
 
 use crate::Tier;
 
-/// Bytes of capacity for each record of a full table: it remembers four times as many whole chunks as the store holds.
-const BYTES_PER_RECORD: u64 = 256 << 10;
+/// The table remembers this many times the chunks that the store holds.
+const RECORDS_PER_CHUNK: u64 = 4;
+/// The table may always grow as if the store were full of chunks of this length.
+const LARGE_CHUNK: u64 = 1 << 20;
+/// The table grows at most as if the store were full of chunks of this length.
+const SMALL_CHUNK: u64 = 16 << 10;
 /// Records in a bucket. A new one replaces the least recently used.
 const WAYS: usize = 8;
 /// Parts of the table. Each has its own lock, and grows by itself.
@@ -45,6 +49,13 @@ pub(crate) struct Use {
     pub(crate) is_repeated: bool,
     /// Whether the disk has evicted the chunk since the use before.
     pub(crate) has_left_disk: bool,
+}
+
+impl Use {
+    /// Whether this is the put of a chunk that was stored before.
+    pub(crate) fn is_return(self) -> bool {
+        !self.is_repeated && self.previous.is_some()
+    }
 }
 
 /// The uses of one chunk.
@@ -123,8 +134,9 @@ impl Shard {
 
 pub(crate) struct History {
     shards: Box<[Mutex<Shard>]>,
+    capacity: u64,
     /// The limit for each shard.
-    max_buckets: usize,
+    max_buckets: AtomicU64,
     clock: AtomicU64,
 }
 
@@ -132,13 +144,20 @@ impl History {
     /// Makes the history of a store that holds `capacity` bytes.
     pub(crate) fn new(capacity: u64) -> Self {
         let shard = |_| Mutex::new(Shard { buckets: vec![Bucket::default(); BUCKETS.0 as usize], added: 0 });
-        let (shards, max_buckets) = ((0..SHARDS).map(shard).collect(), max_buckets(capacity) as usize);
-        Self { shards, max_buckets, clock: AtomicU64::new(BURST) }
+        let (shards, max_buckets) =
+            ((0..SHARDS).map(shard).collect(), buckets_for(capacity / LARGE_CHUNK).into());
+        Self { shards, capacity, max_buckets, clock: AtomicU64::new(BURST) }
+    }
+
+    /// Lets the table grow for a store that holds so many chunks now.
+    pub(crate) fn fit(&self, chunks: u64) {
+        let buckets = buckets_for(chunks.next_power_of_two().min(self.capacity / SMALL_CHUNK));
+        self.max_buckets.fetch_max(buckets, Ordering::Relaxed);
     }
 
     /// Returns the bytes of the full table.
     pub(crate) fn max_memory(capacity: u64) -> u64 {
-        SHARDS * max_buckets(capacity) * size_of::<Bucket>() as u64
+        SHARDS * buckets_for(capacity / SMALL_CHUNK) * size_of::<Bucket>() as u64
     }
 
     #[cfg(test)]
@@ -224,7 +243,7 @@ impl History {
         // The clock is read under the lock, so the ticks of a record only grow.
         let used = change(record, self.clock.fetch_add(1, Ordering::Relaxed));
         shard.added += usize::from(is_new);
-        shard.grow(self.max_buckets);
+        shard.grow(self.max_buckets.load(Ordering::Relaxed) as usize);
         used
     }
 
@@ -234,8 +253,8 @@ impl History {
     }
 }
 
-fn max_buckets(capacity: u64) -> u64 {
-    (capacity / BYTES_PER_RECORD / WAYS as u64 / SHARDS).clamp(BUCKETS.0, BUCKETS.1)
+fn buckets_for(chunks: u64) -> u64 {
+    (chunks * RECORDS_PER_CHUNK / WAYS as u64 / SHARDS).clamp(BUCKETS.0, BUCKETS.1)
 }
 
 fn ticks(from: Tick, to: Tick) -> u32 {

@@ -2,7 +2,7 @@
 //!
 //! Regions take turns, the oldest first. A region that is mostly hot is spared and goes to the end of the line, which costs no write.
 //! If too many are spared, the least recently used of them leaves. The hot chunks of other regions are copied.
-//! A region of passing chunks leaves out of turn.
+//! A region of passing chunks leaves out of turn. So does a hot region that has been idle for longer than evicted chunks took to return.
 
 use std::collections::{HashMap, HashSet};
 
@@ -66,6 +66,9 @@ impl Rotation {
         let (Some(&first), Some(&newest)) = (line.first(), full.last()) else {
             return Ok(full.first().copied());
         };
+        if let Some(idle) = self.idle(first, newest, history, &items)? {
+            return Ok(Some(idle));
+        }
         if let Some(passing) = self.passing(older, first, history, &items)? {
             return Ok(Some(passing));
         }
@@ -82,15 +85,33 @@ impl Rotation {
                 break;
             }
         }
-        self.least_recently_used(history, items)
+        Ok(self.least_recently_used(history, items)?.map(|(_, region)| region))
     }
 
-    /// Returns the spared region that was used least recently.
+    /// Returns a region that was not used since the returning chunks of the `newest` one were last here. The working set has changed then.
+    fn idle<E>(
+        &mut self,
+        first: Sequence,
+        newest: Sequence,
+        history: &History,
+        items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
+    ) -> Result<Option<Sequence>, E> {
+        let before = median(&items(newest)?, history, |record| record.before_return().unwrap_or(0));
+        if before == 0 {
+            return Ok(None);
+        }
+        let first = (median(&items(first)?, history, |record| record.last), first);
+        let (used, region) =
+            self.least_recently_used(history, items)?.map_or(first, |spared| spared.min(first));
+        Ok((used < before).then_some(region))
+    }
+
+    /// Returns the last use and the sequence of the spared region that was used least recently.
     fn least_recently_used<E>(
         &mut self,
         history: &History,
         items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
-    ) -> Result<Option<Sequence>, E> {
+    ) -> Result<Option<(Tick, Sequence)>, E> {
         let mut spared: Vec<_> = self.spared.iter_mut().collect();
         spared.sort_unstable_by_key(|(region, spared)| (spared.used, **region));
         let mut oldest = None;
@@ -102,7 +123,7 @@ impl Rotation {
             spared.used = median(&items(region)?, history, |record| record.last);
             oldest = oldest.into_iter().chain([(spared.used, region)]).min();
         }
-        Ok(oldest.map(|(_, region)| region))
+        Ok(oldest)
     }
 
     /// Returns the chunks of a leaving region that are to be copied. A mostly hot region has none: it leaves because too much is hot.
@@ -141,9 +162,16 @@ impl Rotation {
     }
 }
 
-/// Returns the median of a tick in the records of some chunks.
+/// Returns the median of a tick in the records of some chunks. It is weighted by bytes, because each file also has a tiny HTTP record.
 fn median(items: &[Item], history: &History, tick: fn(Record) -> Tick) -> Tick {
-    let mut ticks: Vec<_> = items.iter().map(|item| tick(history.record(item.key))).collect();
+    let mut ticks: Vec<_> = items.iter().map(|item| (tick(history.record(item.key)), item.bytes)).collect();
     ticks.sort_unstable();
-    ticks.get(ticks.len() / 2).copied().unwrap_or_default()
+    let (half, mut sum) = (items.iter().map(|item| item.bytes).sum::<u64>() / 2, 0);
+    for (tick, bytes) in ticks {
+        sum += bytes;
+        if sum > half {
+            return tick;
+        }
+    }
+    0
 }

@@ -37,18 +37,26 @@ fn disk() -> Cache {
 }
 
 fn disk_with(prefetched: HashSet<Key>) -> Cache {
-    let (history, mut rotation) = (History::new(CAPACITY as u64 * CHUNK), Rotation::new(REGION as u64));
+    let (history, mut rotation) =
+        (History::new(CAPACITY as u64 * CHUNK), Rotation::new(REGION as u64 * CHUNK));
     let (mut regions, mut open, mut stored) = (BTreeMap::new(), Vec::new(), HashSet::new());
-    let mut sequences = 1..;
+    let (mut sequences, mut records) = (1.., Rng::with_seed(u64::MAX));
     Box::new(move |key| {
         let is_hit = !stored.insert(key);
         if !is_hit {
             let note = if prefetched.contains(&key) { History::prefetch } else { History::put };
             note(&history, key);
-            open.push(Item { key, bytes: 1 });
+            // Each miss also stores an HTTP record, under a new name.
+            let record = Key(records.u64(..));
+            history.put(record);
+            open.extend([Item { key, bytes: CHUNK }, Item { key: record, bytes: 1 }]);
+        } else {
+            history.read(key, Tier::Disk);
         }
-        history.read(key, Tier::Disk);
-        if open.len() == REGION {
+        // The chunk was fetched or loaded ahead of its reader.
+        history.read(key, Tier::Memory);
+        if open.iter().map(|item| item.bytes).sum::<u64>() >= REGION as u64 * CHUNK {
+            history.fit(2 * stored.len() as u64);
             regions.insert(sequences.next().unwrap(), std::mem::take(&mut open));
         }
         if regions.len() == CAPACITY / REGION {
@@ -136,6 +144,7 @@ fn the_readme_has_the_hit_ratios() {
     let with_scan = zipf(1.0).into_iter().zip(passes(1, 40_000, 1)).flat_map(<[usize; 2]>::from).collect();
     let scanned = [passes(1, 300, 5), passes(2, 2000, 1)].concat();
     let after_hot = |chunks, times| [passes(1, 950, 5), passes(2, chunks, times)].concat();
+    let successor = [passes(1, 690, 5), passes(2, 600, 2)].concat();
     let traces = [
         ("Zipf 0.8 over 10", vec![], zipf(0.8)),
         ("Zipf 1.0 over 10", vec![], zipf(1.0)),
@@ -147,6 +156,7 @@ fn the_readme_has_the_hit_ratios() {
         ("a new file of 0.25 in a hot cache, second read", after_hot(250, 1), passes(2, 250, 1)),
         ("a new file of 0.6 in a hot cache, second read", after_hot(600, 1), passes(2, 600, 1)),
         ("the same, reads 3 to 5", after_hot(600, 2), passes(2, 600, 3)),
+        ("a new file of 0.6 after a hot one of 0.69, third read", successor, passes(2, 600, 1)),
     ];
     let rows = traces.map(|(name, before, measured)| {
         let ratios = [memory, disk, lru, s3_fifo].map(|cache| hit_ratio(cache(), &before, &measured));
@@ -179,12 +189,13 @@ fn a_chunk_that_is_read_late_and_in_pieces_is_used_once() {
 
 #[test]
 fn the_history_grows_with_use_up_to_its_limit() {
-    let [large, small] = [4 << 40, 3 << 30].map(History::new);
+    let [large, small] = [4 << 40, 192 << 20].map(History::new);
     assert!(large.memory() < 100 << 10);
     for history in [&large, &small] {
+        history.fit(50_000);
         (0..50_000).for_each(|chunk| _ = history.put(key(chunk)));
     }
     let remembered = (0..50_000).filter(|chunk| large.record(key(*chunk)).last > 0).count();
     assert!(remembered > 49_800 && large.memory() <= 50_000 * 120, "{remembered} in {}", large.memory());
-    assert_eq!(small.memory() as u64, History::max_memory(3 << 30));
+    assert_eq!(small.memory() as u64, History::max_memory(192 << 20));
 }

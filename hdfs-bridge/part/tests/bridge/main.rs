@@ -67,7 +67,7 @@ impl Bridge {
             intercept: false,
         };
         change(&mut config);
-        let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
+        let store = Store::open(Settings { memory: 64 << 20, disks: Vec::new() }).await.unwrap();
         let content = Content::new(Arc::new(store.clone()), None, budget);
         let part = Arc::new(HdfsPart::new(
             Opened::open(config).unwrap(),

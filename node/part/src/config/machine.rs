@@ -3,15 +3,20 @@
 //! A part notes a *probe* while it reads its section: the function that its start calls to open the same thing. So `check` and a reload
 //! find what a start would, with the line of the key. Probes change nothing.
 
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{io, thread};
 
 use nix::unistd::{AccessFlags, eaccess};
 
 use super::Span;
 use super::problem::Problems;
 use crate::listen;
+
+/// How long a drive may take to describe a folder.
+const DRIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A file, and the key that names it.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,6 +67,21 @@ pub(super) fn check(problems: &mut Problems<'_>) {
             problems.warn(&span, message, remedy);
         }
     }
+}
+
+/// Looks at a folder on another thread, because its drive may hang.
+///
+/// # Errors
+/// If that takes too long. The text has the form `problem; remedy`.
+pub fn on_drive<T: Send + 'static>(
+    folder: &Path,
+    look: impl FnOnce(&Path) -> T + Send + 'static,
+) -> Result<T, String> {
+    let ((reply, answer), path) = (mpsc::channel(), folder.to_owned());
+    _ = thread::Builder::new().spawn(move || _ = reply.send(look(&path)));
+    answer
+        .recv_timeout(DRIVE_TIMEOUT)
+        .map_err(|_| format!("{} does not answer; check its drive with `dmesg`", folder.display()))
 }
 
 /// Tries whether this process could write to `folder`, after making it if need be.

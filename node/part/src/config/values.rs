@@ -140,12 +140,16 @@ pub fn loopback() -> Vec<IpNet> {
 /// Reads a path, which must be absolute so that it does not depend on where the node is started.
 pub fn absolute(table: &mut Reader<'_, '_>, key: &'static str) -> Option<PathBuf> {
     let path = table.text(key)?;
+    checked_absolute(table, &path)
+}
+
+fn checked_absolute(table: &Reader<'_, '_>, path: &Located<String>) -> Option<PathBuf> {
     if !Path::new(&path.value).is_absolute() {
         let remedy = "give a path that begins with `/`";
         table.error(&path.span, format!("`{}` depends on where the node is started", path.value), remedy);
         return None;
     }
-    Some(path.value.into())
+    Some(PathBuf::from(&path.value))
 }
 
 /// Reads `disk` and `capacity`: a folder, and the space that may be used there. `None` without them.
@@ -161,18 +165,59 @@ pub fn disk(
     if let Some(folder) = disk.clone() {
         table.probe("disk", move || machine::writable(&folder));
     }
-    let capacity = table.capacity("capacity", least);
-    match (disk, capacity) {
-        (Some(path), Some(Located { value: Capacity::Size(size), .. })) => return Some((path, size)),
-        (Some(path), Some(Located { value: Capacity::Percent(percent), .. })) => {
-            let (share, least) = (share_of(&path, percent), ByteSize(least_share));
-            if share < least.0 {
-                let warning = format!(
-                    "{percent}% of the filesystem is less than {least}, which the cache takes at least; raise `capacity`"
-                );
-                table.advise("capacity", || Err(warning));
+    with_capacity(table, Vec::from_iter(disk), least, least_share, example).pop()
+}
+
+/// Like [`disk`], but `disk` may be a list with a folder on each drive. `capacity` applies to each of them.
+pub fn disks(table: &mut Reader<'_, '_>, least: u64, example: &str) -> Vec<(PathBuf, ByteSize)> {
+    let list = table.one_or_more::<String>("disk", "a folder, or a list of folders");
+    if let Some(empty) = list.as_ref().filter(|list| list.value.is_empty()) {
+        table.error(&empty.span, "`disk` has no folder", "give one, or remove `disk` and `capacity`");
+    }
+    let mut folders = Vec::new();
+    for text in list.iter().flat_map(|list| &list.value) {
+        match checked_absolute(table, text) {
+            Some(folder) if folders.contains(&folder) => {
+                table.error(&text.span, "`disk` has this folder twice", "give one folder on each drive")
             }
-            return Some((path, least.max(ByteSize(share))));
+            folder => folders.extend(folder),
+        }
+    }
+    for folder in folders.clone() {
+        match folders.len() {
+            1 => table.probe("disk", move || machine::on_drive(&folder, machine::writable).unwrap_or(Ok(()))),
+            // The node works without a failed drive.
+            _ => table.advise("disk", move || machine::on_drive(&folder, machine::writable).flatten()),
+        }
+    }
+    with_capacity(table, folders, least, least, example)
+}
+
+fn with_capacity(
+    table: &mut Reader<'_, '_>,
+    folders: Vec<PathBuf>,
+    least: u64,
+    least_share: u64,
+    example: &str,
+) -> Vec<(PathBuf, ByteSize)> {
+    let capacity = table.capacity("capacity", least);
+    match (folders.first(), capacity) {
+        (Some(_), Some(Located { value: Capacity::Size(size), .. })) => {
+            return folders.into_iter().map(|folder| (folder, size)).collect();
+        }
+        (Some(_), Some(Located { value: Capacity::Percent(percent), .. })) => {
+            let sized = |folder: PathBuf| {
+                let share = machine::on_drive(&folder, move |folder| share_of(folder, percent));
+                let (share, least) = (ByteSize(share.unwrap_or(0)), ByteSize(least_share));
+                if share < least {
+                    let warning = format!(
+                        "{percent}% of the filesystem is less than {least}, which the cache takes at least; raise `capacity`"
+                    );
+                    table.advise("capacity", || Err(warning));
+                }
+                (folder, least.max(share))
+            };
+            return folders.into_iter().map(sized).collect();
         }
         (Some(_), None) if !table.has("capacity") => {
             let span = table.span.clone();
@@ -184,7 +229,7 @@ pub fn disk(
         }
         _ => {}
     }
-    None
+    Vec::new()
 }
 
 /// Reads the path of a file that the node needs.

@@ -177,7 +177,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_not_enough_to_get_a_chunk_of_an_http_origin() {
-        let store = Store::open(Settings { memory: 64 << 20, disk: None }).await.unwrap();
+        let store = Store::open(Settings { memory: 64 << 20, disks: Vec::new() }).await.unwrap();
         let content = Content::new(Arc::new(store.clone()), None, node_budget::Budget::new(u64::MAX));
         let giver = Giver { lane: Lane::new(content.budget(), 1), content };
         for (name, is_given) in [("/files/a/b/v=1/seg=0", true), ("/web/a/b/c/v=1/seg=0", false)] {

@@ -3,31 +3,44 @@
 use fabric_store::{Counters, DiskStatus, Status};
 use node_part::metrics::Metrics;
 
-/// Says why the disk is not used.
-pub(crate) fn fault(store: &Status) -> Option<String> {
-    let DiskStatus { path, bypassed, .. } = store.disk.as_ref()?;
-    Some(format!(
-        "the disk {} is bypassed, and files are cached in memory only: {}; check `dmesg`, `df` and the folder's owner",
-        path.display(),
-        bypassed.as_ref()?
-    ))
+/// Names each drive that is not used, with the reason.
+pub(crate) fn faults(store: &Status) -> impl Iterator<Item = String> {
+    let effect = match store.drives.iter().all(|drive| drive.bypassed.is_some()) {
+        true => "files are cached in memory only",
+        false => "the other drives take its share",
+    };
+    store.drives.iter().filter_map(move |DiskStatus { path, bypassed, .. }| {
+        let (path, reason) = (path.display(), bypassed.as_ref()?);
+        Some(format!(
+            "the disk {path} is bypassed, and {effect}: {reason}; check `dmesg`, `df` and the folder's owner"
+        ))
+    })
+}
+
+/// Says that pins were lost.
+pub(crate) fn note(store: &Status) -> Option<String> {
+    let text = "some pins have ended early, because the disk is too small for them; raise `capacity`, and pin them again";
+    (store.counters.unpinned_regions > 0).then(|| text.to_owned())
 }
 
 /// Describes the fill of the disk, and what has happened to it since the start.
 pub(crate) fn detail(store: &Status) -> Option<String> {
     let DiskStatus { capacity, used_bytes, chunks, bypasses, is_short_of_space, .. } =
         *store.disk.as_ref()?;
-    let Counters { evicted, disk_errors, damaged, index_resets, .. } = store.counters;
+    let Counters { evicted, disk_errors, damaged, index_resets, refetched_bytes, .. } = store.counters;
     Some(format!(
         "disk: {} of {} MiB used{}, chunks: {chunks}, evicted: {evicted}, damaged: {damaged}, I/O errors: {disk_errors}, \
-         bypasses: {bypasses}, index resets: {index_resets}",
+         bypasses: {bypasses}, index resets: {index_resets}, refetched after eviction: {} MiB",
         used_bytes >> 20,
         capacity >> 20,
-        if is_short_of_space { " (the filesystem has less than `capacity`)" } else { "" }
+        if is_short_of_space { " (the filesystem has less than `capacity`)" } else { "" },
+        refetched_bytes >> 20
     ))
 }
 
 pub(super) fn collect(store: &Status, metrics: &mut Metrics) {
+    let help = "Bytes that were fetched again after their eviction. A larger cache would have saved them.";
+    metrics.counter("smartswitch_content_refetched_bytes_total", help, &[], store.counters.refetched_bytes);
     let Some(disk) = &store.disk else { return };
     for (name, help, value) in [
         ("pinned_bytes", "Space on disk that pins take.", disk.pinned_bytes),
@@ -40,8 +53,8 @@ pub(super) fn collect(store: &Status, metrics: &mut Metrics) {
         ("disk_chunks", "Chunks on disk.", disk.chunks),
         (
             "disk_bypassed",
-            "1 while the disk is not used, because it fails, is slow or has no space.",
-            disk.bypassed.is_some().into(),
+            "1 while a drive is not used, because it fails, is slow or has no space.",
+            store.drives.iter().any(|drive| drive.bypassed.is_some()).into(),
         ),
     ] {
         metrics.gauge(&format!("smartswitch_content_{name}"), help, &[], value as f64);

@@ -323,7 +323,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_sweep_drops_only_idle_keys() {
-        let records = Records::new(Store::open(Settings { memory: 1 << 20, disk: None }).await.unwrap());
+        let records =
+            Records::new(Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap());
         let [idle, used] = ["/idle", "/used"].map(|key| key.parse::<Name>().unwrap());
         records.variants(&idle).await;
         for is_idle_kept in [true, false] {

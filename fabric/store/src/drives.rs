@@ -1,0 +1,215 @@
+//! Several drives as one disk. Each has its own file, index and threads.
+//!
+//! A chunk is written to the first healthy drive in its [hash order](fabric_chunk::placement), and is looked up in that order. So a new
+//! drive hides nothing. While any drive works, one that is bypassed counts as empty.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{future, io};
+
+use fabric_chunk::placement::{SegmentKey, hash};
+use futures_util::future::{join_all, select_all};
+use naming::component::ComponentType;
+use naming::{Name, NameRef};
+
+use crate::disk::{Change, Disk, Job, Running, Why};
+use crate::{Chunk, Leaving, Pin, PinError, Stored};
+
+/// The pause before a disk that is bypassed is tried again.
+pub(crate) const RETRY: Duration = Duration::from_millis(200);
+/// Rows of the index that one job reads. A job that takes too long makes the store bypass its disk.
+const PAGE: usize = 4096;
+
+pub(crate) struct Drives(pub(crate) Vec<Running>);
+
+impl Drives {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn disks(&self) -> impl Iterator<Item = &Disk> {
+        self.0.iter().map(|drive| &*drive.disk)
+    }
+
+    /// Returns the drives, without those that have no space and so are known to be empty.
+    pub(crate) fn allocated(&self) -> impl Iterator<Item = &Running> {
+        self.0.iter().filter(|drive| !drive.disk.has_no_space())
+    }
+
+    pub(crate) fn healthy(&self) -> impl Iterator<Item = &Running> {
+        self.0.iter().filter(|drive| drive.disk.health.is_well())
+    }
+
+    fn in_order(&self, name: NameRef<'_>) -> Vec<&Running> {
+        let mut drives: Vec<_> = self.allocated().collect();
+        if drives.len() > 1 {
+            let key = segment_of(name);
+            drives.sort_by_cached_key(|Running { disk, .. }| {
+                key.cost(hash(disk.settings.path.as_os_str().as_encoded_bytes()), disk.capacity())
+            });
+        }
+        drives
+    }
+
+    /// Queues a new chunk. Returns `false` if its drive cannot take it now.
+    pub(crate) fn write(&self, name: &Name, chunk: Chunk) -> bool {
+        let drive = self.in_order(name.as_name()).into_iter().find(|drive| drive.disk.health.is_well());
+        drive.is_some_and(|drive| drive.disk.queue.put(name.clone(), chunk, Why::New))
+    }
+
+    /// Returns a chunk that waits to be written.
+    pub(crate) fn queued(&self, name: NameRef<'_>) -> Option<Chunk> {
+        self.disks().find_map(|disk| match disk.queue.get(name)? {
+            // It is on disk, or gone.
+            Change::Put(_, Why::Hot) | Change::Remove => None,
+            Change::Put(chunk, _) => Some(chunk),
+        })
+    }
+
+    /// Runs a job for a chunk on one drive after the other, until it has a result. The outer `None`: no drive answers.
+    pub(crate) async fn find<T: Send + 'static>(
+        &self,
+        kind: Job,
+        name: NameRef<'_>,
+        job: impl FnOnce(&Disk, NameRef<'_>) -> io::Result<Option<T>> + Clone + Send + 'static,
+    ) -> Option<Option<T>> {
+        let drives = self.in_order(name);
+        let mut is_answered = drives.is_empty();
+        for drive in drives {
+            let (job, owned) = (job.clone(), name.to_name());
+            let answer = match drive.disk.queue.get(name) {
+                Some(Change::Remove) => Some(None),
+                _ => drive.call(kind, move |disk| job(disk, owned.as_name())).await,
+            };
+            match answer {
+                Some(Some(_)) => return answer,
+                _ => is_answered |= answer.is_some(),
+            }
+        }
+        is_answered.then_some(None)
+    }
+
+    /// Returns the first chunks below `prefix`, in the order of names. `None` if no drive answers.
+    pub(crate) async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
+        let mut all = concat(join_all(self.allocated().map(|drive| drive.list(prefix, limit))).await)?;
+        all.sort_by(|one, other| one.name.as_bytes().cmp(other.name.as_bytes()));
+        all.dedup_by(|one, other| one.name == other.name);
+        all.truncate(limit);
+        Some(all)
+    }
+
+    pub(crate) async fn published_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
+        concat(join_all(self.allocated().map(|drive| drive.published_below(prefix))).await)
+            .map(BTreeSet::from_iter)
+    }
+
+    /// Waits for chunks that are not published, and returns the oldest of each drive.
+    pub(crate) async fn unpublished(&self, limit: usize) -> Vec<Stored> {
+        if self.is_empty() {
+            return future::pending().await;
+        }
+        loop {
+            let news = select_all(self.disks().map(|disk| Box::pin(disk.news.notified())));
+            let calls = self.0.iter().map(|drive| drive.call(Job::Bulk, move |disk| disk.unpublished(limit)));
+            let mut lists = join_all(calls).await;
+            let are_all_answered = lists.iter().all(Option::is_some);
+            fastrand::shuffle(&mut lists);
+            match Vec::from_iter(lists.into_iter().flatten().flatten().take(limit)) {
+                stored if !stored.is_empty() => return stored,
+                _ if are_all_answered => drop(news.await),
+                _ => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+
+    pub(crate) async fn mark_published(&self, names: Arc<[Name]>) {
+        let calls = self.0.iter().map(|drive| {
+            let names = Arc::clone(&names);
+            drive.call(Job::Bulk, move |disk| disk.mark_published(&names))
+        });
+        join_all(calls).await;
+    }
+
+    pub(crate) async fn leaving(&self) -> Leaving {
+        if self.is_empty() {
+            return future::pending().await;
+        }
+        let mut departures: Vec<_> = self.disks().map(|disk| Box::pin(disk.leaving.next())).collect();
+        // A busy drive must not starve the others.
+        fastrand::shuffle(&mut departures);
+        select_all(departures).await.0
+    }
+
+    /// Pins a prefix on each healthy drive, which reserves its share of `length`.
+    pub(crate) async fn pin(&self, prefix: Name, length: u64) -> Result<Pin, PinError> {
+        self.allocated().next().ok_or(PinError::NoDisk)?;
+        let drives: Vec<_> = self.healthy().collect();
+        let limit: u64 = drives.iter().map(|drive| drive.disk.pin_limit()).sum();
+        let mut holders = Vec::new();
+        for drive in drives {
+            let share = u128::from(length) * u128::from(drive.disk.pin_limit()) / u128::from(limit.max(1));
+            let prefix = prefix.clone();
+            match drive.call(Job::Lookup, move |disk| disk.pin(prefix, share as u64)).await {
+                Some(Err(PinError::TooLarge { .. })) => return Err(PinError::TooLarge { limit }),
+                pinned => holders.push(pinned.ok_or(PinError::Unavailable)??),
+            }
+        }
+        if holders.is_empty() { Err(PinError::Unavailable) } else { Ok(Pin { prefix, holders }) }
+    }
+
+    pub(crate) async fn keep_pin(&self, pin: Pin, seconds: u64) -> Result<(), PinError> {
+        let calls = self.healthy().map(|drive| {
+            let prefix = pin.prefix.clone();
+            drive.call(Job::Lookup, move |disk| disk.keep_pin(&prefix, seconds))
+        });
+        let is_kept = join_all(calls).await == vec![Some(true); pin.holders.len()];
+        if is_kept { Ok(()) } else { Err(PinError::Unavailable) }
+    }
+}
+
+impl Running {
+    /// Returns the first chunks below `prefix`. `None` if the drive does not answer.
+    pub(crate) async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
+        let mut all: Vec<Stored> = Vec::new();
+        loop {
+            let (prefix, after) = (prefix.to_name(), all.last().map(|stored| stored.name.clone()));
+            let wanted = (limit - all.len()).min(PAGE);
+            let page = self
+                .call(Job::Lookup, move |disk| disk.list(prefix.as_name(), after.as_ref(), wanted))
+                .await?;
+            let is_last = page.len() < PAGE;
+            all.extend(page);
+            if is_last {
+                return Some(all);
+            }
+        }
+    }
+
+    async fn published_below(&self, prefix: NameRef<'_>) -> Option<Vec<Name>> {
+        let mut published = Vec::new();
+        for page in self.list(prefix, usize::MAX).await?.chunks(PAGE) {
+            let page = page.to_vec();
+            let filter = move |disk: &Disk| {
+                let name = |Stored { name, .. }| Ok(disk.is_published(name.as_name())?.then_some(name));
+                page.into_iter().map(name).collect::<io::Result<Vec<_>>>()
+            };
+            published.extend(self.call(Job::Bulk, filter).await?.into_iter().flatten());
+        }
+        Some(published)
+    }
+}
+
+/// Joins the answers of the drives. `None` if there are drives, and none has answered.
+fn concat<T>(answers: Vec<Option<Vec<T>>>) -> Option<Vec<T>> {
+    (answers.is_empty() || answers.iter().any(Option::is_some))
+        .then(|| answers.into_iter().flatten().flatten().collect())
+}
+
+/// Returns the segment of a chunk. Metadata go with the first one, so that a small file needs only one drive.
+fn segment_of(name: NameRef<'_>) -> SegmentKey {
+    let mut kinds = name.components().map(|part| part.kind());
+    let file = kinds.position(|kind| kind == ComponentType::VERSION || kind == ComponentType::KEYWORD);
+    let chunk = name.components().last().and_then(|last| last.number(ComponentType::SEGMENT));
+    SegmentKey::new(file.map_or(name, |len| name.prefix(len)), chunk.unwrap_or(0))
+}
