@@ -16,6 +16,7 @@
 //! | [`login`] | logins for block transfers |
 //! | [`protection`] | signs and encrypts what follows a login |
 //! | [`checksums`] | checksums of a block's data |
+//! | [`ticket`] | a client's right to read a block, for the node that owns it |
 //! | [`token`] | when a token ends |
 //! | [`message`] | changes encoded messages without losing unknown fields |
 //! | [`proto`] | the messages in `proto/hdfs.proto` |
@@ -31,6 +32,7 @@ pub mod protection;
 pub mod proto;
 pub mod rpc;
 mod striping;
+pub mod ticket;
 pub mod token;
 pub mod transfer;
 pub mod web;

@@ -10,7 +10,7 @@ use libfuzzer_sys::fuzz_target;
 use prost::Message as _;
 
 fuzz_target!(|data: &[u8]| {
-    _ = ReadBlock::decode(data);
+    _ = (ReadBlock::decode(data), hdfs_bridge::ticket::Ticket::decode(data));
     _ = BlockChecksum::decode(data);
     _ = TransferReply::decode(data);
     _ = PacketHeader::decode(data);

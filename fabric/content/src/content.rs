@@ -1,9 +1,10 @@
 //! The state that all reads of a node share.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use fabric_chunk::Keep;
@@ -14,10 +15,10 @@ use tokio::task::JoinSet;
 
 use crate::counters::{Counters, Counts, FetchedBytes, add};
 use crate::extents::chunk_around;
-use crate::outside::{Fabric, Origin, Store};
+use crate::outside::{Fabric, Origin, Store, Tickets};
 use crate::read::{Downloads, Objects};
 use crate::route::Routes;
-use crate::{Object, publish};
+use crate::{Object, lock, publish};
 
 /// The number of [queues](Lane) in which readers wait for memory. A hash of the origin picks one, so a hanging origin delays few others.
 const LANES: usize = 8;
@@ -40,6 +41,8 @@ struct Inner {
     routes: Option<Arc<Routes>>,
     objects: Objects,
     downloads: Arc<Downloads>,
+    /// By the first component of the objects' names.
+    tickets: Mutex<HashMap<&'static [u8], Weak<dyn Tickets>>>,
     budget: Budget,
     /// A transfer waits here for the memory of a frame.
     lanes: [Lane; LANES],
@@ -66,6 +69,7 @@ impl Content {
             store,
             routes: fabric.map(Routes::new),
             downloads: Arc::default(),
+            tickets: Mutex::default(),
             lanes: std::array::from_fn(|_| {
                 Lane::new(&budget, LANE_SLOTS).with_share(budget.capacity() / LANE_DIVISOR)
             }),
@@ -127,6 +131,17 @@ impl Content {
     /// Returns the origin of an object that this node is reading by name.
     pub fn origin_of(&self, object: NameRef<'_>) -> Option<Arc<dyn Origin>> {
         self.routes()?.find(object)?.origin()
+    }
+
+    /// Lets this node own segments of the objects whose names begin with the component `space`.
+    pub fn accept_tickets(&self, space: &'static str, tickets: Weak<dyn Tickets>) {
+        lock(&self.0.tickets).insert(space.as_bytes(), tickets);
+    }
+
+    pub(crate) fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn Origin>> {
+        let tickets =
+            lock(&self.0.tickets).get(object.name.as_name().components().next()?.value())?.upgrade()?;
+        tickets.redeem(object, ticket).filter(|origin| origin.object() == object)
     }
 
     /// Notes that a peer has asked for a chunk in vain. If the directory lists it, it is withdrawn.

@@ -18,6 +18,7 @@
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
 //! | [`claim`], [`span`] | the messages between a reader and an arbiter |
 //! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
+//! | [`pool`] | the owners of segments, for origins whose zone pools its disks |
 //! | [`parallel`] | when a download uses several connections to its origin |
 //! | [`publish`] | tells the directory which objects this node has and which are gone |
 //! | [`outside`] | traits for everything outside: store, other nodes, directory, origin |
@@ -34,6 +35,7 @@ pub mod extents;
 mod follower;
 pub mod outside;
 pub mod parallel;
+pub mod pool;
 pub mod publish;
 pub mod read;
 pub mod route;

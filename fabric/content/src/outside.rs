@@ -71,6 +71,14 @@ pub struct PeerRead {
     pub intent: Intent,
     /// Whether the node may fetch bytes that it lacks.
     pub may_fetch: bool,
+    /// The [owner](crate::pool) of the range, and the reader's [ticket](Origin::ticket).
+    pub pooled: Option<(NodeId, Vec<u8>)>,
+}
+
+/// Lets the owner of a segment reach its origin for the reader at another node.
+pub trait Tickets: Send + Sync {
+    /// Returns the origin that a [ticket](Origin::ticket) describes. `None` if the ticket is malformed.
+    fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn Origin>>;
 }
 
 /// The reason why a node gave no answer.
@@ -113,6 +121,8 @@ pub trait Origin: Send + Sync {
     fn page(&self) -> u64 {
         CHUNK_LEN
     }
+    /// Encodes the address and the reader's credentials for the [`Tickets`] of another node.
+    fn ticket(&self) -> Vec<u8>;
     /// Opens a range of whole pages. Only an origin at a node is asked for one stripe.
     fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, budget: &Budget) -> Box<dyn Frames>;
 }

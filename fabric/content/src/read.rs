@@ -11,6 +11,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `routed` | the upstream of folders and HDFS blocks, and the reads of their peers |
+//! | `pooled` | their upstream if the zone pools its disks |
 //! | `reader` | returns the segments of one range |
 //! | `transfer` | fills a range from runs, and follows the route |
 //! | `download` | the readers and transfers of one object wait here for each other |
@@ -25,6 +26,7 @@ mod loads;
 mod objects;
 mod pipeline;
 mod plan;
+mod pooled;
 mod reader;
 mod routed;
 mod run;
@@ -42,7 +44,8 @@ use naming::NodeId;
 
 use crate::chunk::CHUNK_LEN;
 use crate::parallel::ConnectionLimit;
-use crate::{Content, Object, OriginError, Route, Stripe};
+use crate::pool::Placement;
+use crate::{Content, FetchedFrom, Object, OriginError, Route, Stripe};
 use download::Download;
 pub use download::Downloads;
 pub use objects::{EXTENT_BYTES, Objects};
@@ -99,6 +102,16 @@ pub trait Upstream: Send + Sync {
     ) -> BoxFuture<'_, Result<Run, ReadError>>;
     /// Returns the route, once a run has needed one.
     fn route(&self) -> Option<&Route>;
+    /// Returns the owners of the segments, if the origin is pooled. There is no route then.
+    fn placement(&self) -> Option<&Placement>;
+    /// Returns the byte at which a run from `position` on ends at the latest, because the next one has another owner.
+    fn segment_end(&self, position: u64) -> u64 {
+        self.placement().map_or(u64::MAX, |placement| placement.segment_end(position))
+    }
+    /// Returns where the bytes from a source are kept.
+    fn keep(&self, from: FetchedFrom) -> Keep {
+        if self.placement().is_some() && from != FetchedFrom::Origin { Keep::Memory } else { Keep::Disk }
+    }
     /// Whether a transfer goes on to its end after its readers have left.
     fn outlives_readers(&self) -> bool {
         false
@@ -185,6 +198,23 @@ impl Read {
         self.resolved.framing.map_or(Keep::Disk, |framing| framing.keep)
     }
 
+    /// Returns where new bytes from a source are kept.
+    fn keep_from(&self, from: FetchedFrom) -> Keep {
+        match (self.keep(), &self.resolved.upstream) {
+            (Keep::Disk, Some(upstream)) => upstream.keep(from),
+            (keep, _) => keep,
+        }
+    }
+
+    fn placement(&self) -> Option<&Placement> {
+        self.resolved.upstream.as_ref()?.placement()
+    }
+
+    /// Returns the start of a range that one source can send.
+    fn first_segment(&self, Range { start, end }: Range<u64>) -> Range<u64> {
+        start..self.resolved.upstream.as_ref().map_or(end, |upstream| end.min(upstream.segment_end(start)))
+    }
+
     fn route(&self) -> Option<&Route> {
         self.resolved.upstream.as_ref()?.route()
     }
@@ -223,7 +253,7 @@ impl Read {
             return range;
         }
         let object = self.resolved.verified.as_ref().unwrap_or(self.object());
-        range.start..self.content.objects().gap_end(object, range).await
+        range.start..self.content.objects().gap_end(object, self.first_segment(range)).await
     }
 
     async fn check(&self, segment: &Segment) -> Result<(), ReadError> {

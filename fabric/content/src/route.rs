@@ -21,6 +21,8 @@ use crate::claim::{Claim, Demand, MAX_LISTED, Progress, Source, Sources};
 use crate::experience::Experience;
 use crate::follower::{Fault, Follower};
 use crate::outside::{Fabric, Origin, PeerError, Peers};
+use crate::pool::Pools;
+use crate::pool::crowds::Crowds;
 use crate::tree::PERIOD;
 use crate::tree::versions::MAX_VERSIONS;
 use crate::{Stripe, lock};
@@ -28,7 +30,7 @@ use crate::{Stripe, lock};
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// How long a source may send nothing before it is pinged.
-const STALL: Duration = Duration::from_millis(200);
+pub(crate) const STALL: Duration = Duration::from_millis(200);
 /// The timeouts for a ping and for a claim, in addition to [`ROUND_TRIPS`] with the longest recent delay.
 const PING_TIMEOUT: Duration = Duration::from_millis(600);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,6 +46,8 @@ pub struct Routes {
     open: Mutex<HashMap<Name, Weak<Shared>>>,
     experience: Mutex<Experience>,
     arbiter: Arbiter,
+    pub(crate) pools: Mutex<Pools>,
+    crowds: Mutex<Crowds>,
     silent_peers: AtomicU64,
     /// Present once [`Self::hand_over`] runs.
     holdings: OnceLock<handover::Holdings>,
@@ -92,12 +96,14 @@ pub struct Waiting<'a> {
 
 impl Routes {
     pub(crate) fn new(fabric: Fabric) -> Arc<Self> {
-        let (open, experience, silent_peers) = Default::default();
+        let (open, experience, pools, crowds, silent_peers) = Default::default();
         Arc::new(Self {
             fabric,
             open,
             experience,
             arbiter: Arbiter::new(),
+            pools,
+            crowds,
             silent_peers,
             holdings: OnceLock::new(),
         })
@@ -165,6 +171,11 @@ impl Routes {
         lock(&self.experience).failed(Instant::now(), node);
     }
 
+    /// Returns the peers that reads avoid now.
+    pub(crate) fn backed_off(&self) -> Vec<NodeId> {
+        lock(&self.experience).backed_off(Instant::now()).collect()
+    }
+
     fn timeout(&self, node: NodeId, least: Duration) -> Duration {
         least
             + ROUND_TRIPS
@@ -177,7 +188,7 @@ impl Routes {
         lock(&self.experience).delayed(Instant::now(), delay);
     }
 
-    async fn misses_ping(&self, node: NodeId) -> bool {
+    pub(crate) async fn misses_ping(&self, node: NodeId) -> bool {
         let began = Instant::now();
         let is_answered = self.fabric.peers.ping(node, self.timeout(node, PING_TIMEOUT)).await;
         if is_answered {

@@ -23,6 +23,8 @@ pub struct Query {
     pub range: Range<u64>,
     /// Whether a client's read begins here. Otherwise the node continues a read, or asks for a child.
     pub is_new_read: bool,
+    /// Whether the receiver [owns](crate::pool) the range, and is only asked for a parent.
+    pub is_pooled: bool,
 }
 
 /// The sources of a span. The default is the tree alone.
@@ -56,6 +58,8 @@ struct WireQuery {
     end: u64,
     #[prost(bool, tag = "4")]
     is_new_read: bool,
+    #[prost(bool, tag = "5")]
+    is_pooled: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -70,8 +74,14 @@ impl Query {
     /// Returns the bytes for the arbiter.
     pub fn encode(&self) -> Vec<u8> {
         let names = self.names.iter().map(|name| name.as_bytes().to_vec()).collect();
-        WireQuery { names, start: self.range.start, end: self.range.end, is_new_read: self.is_new_read }
-            .encode_to_vec()
+        WireQuery {
+            names,
+            start: self.range.start,
+            end: self.range.end,
+            is_new_read: self.is_new_read,
+            is_pooled: self.is_pooled,
+        }
+        .encode_to_vec()
     }
 
     /// Reads the query of another node.
@@ -79,9 +89,10 @@ impl Query {
     /// # Errors
     /// If the bytes are no query.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let WireQuery { names, start, end, is_new_read } = WireQuery::decode(bytes).or(Err(Malformed))?;
+        let WireQuery { names, start, end, is_new_read, is_pooled } =
+            WireQuery::decode(bytes).or(Err(Malformed))?;
         let range = (start < end).then_some(start..end).ok_or(Malformed)?;
-        Ok(Self { names: decode_names(&names)?, range, is_new_read })
+        Ok(Self { names: decode_names(&names)?, range, is_new_read, is_pooled })
     }
 }
 
@@ -115,7 +126,12 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..2000 {
             let (names, end) = (vec!["/web/a".parse().unwrap()], random.u64(1..));
-            let query = Query { names, range: random.u64(..end)..end, is_new_read: random.bool() };
+            let query = Query {
+                names,
+                range: random.u64(..end)..end,
+                is_new_read: random.bool(),
+                is_pooled: random.bool(),
+            };
             let peer =
                 NodeId::new(random.u64(..3)).map(if random.bool() { Source::Holder } else { Source::Parent });
             let location = Location { peer, order: random.i32(0..3).try_into().unwrap() };

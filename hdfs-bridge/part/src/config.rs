@@ -5,6 +5,7 @@ mod paths;
 
 use std::net::SocketAddr;
 
+use content_part::config::DiskPolicy;
 use fabric_switch::intercept;
 use hdfs_bridge::locations::ErasureCoded;
 use ipnet::IpNet;
@@ -32,6 +33,8 @@ pub struct Config {
     pub read_ahead: u64,
     /// The files that are cached.
     pub paths: Paths,
+    /// The use of the disks by blocks.
+    pub policy: DiskPolicy,
     /// The blocks of erasure-coded files that are cached.
     pub erasure_coded: ErasureCoded,
     /// Whether the node tells clients that the active NameNode behind it is an observer.
@@ -91,7 +94,7 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
     let data = data.map_or(SocketAddr::from(([127, 0, 0, 1], 9866)), |data| data.value);
     let clients = networks(&mut table, "clients").map_or_else(loopback, |clients| clients.value);
     let read_ahead = size(&mut table, "read_ahead", 0..=u64::MAX).map_or(64 << 20, |bytes| bytes.value.0);
-    let paths = Paths::read(&mut table);
+    let (paths, policy) = (Paths::read(&mut table), DiskPolicy::read(&mut table));
     // A third NameNode may be a real observer. Its readers must not be drawn to the active one.
     let has_few = namenodes.as_ref().is_some_and(|namenodes| namenodes.len() <= 2);
     let as_observer = table.boolean("as_observer").map_or(has_few, |flag| flag.value);
@@ -129,6 +132,7 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
         clients,
         read_ahead,
         paths,
+        policy,
         erasure_coded,
         as_observer,
         web,

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use fabric_switch::intercept::kind::interceptor;
+use naming::{Component, Name};
 use node_part::config::Document;
 use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
@@ -48,13 +49,17 @@ impl Kind for Hdfs {
         let content = content_part::kind::content(wiring)
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
-        Ok(Some(Arc::new(HdfsPart::new(
+        let part = Arc::new(HdfsPart::new(
             Opened::open(config)?,
             rack,
             content.content(),
             content.store(),
             interceptor,
-        ))))
+        ));
+        part.content.accept_tickets("hdfs", Arc::downgrade(&part) as _);
+        let prefix = Name::of([b"hdfs", part.config.cluster.as_bytes()].map(Component::generic))?;
+        content.set_policy(prefix, part.config.policy);
+        Ok(Some(part))
     }
 }
 

@@ -151,11 +151,12 @@ impl HdfsPart {
     /// A bridge in `rack` that serves blocks from `content`, which keeps them in `store`.
     pub fn new(opened: Opened, rack: Rack, content: Content, store: Store, interceptor: Interceptor) -> Self {
         let Opened { config, listeners } = opened;
+        let room = if config.policy.pool.is_some() { store.room_in_memory() } else { store.room_ahead() };
         Self {
             admission: Admission::new(config.clients.clone(), CONNECTIONS),
             web: Server::new("webhdfs", config.clients.clone(), web::LIMITS),
             faults: Faults::default(),
-            ahead: ReadAhead::new(config.read_ahead, store.room_ahead()),
+            ahead: ReadAhead::new(config.read_ahead, room),
             demand: Demand::default(),
             placements: Cache::new(MAX_PLACEMENTS),
             reports: Arc::new(Reports::new(config.namenode_addresses(), content.budget().clone())),

@@ -9,18 +9,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_content::chunk::{self, CHUNK_LEN};
+use fabric_content::outside::Tickets;
 use fabric_content::read::{self, Intent, MIN_PAGE, Segment};
-use fabric_content::{Object, OriginError};
+use fabric_content::{Object, Origin, OriginError};
 use fabric_store::Chunk;
 use hdfs_bridge::checksums::Checksums;
 use hdfs_bridge::locations::Served;
-use hdfs_bridge::proto::{BlockHeader, ClientHeader};
+use hdfs_bridge::proto::{Block, BlockHeader, ClientHeader};
+use hdfs_bridge::ticket::Ticket;
 use naming::space::{Version, hdfs_chunk};
 use node_budget::Budget;
 
 use crate::HdfsPart;
 use crate::ahead::Reader;
-use crate::blocks::Known;
+use crate::blocks::{Known, Located};
 use crate::login::Credentials;
 use crate::origin::BlockOrigin;
 
@@ -78,10 +80,7 @@ impl Reading {
         range: Range<u64>,
     ) -> Option<Self> {
         let Served { block, .. } = known.served();
-        let first =
-            hdfs_chunk(&part.config.cluster, &block.pool, block.id, Version(block.generation), 0).ok()?;
-        let name = first.as_name().prefix(first.as_name().len() - 1).to_name();
-        let object = Object { name, length: block.length() };
+        let object = part.object(block)?;
         let (data_nodes, reports) = (Arc::clone(&part.data_nodes), Arc::clone(&part.reports));
         let wants_chunks = part.demand.wants_chunks(&part.content, block.id, &object, range.clone()).await;
         let (page, is_small) = match wants_chunks {
@@ -93,7 +92,8 @@ impl Reading {
         let origin = Arc::new(BlockOrigin {
             object,
             page,
-            is_small,
+            // The owner of a pooled block is known without a search.
+            is_small: is_small && part.config.policy.pool.is_none(),
             data_nodes,
             reports,
             has_fallback,
@@ -151,6 +151,37 @@ impl Reading {
 
     pub(crate) fn budget(&self) -> &Budget {
         &self.budget
+    }
+}
+
+impl HdfsPart {
+    /// `None` if the block's name is too long for the fabric.
+    fn object(&self, block: &Block) -> Option<Object> {
+        let first =
+            hdfs_chunk(&self.config.cluster, &block.pool, block.id, Version(block.generation), 0).ok()?;
+        Some(Object { name: first.as_name().parent()?.to_name(), length: block.length() })
+    }
+}
+
+impl Tickets for HdfsPart {
+    fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn Origin>> {
+        let Ticket { header, replicas, login } =
+            Ticket::decode(ticket).filter(|_| self.config.policy.pool.is_some())?;
+        // The length in the header is the client's word, and that of the object is the NameNode's.
+        let block = Block { length: Some(object.length), ..header.block.block.clone() };
+        let served =
+            Served { block, offset: 0, token: header.block.token.clone().unwrap_or_default(), replicas };
+        Some(Arc::new(BlockOrigin {
+            object: self.object(&served.block)?,
+            page: MIN_PAGE,
+            is_small: false,
+            data_nodes: Arc::clone(&self.data_nodes),
+            reports: Arc::clone(&self.reports),
+            has_fallback: true,
+            known: Located { file: None, blocks: vec![served] }.known().next()?,
+            header,
+            credentials: login.map(|(account, protection)| Arc::new(Credentials { account, protection })),
+        }))
     }
 }
 

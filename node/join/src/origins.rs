@@ -10,7 +10,7 @@ use http::Uri;
 use toml::{Table, Value};
 
 /// The keys that mean the same on every machine. Others are left out, such as `listen` and `tls`.
-pub const SHARED_KEYS: [&str; 26] = [
+pub const SHARED_KEYS: [&str; 28] = [
     "name",
     "url",
     "registries",
@@ -19,6 +19,8 @@ pub const SHARED_KEYS: [&str; 26] = [
     "rack",
     "bandwidth",
     "parallel_ranges",
+    "pool_disks",
+    "disk_share_percent",
     "group",
     "host",
     "shared",

@@ -1,5 +1,6 @@
 //! `[content]` and `[[origin]]`.
 
+mod disk_policy;
 mod registries;
 mod web;
 
@@ -14,6 +15,7 @@ use node_part::config::values::{absolute, disks, integer, listen, loopback, name
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
 
+pub use disk_policy::DiskPolicy;
 pub use registries::Registries;
 pub use web::{Proxy, WebOrigin};
 
@@ -49,6 +51,8 @@ pub struct Config {
     pub origins: BTreeMap<String, Place>,
     /// Origins that stand for many registries, by their name.
     pub registries: BTreeMap<String, Registries>,
+    /// The policies of origins by their name, unless they are the default.
+    pub policies: BTreeMap<String, DiskPolicy>,
 }
 
 /// Where the files of an origin are.
@@ -84,6 +88,7 @@ impl Default for Config {
             peer_bandwidth: None,
             origins: BTreeMap::new(),
             registries: BTreeMap::new(),
+            policies: BTreeMap::new(),
         }
     }
 }
@@ -146,11 +151,12 @@ fn bandwidth(table: &mut Reader<'_, '_>, key: &'static str) -> Option<u64> {
 fn origin(
     mut table: Reader<'_, '_>,
     document: &Document<'_>,
-    Config { origins, registries, clients, .. }: &mut Config,
+    Config { origins, registries, policies, clients, .. }: &mut Config,
 ) -> Option<()> {
     let name = name(&mut table);
     let name = table.required("name", "\"models\"", name);
     let path = absolute(&mut table, "path");
+    let policy = DiskPolicy::read(&mut table);
     let many = Registries::read(&mut table, document);
     let web = if table.has("registries") { None } else { WebOrigin::read(&mut table, document, clients) };
     let place = match (path, web) {
@@ -171,6 +177,9 @@ fn origin(
         if origins.contains_key(&name.value) || registries.contains_key(&name.value) {
             let message = format!("there are two origins `{}`", name.value);
             table.error(&name.span, message, "give each a name of its own");
+        }
+        if policy != DiskPolicy::default() {
+            policies.insert(name.value.clone(), policy);
         }
         match many {
             Some(many) => _ = registries.insert(name.value, many),

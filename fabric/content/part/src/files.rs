@@ -10,12 +10,13 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::outside::DirectoryError;
+use fabric_content::outside::{DirectoryError, Tickets};
 use fabric_content::{Content, Directory as _, Object, OriginAt, OriginError};
 use fabric_store::Store;
 use naming::{Component, Digest, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
+use prost::Message as _;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, timeout};
@@ -396,6 +397,12 @@ impl Files {
     /// The prefix of the names of origins in the directory.
     pub(crate) fn published(&self) -> &Name {
         &self.origins
+    }
+}
+
+impl Tickets for Files {
+    fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn fabric_content::Origin>> {
+        Some(self.open(object.name.as_name().parent()?, File::decode(ticket).ok()?).ok()?)
     }
 }
 

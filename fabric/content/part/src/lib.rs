@@ -19,6 +19,7 @@
 //! | `origin` | folders as origins of the read engine |
 //! | `web` | the cache for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
+//! | `pools` | the nodes that pool their disks for an origin, and the shares of origins |
 //! | `serve` | answers to other nodes |
 //! | `compat` | the protocols of earlier releases |
 //! | `reply` | headers and texts that all replies share |
@@ -49,6 +50,7 @@ mod listeners;
 mod neighbours;
 mod orders;
 mod origin;
+mod pools;
 mod reply;
 mod report;
 mod serve;
@@ -68,7 +70,7 @@ use fabric_store::Store;
 use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use naming::{NodeId, Rack};
+use naming::{Name, NodeId, Rack};
 use naming_directory_part::{Directory, Serve};
 use node_part::config::Document;
 use node_part::http::{Limits, Server, Versions};
@@ -81,13 +83,14 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 pub use config::Config;
 
-use config::Place;
+use config::{DiskPolicy, Place};
 use files::{Files, OwnOrigins, open_origins};
 use http::Frontend;
 use intercept::Intercepted;
 use interests::Interests;
 use listeners::{Bound, Listeners};
 use neighbours::Neighbours;
+use pools::Pools;
 use serve::Calls;
 use web::Web;
 
@@ -140,6 +143,7 @@ pub struct ContentPart {
     files: Arc<Files>,
     web: Arc<Web>,
     neighbours: Arc<Neighbours>,
+    pools: Pools,
     frontend: Arc<Frontend>,
     listeners: Mutex<Listeners>,
     intercepted: Mutex<Intercepted>,
@@ -171,6 +175,7 @@ impl ContentPart {
         let neighbours = Neighbours::new(directory.clone(), identity.rack.clone());
         let content = Content::new(Arc::new(store.clone()), neighbours.fabric(), wiring.budget.clone());
         let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
+        content.accept_tickets("files", Arc::downgrade(&files) as _);
         let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), &config)?;
         let frontend = Frontend {
             files: Arc::clone(&files),
@@ -188,6 +193,7 @@ impl ContentPart {
         };
         let part = Self {
             server: Server::new("content", config.clients.clone(), limits),
+            pools: Pools::new(content.clone(), store.clone(), Arc::clone(&neighbours)),
             config,
             store,
             content,
@@ -215,6 +221,7 @@ impl ContentPart {
         }));
         self.web.sites.set_registries(config.registries.iter());
         self.files.set_own(own);
+        self.pools.configure(config);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
         let versions = if self.config.http2 { Versions::All } else { Versions::Http1 };
@@ -240,6 +247,11 @@ impl ContentPart {
         self.store.clone()
     }
 
+    /// Sets the policy for the objects of another part. `prefix` has the first two components of their names.
+    pub fn set_policy(&self, prefix: Name, policy: DiskPolicy) {
+        self.pools.add(prefix, policy);
+    }
+
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let Some(calls) = self.calls.lock().unwrap_or_else(PoisonError::into_inner).take() else {
             return Ok(());
@@ -248,6 +260,8 @@ impl ContentPart {
         tasks.spawn(calls.serve(Arc::clone(&self)));
         let follower = Arc::clone(&self);
         tasks.spawn(async move { follower.neighbours.follow(follower.files.published()).await });
+        let member = Arc::clone(&self);
+        tasks.spawn(async move { member.pools.run().await });
         let answerer = Arc::clone(&self);
         tasks.spawn(async move { answerer.answer_interests().await });
         let announcer = Arc::clone(&self);
@@ -328,7 +342,10 @@ impl Part for ContentPart {
     }
 
     fn details(&self) -> Vec<String> {
-        status::disk::detail(&self.store.status()).into_iter().collect()
+        status::disk::detail(&self.store.status())
+            .into_iter()
+            .chain(self.pools.status().iter().map(status::disk::pool))
+            .collect()
     }
 
     fn notes(&self) -> Vec<String> {

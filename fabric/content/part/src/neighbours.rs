@@ -21,7 +21,7 @@ use fabric_quic::{
     CallFailure, Calls, ChunkReceiver, ChunkSender, Endpoint, Refusal, StreamError, Streams, TcpReply,
 };
 use fabric_store::{Buffer, Stored};
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef, NodeId, Rack};
 use naming_directory::catalog::{Change, Event};
@@ -39,7 +39,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use crate::trace;
-use crate::wire::{SPANS, STATIONS, Serves, TREES};
+use crate::wire::{DISCARDS, SPANS, STATIONS, Serves, TREES};
 use addresses::Addresses;
 
 /// Origins that the node knows without asking: a thousand on each of a thousand nodes.
@@ -110,12 +110,18 @@ impl Neighbours {
 
     /// Gets the directory's list of origins, and keeps it up to date from then on.
     pub(crate) async fn follow(&self, origins: &Name) {
-        let Some(directory) = &self.directory else { return };
-        while self.origins.get().is_none() {
-            match directory.client().cache(origins.clone(), KNOWN_ORIGINS).await {
-                Ok(known) => _ = self.origins.set(known),
+        if let Some(known) = self.mirror(origins).await {
+            _ = self.origins.set(known);
+        }
+    }
+
+    /// Waits for a copy of the directory's names below `prefix`, which stays up to date. `None` without a directory.
+    pub(crate) async fn mirror(&self, prefix: &Name) -> Option<Cache> {
+        loop {
+            match self.directory.as_ref()?.client().cache(prefix.clone(), KNOWN_ORIGINS).await {
+                Ok(known) => return Some(known),
                 Err(error) => {
-                    tracing::debug!(%error, "the directory does not tell yet where origins are");
+                    tracing::debug!(%error, %prefix, "the directory does not list these names yet");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -192,6 +198,16 @@ impl Neighbours {
         opening: &impl Message,
     ) -> Result<(ChunkSender, ChunkReceiver), BoxError> {
         Ok(self.endpoint()?.open(node, channel, opening.encode_to_vec().into()).await?)
+    }
+
+    /// Has nodes remove an object.
+    pub(crate) async fn discard(&self, nodes: Vec<NodeId>, object: &Name) {
+        join_all(
+            nodes
+                .into_iter()
+                .map(|node| self.call_encoded(node, &DISCARDS, object.as_bytes().to_vec(), LISTING)),
+        )
+        .await;
     }
 
     /// Asks the directory for the copies below `prefix`, each with its node. Returns none if it does not answer.
@@ -273,7 +289,7 @@ impl Neighbours {
     }
 
     /// The directory's client, and this node with its epoch.
-    fn registered(&self) -> Result<(&Client, NodeId, u64), DirectoryError> {
+    pub(crate) fn registered(&self) -> Result<(&Client, NodeId, u64), DirectoryError> {
         let directory = self.directory.as_ref();
         let directory = directory.ok_or_else(|| DirectoryError("this node has no [directory]".to_owned()))?;
         let epoch = *directory.epoch().borrow();
@@ -308,7 +324,7 @@ fn traced<M: Message, F: Future>(
 }
 
 /// Returns the copies in a listing, each with its node.
-fn copies(events: Vec<Event>) -> Vec<(Name, NodeId)> {
+pub(crate) fn copies(events: Vec<Event>) -> Vec<(Name, NodeId)> {
     let copy = |event: Event| match event.change {
         Change::Copy { node, .. } => Some((event.name, node)),
         _ => None,

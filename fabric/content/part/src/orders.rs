@@ -79,6 +79,9 @@ pub(crate) struct Report {
     /// Bytes that the node can cache, if the file takes some of them.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) capacity: Option<u64>,
+    /// Whether the node fetches only the segments that it owns.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_share: bool,
 }
 
 /// `POST /api/content/get`. It pins nothing, because it needs no right to change the node.
@@ -105,10 +108,11 @@ pub(crate) async fn forget(State(part): State<Arc<ContentPart>>, Query(order): Q
 }
 
 fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
-    let Selection { nodes, is_by_id } = match Selection::of(&order.nodes, &part.racks()) {
+    let Selection { mut nodes, is_by_id } = match Selection::of(&order.nodes, &part.racks()) {
         Ok(selection) => selection,
         Err(text) => return (StatusCode::BAD_REQUEST, format!("{text}\n")).into_response(),
     };
+    nodes.extend(part.pools.owners_for(order.path.split('/').nth(1).unwrap_or_default(), &nodes));
     let (reports, mut all) = mpsc::channel(nodes.len());
     // The other nodes need no list of ids.
     let order = Order { nodes: String::new(), ..order.clone() };

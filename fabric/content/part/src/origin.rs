@@ -17,6 +17,7 @@ use naming::component::ComponentType;
 use naming::{Component, Name, NameError, NameRef};
 use node_budget::Budget;
 use percent_encoding::percent_decode_str;
+use prost::Message as _;
 
 use crate::wire::{Failure, File, Thing};
 
@@ -58,6 +59,10 @@ pub(crate) struct OriginFile {
 impl fabric_content::Origin for OriginFile {
     fn object(&self) -> &Object {
         &self.object
+    }
+
+    fn ticket(&self) -> Vec<u8> {
+        self.file.encode_to_vec()
     }
 
     fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, budget: &Budget) -> Box<dyn Frames> {

@@ -10,7 +10,9 @@ use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::claim::{Claim, encode_sources};
 use fabric_content::span::Query;
 use fabric_quic::{IncomingCall, IncomingStream, TcpServer};
+use fabric_store::Store;
 use naming::NameRef;
+use naming::component::ComponentType;
 use naming_directory_part::Serve;
 use node_budget::{Lane, guarded};
 use opentelemetry::trace::FutureExt as _;
@@ -24,7 +26,9 @@ use crate::files::Files;
 use crate::neighbours::Station;
 use crate::trace;
 use crate::web::{peers, tunnel};
-use crate::wire::{Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES, answer};
+use crate::wire::{
+    DISCARDS, Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES, answer,
+};
 use crate::{ContentPart, census, orders};
 
 /// Chunks that can be on their way to peers when the budget for buffers is used up. The cache and the folders each have so many.
@@ -42,6 +46,7 @@ enum Served {
     CheckedChunks(mpsc::Receiver<IncomingStream>),
     Trees(mpsc::Receiver<IncomingCall>),
     Spans(mpsc::Receiver<IncomingCall>),
+    Discards(mpsc::Receiver<IncomingCall>),
     Fetchers(mpsc::Receiver<IncomingCall>),
     Census(mpsc::Receiver<IncomingCall>),
     Orders(mpsc::Receiver<IncomingStream>),
@@ -62,6 +67,7 @@ impl Calls {
             _ = sender.send(Served::CheckedChunks(builder.streams(&CHECKED_CHUNKS)));
             _ = sender.send(Served::Trees(builder.calls(&TREES)));
             _ = sender.send(Served::Spans(builder.calls(&SPANS)));
+            _ = sender.send(Served::Discards(builder.calls(&DISCARDS)));
             _ = sender.send(Served::Fetchers(builder.calls(&fetchers::FETCHERS)));
             _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
             _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
@@ -94,6 +100,7 @@ impl Calls {
                 }
                 Served::Trees(calls) => tokio::spawn(trees(calls, content.clone())),
                 Served::Spans(calls) => tokio::spawn(spans(calls, content.clone())),
+                Served::Discards(calls) => tokio::spawn(discards(calls, part.store.clone())),
                 Served::Fetchers(calls) => {
                     tokio::spawn(fetchers::serve(calls, Arc::clone(&part.neighbours) as _))
                 }
@@ -128,6 +135,18 @@ async fn spans(mut calls: mpsc::Receiver<IncomingCall>, content: Content) {
                 let location = routes.locate(call.from(), &query).await;
                 _ = call.reply(location.encode().into());
             });
+        }
+    }
+}
+
+/// Removes the objects in which a reader has found a wrong digest.
+async fn discards(mut calls: mpsc::Receiver<IncomingCall>, store: Store) {
+    while let Some(call) = calls.recv().await {
+        if let Ok(object) = NameRef::from_bytes(call.request())
+            && object.components().any(|part| part.kind() == ComponentType::VERSION)
+        {
+            store.remove_below(object).await;
+            _ = call.reply(Bytes::new());
         }
     }
 }

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::describe::{PathQuery, describe};
 use crate::origin::object;
+use crate::pools::PoolStatus;
 use crate::tables::Fill;
 use crate::{ContentPart, UNRESERVED, orders};
 
@@ -41,6 +42,8 @@ struct ContentStatus {
     /// The reason why the node does not listen for its peers over TCP.
     tcp_error: Option<String>,
     store: fabric_store::Status,
+    /// The origins for which this node's zone pools its disks.
+    disk_pools: Vec<PoolStatus>,
     /// Interests on the packet path.
     interests: BTreeMap<String, u64>,
 }
@@ -113,6 +116,7 @@ impl ContentPart {
             quic_fallbacks: self.quic_fallbacks(),
             tcp_error: self.tcp_error(),
             store: self.store.status(),
+            disk_pools: self.pools.status(),
             interests: self
                 .interests
                 .as_ref()

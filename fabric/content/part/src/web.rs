@@ -17,7 +17,7 @@
 //! | `index` | caches a body without a strong validator |
 //! | `reader`, `source`, `spans`, `digest` | the front end of the read engine: makes bodies, opens runs, locates large ranges, and checks SHA-256 |
 //! | `cache` | the state that all requests share |
-//! | `upstream` | sends a request to the peer that its route names, or to the origin |
+//! | `upstream` | sends a request to the peer that its route or its placement names, or to the origin |
 //! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
 //! | `request`, `sites` | a client's request, and the origin that it is for |
 //! | `exchange`, `redirect` | a request to the origin: redirects, digests and links |
@@ -76,6 +76,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::header;
 use axum::response::Response;
 use fabric_content::Content;
+use fabric_content::pool::Placement;
 use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
 use fabric_store::Store;
 use fabric_web::hub::Resource;
@@ -133,11 +134,17 @@ impl Web {
         }
     }
 
+    /// Returns the owners of the bytes of a request, if its origin is pooled.
+    pub(crate) fn placement(&self, request: &Request) -> Option<Placement> {
+        self.cache.upstream.placement(request)
+    }
+
     /// Answers a request of a client or of another node, and reports its [`Outcome`].
     pub(crate) async fn answer(&self, mut request: Request, body: Body) -> Response {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
+        request.placement = self.placement(&request);
         let request = Arc::new(request);
         if request.role == Role::Relay {
             let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;

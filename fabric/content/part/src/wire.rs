@@ -5,6 +5,7 @@
 //! | [`TREES`] | a [claim](fabric_content::claim) | the sources of the two stripes |
 //! | [`SPANS`] | a [query](fabric_content::span) for a large range | its sources |
 //! | [`RUNS`] | a [range](fabric_content::read::wire) of a file or a block | its frames, up to the first byte that the node cannot get |
+//! | [`DISCARDS`] | the name of a pooled object whose digest is wrong | nothing, once it is removed |
 //! | [`ORIGINS`] | [`Question`] about an origin of the node | [`Thing`] or a chunk; or [`Failure`] |
 //! | [`STATIONS`] | [`Serves`] | the MAC address at which the node answers Interests of the same clients; else nothing |
 
@@ -25,6 +26,8 @@ pub(crate) const TREES: Calls = Calls::new(23, "content-trees").max_bytes(32 << 
 pub(crate) const SPANS: Calls = Calls::new(29, "content-spans").max_bytes(32 << 10, 1 << 10).concurrent(4096);
 /// Streams ranges over TCP. On QUIC, a run that stands still would use up the window of the connection.
 pub(crate) const RUNS: Streams = Streams::new(28, "content-runs").max_chunk_bytes(MAX_CHUNK).concurrent(4096);
+/// Has an owner remove its segments of an object.
+pub(crate) const DISCARDS: Calls = Calls::new(31, "content-discards").max_bytes(8 << 10, 16).concurrent(64);
 /// Asks a node about the files of its origins.
 pub(crate) const ORIGINS: Calls =
     Calls::new(17, "content-origins").max_bytes(8 << 10, MAX_ANSWER).concurrent(1024);

@@ -26,6 +26,11 @@ impl Downloads {
         download?.plan().brings(start, position)
     }
 
+    /// Whether an object has a reader or a transfer.
+    pub fn has(&self, object: &Object) -> bool {
+        lock(&self.0).contains_key(object)
+    }
+
     /// Returns the download of an object. It lives as long as a reader or a transfer has it.
     pub(super) fn of(self: &Arc<Self>, object: &Object) -> Arc<Download> {
         let mut downloads = lock(&self.0);

@@ -182,10 +182,11 @@ impl Objects {
         start: u64,
         bytes: Bytes,
         from: FetchedFrom,
+        keep: Keep,
     ) -> Option<Segment> {
         self.counts.streamed(from, bytes.len());
         let segment = Segment { from, start, data: chunk::data(&bytes)?, entry: Some(Chunk::of(bytes)) };
-        self.insert(object, segment, Keep::Disk).await
+        self.insert(object, segment, keep).await
     }
 
     /// Stores the entry of a segment. Returns the same bytes, or their whole chunk if they have completed it.
@@ -197,13 +198,14 @@ impl Objects {
             return Some(segment);
         }
         self.store.put(extent.name(object).ok()?, segment.entry.clone()?, keep);
-        if keep == Keep::Disk {
+        // A whole chunk in memory is found without the list.
+        if keep == Keep::Disk || !is_chunk {
             self.add(object, extent).await;
         }
         if is_chunk {
             return Some(segment);
         }
-        Some(self.merge(object, &segment).await.unwrap_or(segment))
+        Some(self.merge(object, &segment, keep).await.unwrap_or(segment))
     }
 
     /// Lists a stored extent, and removes those that it makes needless.
@@ -220,7 +222,7 @@ impl Objects {
     }
 
     /// Joins the extents of the chunk around a `new` segment if they cover it.
-    async fn merge(&self, object: &Object, new: &Segment) -> Option<Segment> {
+    async fn merge(&self, object: &Object, new: &Segment, keep: Keep) -> Option<Segment> {
         let around = chunk_around(object, new.start);
         let parts = self.with_extents(object, |extents| extents.covering(&around)).await??;
         if parts.iter().any(Extent::is_chunk) {
@@ -236,7 +238,7 @@ impl Objects {
             next = part.range.end;
         }
         let (entry, extent) = (Chunk::of(chunk::join(&pieces)?), Extent::new(object, around.clone()));
-        self.store.put(extent.name(object).ok()?, entry.clone(), Keep::Disk);
+        self.store.put(extent.name(object).ok()?, entry.clone(), keep);
         self.add(object, extent).await;
         Segment::of(entry, new.from, &around)
     }

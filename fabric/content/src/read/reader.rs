@@ -55,7 +55,10 @@ impl Reader {
         let rest = resolved.stripe.map_or(start, |stripe| stripe.next(start))..end;
         let position = download.add_reader(&rest);
         let read = Arc::new(Read { content: content.clone(), resolved, download });
-        let (last, loading, relayed, gaps, failure) = Default::default();
+        // The owners of the next segments need a round trip to the origin, so they are asked early.
+        let first_end = read.first_segment(rest.clone()).end;
+        let gaps = (first_end < end && !read.is_framed()).then(|| Gaps::after(first_end));
+        let (last, loading, relayed, failure) = Default::default();
         Self { read, position, rest, last, loading, relayed, gaps, failure, counts_hits: true }
     }
 
@@ -64,7 +67,7 @@ impl Reader {
         if let FetchedFrom::Node(node) = run.from {
             self.read.download.first_peer.get_or_init(|| node);
         }
-        transfer::follow(&self.read, self.read.resolved.range.clone(), run, memory);
+        transfer::follow(&self.read, self.read.first_segment(self.read.resolved.range.clone()), run, memory);
     }
 
     /// Returns the object.

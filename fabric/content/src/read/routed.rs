@@ -1,17 +1,19 @@
 //! Reads of objects that any node may have by name: files of folders, and HDFS blocks.
 
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use fabric_chunk::{Chunk, Keep};
 use futures_util::future::BoxFuture;
 use naming::NodeId;
 
+use super::pooled::Pooled;
 use super::{Body, Framing, Intent, MIN_PAGE, ReadError, Reader, Resolved, Routed, Run, Upstream};
 use crate::chunk::CHUNK_LEN;
 use crate::claim::{Demand, Source};
 use crate::extents::chunk_around;
 use crate::outside::PeerRead;
+use crate::pool::Placement;
 use crate::{Content, FetchedFrom, Object, Origin, OriginAt, OriginError, Route, Stripe};
 
 /// The shortest object whose stripes may come from different nodes.
@@ -61,7 +63,8 @@ impl Upstream for ByName {
             let (from, frames) = match source.node().zip(route) {
                 Some((node, route)) if self.origin.at() != OriginAt::Node(node) => {
                     let (object, may_fetch) = (self.origin.object().clone(), source == Source::Parent(node));
-                    let read = PeerRead { object, range, stripe, intent: self.intent, may_fetch };
+                    let read =
+                        PeerRead { object, range, stripe, intent: self.intent, may_fetch, pooled: None };
                     (FetchedFrom::Node(node), route.peers().read(node, read, self.content.budget()))
                 }
                 _ => {
@@ -76,12 +79,23 @@ impl Upstream for ByName {
     fn route(&self) -> Option<&Route> {
         self.route.get()?.as_ref()
     }
+
+    fn placement(&self) -> Option<&Placement> {
+        None
+    }
 }
 
 impl Content {
     /// Reads a range from the nearest copy. `origin` is asked if no node has it.
     pub fn read(&self, origin: &Arc<dyn Origin>, range: Range<u64>, intent: Intent) -> Reader {
-        let read = PeerRead { object: origin.object().clone(), range, stripe: None, intent, may_fetch: true };
+        let read = PeerRead {
+            object: origin.object().clone(),
+            range,
+            stripe: None,
+            intent,
+            may_fetch: true,
+            pooled: None,
+        };
         self.read_by_name(read, Some(Arc::clone(origin)))
     }
 
@@ -103,19 +117,36 @@ impl Content {
         Err(OriginError::Gone)
     }
 
-    /// Reads a range for a peer. Missing bytes are fetched only if this node is reading the object, with its own reader's credentials.
+    /// Reads a range for a peer. Missing bytes are fetched with its ticket, or else with the credentials of this node's own reader.
     pub fn read_for_peer(&self, read: PeerRead) -> Reader {
-        let origin = self
-            .origin_of(read.object.name.as_name())
-            .filter(|origin| read.may_fetch && *origin.object() == read.object);
+        let origin = match &read.pooled {
+            Some((_, ticket)) => self.redeem(&read.object, ticket),
+            None => self
+                .origin_of(read.object.name.as_name())
+                .filter(|origin| read.may_fetch && *origin.object() == read.object),
+        };
         let mut reader = self.read_by_name(read, origin);
         reader.counts_hits = false;
         reader
     }
 
+    /// Returns the upstream of a read. `owner` is the node that a peer has named.
+    fn upstream(&self, origin: Arc<dyn Origin>, intent: Intent, owner: Option<NodeId>) -> Arc<dyn Upstream> {
+        let (content, name) = (self.clone(), &origin.object().name);
+        let placement = match self.routes().zip(owner) {
+            Some((routes, owner)) => Some(routes.placement_at(name, owner)),
+            None => match self.routes().and_then(|routes| routes.placement(name)) {
+                Some(_) if matches!(origin.at(), OriginAt::ThisNode | OriginAt::Near) => None,
+                Some(placement) => Some(placement),
+                None => return Arc::new(ByName { content, origin, intent, route: OnceLock::new() }),
+            },
+        };
+        Arc::new(Pooled { content, origin, intent, placement, asked: Mutex::default() })
+    }
+
     fn read_by_name(
         &self,
-        PeerRead { object, range, stripe, intent, .. }: PeerRead,
+        PeerRead { object, range, stripe, intent, pooled, .. }: PeerRead,
         origin: Option<Arc<dyn Origin>>,
     ) -> Reader {
         // An object on a disk of this node needs no second copy there.
@@ -124,9 +155,7 @@ impl Content {
             page: origin.as_ref().map_or(MIN_PAGE, |origin| origin.page()),
             keep: if is_local { Keep::Memory } else { Keep::Disk },
         });
-        let upstream = origin.map(|origin| {
-            Arc::new(ByName { content: self.clone(), origin, intent, route: OnceLock::new() }) as _
-        });
+        let upstream = origin.map(|origin| self.upstream(origin, intent, pooled.map(|(owner, _)| owner)));
         let range = range.start..range.end.min(object.length);
         Reader::new(
             self,

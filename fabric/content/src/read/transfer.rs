@@ -58,6 +58,7 @@ pub(super) fn follow(read: &Arc<Read>, range: Range<u64>, run: Run, memory: Rese
 /// Begins a transfer of frames for the missing bytes of `range`.
 pub(super) fn fill(read: &Arc<Read>, range: Range<u64>) -> Failure {
     let stripe = read.resolved.stripe;
+    let range = read.first_segment(range);
     let range = read.align(read.download.plan().before_next_transfer(range, stripe));
     drive(Transfer::group(read, &range, &[stripe], &None), None)
 }
@@ -313,14 +314,15 @@ impl Transfer {
         from: FetchedFrom,
     ) -> Result<(Segment, Memory), ReadError> {
         let (objects, object) = (self.read.content.objects(), self.read.object());
+        let keep = self.read.keep_from(from);
         self.read.ensure_digest().await?;
         let (segment, memory) = match received {
             Received::Bytes(buffer) => (
-                objects.write(object, start, buffer.freeze(), from).await,
+                objects.write(object, start, buffer.freeze(), from, keep).await,
                 self.memory.clone().map(Memory::Transfer),
             ),
             Received::Frame((segment, _permit)) => {
-                (objects.insert(object, segment, self.read.keep()).await, Some(Memory::Frame { _permit }))
+                (objects.insert(object, segment, keep).await, Some(Memory::Frame { _permit }))
             }
         };
         let (segment, memory) = segment.zip(memory).ok_or(ReadError::Broken)?;
@@ -377,10 +379,12 @@ impl Transfer {
                 }
             }
             let unrouted = self.read.route().zip(run.peer().filter(|_| run.routed.is_none()));
+            let pooled = self.read.placement().zip(run.peer());
             let moved = async {
-                match (peer, unrouted) {
-                    (Some((route, node)), _) => route.abandoned(node, stripes).await,
-                    (_, Some((route, node))) => route.silence_of(node).await,
+                match (peer, unrouted, pooled) {
+                    (Some((route, node)), ..) => route.abandoned(node, stripes).await,
+                    (_, Some((route, node)), _) => route.silence_of(node).await,
+                    (.., Some((placement, node))) => placement.stall_of(node, range.start).await,
                     _ => pending().await,
                 }
             };

@@ -1,7 +1,7 @@
 //! The messages of a run between nodes: a request, and then a header in front of each frame.
 
 use fabric_chunk::MAX_CHUNK;
-use naming::{Digest, NameRef};
+use naming::{Digest, NameRef, NodeId};
 use prost::Message;
 
 use super::Intent;
@@ -29,10 +29,16 @@ struct WireRead {
     may_fetch: bool,
     #[prost(bytes = "vec", tag = "8")]
     trace: Vec<u8>,
+    #[prost(uint64, tag = "9")]
+    owner: u64,
+    #[prost(bytes = "vec", tag = "10")]
+    ticket: Vec<u8>,
 }
 
 /// Encodes a request, with its place in a `trace`.
 pub fn encode_read(read: &PeerRead, trace: Vec<u8>) -> Vec<u8> {
+    let (owner, ticket) =
+        read.pooled.clone().map(|(owner, ticket)| (owner.get(), ticket)).unwrap_or_default();
     let wire = WireRead {
         name: read.object.name.as_bytes().to_vec(),
         length: read.object.length,
@@ -42,6 +48,8 @@ pub fn encode_read(read: &PeerRead, trace: Vec<u8>) -> Vec<u8> {
         intent: read.intent.into(),
         may_fetch: read.may_fetch,
         trace,
+        owner,
+        ticket,
     };
     wire.encode_to_vec()
 }
@@ -57,6 +65,7 @@ pub fn decode_read(bytes: &[u8]) -> Option<(PeerRead, Vec<u8>)> {
         stripe: wire.is_odd_stripe.map(|is_odd| Stripe::BOTH[usize::from(is_odd)]),
         intent: wire.intent(),
         may_fetch: wire.may_fetch,
+        pooled: NodeId::new(wire.owner).map(|owner| (owner, wire.ticket)),
     };
     Some((read, wire.trace))
 }
@@ -104,6 +113,7 @@ mod tests {
                 stripe,
                 intent: Intent::Seek,
                 may_fetch: random.bool(),
+                pooled: NodeId::new(random.u64(..3)).map(|owner| (owner, vec![2])),
             };
             let header =
                 FrameHeader { start: length, len: random.usize(..=MAX_CHUNK), digest: Digest::of(b"") };

@@ -6,6 +6,7 @@ use naming::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::{CLAIM_TIMEOUT, Route, Routes, STALL};
+use crate::claim::Source;
 use crate::lock;
 use crate::span::{Location, MIN_SPAN, Query};
 use crate::topology::closeness;
@@ -13,15 +14,23 @@ use crate::topology::closeness;
 impl Routes {
     /// Answers the query of another node.
     pub async fn locate(&self, from: NodeId, query: &Query) -> Location {
+        if let Some(key) = query.names.first().filter(|_| query.is_pooled) {
+            let parent = lock(&self.crowds).join(Instant::now(), key, &query.range, from);
+            return Location { peer: parent.map(Source::Parent), ..Location::default() };
+        }
         self.arbiter.locate(&self.fabric, from, query).await
     }
 
-    async fn send_query(&self, query: &Query) -> Option<Location> {
-        let (arbiter, _) = self.choose_arbiter(query.names.first()?);
+    pub(crate) async fn send_query(&self, arbiter: NodeId, query: &Query) -> Option<Location> {
         if arbiter == self.fabric.this {
             return Some(self.locate(arbiter, query).await);
         }
-        self.fabric.peers.locate(arbiter, query, self.timeout(arbiter, CLAIM_TIMEOUT)).await.ok()
+        self.fabric
+            .peers
+            .locate(arbiter, query, self.timeout(arbiter, CLAIM_TIMEOUT))
+            .await
+            .ok()
+            .inspect(|_| lock(&self.experience).answered(arbiter))
     }
 }
 
@@ -32,8 +41,11 @@ impl Route {
         if is_short && !self.0.follower().has_passed_holders() || self.origin_node().is_some() {
             return Location::default();
         }
-        let query = Query { names: self.0.demand.names.clone(), range, is_new_read };
-        let location = self.0.routes.send_query(&query).await.unwrap_or_default();
+        let query = Query { names: self.0.demand.names.clone(), range, is_new_read, is_pooled: false };
+        let Some((arbiter, _)) = query.names.first().map(|key| self.0.routes.choose_arbiter(key)) else {
+            return Location::default();
+        };
+        let location = self.0.routes.send_query(arbiter, &query).await.unwrap_or_default();
         let is_useful = location.node().is_some_and(|node| self.is_worth_asking(node));
         Location { peer: location.peer.filter(|_| is_useful), ..location }
     }

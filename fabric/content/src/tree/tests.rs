@@ -203,8 +203,12 @@ fn locate(
     chunks: std::ops::Range<u64>,
     is_new_read: bool,
 ) -> (Order, Option<Source>) {
-    let query =
-        Query { names: Vec::new(), range: chunks.start * CHUNK_LEN..chunks.end * CHUNK_LEN, is_new_read };
+    let query = Query {
+        names: Vec::new(),
+        range: chunks.start * CHUNK_LEN..chunks.end * CHUNK_LEN,
+        is_new_read,
+        is_pooled: false,
+    };
     let Location { order, peer } = readers.tree.locate(readers.now, id(node), &query, &racks);
     (order, peer)
 }

@@ -323,6 +323,10 @@ struct Server {
 }
 
 impl Origin for Server {
+    fn ticket(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
     fn object(&self) -> &Object {
         &self.object
     }

@@ -60,6 +60,14 @@ pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> R
     )
 }
 
+/// Returns the prefix of all names of the origin with this identity.
+///
+/// # Errors
+/// Never: the name is short.
+pub fn prefix_of(origin: &Digest) -> Result<Name, NameError> {
+    Name::of([ROOT, &origin.as_bytes()[..16]].map(Component::generic))
+}
+
 /// Returns a path as it stands in a name.
 pub fn plain(path: &str) -> String {
     if path.starts_with('/')

@@ -9,6 +9,7 @@ use fabric_content::extents::chunk_around;
 use fabric_content::read::{Frame, Frames, RunError};
 use fabric_content::{Object, Origin, OriginAt, OriginError, Stripe};
 use futures_util::future::BoxFuture;
+use hdfs_bridge::ticket::Ticket;
 use node_budget::Budget;
 use tokio::time::Instant;
 
@@ -35,6 +36,11 @@ impl Origin for BlockOrigin {
             true => OriginAt::Near,
             false => OriginAt::Outside(nearest),
         }
+    }
+
+    fn ticket(&self) -> Vec<u8> {
+        let login = self.credentials.as_ref().map(|login| (login.account.clone(), login.protection));
+        Ticket { header: self.header.clone(), replicas: self.known.served().replicas.clone(), login }.encode()
     }
 
     fn open(self: Arc<Self>, range: Range<u64>, _: Option<Stripe>, _: &Budget) -> Box<dyn Frames> {

@@ -50,6 +50,7 @@ impl Bridge {
         let cluster = Cluster::start(LEN).await;
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut config = Config {
+            policy: Default::default(),
             cluster: "test".to_owned(),
             namenodes: vec![NameNode {
                 address: cluster.namenode.to_string(),

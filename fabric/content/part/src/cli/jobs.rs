@@ -96,8 +96,10 @@ pub(super) fn prefetch(options: &GetOptions, nodes: &str) -> Result<(), Box<dyn 
         count => format!(" in {count} files"),
     };
     let pinned = if options.pin.is_some() { ", pinned" } else { "" };
-    job.progress.into_inner().unwrap_or_else(PoisonError::into_inner).conclude(|bytes, is_one| {
-        format!("{} it, {}{files}{pinned}", if is_one { "has" } else { "have" }, HumanBytes(bytes))
+    let progress = job.progress.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let what = if progress.is_pooled { "a share of it" } else { "it" };
+    progress.conclude(|bytes, is_one| {
+        format!("{} {what}, {}{files}{pinned}", if is_one { "has" } else { "have" }, HumanBytes(bytes))
     })
 }
 

@@ -36,6 +36,8 @@ pub(super) struct Progress {
     errors: BTreeMap<String, (BTreeSet<String>, String)>,
     /// Short files of a collection that are uncacheable. They cost readers little, so they fail no job.
     skipped: BTreeSet<String>,
+    /// Whether the nodes have fetched only their own segments of some files.
+    pub(super) is_pooled: bool,
 }
 
 #[derive(Default)]
@@ -64,6 +66,7 @@ impl Progress {
             partial: HashMap::new(),
             errors: BTreeMap::new(),
             skipped: BTreeSet::new(),
+            is_pooled: false,
         }
     }
 
@@ -89,6 +92,7 @@ impl Progress {
     /// Notes a node's last report about a file.
     pub(super) fn finish(&mut self, file: &File, report: Report) {
         self.advance(file, &report);
+        self.is_pooled |= report.is_share;
         let node = self.nodes.entry(report.node.clone()).or_default();
         node.done = node.done.saturating_add(report.done);
         let is_short = self.files > 1 && file.length.is_some_and(|length| length < CHUNK_LEN);

@@ -7,7 +7,17 @@ use reqwest::Url;
 use super::WebOrigin;
 
 /// Keys that are about one server, or that would let the registries read each other's bodies.
-const REFUSED_KEYS: [&str; 7] = ["path", "url", "listen", "tls", "intercept", "group", "link_credentials"];
+const REFUSED_KEYS: [&str; 9] = [
+    "path",
+    "url",
+    "listen",
+    "tls",
+    "intercept",
+    "group",
+    "link_credentials",
+    "pool_disks",
+    "disk_share_percent",
+];
 
 /// An origin that stands for many registries.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,5 +1,6 @@
-//! Pins a prefetched file on this node's disk.
+//! Pins a prefetched file on this node's disk. Of a pooled file, that is only the node's `share`: the segments that it owns.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, Uri};
@@ -23,21 +24,34 @@ pub(super) struct Reserved {
     pins: Vec<Pin>,
 }
 
+pub(super) fn bytes_in(share: &[Range<u64>]) -> u64 {
+    share.iter().map(|segment| segment.end - segment.start).sum()
+}
+
 impl ContentPart {
+    /// Returns the current version of a folder's file.
+    pub(super) async fn current_object(&self, uri: &Uri) -> Result<Object, BoxError> {
+        let name = origin::name(uri.path())?;
+        let thing = self.files.find(name.as_name()).await.map_err(|failure| failure.text)?;
+        Ok(origin::object(name.as_name(), thing.file.ok_or("it is a folder")?)?)
+    }
+
     /// Pins the current version of a file for as long as the result lives. `None` if the node has no record of it yet.
-    pub(super) async fn reserve(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<Reserved>, BoxError> {
+    pub(super) async fn reserve(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        share: Option<&[Range<u64>]>,
+    ) -> Result<Option<Reserved>, BoxError> {
         let (object, records) = match self.frontend.web_request_with(&uri.to_string(), headers.clone()) {
             Some(request) => {
                 let Some(stored) = self.web.stored(&request).await else { return Ok(None) };
                 stored
             }
-            None => {
-                let name = origin::name(uri.path())?;
-                let thing = self.files.find(name.as_name()).await.map_err(|failure| failure.text)?;
-                (origin::object(name.as_name(), thing.file.ok_or("it is a folder")?)?, Vec::new())
-            }
+            None => (self.current_object(uri).await?, Vec::new()),
         };
-        let mut pins = vec![self.store.pin(object.name.clone(), object.length).await?];
+        let mut pins =
+            vec![self.store.pin(object.name.clone(), share.map_or(object.length, bytes_in)).await?];
         for prefix in &records {
             pins.push(self.store.pin(prefix.clone(), 0).await?);
         }
@@ -45,17 +59,24 @@ impl ContentPart {
     }
 
     /// Pins a file that has just been read, once all of it is on the disk.
-    pub(super) async fn pin(&self, uri: &Uri, headers: &HeaderMap, time: Duration) -> Result<(), BoxError> {
+    pub(super) async fn pin(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        share: Option<&[Range<u64>]>,
+        time: Duration,
+    ) -> Result<(), BoxError> {
         let mut retry = Retry::new();
         let Reserved { object, records, pins } = loop {
-            match self.reserve(uri, headers).await? {
+            match self.reserve(uri, headers, share).await? {
                 Some(reserved) => break reserved,
                 None => retry.pause().await?,
             }
         };
-        for index in 0..object.chunks() {
+        let ranges = share.unwrap_or(std::slice::from_ref(&(0..object.length))).to_vec();
+        for piece in ranges.into_iter().flat_map(|range| object.pieces(range)) {
             retry = Retry::new();
-            while !self.store.persist(&object.chunk(index)?).await {
+            while !self.store.persist(&object.chunk(piece.chunk)?).await {
                 retry.pause().await?;
             }
         }

@@ -1,10 +1,11 @@
-//! Brings a file to this node.
+//! Brings a file to this node, or the segments that this node owns of a pooled one.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use fabric_content::FetchedFrom;
 use futures_util::StreamExt as _;
@@ -12,6 +13,7 @@ use headers::{ContentLength, HeaderMapExt as _};
 use node_part::BoxError;
 use tokio::sync::mpsc;
 
+use super::pin::bytes_in;
 use super::{Order, Report, THIS_NODE};
 use crate::ContentPart;
 
@@ -21,6 +23,8 @@ pub(crate) const UNCACHEABLE: &str = "it cannot be kept";
 const PAUSE: Duration = Duration::from_millis(500);
 /// Redirects within the node that an order follows.
 const MAX_REDIRECTS: usize = 5;
+/// Maximum length of a pooled file that is prefetched: four million segments.
+const MAX_POOLED: u64 = 64 << 40;
 /// The longest text of a refusal that is shown.
 const MAX_REFUSAL: usize = 1024;
 
@@ -49,27 +53,87 @@ impl ContentPart {
             (report.done, report.is_pinned) = (report.length, order.pin_s > 0);
             return Ok(());
         }
+        let share = self.share(&uri, &headers, report.length).await?;
+        if let Some(share) = &share {
+            (report.length, report.is_share) = (bytes_in(share), true);
+        }
         if report.length > self.config.capacity() {
             return Err("it is larger than the room for copies: raise `capacity` in [content]".into());
         }
         report.capacity = Some(self.config.capacity());
-        if order.pin_s == 0 {
-            return self.drain(reply, report, reports).await;
-        }
         // Keeps the beginning of the file while the rest arrives.
-        let _early = self.reserve(&uri, &headers).await;
-        self.drain(reply, report, reports).await?;
+        let _early =
+            if order.pin_s > 0 { self.reserve(&uri, &headers, share.as_deref()).await } else { Ok(None) };
+        match share.as_ref().filter(|_| Some(report.length) != length) {
+            Some(share) => {
+                let tag = reply.into_parts().0.headers.remove(header::ETAG);
+                for segment in share {
+                    self.drain(
+                        self.open_segment(&uri, &headers, segment, tag.as_ref()).await?,
+                        report,
+                        reports,
+                    )
+                    .await?;
+                }
+            }
+            None => self.drain(reply, report, reports).await?,
+        }
+        if order.pin_s == 0 {
+            return Ok(());
+        }
         let time = Duration::from_secs(order.pin_s);
         let pinned = async {
             match report.done {
+                0 if report.is_share => {}
                 0 => redirects.push(uri),
-                _ => self.pin(&uri, &headers, time).await?,
+                _ => self.pin(&uri, &headers, share.as_deref(), time).await?,
             }
             self.pin_records(&redirects, &headers, time).await
         }
         .await;
         report.is_pinned = pinned.is_ok();
         pinned.map_err(|error| format!("it is fetched, but not pinned: {error}").into())
+    }
+
+    /// Returns the segments that this node owns of a file with `length` bytes. `None` unless the file is pooled.
+    async fn share(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        length: u64,
+    ) -> Result<Option<Vec<Range<u64>>>, BoxError> {
+        let placement = match self.frontend.web_request_with(&uri.to_string(), headers.clone()) {
+            // Each node keeps its own copy of an index.
+            Some(request) if self.web.is_index(&request).await => None,
+            Some(request) => self.web.placement(&request),
+            None => {
+                let object = self.current_object(uri).await?;
+                self.content.routes().and_then(|routes| routes.placement(&object.name))
+            }
+        };
+        match placement.filter(|_| length > 0) {
+            Some(_) if length > MAX_POOLED => Err("it is too large for a pool".into()),
+            placement => Ok(placement.map(|placement| placement.owned(length).collect())),
+        }
+    }
+
+    /// Returns the reply with one segment of the version that has the ETag `tag`.
+    async fn open_segment(
+        &self,
+        uri: &Uri,
+        headers: &HeaderMap,
+        segment: &Range<u64>,
+        tag: Option<&HeaderValue>,
+    ) -> Result<Response, BoxError> {
+        let mut request = Request::get(uri).body(Body::empty())?;
+        *request.headers_mut() = headers.clone();
+        request.headers_mut().typed_insert(headers::Range::bytes(segment.clone())?);
+        let reply = self.frontend.answer(None, THIS_NODE, request).await;
+        match reply.status() {
+            StatusCode::PARTIAL_CONTENT if reply.headers().get(header::ETAG) == tag => Ok(reply),
+            StatusCode::PARTIAL_CONTENT => Err("it has changed meanwhile; try again".into()),
+            status => Err(format!("`pool_disks` needs ranges, but the origin answers {status}").into()),
+        }
     }
 
     async fn drain(

@@ -103,8 +103,14 @@ mod tests {
     fn a_name_is_not_enough_to_read_an_object_of_an_http_origin() {
         for (name, is_allowed) in [("/files/a/b/v=1", true), ("/web/a/b/c/v=1", false)] {
             let object = Object { name: name.parse().unwrap(), length: 5 };
-            let read =
-                PeerRead { object, range: 0..5, stripe: None, intent: Intent::Whole, may_fetch: false };
+            let read = PeerRead {
+                object,
+                range: 0..5,
+                stripe: None,
+                intent: Intent::Whole,
+                may_fetch: false,
+                pooled: None,
+            };
             assert_eq!(allowed(&encode_read(&read, Vec::new())).is_some(), is_allowed);
         }
     }

@@ -3,6 +3,8 @@
 use fabric_store::{Counters, DiskStatus, Status};
 use node_part::metrics::Metrics;
 
+use crate::pools::PoolStatus;
+
 /// Names each drive that is not used, with the reason.
 pub(crate) fn faults(store: &Status) -> impl Iterator<Item = String> {
     let effect = match store.drives.iter().all(|drive| drive.bypassed.is_some()) {
@@ -36,6 +38,13 @@ pub(crate) fn detail(store: &Status) -> Option<String> {
         if is_short_of_space { " (the filesystem has less than `capacity`)" } else { "" },
         refetched_bytes >> 20
     ))
+}
+
+/// Describes the pooled disks of an origin.
+pub(crate) fn pool(PoolStatus { origin, nodes, capacity }: &PoolStatus) -> String {
+    let advice =
+        if *nodes < 2 { "; other nodes need `pool_disks`, a `disk`, and a `rack` in this zone" } else { "" };
+    format!("pooled disks for {origin}: {} MiB, owners: {nodes}{advice}", capacity >> 20)
 }
 
 pub(super) fn collect(store: &Status, metrics: &mut Metrics) {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use axum::response::Response;
+use fabric_content::FetchedFrom;
 use fabric_content::read::TRANSFER_BYTES;
-use fabric_content::{FetchedFrom, Stripe};
 use fabric_web::decision::{self, Admission, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Sha256};
 
@@ -15,6 +15,7 @@ use super::index::{INDEX_BYTES, Index};
 use super::reader::Reader;
 use super::response::discard;
 use super::serve::{Answer, Get};
+use super::tunnel::is_incomplete;
 use crate::reply::{CACHE, from_copy};
 
 impl Get<'_> {
@@ -41,9 +42,7 @@ impl Get<'_> {
                 selection.record = request.with_lifetime(selection.record, &response, from);
                 return self.admit_bytes(selection, response, from, miss).await;
             }
-            Ok(Admission::Index(_)) if response.extensions().get::<Stripe>().is_some() => {
-                Reason::Inconsistent
-            }
+            Ok(Admission::Index(_)) if is_incomplete(&response) => Reason::Inconsistent,
             Ok(Admission::Index(_)) if may_end_early(&response, from) => Reason::NoLength,
             Ok(Admission::Index(record)) => match cache.reserve(INDEX_BYTES) {
                 Some(memory) => {
@@ -95,7 +94,9 @@ impl Get<'_> {
         else {
             return self.pass(response, from, Reason::NoMemory).await;
         };
-        if let Some(digest) = record.body.digest().filter(|_| from == FetchedFrom::Origin) {
+        if let Some(digest) =
+            record.body.digest().filter(|_| from == FetchedFrom::Origin && request.placement.is_none())
+        {
             let (cache, request) = (Arc::clone(cache), Arc::clone(request));
             tokio::spawn(async move { cache.upstream.claim_both(&request, digest).await });
         }
@@ -103,7 +104,10 @@ impl Get<'_> {
         self.remember(&selection, &None, &headers);
         let body = Reader::follow(cache, request, &selection, (response, from), memory).body(None);
         // The record comes second, so that a reader who finds it also finds the transfer.
-        cache.records.insert(&request.http, &record, request.began).await;
+        cache
+            .records
+            .insert_in(Some(request.keep(&record, from)), &request.http, &record, request.began)
+            .await;
         self.confirm(&record, from).await;
         Ok(self.respond(&selection, status, headers, (from, body), Outcome::Miss(miss)))
     }

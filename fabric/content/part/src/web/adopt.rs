@@ -67,7 +67,7 @@ impl Get<'_> {
         let reader = Reader::follow(cache, request, &selection, (response, from), memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         if is_current {
-            cache.records.insert(http, &record, request.began).await;
+            cache.records.insert_in(Some(request.keep(&record, from)), http, &record, request.began).await;
         }
         let found =
             Found { cached: self.cached(selection, Coverage::Complete), verified: None, is_borrowed: false };

@@ -13,7 +13,7 @@ use node_budget::{Priority, Reservation};
 use super::gate::Gates;
 use super::grants::Grants;
 use super::records::Records;
-use super::request::{Request, Role};
+use super::request::{ByName, Request, Role};
 use super::sites::Sites;
 use super::upstream::Upstream;
 use crate::neighbours::Neighbours;
@@ -85,6 +85,9 @@ impl Cache {
         lookahead: u64,
     ) -> (Coverage, Option<Object>) {
         let record = &selection.record;
+        if request.placement.is_some() && record.body.validator != Validator::Weak {
+            return (self.pooled_coverage(request, selection, lookahead).await, None);
+        }
         if let Some(verified) =
             self.verified(request, record.body.digest()).await.filter(|verified| verified.body == record.body)
             && let coverage @ (Coverage::Start | Coverage::Complete) =
@@ -93,6 +96,24 @@ impl Cache {
             return (coverage, Some(verified.object.clone()));
         }
         (self.coverage(request, &record.object, selection, lookahead).await, None)
+    }
+
+    /// Returns the coverage of the first segment. The owners of the others answer for themselves.
+    async fn pooled_coverage(&self, request: &Request, selection: &Selection, lookahead: u64) -> Coverage {
+        let (object, first) = (
+            &selection.record.object,
+            Selection { range: request.first_segment(selection), ..selection.clone() },
+        );
+        match self.coverage(request, object, &first, lookahead).await {
+            Coverage::Complete => Coverage::Complete,
+            // A reader of this node may be requesting the same segment now. The read engine lets them share it.
+            _ if matches!(request.by_name, ByName::Version(_)) && self.content.downloads().has(object) => {
+                Coverage::Start
+            }
+            // Only the owner knows whether the request needs the origin.
+            _ if request.is_owned_elsewhere() => Coverage::Nothing,
+            coverage => coverage,
+        }
     }
 
     async fn coverage(

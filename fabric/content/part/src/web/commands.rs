@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use fabric_content::Object;
 use fabric_content::extents::Extent;
+use fabric_web::body::Validator;
 use fabric_web::hub::{Kind, Resource};
 use fabric_web::{Part, Record, name, record};
 use naming::{Digest, Name, NameRef};
@@ -51,9 +52,23 @@ impl Web {
         Some((self.source(request, record).await.object.clone(), records))
     }
 
+    /// Whether the body for a request lacks a strong validator. The record of such a body is stored only after its last byte.
+    pub(crate) async fn is_index(&self, request: &Request) -> bool {
+        self.cache
+            .records
+            .lookup(&request.http)
+            .await
+            .is_none_or(|record| record.body.validator == Validator::Weak)
+    }
+
     /// Returns the record whose object has the bytes of `record`. Another URL may have brought the same digest.
     async fn source(&self, request: &Request, record: Arc<Record>) -> Arc<Record> {
-        match self.cache.verified(request, record.body.digest()).await {
+        match self
+            .cache
+            .verified(request, record.body.digest())
+            .await
+            .filter(|_| self.placement(request).is_none())
+        {
             Some(verified) if verified.body == record.body => {
                 let Ok(first) = verified.object.chunk(0) else { return record };
                 if self.cache.store.lacks(first.as_name()).await { record } else { verified }

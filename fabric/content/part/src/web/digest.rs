@@ -66,6 +66,7 @@ impl Verifier for BodyVerifier {
             if verdict.is_wrong {
                 if verdict.is_new {
                     cache.store.remove_below(object.name.as_name()).await;
+                    cache.upstream.discard_at_owners(object).await;
                     cache.content.downloads().abandon(object);
                 }
                 return Err(ReadError::WrongDigest);

@@ -6,6 +6,7 @@ use axum::body::{Body, BodyDataStream};
 use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_content::chunk::{self, CHUNK_LEN};
+use fabric_store::Keep;
 use fabric_web::{Access, Record};
 use futures_util::{StreamExt as _, stream};
 use headers::{ContentLength, HeaderMapExt as _};
@@ -114,7 +115,7 @@ impl Index {
         if length > 0 && objects.read(&record.object, range.start).await.is_none() {
             let mut bytes = chunk::empty(length);
             bytes.extend_from_slice(&self.buffer[..length]);
-            objects.write(&record.object, range.start, bytes.freeze(), self.from).await?;
+            objects.write(&record.object, range.start, bytes.freeze(), self.from, Keep::Disk).await?;
         }
         self.buffer.drain(..length);
         self.stored = range.end;

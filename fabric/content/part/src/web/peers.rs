@@ -114,7 +114,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
         Some([]) => ByName::Any,
         Some(version) => ByName::Version(Digest::from_bytes(version.try_into().ok()?)),
     };
-    request.can_fetch_alone = header.can_fetch_alone;
+    (request.can_fetch_alone, request.owner) = (header.can_fetch_alone, NodeId::new(header.owner));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;

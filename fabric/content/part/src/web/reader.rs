@@ -39,7 +39,11 @@ impl Reader {
         });
         let resolved = Resolved {
             object: selection.record.object.clone(),
-            range: selection.range.clone(),
+            range: if request.owner.is_some() {
+                request.first_segment(selection)
+            } else {
+                selection.range.clone()
+            },
             stripe: request.stripe_of(selection),
             intent: match selection.is_range {
                 false => Intent::Whole,

@@ -36,13 +36,15 @@ type Variants = Arc<[(Name, Arc<Record>)]>;
 /// The decoded records of one key.
 struct Decoded {
     variants: Variants,
+    /// Where new records of the key are stored.
+    keep: Keep,
     /// The store's [epoch](Store::epoch) in which the stored records were last refreshed. It is `u64::MAX` before their first use.
     refreshed: AtomicU64,
 }
 
 impl Decoded {
-    fn tracked(variants: Variants) -> Arc<Tracked<Self>> {
-        Arc::new(Tracked::new(Self { variants, refreshed: AtomicU64::new(u64::MAX) }))
+    fn tracked(variants: Variants, keep: Keep) -> Arc<Tracked<Self>> {
+        Arc::new(Tracked::new(Self { variants, keep, refreshed: AtomicU64::new(u64::MAX) }))
     }
 }
 
@@ -100,13 +102,18 @@ impl Records {
     }
 
     async fn variants(&self, key: &Name) -> Variants {
-        let load = async { Box::pin(self.load(key)).await.map(Decoded::tracked).ok_or(()) };
+        let load = async {
+            Box::pin(self.load(key)).await.map(|variants| Decoded::tracked(variants, Keep::Disk)).ok_or(())
+        };
         let Ok(known) = self.known.get_or_insert_async(key, load).await else {
             return Variants::default();
         };
         known.note_use();
-        let Decoded { variants, refreshed } = &known.value;
-        if !variants.is_empty() && refreshed.load(Ordering::Relaxed) != self.store.epoch() {
+        let Decoded { variants, keep, refreshed } = &known.value;
+        if !variants.is_empty()
+            && *keep == Keep::Disk
+            && refreshed.load(Ordering::Relaxed) != self.store.epoch()
+        {
             self.refresh(key);
         }
         Arc::clone(variants)
@@ -154,8 +161,19 @@ impl Records {
     /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
     /// `began` is the time at which the request arrived.
     pub(super) async fn insert(&self, request: &Request, record: &Arc<Record>, began: Instant) {
+        self.insert_in(None, request, record, began).await;
+    }
+
+    /// Like [`Self::insert`]. A `keep` tells where this record and later ones of its key are stored.
+    pub(super) async fn insert_in(
+        &self,
+        keep: Option<Keep>,
+        request: &Request,
+        record: &Arc<Record>,
+        began: Instant,
+    ) {
         for key in keys(request, record) {
-            self.replace(&key, Some(record), |older| record.replaces(older, request)).await;
+            self.replace_in(keep, &key, Some(record), |older| record.replaces(older, request)).await;
             self.invalidate_if_written(&key, began).await;
         }
     }
@@ -237,13 +255,29 @@ impl Records {
         new: Option<&Arc<Record>>,
         outdated: impl Fn(&Record) -> bool,
     ) {
+        self.replace_in(None, key, new, outdated).await;
+    }
+
+    async fn replace_in(
+        &self,
+        keep: Option<Keep>,
+        key: &Name,
+        new: Option<&Arc<Record>>,
+        outdated: impl Fn(&Record) -> bool,
+    ) {
         let loaded = self.variants(key).await;
         let mut version = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut variants =
-            self.known.get(key).map_or_else(|| loaded.to_vec(), |known| known.value.variants.to_vec());
+        let (mut variants, former) = match self.known.get(key) {
+            Some(known) => (known.value.variants.to_vec(), known.value.keep),
+            None => (loaded.to_vec(), Keep::Disk),
+        };
+        // A record on disk stays there, because this node may have bytes for it.
+        let keep = keep.filter(|_| variants.is_empty() || former == Keep::Memory).unwrap_or(former);
         // The new record may be a known one. It is written again only if it has left the store's memory, and so perhaps the disk.
         let is_kept = |(name, known): &(Name, Arc<Record>)| {
-            new.is_some_and(|new| Arc::ptr_eq(new, known)) && self.store.is_in_memory(name.as_name())
+            new.is_some_and(|new| Arc::ptr_eq(new, known))
+                && keep == former
+                && self.store.is_in_memory(name.as_name())
         };
         let is_stored = variants.iter().any(is_kept);
         let mut removed: Vec<_> =
@@ -254,12 +288,12 @@ impl Records {
             && let Ok(name) = record::prefix(key)
                 .and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, *version))
         {
-            self.store.put(name.clone(), chunk_of(record), Keep::Disk);
+            self.store.put(name.clone(), chunk_of(record), keep);
             variants.push((name, Arc::clone(record)));
         }
         removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
         removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));
-        self.known.insert(key.clone(), Decoded::tracked(variants.into()));
+        self.known.insert(key.clone(), Decoded::tracked(variants.into(), keep));
     }
 
     /// Drops the records of some keys from memory.

@@ -1,7 +1,7 @@
 //! A client's request for an HTTP origin.
 
 use std::net::IpAddr;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 
@@ -11,7 +11,9 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::pool::{Placement, SEGMENT_LEN};
 use fabric_content::{FetchedFrom, Route, Stripe};
+use fabric_store::Keep;
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
 use fabric_web::{Access, Freshness, Record, cookies, fields, hub, name, outcome};
@@ -88,6 +90,10 @@ pub(crate) struct Request {
     /// The sources of the body, once a miss has needed them.
     pub(super) route: OnceLock<Route>,
     pub(super) spans: Spans,
+    /// The owner that a peer has named. The response then ends with its first segment.
+    pub(super) owner: Option<NodeId>,
+    /// Present if the origin is pooled.
+    pub(super) placement: Option<Placement>,
 }
 
 impl Request {
@@ -131,6 +137,8 @@ impl Request {
             hops: Vec::new(),
             route: OnceLock::new(),
             spans: Spans::default(),
+            owner: None,
+            placement: None,
         })
     }
 
@@ -149,6 +157,8 @@ impl Request {
             hops: self.hops.clone(),
             route: OnceLock::new(),
             spans: Spans::default(),
+            owner: None,
+            placement: None,
             ..*self
         })
     }
@@ -213,6 +223,35 @@ impl Request {
             Some((Bound::Included(first), _)) => first,
             _ => 0,
         }
+    }
+
+    /// Returns the end of the pooled segment around `position`. A body is not split if the origin has ignored the request's `Range`.
+    pub(super) fn segment_end(&self, selection: &Selection, position: u64) -> u64 {
+        let has_ranges = selection.is_range || fields::range(&self.http.headers).is_none();
+        match &self.placement {
+            Some(placement) if has_ranges && selection.record.body.validator != Validator::Weak => {
+                placement.segment_end(position)
+            }
+            _ => u64::MAX,
+        }
+    }
+
+    /// Returns the selected bytes that have the owner of the first one.
+    pub(super) fn first_segment(&self, selection: &Selection) -> Range<u64> {
+        let Range { start, end } = selection.range;
+        start..end.min(self.segment_end(selection, start))
+    }
+
+    /// Whether another node owns the first byte that is wanted.
+    pub(super) fn is_owned_elsewhere(&self) -> bool {
+        self.placement.as_ref().is_some_and(|placement| placement.owner(self.first_byte()).is_some())
+    }
+
+    /// Returns where the record of a new response is kept. The disk needs none for a file that only its owner stores.
+    pub(super) fn keep(&self, record: &Record, from: FetchedFrom) -> Keep {
+        let is_elsewhere =
+            self.placement.is_some() && from != FetchedFrom::Origin && record.body.length <= SEGMENT_LEN;
+        if is_elsewhere { Keep::Memory } else { Keep::Disk }
     }
 
     /// Returns the stripe that a peer gets in place of all selected bytes.

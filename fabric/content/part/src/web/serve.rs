@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::read::ReadError;
-use fabric_content::{FetchedFrom, Object, Stripe};
+use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
@@ -18,6 +18,7 @@ use super::public;
 use super::reader::Reader;
 use super::request::{Request, Role};
 use super::response::{discard, respond};
+use super::tunnel::is_incomplete;
 use crate::reply::from_copy;
 
 pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
@@ -187,9 +188,9 @@ impl Get<'_> {
         (outcome, response)
     }
 
-    /// Passes a response on without caching it. One stripe is no body for a client, so the request is then relayed anew.
+    /// Passes a response on without caching it. One stripe or segment is no body for a client, so the request is then relayed anew.
     pub(super) async fn pass(self, response: Response, from: FetchedFrom, reason: Reason) -> Answer {
-        if response.extensions().get::<Stripe>().is_some() {
+        if is_incomplete(&response) {
             drop(response);
             return Box::pin(bypass(self.cache, self.request, reason, Body::empty())).await;
         }

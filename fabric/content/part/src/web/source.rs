@@ -10,6 +10,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::parallel::ConnectionLimit;
+use fabric_content::pool::Placement;
 use fabric_content::read::{self, PartError, Parts, ReadError, Routed, Run, Upstream};
 use fabric_content::{Fault, FetchedFrom, OriginError, Route, Stripe};
 use fabric_web::body::Validator;
@@ -69,8 +70,17 @@ impl Upstream for Source {
         Some(self.route.get_or_init(|| route.for_version(record.body.version(), range.start).clone()))
     }
 
+    fn placement(&self) -> Option<&Placement> {
+        self.request.placement.as_ref()
+    }
+
+    fn segment_end(&self, position: u64) -> u64 {
+        self.request.segment_end(&self.selection, position)
+    }
+
     fn outlives_readers(&self) -> bool {
         !self.selection.is_range
+            && !self.request.is_owned_elsewhere()
             && self.selection.range.end <= self.cache.max_unattended
             && self.is_authorized.load(Ordering::Relaxed)
     }
@@ -84,7 +94,9 @@ impl Parts for Source {
     fn are_useful(&self) -> bool {
         // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
-        !may_leave && self.cache.store.status().disk.is_none_or(|disk| disk.bypassed.is_none())
+        !may_leave
+            && self.request.placement.is_none()
+            && self.cache.store.status().disk.is_none_or(|disk| disk.bypassed.is_none())
     }
 
     fn open_part(&self, range: Range<u64>) -> BoxFuture<'_, Result<Run, PartError>> {
@@ -113,7 +125,8 @@ impl Source {
         range: &Range<u64>,
         stripe: Option<Stripe>,
     ) -> Option<Run> {
-        let node = node.filter(|node| !self.request.hops.contains(node))?;
+        let node =
+            node.filter(|node| !self.request.hops.contains(node) && self.request.placement.is_none())?;
         let headers = self.headers(range, !self.request.http.fixes_range());
         let response = self
             .cache
@@ -162,7 +175,10 @@ impl Source {
             (!request.http.fixes_range() && !is_whole_stripe, true, StatusCode::OK);
         for attempt in 0..=ATTEMPTS {
             let headers = self.headers(range, narrows);
-            let sent = self.cache.upstream.send_routed(self.tunneled(&headers, Role::Client), wanted).await;
+            // An owner would send only the first segment of the client's own range.
+            let role =
+                if narrows || self.segment_end(range.start) == u64::MAX { Role::Client } else { Role::Relay };
+            let sent = self.cache.upstream.send_routed(self.tunneled(&headers, role), wanted).await;
             let (response, from) = sent.map_err(|error| OriginError::Unavailable(error.to_string()))?;
             status = response.status();
             let pause = response

@@ -86,6 +86,9 @@ pub(super) struct RequestHeader {
     pub(super) by_name: Option<Vec<u8>>,
     #[prost(bool, tag = "21")]
     pub(super) can_fetch_alone: bool,
+    /// The [owner](fabric_content::pool) of the first byte. It is 0 unless the origin is pooled.
+    #[prost(uint64, tag = "22")]
+    pub(super) owner: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -128,6 +131,15 @@ pub(super) struct Named(pub(super) Arc<Record>);
 /// Marks a response that only tells a peer to go to the origin itself.
 #[derive(Clone, Copy)]
 pub(super) struct FetchAlone;
+
+/// Marks a response whose body may end with its first segment.
+#[derive(Clone, Copy)]
+pub(super) struct FirstSegment;
+
+/// Whether a peer's body lacks some of the bytes that its headers describe. It is then of use only to the read engine.
+pub(super) fn is_incomplete(response: &Response) -> bool {
+    response.extensions().get::<Stripe>().is_some() || response.extensions().get::<FirstSegment>().is_some()
+}
 
 /// Marks a response from a peer that has no narrow [`Window`].
 #[derive(Clone, Copy)]
@@ -190,6 +202,8 @@ pub(super) struct Tunneled<'a> {
     pub(super) by_name: ByName,
     /// Whether the caller handles [`FetchAlone`].
     pub(super) can_fetch_alone: bool,
+    /// The owner of the first byte, if the origin is pooled.
+    pub(super) owner: Option<NodeId>,
 }
 
 impl<'a> Tunneled<'a> {
@@ -205,6 +219,7 @@ impl<'a> Tunneled<'a> {
             stripe: None,
             by_name: ByName::Never,
             can_fetch_alone: false,
+            owner: None,
         }
     }
 
@@ -216,7 +231,8 @@ impl<'a> Tunneled<'a> {
         node: NodeId,
         body: Body,
     ) -> Result<(Response, u32), UpstreamError> {
-        let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone } = *self;
+        let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner } =
+            *self;
         let context = trace::question(node);
         let spelling = Box::pin(request.spelling.clone().into_list(headers)).await;
         let header = RequestHeader {
@@ -243,6 +259,7 @@ impl<'a> Tunneled<'a> {
                 ByName::Version(version) => Some(version.as_bytes().to_vec()),
             },
             can_fetch_alone,
+            owner: owner.map_or(0, NodeId::get),
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
         let failed = |error| UpstreamError::Peer { node, error };

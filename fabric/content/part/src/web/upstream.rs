@@ -1,5 +1,7 @@
 //! Sends a request upstream after a miss: to the source that the URL's [route](fabric_content::route) names, or to the origin.
 
+mod owners;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -87,6 +89,9 @@ impl Upstream {
     ) -> Result<Fetched, UpstreamError> {
         let request = tunneled.request;
         tunneled.expected = self.records.expected(&request.http);
+        if let Some(placement) = &request.placement {
+            return Box::pin(self.send_pooled(placement, tunneled)).await;
+        }
         let Some(route) = self.route(request) else {
             return self.toward_origin(tunneled, Body::empty()).await;
         };

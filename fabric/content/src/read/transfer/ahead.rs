@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fabric_chunk::Keep;
 use futures_util::future::join_all;
 use node_budget::{Priority, Reservation};
 use tokio::time::{Instant, timeout};
@@ -135,7 +136,7 @@ impl Gaps {
                 self.searched = end;
                 continue;
             }
-            let gap = self.searched..objects.gap_end(object, self.searched..rest.end).await;
+            let gap = read.gap(self.searched..rest.end).await;
             if self.requested.iter().chain([&gap]).map(|gap| gap.end - gap.start).sum::<u64>() > max_bytes {
                 break;
             }
@@ -156,7 +157,9 @@ fn request_gap(read: &Arc<Read>, gap: Range<u64>) -> Option<()> {
         if let Ok(run) = read.open(gap.clone(), None).await
             && run.can_seek
         {
-            spawn(&read, &gap, run, memory, Ahead { max_bytes: u64::MAX, is_part: false, _slot: slot });
+            // Without a disk behind it, a long gap would be evicted before its reader arrives.
+            let max_bytes = if read.keep_from(run.from) == Keep::Disk { u64::MAX } else { MAX_AHEAD };
+            spawn(&read, &gap, run, memory, Ahead { max_bytes, is_part: false, _slot: slot });
         }
         drop(alone);
     });

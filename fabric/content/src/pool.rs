@@ -1,0 +1,150 @@
+//! Pools the disks of a zone. Each segment of an object has one owner, which alone fetches it and writes it to disk.
+//!
+//! Other nodes read the segment from its owner, and keep it in memory only. Neither an arbiter nor the directory takes part in a read.
+
+pub(crate) mod crowds;
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use fabric_chunk::placement::{SEGMENT_CHUNKS, SegmentKey};
+use naming::{Name, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::chunk::CHUNK_LEN;
+use crate::lock;
+use crate::route::{Routes, STALL};
+use crate::span::{MIN_SPAN, Query};
+
+/// The bytes of an object that have one owner. It is part of the protocol between nodes.
+pub const SEGMENT_LEN: u64 = SEGMENT_CHUNKS * CHUNK_LEN;
+/// Pings that a source may miss in a row. Leaving an owner costs the origin its segments.
+const MAX_MISSED_PINGS: u32 = 2;
+/// Maximum wait for one chunk from a parent. After an owner has failed, the parent may be waiting for this node.
+const PARENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The nodes of a pool, each with its capacity in bytes.
+pub type Members = Arc<[(NodeId, u64)]>;
+/// The pools of a node's zone, by the first two components of their objects' names.
+pub type Pools = HashMap<Name, Members>;
+
+/// The owners of one object's segments, for one read.
+pub struct Placement {
+    routes: Arc<Routes>,
+    key: Name,
+    members: Members,
+    /// The byte whose owner has the whole read.
+    anchor: Option<u64>,
+    /// Whether the read asks only owners, and no parents.
+    is_direct: AtomicBool,
+}
+
+/// A node to ask for a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hop {
+    /// The owner, or a parent: a node that is reading the same range from it.
+    pub node: NodeId,
+    /// The owner. The request names it, so that nodes with different lists of members do not pass it around.
+    pub owner: NodeId,
+}
+
+impl Routes {
+    /// Replaces the pools. Reads under way keep their members.
+    pub fn set_pools(&self, pools: Pools) {
+        *lock(&self.pools) = pools;
+    }
+
+    /// Returns the placement of an object for a client. `None` if its origin is not pooled.
+    pub fn placement(self: &Arc<Self>, key: &Name) -> Option<Placement> {
+        let members = Arc::clone(lock(&self.pools).get(key.as_name().prefix(2).as_bytes())?);
+        Some(Placement {
+            routes: Arc::clone(self),
+            key: key.clone(),
+            members,
+            anchor: None,
+            is_direct: false.into(),
+        })
+    }
+
+    /// Returns the placement for the request of a peer, which names the `owner`.
+    pub fn placement_at(self: &Arc<Self>, key: &Name, owner: NodeId) -> Placement {
+        Placement {
+            routes: Arc::clone(self),
+            key: key.clone(),
+            members: [(owner, 1)].into(),
+            anchor: None,
+            is_direct: true.into(),
+        }
+    }
+}
+
+impl Placement {
+    /// Gives the whole read to the owner of the byte at `position`, because its request cannot be split.
+    pub fn anchored(self, position: u64) -> Self {
+        Self { anchor: Some(position), ..self }
+    }
+
+    /// Returns the end of the segment around `position`.
+    pub fn segment_end(&self, position: u64) -> u64 {
+        match self.anchor {
+            Some(_) => u64::MAX,
+            None => (position / SEGMENT_LEN + 1).saturating_mul(SEGMENT_LEN),
+        }
+    }
+
+    /// Returns the peer that owns the byte at `position`. `None` if this node does, or if no member answers.
+    pub fn owner(&self, position: u64) -> Option<NodeId> {
+        let key = SegmentKey::new(self.key.as_name(), self.anchor.unwrap_or(position) / CHUNK_LEN);
+        let silent = self.routes.backed_off();
+        let members = self.members.iter().filter(|(node, _)| !silent.contains(node));
+        let (owner, _) = members.min_by_key(|(node, capacity)| key.cost(node.get(), *capacity))?;
+        (*owner != self.routes.fabric.this).then_some(*owner)
+    }
+
+    /// Returns the segments that this node owns of an object with `length` bytes.
+    pub fn owned(&self, length: u64) -> impl Iterator<Item = Range<u64>> {
+        let starts = (0..length).step_by(SEGMENT_LEN as usize).filter(|start| self.owner(*start).is_none());
+        starts.map(move |start| start..length.min(start.saturating_add(SEGMENT_LEN)))
+    }
+
+    /// Returns the other members.
+    pub fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().map(|(node, _)| *node).filter(|node| *node != self.routes.fabric.this)
+    }
+
+    /// Returns the node to ask for a range, after the nodes in `asked` were of no use. `None` stands for the origin.
+    pub async fn next_hop(&self, range: &Range<u64>, asked: &[NodeId]) -> Option<Hop> {
+        let owner = self.owner(range.start).filter(|owner| !asked.contains(owner))?;
+        let range = range.start..range.end.min(self.segment_end(range.start));
+        let mut parent = None;
+        if asked.is_empty() && !self.is_direct.load(Relaxed) && range.end - range.start >= MIN_SPAN {
+            let query = Query { names: vec![self.key.clone()], range, is_new_read: true, is_pooled: true };
+            parent = self.routes.send_query(owner, &query).await.and_then(|location| location.node());
+        }
+        Some(Hop {
+            node: parent.filter(|parent| !self.routes.backed_off().contains(parent)).unwrap_or(owner),
+            owner,
+        })
+    }
+
+    /// Notes that a node does not answer. The next members in the hash order own its segments for a while.
+    pub fn note_silent(&self, node: NodeId) {
+        self.routes.note_silent(node);
+    }
+
+    /// Waits until the wait for the byte at `position` from `node` should be given up.
+    pub async fn stall_of(&self, node: NodeId, position: u64) {
+        let (began, mut missed) = (Instant::now(), 0);
+        while missed < MAX_MISSED_PINGS {
+            sleep(STALL).await;
+            if began.elapsed() >= PARENT_TIMEOUT && self.owner(position) != Some(node) {
+                return self.is_direct.store(true, Relaxed);
+            }
+            missed = if self.routes.misses_ping(node).await { missed + 1 } else { 0 };
+        }
+        self.note_silent(node);
+    }
+}
