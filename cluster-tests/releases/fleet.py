@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from clients import WrongAnswer
-from nodes import ADMIN_PORT, FILES_PORT, NUMBERS, Node, run, start_nodes
+from machines import run
+from nodes import ADMIN_PORT, FILES_PORT, NUMBERS, Node, start_nodes
 from origins import HOST, MIB
 from server import URL, Server
 
@@ -51,6 +52,9 @@ def wait(what: str, condition: Callable[[], object], timeout_s: float = DEADLINE
 
 class Member(Node):
     """All nodes have the origins `plain`, `registry` and `packages`. Only node N has `plain-N` and so on, and `folder-N`."""
+
+    # Older releases accept only one folder in `disk`.
+    drive_count = 1
 
     def __init__(self, version: Version, number: int, binary: Path, folder: Path) -> None:
         self.version, self.files = version, folder / f"memory/folder-{number}"

@@ -8,7 +8,7 @@ from pathlib import Path
 from random import randbytes
 
 from fleet import LENGTH, Fleet, Member, chunks_from, wait
-from nodes import run
+from machines import run
 from origins import HOST
 
 JARS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/hadoop/jars"

@@ -1,4 +1,4 @@
-"""A soak test: three nodes under load, with one fault after the other. It needs root, and 4 GiB of memory for the nodes' disks.
+"""A soak test: three nodes under load, with one fault after the other. It needs root, and 7 GiB of memory for the nodes' disks.
 
 It fails on a wrong byte, a hang or a crash, if service is not back 30 s after a fault, or if memory, threads or descriptors keep growing.
 """
@@ -46,7 +46,7 @@ def wait_for_service(clients: list[Client], since: float, calm_s: float, report:
 
 
 def fill(origins: Origins, nodes: list[Node], report: Report) -> None:
-    """Waits until the disk of each node evicts, and then lowers the rate of new files."""
+    """Waits until each node evicts from its drives, and then lowers the rate of new files."""
     deadline = time.monotonic() + FILL_S
     while not all(report.counter("evicted", [node]) for node in nodes):
         if time.monotonic() > deadline or report.has_crash:

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import BinaryIO
 
-from nodes import FILES_PORT, POOL_PORT, Node
-from origins import LARGE, LENGTHS, Origins, content, is_content
+from nodes import FILES_PORT, NUMBERS, POOL_PORT, Node
+from origins import LARGE, LENGTHS, POOLED_LENGTHS, SEGMENT, Origins, content, is_content
 from report import Report
 
 # A request hangs if it takes longer than the longest fault and the recovery from it.
@@ -106,16 +106,16 @@ class Client:
         finally:
             connection.close()
 
-    def download_constant(self, length: int, name: object) -> int:
+    def download_constant(self, length: int, name: object, origin: str = "web") -> int:
         def check(start: int, body: bytes, response: http.client.HTTPResponse) -> None:
             if not is_content(f"/{length}/{name}", start, body):
-                raise WrongAnswer(f"/web/{length}/{name}: wrong bytes from {start} on, from {response.getheader('X-Cache')}")
+                raise WrongAnswer(f"/{origin}/{length}/{name}: wrong bytes from {start} on, from {response.getheader('X-Cache')}")
 
-        return self.download(f"/web/{length}/{name}", length, check)
+        return self.download(f"/{origin}/{length}/{name}", length, check)
 
-    def download_changing(self, origin: str, path: str, lag_s: float) -> int:
+    def download_changing(self, origin: str, path: str, lengths: list[int], lag_s: float) -> int:
         """Reads a file that must be of one version, and not of one that was replaced more than `lag_s` ago."""
-        index, began = random.randrange(len(LENGTHS)), time.monotonic()
+        index, began = random.randrange(len(lengths)), time.monotonic()
         versions = self.origins.versions[index]
 
         def check(start: int, body: bytes, response: http.client.HTTPResponse) -> None:
@@ -128,7 +128,7 @@ class Client:
                 is_excused = origin == "folder" or "stale-if-error" in response.getheader("Cache-Status", "")
                 raise (ConnectionError if is_excused else WrongAnswer)(f"{path}{index}: old version, {response.getheader('Cache-Status')}")
 
-        return self.download(f"{path}{index}", LENGTHS[index], check)
+        return self.download(f"{path}{index}", lengths[index], check)
 
 
 class LargeFiles(Client):
@@ -156,12 +156,32 @@ class SmallFiles(Client):
 
 class WebFiles(Client):
     def request(self) -> int:
-        return self.download_changing("web", "/web/changing/", 0)
+        return self.download_changing("web", "/web/changing/", LENGTHS, 0)
 
 
 class FolderFiles(Client):
     def request(self) -> int:
-        return self.download_changing("folder", "/folder/", FOLDER_LAG_S)
+        return self.download_changing("folder", "/folder/", LENGTHS, FOLDER_LAG_S)
+
+
+class PooledFiles(Client):
+    """Reads pooled files of one to three segments: new ones, which other nodes read at about the same time, and older ones."""
+
+    pause_s = 1
+    lengths = (SMALL, LARGE, SEGMENT + 1, 2 * SEGMENT + LARGE)
+
+    def request(self) -> int:
+        number = int(time.monotonic() / 2) - random.choice([0, 0, 5, 150])
+        return self.download_constant(self.lengths[number % len(self.lengths)], f"pooled-{number}", "pooled")
+
+
+class ChangingPooledFiles(Client):
+    """Requires that all segments of a response are of the current version, although their owners differ."""
+
+    pause_s = 2
+
+    def request(self) -> int:
+        return self.download_changing("pooled", "/pooled/segmented/", POOLED_LENGTHS, 0)
 
 
 @dataclass
@@ -239,7 +259,7 @@ class Keys(Client):
 
 
 class Health(Client):
-    """Requires that the directory has a leader, that all parts run, and that the cache uses its disk."""
+    """Requires that the directory has a leader, that all parts run, that the cache uses each drive, and that all nodes pool them."""
 
     pause_s = 1
 
@@ -251,8 +271,12 @@ class Health(Client):
         store = status.get("content", {}).get("store", {})
         self.report.note_counters(self.node, status["node"]["uptime_seconds"], store.get("counters", {}))
         self.report.note_tables(self.node, self.node.ask("/metrics", HANG_S).decode())
-        if not store.get("disk") or store["disk"]["bypassed"]:
-            raise ConnectionError(f"the disk is not used: {(store.get('disk') or {}).get('bypassed')}")
+        bypassed = [drive["bypassed"] for drive in store.get("drives", [])]
+        if len(bypassed) != len(self.node.drives) or any(bypassed):
+            raise ConnectionError(f"a drive is not used: {bypassed}")
+        pools = status["content"]["disk_pools"]
+        if [pool["nodes"] for pool in pools] != [len(NUMBERS)]:
+            raise ConnectionError(f"the disk pool is incomplete: {pools}")
         if not all(shard["leader"] for shard in json.loads(self.node.ask("/api/directory", HANG_S))["shards"]):
             raise ConnectionError("the directory has no leader")
         return 0
@@ -260,7 +284,8 @@ class Health(Client):
 
 def start_clients(nodes: list[Node], origins: Origins, report: Report) -> list[Client]:
     keys = [Key(f"key{node.number}") for node in nodes]
-    clients = [kind(node, origins, report) for node in nodes for kind in (Health, LargeFiles, SmallFiles, WebFiles, FolderFiles)]
+    kinds = (Health, LargeFiles, SmallFiles, WebFiles, FolderFiles, PooledFiles, ChangingPooledFiles)
+    clients = [kind(node, origins, report) for node in nodes for kind in kinds]
     clients += [Keys(node, origins, report, keys) for node in nodes]
     for client in clients:
         threading.Thread(target=client.run, daemon=True).start()

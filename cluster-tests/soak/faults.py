@@ -11,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from nodes import ADMIN_PORT, Node, run
+from machines import Drive, run
+from nodes import ADMIN_PORT, Node
 from origins import HOST, MIB, Origins
 
 # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH, from linux/ext4.h.
@@ -30,6 +31,11 @@ class Scene:
         node = self.choices.choice([node for node in self.nodes if node.is_restarted or not is_restarted])
         self.note(f"the victim is {node}")
         return node
+
+    def drive(self, node: Node) -> Drive:
+        drive = self.choices.choice(node.drives)
+        self.note(f"the fault hits {drive.path.name}")
+        return drive
 
     def peers(self, node: Node) -> list[Node]:
         return [peer for peer in self.nodes if peer is not node]
@@ -102,9 +108,9 @@ def reloads(scene: Scene) -> None:
 
 
 def full_disk(scene: Scene) -> None:
-    """Another program takes all free space beside the cache and beside the directory."""
+    """Another program takes all free space on one drive of the cache, and beside the directory."""
     node = scene.victim()
-    fillers = [node.disk / "filler", node.data / "filler"]
+    fillers = [scene.drive(node).path / "filler", node.data / "filler"]
     for path in fillers:
         take_free_space(path)
     time.sleep(scene.seconds)
@@ -126,37 +132,38 @@ def take_free_space(path: Path) -> None:
 
 
 def flipped_bits(scene: Scene) -> None:
-    """Bits flip in the chunks of a running node."""
-    chunks = max(cache_files(scene.victim()), key=lambda path: path.stat().st_size)
+    """Bits flip in the chunks on one drive of a running node."""
+    chunks = max(cache_files(scene.drive(scene.victim())), key=lambda path: path.stat().st_size)
     flip(chunks, 300, MIB)
     time.sleep(scene.seconds)
 
 
 def failing_disk(scene: Scene) -> None:
-    """The cache's disk fails all operations and loses its last writes. Then an operator stops the node and mounts the disk again."""
+    """One drive fails all operations and loses its last writes. Then an operator stops the node and mounts the drive again."""
     node = scene.victim(is_restarted=True)
-    disk = os.open(node.disk, os.O_RDONLY)
+    drive = scene.drive(node)
+    disk = os.open(drive.path, os.O_RDONLY)
     fcntl.ioctl(disk, SHUTDOWN, WITHOUT_FLUSH)
     os.close(disk)
     time.sleep(scene.seconds)
     node.stop()
-    run("umount", node.disk)
-    node.mount()
+    run("umount", drive.path)
+    drive.mount()
     node.start()
 
 
 def damaged_index(scene: Scene) -> None:
-    """Bits flip in all files of a cache, and the node starts with them."""
+    """Bits flip in all files of one drive, and the node starts with them."""
     node = scene.victim(is_restarted=True)
-    for path in cache_files(node):
+    for path in cache_files(scene.drive(node)):
         flip(path, 3, 0)
     time.sleep(scene.seconds)
     node.stop(signal.SIGKILL)
     node.start()
 
 
-def cache_files(node: Node) -> list[Path]:
-    return [path for path in (node.disk / "cache").rglob("*") if path.is_file()]
+def cache_files(drive: Drive) -> list[Path]:
+    return [path for path in drive.cache.rglob("*") if path.is_file()]
 
 
 def flip(path: Path, bits: int, start: int) -> None:

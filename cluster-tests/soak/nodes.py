@@ -1,4 +1,4 @@
-"""Three nodes of one directory. Each has a network namespace, an ext4 disk for its cache, and a small file system for its other data."""
+"""Three nodes of one directory. Each has a network namespace, two drives for its cache, and a small file system for its other data."""
 
 import http.client
 import json
@@ -9,88 +9,44 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from origins import HOST, MEMCACHED_PORTS, Origins
+from machines import Drive, Machine, create_switch, mount_tmpfs, run
+from origins import HOST, MEMCACHED_PORTS, POOLED_ORIGIN_PORT, Origins
 
 NUMBERS = (1, 2, 3)
 ADMIN_PORT, FILES_PORT, POOL_PORT = 9311, 9340, 11211
+CLIENTS = 'clients = ["10.0.0.0/24"]'
 STOP_S = 60
 AnyNode = TypeVar("AnyNode", bound="Node")
 
 
-def run(*command: object, text: str = "") -> str:
-    """Runs a command with `text` as its input, and returns its output."""
-    words = [str(word) for word in command]
-    done = subprocess.run(words, input=text, capture_output=True, text=True, timeout=120, check=False)
-    if done.returncode:
-        raise subprocess.SubprocessError(f"{' '.join(words)}: {done.stderr.strip()}")
-    return done.stdout
-
-
-def mount_tmpfs(path: Path, size: str) -> Path:
-    path.mkdir()
-    run("mount", "-t", "tmpfs", "-o", f"size={size}", "none", path)
-    return path
-
-
-class Node:
-    """Node 1 has the folder, and nodes 1 and 2 have the HTTP origin. Node 3 is never restarted, so a leak shows there."""
+class BaseNode(Machine):
+    """A machine that runs the binary with the configuration in `file`."""
 
     def __init__(self, number: int, binary: Path, folder: Path) -> None:
-        self.number, self.binary, self.folder = number, binary, folder
-        self.address, self.is_restarted = f"10.0.0.{number}", number != 3
+        super().__init__(number, folder)
+        self.binary, self.folder = binary, folder
         self.file, self.log = folder / f"node{number}.toml", folder / f"node{number}.log"
         # None while the node is meant to be down.
         self.process: subprocess.Popen[bytes] | None = None
-        # True from the start of a partition until service is back.
-        self.is_cut_off = False
-        home = folder / "memory" / f"node{number}"
-        self.disk, self.image = home / "disk", home / "image"
-        self.disk.mkdir(parents=True)
-        self.data = mount_tmpfs(home / "data", "256M")
-        run("mkfs.ext4", "-q", "-m0", "-Tlargefile", self.image, "8G")
-        self.mount()
-        network = home / "network"
-        network.touch()
-        run("unshare", f"--net={network}", "true")
-        self.inside = ["nsenter", f"--net={network}"]
-        run("ip", "link", "add", f"node{number}", "master", "switch", "up", "type", "veth", "peer", "eth0", "netns", network)
-        run(*self.inside, "ip", "-batch", "-", text=f"link set lo up\nlink set eth0 up\naddress add {self.address}/24 dev eth0\n")
+        self.data = mount_tmpfs(self.home / "data", "256M")
         run(binary, "pki", "node", folder / "memory/pki", "--id", number)
-        self.configure(0)
 
     def __str__(self) -> str:
         return f"node {self.number}"
 
-    def mount(self) -> None:
-        run("mount", "-o", "loop,discard,noinit_itable", self.image, self.disk)
-
-    def base_sections(self, rack: str) -> list[str]:
-        """Returns the configuration without origins. It ends within `[[pool]]`, and all releases accept it."""
-        memory, clients = self.folder / "memory", 'clients = ["10.0.0.0/24"]'
+    def fabric_sections(self, rack: str) -> list[str]:
+        """Returns the configuration of a member of the directory that the nodes NUMBERS found. It ends within `[content]`."""
+        memory = self.folder / "memory"
         own = f"{memory}/pki/{self.number:016x}"
         peers = ", ".join(f'{{ id = "{peer}", address = "10.0.0.{peer}:6364" }}' for peer in NUMBERS if peer != self.number)
-        servers = ", ".join(f'{{ name = "{HOST}:{port}" }}' for port in MEMCACHED_PORTS)
         return [
             f'[node]\nid = "{self.number}"\nrack = "{rack}"\ndata = "{self.data}"',
             f'[admin]\nlisten = "{self.address}:{ADMIN_PORT}"\nallow = ["10.0.0.0/24"]',
             f'[fabric]\nlisten = "{self.address}:6364"\npeer = [{peers}]',
             f'ca = "{memory}/pki/ca.crt"\ncertificate = "{own}.crt"\nkey = "{own}.key"',
             f"[directory]\nfounders = {json.dumps([str(number) for number in NUMBERS])}",
-            f'[content]\nlisten = "{self.address}:{FILES_PORT}"\n{clients}',
-            f'memory = "64MiB"\ndisk = "{self.disk}/cache"\ncapacity = "1GiB"',
-            f'[[pool]]\nname = "pool"\nlisten = "{self.address}:{POOL_PORT}"\n{clients}\nserver = [{servers}]',
+            f'[content]\nlisten = "{self.address}:{FILES_PORT}"\n{CLIENTS}',
         ]
-
-    def configure(self, variant: int) -> None:
-        """Writes the configuration. Variants differ in a limit of the pool, and in an origin that nobody reads."""
-        sections = [*self.base_sections(f"rack{self.number}"), f"max_connections = {1000 + variant}"]
-        if self.number == 1:
-            sections.append(f'[[origin]]\nname = "folder"\npath = "{self.folder}/memory/folder"')
-        if self.number != 3:
-            sections.append(f'[[origin]]\nname = "web"\nurl = "http://{HOST}/"')
-        if variant:
-            sections.append(f'[[origin]]\nname = "extra-{self.number}-{variant}"\nurl = "http://{HOST}:81/{variant}/"')
-        self.file.write_text("\n".join(sections) + "\n")
 
     def start(self) -> None:
         command = [*self.inside, self.binary, "run", "--config", self.file]
@@ -120,10 +76,46 @@ class Node:
             connection.close()
 
 
+class Node(BaseNode):
+    """Node 1 has the origin `folder`, nodes 1 and 2 have `web`, and all have `pooled`. Node 3 is never restarted, so a leak shows there."""
+
+    drive_count = 2
+
+    def __init__(self, number: int, binary: Path, folder: Path) -> None:
+        super().__init__(number, binary, folder)
+        self.is_restarted = number != 3
+        # True from the start of a partition until service is back.
+        self.is_cut_off = False
+        self.drives = [Drive(self.home / f"drive{index}") for index in range(self.drive_count)]
+        self.configure(0)
+
+    def base_sections(self, rack: str) -> list[str]:
+        """Returns the configuration without origins. It ends within `[[pool]]`. With one drive, all releases accept it."""
+        caches = [str(drive.cache) for drive in self.drives]
+        servers = ", ".join(f'{{ name = "{HOST}:{port}" }}' for port in MEMCACHED_PORTS)
+        return [
+            *self.fabric_sections(rack),
+            f'memory = "64MiB"\ndisk = {json.dumps(caches if len(caches) > 1 else caches[0])}\ncapacity = "1GiB"',
+            f'[[pool]]\nname = "pool"\nlisten = "{self.address}:{POOL_PORT}"\n{CLIENTS}\nserver = [{servers}]',
+        ]
+
+    def configure(self, variant: int) -> None:
+        """Writes the configuration. Variants differ in a limit of the pool, and in an origin that nobody reads."""
+        sections = [*self.base_sections(f"rack{self.number}"), f"max_connections = {1000 + variant}"]
+        if self.number == 1:
+            sections.append(f'[[origin]]\nname = "folder"\npath = "{self.folder}/memory/folder"')
+        if self.number != 3:
+            sections.append(f'[[origin]]\nname = "web"\nurl = "http://{HOST}/"')
+        sections.append(f'[[origin]]\nname = "pooled"\nurl = "http://{HOST}:{POOLED_ORIGIN_PORT}/"\npool_disks = "row"')
+        if variant:
+            sections.append(f'[[origin]]\nname = "extra-{self.number}-{variant}"\nurl = "http://{HOST}:81/{variant}/"')
+        self.file.write_text("\n".join(sections) + "\n")
+
+
 def start_nodes(binary: Path, folder: Path, create: Callable[[int, Path, Path], AnyNode] = Node) -> tuple[list[AnyNode], Origins]:
     """Builds the network and the disks, and starts all servers. The disks are in memory, so that other programs do not slow them."""
-    memory = mount_tmpfs(folder / "memory", "6G")
-    run("ip", "-batch", "-", text=f"link set lo up\nlink add switch up type bridge\naddress add {HOST}/24 dev switch\n")
+    memory = mount_tmpfs(folder / "memory", "10G")
+    create_switch()
     run(binary, "pki", "init", memory / "pki")
     nodes = [create(number, binary, folder) for number in NUMBERS]
     origins = Origins(memory / "folder")

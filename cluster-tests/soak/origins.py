@@ -14,15 +14,23 @@ from pathlib import Path
 MIB = 1 << 20
 HOST = "10.0.0.254"
 MEMCACHED_PORTS = (11211, 11212)
+# The web server has a second port, for the origin with `pool_disks`.
+POOLED_ORIGIN_PORT = 82
 # The lengths of the files that change: some lie around the end of a chunk.
 LENGTHS = [0, 1, 700, 65536, 300_000, MIB - 1, MIB, MIB + 1, 2_500_000]
 LARGE = 4 * MIB + 17
+# With `pool_disks`, each segment of this length has one owner.
+SEGMENT = 16 * MIB
+# The lengths of the pooled files that change. All but the first have two segments.
+POOLED_LENGTHS = [SEGMENT + length for length in LENGTHS]
+# Maximum length of a file.
+MAX_LENGTH = 40 * MIB
 # Each file is a slice of these bytes, at an offset that its name decides. So bytes of another file, version or offset differ.
-NOISE = random.Random(0).randbytes(32 * MIB)
+NOISE = random.Random(0).randbytes(MAX_LENGTH + 28 * MIB)
 
 
 def offset(name: str) -> int:
-    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") % (len(NOISE) - LARGE)
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") % (len(NOISE) - MAX_LENGTH)
 
 
 def content(name: str, start: int, end: int) -> memoryview:
@@ -34,7 +42,9 @@ def is_content(name: str, start: int, body: bytes) -> bool:
 
 
 class Origins:
-    """`/LENGTH/NAME` of the web server never changes. `/changing/N` and the folder's file `N` have LENGTHS[N] bytes, and versions."""
+    """`/LENGTH/NAME` of the web server never changes. `/changing/N` and the folder's file `N` have LENGTHS[N] bytes, and versions.
+
+    `/segmented/N` has POOLED_LENGTHS[N] bytes, and changes at the same times."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -49,7 +59,8 @@ class Origins:
             self.change(index)
         for port in MEMCACHED_PORTS:
             subprocess.Popen(["memcached", "-u", "nobody", "-l", HOST, "-p", str(port), "-t", "1", "-m", "16"], start_new_session=True)
-        threading.Thread(target=Server(self).serve_forever, daemon=True).start()
+        for port in (80, POOLED_ORIGIN_PORT):
+            threading.Thread(target=Server(self, port).serve_forever, daemon=True).start()
         threading.Thread(target=self.keep_changing, daemon=True).start()
 
     def change(self, index: int) -> None:
@@ -69,8 +80,8 @@ class Origins:
 class Server(http.server.ThreadingHTTPServer):
     request_queue_size = 1024
 
-    def __init__(self, origins: Origins) -> None:
-        super().__init__((HOST, 80), Handler)
+    def __init__(self, origins: Origins, port: int) -> None:
+        super().__init__((HOST, port), Handler)
         self.origins = origins
 
     def server_bind(self) -> None:
@@ -97,6 +108,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         _, first, rest = self.path.split("/")
         if first == "changing":
             name, length = f"web/{rest}@{len(origins.versions[int(rest)]) - 1}", LENGTHS[int(rest)]
+        elif first == "segmented":
+            name, length = f"pooled/{rest}@{len(origins.versions[int(rest)]) - 1}", POOLED_LENGTHS[int(rest)]
         else:
             name, length = self.path, int(first)
         body = self.send_head(name, length)
