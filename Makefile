@@ -123,9 +123,14 @@ bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then 
 	SEEDS=10000 $(RELEASE)/simulate-directory
 	$(RELEASE)/bench-directory $(if $(JSON),--json $(JSON)) $(if $(NAMES),--names $(NAMES))
 
-bench-fabric: setup-bench ## Files from a node beside nginx, and a crowd of racks beside libtorrent. JSON=FILE for scripts; ONLY=crowd for one case.
+bench-fabric: setup-bench ## Files from a node beside nginx, a crowd of racks beside libtorrent, and pooled disks. JSON=FILE for scripts; ONLY=crowd or ONLY=capacity for one case.
 	$(PROGRAMS)
-	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %)
+ifneq ($(ONLY),capacity)
+	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(filter-out capacity,$(ONLY)))
+endif
+ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
+	python3 -B cluster-tests/capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json)
+endif
 
 bench-seeks: setup-test ## The origin's bytes for clients that leave a range early, beside direct access.
 	cargo build --release -p smartswitch
