@@ -21,6 +21,20 @@ impl Fleet {
         format!("http://{}:9340/{path}", address(node))
     }
 
+    /// Waits until each of `nodes` has so many disk `pools`, with all of them as owners.
+    pub fn wait_owners(&self, nodes: &[u64], pools: usize) {
+        for node in nodes {
+            self.wait("the owners of the pooled disks", |fleet| {
+                let status = fleet.admin(*node).status().ok()?;
+                let complete = status["content"]["disk_pools"]
+                    .as_array()?
+                    .iter()
+                    .filter(|pool| pool["nodes"] == nodes.len());
+                (complete.count() == pools).then_some(())
+            });
+        }
+    }
+
     /// Waits until the directory knows that `node` has all of a file on its disk. Asks the node `asked`.
     pub fn wait_copy(&self, asked: u64, node: u64, path: &str) {
         self.wait("copies in the directory", |fleet| {

@@ -19,6 +19,11 @@ pub struct HadoopRacks {
 
 impl HadoopRacks {
     pub fn start(name: &str) -> Self {
+        Self::start_with(name, "")
+    }
+
+    /// The same with `more` keys in `[hdfs]`.
+    pub fn start_with(name: &str, more: &str) -> Self {
         let mut fleet = Fleet::prepare_racks(name, true).unwrap();
         let namenode = SocketAddr::from((address(SERVERS), 8020));
         let mut hadoop = Hadoop::new(&fleet.path("hadoop"));
@@ -28,7 +33,7 @@ impl HadoopRacks {
                 node,
                 &format!(
                     "[hdfs]\ncluster = \"racks\"\nnamenodes = [\"{namenode}\"]\nlisten = \"{at}:8020\"\ndata = \"{at}:9866\"\n\
-                     clients = [\"10.64.0.0/24\"]\n"
+                     clients = [\"10.64.0.0/24\"]\n{more}\n"
                 ),
             );
             fleet.start(node);

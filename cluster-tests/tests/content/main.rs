@@ -7,6 +7,7 @@
 //! | `crowd` | many racks read the same new file at once |
 //! | `disks` | killed nodes, flipped bits and full disks |
 //! | `join` | machines become a fabric with `init` and `join`, and run the tutorial |
+//! | `pooled` | the disks of a zone as one cache |
 //! | `racks` | what passes the links between racks |
 //! | `site` | nodes with content, their files and their readers |
 //! | `soak` | three nodes under load, with each fault once |
@@ -17,6 +18,7 @@ mod clients;
 mod crowd;
 mod disks;
 mod join;
+mod pooled;
 mod racks;
 mod site;
 mod soak;

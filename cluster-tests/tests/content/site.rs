@@ -134,7 +134,7 @@ impl Site {
     }
 }
 
-fn address_of_web() -> std::net::SocketAddr {
+pub(crate) fn address_of_web() -> std::net::SocketAddr {
     (address(CLIENT), WEB).into()
 }
 

@@ -1,6 +1,6 @@
 //! Jobs of Hadoop: they give the same results with and without the node, and the node serves what they read.
 
-use cluster_tests::hadoop::{EXAMPLES, Hadoop, PATIENCE, SERVERS, Shell, Site};
+use cluster_tests::hadoop::{EXAMPLES, Hadoop, HadoopRacks, PATIENCE, SERVERS, Shell, Site};
 use cluster_tests::rack::Process;
 
 use crate::MEMORY;
@@ -97,4 +97,35 @@ fn long_spark_reads_from_the_node() {
         .unwrap();
     site.start_node(&[(SERVERS, 8020).into()]);
     site.wait_served(|| {});
+}
+
+#[test]
+fn long_a_job_reads_more_than_one_disk_holds_from_the_pool() {
+    // Three quarters of what the three disks always hold.
+    const FILES: u64 = 12;
+    const FILE_MIB: u64 = 130;
+    let (racks, nodes) = (HadoopRacks::start_with("hdfs-pooled", "pool_disks = 'site'"), [1, 3, 5]);
+    racks.fleet.wait_owners(&nodes, 1);
+    let results = racks.hadoop.folder().join("io");
+    let io = |mode| {
+        format!(
+            "org.apache.hadoop.fs.TestDFSIO -Ddfs.blocksize=4m {mode} -nrFiles {FILES} -size {FILE_MIB}MB -resFile {}",
+            results.display()
+        )
+    };
+    racks.run_near(&Vec::from_iter(io("-write").split(' ')));
+    let count = |counter: &str| {
+        nodes
+            .map(|node| racks.fleet.admin(node).status().unwrap()["hdfs"][counter].as_u64().unwrap())
+            .iter()
+            .sum::<u64>()
+            >> 20
+    };
+    let [first, both] = [1, 3].map(|node| {
+        racks.run_beside(node, &format!("node-{node}"), &Vec::from_iter(io("-read").split(' ')));
+        count("origin_bytes")
+    });
+    let all = FILES * FILE_MIB;
+    println!("two epochs over {all} MiB cost the DataNode {first} and {} MiB", both - first);
+    assert!(count("served_bytes") >= 2 * all && first <= all + all / 10 && both - first <= all / 20);
 }

@@ -70,6 +70,8 @@ pub enum Keep {
     Memory,
     /// In memory and on disk.
     Disk,
+    /// In memory, because another node owns it. If it is fetched again and again, also in spare space on disk.
+    Borrowed,
 }
 
 /// A chunk on disk, without its content.

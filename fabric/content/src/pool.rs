@@ -1,6 +1,7 @@
 //! Pools the disks of a zone. Each segment of an object has one owner, which alone fetches it and writes it to disk.
 //!
-//! Other nodes read the segment from its owner, and keep it in memory only. Neither an arbiter nor the directory takes part in a read.
+//! Other nodes read the segment from its owner, and only [borrow](fabric_chunk::Keep::Borrowed) it.
+//! Neither an arbiter nor the directory takes part in a read.
 
 pub(crate) mod crowds;
 

@@ -110,7 +110,7 @@ pub trait Upstream: Send + Sync {
     }
     /// Returns where the bytes from a source are kept.
     fn keep(&self, from: FetchedFrom) -> Keep {
-        if self.placement().is_some() && from != FetchedFrom::Origin { Keep::Memory } else { Keep::Disk }
+        if self.placement().is_some() && from != FetchedFrom::Origin { Keep::Borrowed } else { Keep::Disk }
     }
     /// Whether a transfer goes on to its end after its readers have left.
     fn outlives_readers(&self) -> bool {

@@ -186,6 +186,12 @@ impl Disk {
         self.regions.totals().regions * self.tuning.region
     }
 
+    /// Whether at least half of the regions are free.
+    pub(crate) fn has_spare_space(&self) -> bool {
+        let totals = self.regions.totals();
+        2 * totals.free >= totals.regions
+    }
+
     pub(crate) fn chunks(&self) -> u64 {
         self.regions.totals().chunks
     }

@@ -24,6 +24,9 @@ use crate::{
 /// The pause before a disk that is writing is looked at again.
 const POLL: Duration = Duration::from_millis(10);
 
+/// A [borrowed](Keep::Borrowed) chunk gets a copy on disk when it has been fetched so often.
+const FETCHES_FOR_COPY: u8 = 3;
+
 /// A node's chunks of immutable content. Clones are the same store.
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
@@ -186,11 +189,26 @@ impl Store {
             self.0.counting.refetched_bytes.add(chunk.bytes.len() as u64);
         }
         self.0.memory.put(key, name.clone(), chunk.clone(), used);
-        if keep == Keep::Disk && !self.0.write(&name, chunk) {
-            if fits {
-                self.0.late.names().insert(name);
+        match keep {
+            Keep::Memory => {}
+            Keep::Disk => {
+                self.0.history.own(key);
+                if !self.0.write(&name, chunk) {
+                    if fits {
+                        self.0.late.names().insert(name);
+                    }
+                    self.0.counting.not_kept.add(1);
+                }
             }
-            self.0.counting.not_kept.add(1);
+            Keep::Borrowed => {
+                // A pin has reserved space only for the chunks that this node owns.
+                if self.0.history.borrow(key) >= FETCHES_FOR_COPY
+                    && self.0.drives.disks().all(Disk::has_spare_space)
+                    && self.pinned_until(name.as_name()).is_none()
+                {
+                    self.0.write(&name, chunk);
+                }
+            }
         }
     }
 

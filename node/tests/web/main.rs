@@ -30,6 +30,7 @@ mod outages;
 mod parallel;
 mod peers;
 mod permissions;
+mod pooled;
 mod ranges;
 mod relay;
 mod services;

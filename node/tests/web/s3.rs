@@ -16,7 +16,7 @@ const OBJECT_BYTES: usize = 20 * MIB + 5;
 
 /// Two nodes in front of a server with the users alice and bob.
 pub(crate) struct Store {
-    nodes: Nodes,
+    pub(crate) nodes: Nodes,
     pub(crate) origin: Origin,
     _server: Process,
     pub(crate) shell: Shell,
@@ -37,7 +37,7 @@ impl Store {
     }
 
     /// Starts S3Proxy with `more` properties, and nodes with the `[[origin]]` that `section` returns.
-    fn start_with(more: &str, section: impl Fn(&Origin) -> String) -> Self {
+    pub(crate) fn start_with(more: &str, section: impl Fn(&Origin) -> String) -> Self {
         let (shell, address) = (Shell::new(), free_address().unwrap());
         for user in ["alice", "bob"] {
             let properties = format!(

@@ -198,8 +198,7 @@ impl Objects {
             return Some(segment);
         }
         self.store.put(extent.name(object).ok()?, segment.entry.clone()?, keep);
-        // A whole chunk in memory is found without the list.
-        if keep == Keep::Disk || !is_chunk {
+        if keep != Keep::Memory {
             self.add(object, extent).await;
         }
         if is_chunk {

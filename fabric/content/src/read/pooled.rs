@@ -16,7 +16,7 @@ pub(super) struct Pooled {
     pub(super) content: Content,
     pub(super) origin: Arc<dyn Origin>,
     pub(super) intent: Intent,
-    /// `None` if the origin is nearer than the owners. Its bytes then take no space on any disk.
+    /// `None` if the origin is nearer than the owners. Its bytes are then borrowed like theirs.
     pub(super) placement: Option<Placement>,
     /// The first byte of the last run, and the nodes that were asked for it. A further run from there means that they were of no use.
     pub(super) asked: Mutex<(u64, Vec<NodeId>)>,
@@ -81,6 +81,6 @@ impl Upstream for Pooled {
     }
 
     fn keep(&self, from: FetchedFrom) -> Keep {
-        if self.placement.is_some() && from == FetchedFrom::Origin { Keep::Disk } else { Keep::Memory }
+        if self.placement.is_some() && from == FetchedFrom::Origin { Keep::Disk } else { Keep::Borrowed }
     }
 }

@@ -69,11 +69,13 @@ pub(super) struct Record {
     /// Bits of the key, which also choose the bucket. Two chunks with one tag share a record, which costs a hit at worst.
     tag: u32,
     /// One for each repeated use, less one for each eviction that the chunk outlived.
-    pub(super) credits: u8,
+    credits: u8,
     /// The way by which the chunk came, if nobody has read it since. It may have been fetched ahead, so its first read is no new use.
     unread: Option<Arrival>,
     /// Whether the disk has evicted the chunk. It may still be in memory.
     has_left_disk: bool,
+    /// How often the chunk was fetched from the node that owns it.
+    borrowed: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +85,11 @@ enum Arrival {
 }
 
 impl Record {
+    /// Whether the chunk outlives an eviction on disk. A copy of a chunk that another node owns never does.
+    pub(super) fn is_hot(&self) -> bool {
+        self.credits > 0 && self.borrowed == 0
+    }
+
     /// Returns the last use before the chunk was evicted, if it has returned and was not used again since.
     pub(super) fn before_return(&self) -> Option<Tick> {
         (self.absence > 0).then(|| self.last.saturating_sub(self.absence.into()))
@@ -208,9 +215,23 @@ impl History {
         })
     }
 
-    /// Notes that the disk has evicted a chunk.
+    /// Notes that a chunk was fetched from the node that owns it, and returns how often that has happened.
+    pub(crate) fn borrow(&self, key: Key) -> u8 {
+        let count = |record: &mut Record| {
+            record.borrowed = record.borrowed.saturating_add(1);
+            record.borrowed
+        };
+        self.with(key, count).unwrap_or(0)
+    }
+
+    /// Notes that a chunk is no copy of one that another node owns.
+    pub(crate) fn own(&self, key: Key) {
+        self.with(key, |record| record.borrowed = 0);
+    }
+
+    /// Notes that the disk has evicted a chunk. A borrowed one is still at its owner, and need not come back.
     pub(crate) fn evict(&self, key: Key) {
-        self.with(key, |record| record.has_left_disk = true);
+        self.with(key, |record| record.has_left_disk = record.borrowed == 0);
     }
 
     /// Forgets the uses of a chunk, so that its next put is that of a new chunk.

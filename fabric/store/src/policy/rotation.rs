@@ -134,7 +134,7 @@ impl Rotation {
 
     /// Returns the hot chunks of a region, and whether they take most of it.
     fn hot(&self, mut items: Vec<Item>, history: &History) -> (Vec<Item>, bool) {
-        items.retain(|item| history.record(item.key).credits > 0);
+        items.retain(|item| history.record(item.key).is_hot());
         let is_most = items.iter().map(|item| item.bytes).sum::<u64>() > self.region / 2;
         (items, is_most)
     }
