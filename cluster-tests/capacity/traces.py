@@ -29,7 +29,7 @@ class Trace:
 def epochs_one_rack(random: Random, disk_bytes: float) -> Trace:
     """One rack reads three quarters of the space of all disks, in a new order in each epoch."""
     reads = [Read(0, name) for name in _files("data", 0.75 * RACKS * disk_bytes)]
-    return Trace(_epochs(random, reads, 2), _epochs(random, reads, 2))
+    return Trace(_epochs(random, reads, 1), _epochs(random, reads, 3))
 
 
 def epochs_split(random: Random, disk_bytes: float) -> Trace:
@@ -39,13 +39,19 @@ def epochs_split(random: Random, disk_bytes: float) -> Trace:
     def epoch() -> list[Read]:
         return _deal(random.sample(names, len(names)))
 
-    return Trace(epoch() + epoch(), epoch() + epoch(), LARGE_FILE_BYTES)
+    return Trace(epoch(), epoch() + epoch(), LARGE_FILE_BYTES)
+
+
+def epochs_too_large(random: Random, disk_bytes: float) -> Trace:
+    """The racks share epochs over twice the space of all disks."""
+    reads = _deal(_files("data", 2 * RACKS * disk_bytes))
+    return Trace(_epochs(random, reads, 1), _epochs(random, reads, 1))
 
 
 def epochs_small(random: Random, disk_bytes: float) -> Trace:
     """The files take half of one disk, and each rack reads all of them in each epoch."""
     reads = [Read(rack, name) for name in _files("data", disk_bytes / 2) for rack in range(RACKS)]
-    return Trace(_epochs(random, reads, 2), _epochs(random, reads, 2))
+    return Trace(_epochs(random, reads, 1), _epochs(random, reads, 7))
 
 
 def scan(random: Random, disk_bytes: float) -> Trace:
@@ -69,6 +75,7 @@ def zipf(random: Random, disk_bytes: float) -> Trace:
 WORKLOADS: dict[str, Callable[[Random, float], Trace]] = {
     "epochs-one-rack": epochs_one_rack,
     "epochs-split": epochs_split,
+    "epochs-too-large": epochs_too_large,
     "epochs-small": epochs_small,
     "scan": scan,
     "zipf": zipf,

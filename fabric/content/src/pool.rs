@@ -98,7 +98,10 @@ impl Placement {
 
     /// Returns the peer that owns the byte at `position`. `None` if this node does, or if no member answers.
     pub fn owner(&self, position: u64) -> Option<NodeId> {
-        let key = SegmentKey::new(self.key.as_name(), self.anchor.unwrap_or(position) / CHUNK_LEN);
+        // The last bytes of an object of unknown length have a position beyond all files. They go with the first segment.
+        let position =
+            Some(self.anchor.unwrap_or(position)).filter(|position| *position <= u64::MAX / 2).unwrap_or(0);
+        let key = SegmentKey::new(self.key.as_name(), position / CHUNK_LEN);
         let silent = self.routes.backed_off();
         let members = self.members.iter().filter(|(node, _)| !silent.contains(node));
         let (owner, _) = members.min_by_key(|(node, capacity)| key.cost(node.get(), *capacity))?;

@@ -112,6 +112,8 @@ pub trait Upstream: Send + Sync {
     fn keep(&self, from: FetchedFrom) -> Keep {
         if self.placement().is_some() && from != FetchedFrom::Origin { Keep::Borrowed } else { Keep::Disk }
     }
+    /// Notes that a peer's run has ended early, at `position`.
+    fn note_broken(&self, _node: NodeId, _position: u64) {}
     /// Whether a transfer goes on to its end after its readers have left.
     fn outlives_readers(&self) -> bool {
         false

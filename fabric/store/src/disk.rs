@@ -1,5 +1,6 @@
 //! Chunks on disk: regions in one file, and an index.
 
+use std::collections::HashSet;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -102,6 +103,8 @@ pub(crate) struct Disk {
     wrap: Wrap,
     regions: regions::Regions,
     pins: pins::Pins,
+    /// The pins that eviction has ended here, until the other drives have ended them too.
+    pub(crate) lost_pins: Mutex<HashSet<Name>>,
     pub(crate) queue: queue::Queue,
     pub(crate) health: health::Health,
     pub(crate) leaving: leaving::Departures,
@@ -137,6 +140,7 @@ impl Disk {
             wrap,
             regions,
             pins: pins::Pins::default(),
+            lost_pins: Mutex::default(),
             queue: queue::Queue::default(),
             leaving: leaving::Departures::default(),
             news: tokio::sync::Notify::new(),
@@ -183,13 +187,12 @@ impl Disk {
 
     /// Returns the bytes of all regions. Unlike [`status`](Self::status), it does not wait for the table of pins.
     pub(crate) fn capacity(&self) -> u64 {
-        self.regions.totals().regions * self.tuning.region
+        self.regions.count() * self.tuning.region
     }
 
     /// Whether at least half of the regions are free.
     pub(crate) fn has_spare_space(&self) -> bool {
-        let totals = self.regions.totals();
-        2 * totals.free >= totals.regions
+        self.regions.are_half_free()
     }
 
     pub(crate) fn chunks(&self) -> u64 {

@@ -4,7 +4,7 @@
 //! drive hides nothing. While any drive works, one that is bypassed counts as empty.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use std::{future, io};
 
@@ -54,7 +54,10 @@ impl Drives {
 
     /// Queues a new chunk. Returns `false` if its drive cannot take it now.
     pub(crate) fn write(&self, name: &Name, chunk: Chunk) -> bool {
-        let drive = self.in_order(name.as_name()).into_iter().find(|drive| drive.disk.health.is_well());
+        let mut drives = self.in_order(name.as_name());
+        // A drive that was added later lacks the pin.
+        drives.sort_by_key(|drive| drive.disk.pinned_until(name.as_name()).is_none());
+        let drive = drives.into_iter().find(|drive| drive.disk.health.is_well());
         drive.is_some_and(|drive| drive.disk.queue.put(name.clone(), chunk, Why::New))
     }
 
@@ -141,21 +144,39 @@ impl Drives {
         select_all(departures).await.0
     }
 
-    /// Pins a prefix on each healthy drive, which reserves its share of `length`.
+    /// Pins a prefix on each healthy drive, which reserves what it has of `length` bytes, and its share of the missing ones.
     pub(crate) async fn pin(&self, prefix: Name, length: u64) -> Result<Pin, PinError> {
         self.allocated().next().ok_or(PinError::NoDisk)?;
         let drives: Vec<_> = self.healthy().collect();
         let limit: u64 = drives.iter().map(|drive| drive.disk.pin_limit()).sum();
-        let mut holders = Vec::new();
-        for drive in drives {
-            let share = u128::from(length) * u128::from(drive.disk.pin_limit()) / u128::from(limit.max(1));
-            let prefix = prefix.clone();
-            match drive.call(Job::Lookup, move |disk| disk.pin(prefix, share as u64)).await {
+        let mut stored = Vec::new();
+        for drive in &drives {
+            let chunks = drive.list(prefix.as_name(), usize::MAX).await.ok_or(PinError::Unavailable)?;
+            stored.push(length.min(chunks.iter().map(|chunk| u64::from(chunk.length)).sum()));
+        }
+        let (missing, mut holders) = (length.saturating_sub(stored.iter().sum()), Vec::new());
+        for (drive, stored) in drives.into_iter().zip(stored) {
+            let share = u128::from(missing) * u128::from(drive.disk.pin_limit()) / u128::from(limit.max(1));
+            let (prefix, bytes) = (prefix.clone(), stored + share as u64);
+            match drive.call(Job::Lookup, move |disk| disk.pin(prefix, bytes)).await {
                 Some(Err(PinError::TooLarge { .. })) => return Err(PinError::TooLarge { limit }),
                 pinned => holders.push(pinned.ok_or(PinError::Unavailable)??),
             }
         }
         if holders.is_empty() { Err(PinError::Unavailable) } else { Ok(Pin { prefix, holders }) }
+    }
+
+    /// Ends the pins on all drives that one of them could not hold.
+    pub(crate) fn end_lost_pins(&self) {
+        for disk in self.disks() {
+            let lost =
+                Arc::new(std::mem::take(&mut *disk.lost_pins.lock().unwrap_or_else(PoisonError::into_inner)));
+            for drive in self.healthy().filter(|drive| !lost.is_empty() && !std::ptr::eq(&*drive.disk, disk))
+            {
+                let lost = Arc::clone(&lost);
+                drive.submit(Job::Bulk, move |disk| _ = disk.unpin(|prefix| lost.contains(prefix)));
+            }
+        }
     }
 
     pub(crate) async fn keep_pin(&self, pin: Pin, seconds: u64) -> Result<(), PinError> {

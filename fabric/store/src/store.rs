@@ -459,10 +459,11 @@ impl Inner {
     }
 }
 
-/// Writes late chunks and sizes the history, until the store is dropped.
+/// Writes late chunks, ends lost pins and sizes the history, until the store is dropped.
 async fn maintain(store: Weak<Inner>) {
     while let Some(store) = store.upgrade() {
         store.write_late();
+        store.drives.end_lost_pins();
         store.history.fit(store.memory.chunks().max(store.drives.disks().map(Disk::chunks).sum()));
         drop(store);
         tokio::time::sleep(RETRY).await;

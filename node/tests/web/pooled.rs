@@ -106,6 +106,7 @@ fn owners_drop_a_body_with_a_wrong_digest() {
     let origin = Origin::start(move |request| request.range(if is_mended.is_set() { layer } else { wrong }));
     let nodes = start(&origin, "digest_paths = ['/{sha256}']");
     let path = format!("web/{}", sha256(layer));
+    nodes.shell.assert_fails(&nodes.command(0, &format!("get {path} --nodes all")), "digest");
     assert!(!get(&nodes.url(0, &path), &[]).is_whole);
     is_mended.set();
     (0..2).for_each(|node| get(&nodes.url(node, &path), &[]).assert(200, layer));

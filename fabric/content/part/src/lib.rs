@@ -267,6 +267,9 @@ impl ContentPart {
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
         tasks.spawn(Arc::clone(&self).sweep_tables());
+        if self.config.disks.len() > 1 {
+            tasks.spawn(Arc::clone(&self.web).watch_drives());
+        }
         if let Some(routes) = self.content.routes().filter(|_| self.config.disks.is_empty()) {
             tasks.spawn(Arc::clone(routes).hand_over());
         }

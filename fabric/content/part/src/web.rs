@@ -71,6 +71,7 @@ pub(crate) mod tunnel;
 mod upstream;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header;
@@ -95,6 +96,9 @@ pub(crate) use request::Request;
 use request::Role;
 use sites::Sites;
 pub(crate) use spelling::Spelling;
+
+/// The pause between two looks at the health of the drives.
+const DRIVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The HTTP cache of this node.
 pub(crate) struct Web {
@@ -131,6 +135,28 @@ impl Web {
         if self.cache.store.status().disk.is_some_and(|disk| disk.bypassed.is_none()) {
             self.cache.records.sweep();
             self.cache.content.objects().sweep();
+        }
+    }
+
+    /// Finds the chunks of a drive again when it returns. While it was bypassed, they counted as missing. Never returns.
+    pub(crate) async fn watch_drives(self: Arc<Self>) {
+        let state = || {
+            Vec::from_iter(
+                self.cache
+                    .store
+                    .status()
+                    .drives
+                    .iter()
+                    .map(|drive| (drive.bypasses, drive.bypassed.is_some())),
+            )
+        };
+        let mut before = state();
+        loop {
+            tokio::time::sleep(DRIVE_PAUSE).await;
+            if std::mem::replace(&mut before, state()) != before {
+                self.cache.records.forget_misses();
+                self.cache.content.objects().forget_lists();
+            }
         }
     }
 

@@ -65,6 +65,11 @@ impl Objects {
         lock(&self.extents).retain(|_, extents| extents.take_use());
     }
 
+    /// Drops all lists, so that they are read from the disk again.
+    pub fn forget_lists(&self) {
+        lock(&self.extents).retain(|_, _| false);
+    }
+
     /// Runs `action` on the extents of an object. `None` if the disk does not list them.
     async fn with_extents<T>(&self, object: &Object, action: impl FnOnce(&mut Extents) -> T) -> Option<T> {
         let lists = || lock(&self.extents);

@@ -9,7 +9,7 @@ use naming::NodeId;
 
 use super::{Body, Intent, ReadError, Run, Upstream};
 use crate::outside::PeerRead;
-use crate::pool::{Hop, Placement};
+use crate::pool::{Hop, Placement, SEGMENT_LEN};
 use crate::{Content, FetchedFrom, Origin, Route, Stripe, lock};
 
 pub(super) struct Pooled {
@@ -18,20 +18,18 @@ pub(super) struct Pooled {
     pub(super) intent: Intent,
     /// `None` if the origin is nearer than the owners. Its bytes are then borrowed like theirs.
     pub(super) placement: Option<Placement>,
-    /// The first byte of the last run, and the nodes that were asked for it. A further run from there means that they were of no use.
-    pub(super) asked: Mutex<(u64, Vec<NodeId>)>,
+    /// The segment in which a run last broke off, and the nodes that have failed there.
+    pub(super) broken: Mutex<(u64, Vec<NodeId>)>,
 }
 
 impl Pooled {
+    fn failed_at(&self, position: u64) -> Vec<NodeId> {
+        let (segment, nodes) = &*lock(&self.broken);
+        if *segment == position / SEGMENT_LEN { nodes.clone() } else { Vec::new() }
+    }
+
     async fn next_hop(&self, range: &Range<u64>) -> Option<Hop> {
-        let (start, mut asked) = std::mem::take(&mut *lock(&self.asked));
-        if start != range.start {
-            asked.clear();
-        }
-        let hop = self.placement.as_ref()?.next_hop(range, &asked).await?;
-        asked.push(hop.node);
-        *lock(&self.asked) = (range.start, asked);
-        Some(hop)
+        self.placement.as_ref()?.next_hop(range, &self.failed_at(range.start)).await
     }
 }
 
@@ -78,6 +76,11 @@ impl Upstream for Pooled {
 
     fn placement(&self) -> Option<&Placement> {
         self.placement.as_ref()
+    }
+
+    fn note_broken(&self, node: NodeId, position: u64) {
+        let nodes = [self.failed_at(position), vec![node]].concat();
+        *lock(&self.broken) = (position / SEGMENT_LEN, nodes);
     }
 
     fn keep(&self, from: FetchedFrom) -> Keep {

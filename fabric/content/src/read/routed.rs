@@ -141,7 +141,7 @@ impl Content {
                 None => return Arc::new(ByName { content, origin, intent, route: OnceLock::new() }),
             },
         };
-        Arc::new(Pooled { content, origin, intent, placement, asked: Mutex::default() })
+        Arc::new(Pooled { content, origin, intent, placement, broken: Mutex::default() })
     }
 
     fn read_by_name(

@@ -11,7 +11,7 @@ use std::future::pending;
 use std::ops::Range;
 use std::sync::Arc;
 
-use fabric_chunk::Buffer;
+use fabric_chunk::{Buffer, Keep};
 use futures_util::future::try_join_all;
 use node_budget::{Permit, Reservation};
 use opentelemetry::trace::FutureExt as _;
@@ -315,6 +315,10 @@ impl Transfer {
     ) -> Result<(Segment, Memory), ReadError> {
         let (objects, object) = (self.read.content.objects(), self.read.object());
         let keep = self.read.keep_from(from);
+        if keep == Keep::Disk && self.read.placement().is_some() {
+            // A disk that is behind drops chunks, and this is the only copy in the zone.
+            self.read.content.store().caught_up().await;
+        }
         self.read.ensure_digest().await?;
         let (segment, memory) = match received {
             Received::Bytes(buffer) => (
@@ -405,6 +409,9 @@ impl Transfer {
                         self.read.route().zip(run.peer()).filter(|_| unrouted.is_none())
                     {
                         route.report(node, fault);
+                    }
+                    if let Some((upstream, node)) = self.read.resolved.upstream.as_ref().zip(run.peer()) {
+                        upstream.note_broken(node, run.rest.start);
                     }
                 }
                 None => {}

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ pub(super) fn run(disk: &Disk, history: &History) {
             disk.fail(&problem);
         }
         evicted += regions.len() as u64;
-        disk.epoch.store(evicted * EPOCHS_PER_TURN / disk.regions.totals().regions.max(1), Ordering::Relaxed);
+        disk.epoch.store(evicted * EPOCHS_PER_TURN / disk.regions.count().max(1), Ordering::Relaxed);
     }
     disk.regions.stop();
 }
@@ -157,7 +158,9 @@ fn unpin(disk: &Disk, sequence: u64) -> io::Result<()> {
         let names = page.iter().map(|chunk| chunk.name.as_name());
         let prefixes: HashSet<_> =
             names.flat_map(|name| (0..=name.len()).map(move |len| name.prefix(len))).collect();
-        disk.unpin(|prefix| prefixes.contains(&prefix.as_name()))
+        let lost = disk.unpin(|prefix| prefixes.contains(&prefix.as_name()))?;
+        disk.lost_pins.lock().unwrap_or_else(PoisonError::into_inner).extend(lost);
+        Ok(())
     })
 }
 

@@ -147,9 +147,9 @@ impl Disk {
             table.memory += memory(&prefix);
         }
         let entry = table.entries.entry(prefix).or_default();
-        let (more, holder) = (bytes.saturating_sub(entry.bytes), Arc::clone(&entry.holders));
-        entry.bytes += more;
-        table.bytes += more;
+        // The bytes of a drive are an estimate until all chunks are written, so they may shrink.
+        let (former, holder) = (std::mem::replace(&mut entry.bytes, bytes), Arc::clone(&entry.holders));
+        table.bytes = table.bytes.saturating_sub(former) + bytes;
         Ok(Ok(holder))
     }
 
@@ -163,8 +163,8 @@ impl Disk {
         self.index.put_pin(prefix, bytes, until).map(|()| true)
     }
 
-    /// Removes the pins whose prefixes are `chosen`.
-    pub(crate) fn unpin(&self, chosen: impl Fn(&Name) -> bool) -> io::Result<()> {
+    /// Removes the pins whose prefixes are `chosen`, and returns these prefixes.
+    pub(crate) fn unpin(&self, chosen: impl Fn(&Name) -> bool) -> io::Result<Vec<Name>> {
         self.remove_pins(|prefix, _| chosen(prefix))
     }
 
@@ -177,13 +177,14 @@ impl Disk {
         Ok(self.index.get(name)?.is_some_and(|row| self.regions.stays(row.region)))
     }
 
-    fn remove_pins(&self, chosen: impl Fn(&Name, &Entry) -> bool) -> io::Result<()> {
+    fn remove_pins(&self, chosen: impl Fn(&Name, &Entry) -> bool) -> io::Result<Vec<Name>> {
         let (_writing, mut table) = (self.pins.writing(), self.pins.table());
         let gone: Vec<_> = table.entries.extract_if(|prefix, entry| chosen(prefix, entry)).collect();
         table.bytes = gone.iter().fold(table.bytes, |bytes, (_, entry)| bytes.saturating_sub(entry.bytes));
         table.memory -= gone.iter().map(|(prefix, _)| memory(prefix)).sum::<u64>();
         drop(table);
-        self.index.remove_pins(gone.iter().map(|(prefix, _)| prefix))
+        let gone: Vec<_> = gone.into_iter().map(|(prefix, _)| prefix).collect();
+        self.index.remove_pins(gone.iter()).map(|()| gone)
     }
 }
 

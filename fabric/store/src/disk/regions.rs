@@ -232,6 +232,15 @@ impl Regions {
         table.allowed().len().saturating_sub(table.reserve() + 1) as u64
     }
 
+    pub(crate) fn count(&self) -> u64 {
+        self.table().allowed().len() as u64
+    }
+
+    pub(crate) fn are_half_free(&self) -> bool {
+        let table = self.table();
+        2 * table.free() >= table.allowed().len()
+    }
+
     pub(crate) fn totals(&self) -> Totals {
         let table = self.table();
         let sum = |of: fn(&Slot) -> u64| table.slots.iter().map(of).sum();

@@ -43,7 +43,7 @@ impl Usage {
                 self.regions.insert(region.sequence, self.measure(disk, *region)?);
             }
         }
-        let one_percent = disk.regions.usable() * disk.tuning.region / 100;
+        let one_percent = full.len() as u64 * disk.tuning.region / 100;
         let used = |origin| self.regions.values().filter_map(|region| region.get(origin)).sum::<u64>();
         let exceeding =
             self.shares.iter().filter(|(origin, share)| used(*origin) > u64::from(**share) * one_percent);

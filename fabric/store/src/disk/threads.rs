@@ -151,7 +151,8 @@ impl Running {
         }
     }
 
-    fn submit(&self, kind: Job, job: impl FnOnce(&Disk) + Send + 'static) {
+    /// Runs a job on another thread, and does not wait for it.
+    pub(crate) fn submit(&self, kind: Job, job: impl FnOnce(&Disk) + Send + 'static) {
         if let Some([reads, lookups]) = &*self.pools.read().unwrap_or_else(PoisonError::into_inner)
             && let Pool(Some(pool)) = if kind == Job::Read { reads } else { lookups }
         {

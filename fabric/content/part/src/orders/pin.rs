@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, Uri};
 use fabric_content::Object;
+use fabric_content::extents::Extent;
 use fabric_store::{Pin, PinError};
 use naming::Name;
 use node_part::BoxError;
@@ -73,6 +74,9 @@ impl ContentPart {
                 None => retry.pause().await?,
             }
         };
+        if let Some(share) = share {
+            self.remove_copies(&object, share).await;
+        }
         let ranges = share.unwrap_or(std::slice::from_ref(&(0..object.length))).to_vec();
         for piece in ranges.into_iter().flat_map(|range| object.pieces(range)) {
             retry = Retry::new();
@@ -83,10 +87,23 @@ impl ContentPart {
         for prefix in &records {
             self.persist_below(prefix).await?;
         }
+        // Only now does each drive know how much of the file it has.
+        drop(self.store.pin(object.name.clone(), share.map_or(object.length, bytes_in)).await?);
         for pin in pins {
             self.store.keep_pin(pin, time).await?;
         }
         Ok(())
+    }
+
+    /// Removes the copies of other owners' segments. The pin would hold them too, but has no space for them.
+    async fn remove_copies(&self, object: &Object, share: &[Range<u64>]) {
+        for stored in self.store.list(object.name.as_name(), usize::MAX).await {
+            let Some(Extent { range, .. }) = Extent::parse(object, stored.name.as_name()) else { continue };
+            let next = share.get(share.partition_point(|segment| segment.end <= range.start));
+            if next.is_none_or(|segment| range.start < segment.start) {
+                self.store.remove(stored.name.as_name());
+            }
+        }
     }
 
     /// Pins the records of URLs that have no bytes: redirects and empty files.

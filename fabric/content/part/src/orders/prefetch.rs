@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use fabric_content::FetchedFrom;
+use fabric_web::Sha256;
 use futures_util::StreamExt as _;
 use headers::{ContentLength, HeaderMapExt as _};
 use node_part::BoxError;
@@ -65,6 +66,14 @@ impl ContentPart {
         let _early =
             if order.pin_s > 0 { self.reserve(&uri, &headers, share.as_deref()).await } else { Ok(None) };
         match share.as_ref().filter(|_| Some(report.length) != length) {
+            // Only a reader of all segments can check their digest.
+            Some(share)
+                if Sha256::of(reply.headers()).is_some()
+                    && share.first().is_some_and(|first| first.start == 0) =>
+            {
+                self.drain(reply, report, reports).await?;
+                report.done = report.length;
+            }
             Some(share) => {
                 let tag = reply.into_parts().0.headers.remove(header::ETAG);
                 for segment in share {

@@ -301,6 +301,11 @@ impl Records {
         self.known.retain(|key, _| !is_gone(key));
     }
 
+    /// Forgets which keys have no records, so that the disk is asked again.
+    pub(super) fn forget_misses(&self) {
+        self.known.retain(|_, known| !known.value.variants.is_empty());
+    }
+
     /// Drops idle records from memory. Those in the store's memory stay, because they can serve without a disk.
     pub(super) fn sweep(&self) {
         self.known.retain(|_, known| {

@@ -312,8 +312,11 @@ impl Upstream {
         };
         // The node that has the origin for this one has the last word on an outage.
         let is_gateway = tunneled.role == Role::Client;
-        let lacks = matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway
-            || response.status() == StatusCode::MISDIRECTED_REQUEST;
+        // S3 throttles with 503. A reader that went past the owner would add a request, and store a second copy.
+        let is_throttled = tunneled.owner.is_some() && response.status() == StatusCode::SERVICE_UNAVAILABLE;
+        let lacks =
+            matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
+                || response.status() == StatusCode::MISDIRECTED_REQUEST;
         // Other peers have not seen the writes that passed this node.
         let may_be_outdated = !is_gateway
             && self.records.was_written(&tunneled.request.http.key)
