@@ -87,7 +87,7 @@ fn iperf(ground: &Ground) -> Result<Sample, Box<dyn Error>> {
     Ok(Sample { gb_per_s: bits / 8e9, cpu_s_per_gb: None })
 }
 
-/// Reads a file of the same size in pieces of 1 MiB, past the page cache, with as many threads as a node.
+/// Reads a file of the same size in pieces of 1 MiB, past the page cache, with three threads.
 fn fio(file: &Path, mib: u64) -> Result<Sample, Box<dyn Error>> {
     let output = Command::new(find_program("fio")?)
         .args(["--name=read", "--readonly", "--rw=read", "--bs=1M", "--direct=1", "--numjobs=3", "--thread"])
