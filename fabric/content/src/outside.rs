@@ -69,7 +69,7 @@ pub struct PeerRead {
     pub stripe: Option<Stripe>,
     /// The intent of the client.
     pub intent: Intent,
-    /// Whether the node may fetch bytes that it lacks.
+    /// Whether the receiving peer may fetch uncached bytes from its own source.
     pub may_fetch: bool,
     /// The [owner](crate::pool) of the range, and the reader's [ticket](Origin::ticket).
     pub pooled: Option<(NodeId, Vec<u8>)>,

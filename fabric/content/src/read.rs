@@ -132,7 +132,7 @@ pub trait Parts: Send + Sync {
     fn open_part(&self, range: Range<u64>) -> BoxFuture<'_, Result<Run, PartError>>;
 }
 
-/// The reason why an origin sends no part.
+/// The error of a range request for one part of a parallel download.
 pub enum PartError {
     /// It asks for fewer connections.
     Throttled,

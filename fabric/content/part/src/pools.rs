@@ -22,7 +22,7 @@ use crate::config::{Config, DiskPolicy, Place};
 use crate::neighbours::{Neighbours, copies};
 
 const ROOT: &[u8] = b"owners";
-/// The pause between two looks at the disks and at the local copy of the directory's entries.
+/// The polling interval for this node's capacity and for the cached entries of the directory.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the directory may take to change this node's entries.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -97,7 +97,7 @@ use request::Role;
 use sites::Sites;
 pub(crate) use spelling::Spelling;
 
-/// The pause between two looks at the health of the drives.
+/// The polling interval for the health of the drives.
 const DRIVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The HTTP cache of this node.

@@ -18,7 +18,7 @@ use crate::{FetchedFrom, lock};
 
 /// Nothing is read ahead while so many loads run. The drive is busy then, and such chunks would be evicted before their use.
 const BACKLOG: usize = 32;
-/// Maximum number of entries whose short reads are counted.
+/// Maximum number of chunks on disk for which the cost of partial reads is tracked.
 const MAX_COUNTED: usize = 1024;
 /// The bytes that a short read costs the drive beside its own.
 const READ_OVERHEAD: usize = 16 << 10;
@@ -48,7 +48,7 @@ impl Loads {
         if let Some(entry) = self.store.in_memory(name.as_name()) {
             return Some((entry, FetchedFrom::Memory));
         }
-        // Both the load and this reader hold the permit, because either may end first.
+        // The disk read and its caller share the memory permit, because either may end first.
         let permit = Arc::new(Box::pin(self.lane.acquire(CHUNK_LEN)).await);
         self.begin(name, Arc::clone(&permit)).await
     }

@@ -67,7 +67,7 @@ pub trait Frames: Send {
 pub struct Frame {
     /// The position of the first one in the object.
     pub start: u64,
-    /// The data and its appendix, in the form of a [`chunk`](crate::chunk).
+    /// The data and any checksums, encoded as a [`chunk`](crate::chunk).
     pub bytes: Bytes,
     /// The digest that a peer has for `bytes`.
     pub digest: Option<Digest>,

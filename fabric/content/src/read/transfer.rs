@@ -33,7 +33,7 @@ pub(super) use ahead::Gaps;
 
 /// Runs of plain bytes that may break off in a row without a new byte.
 const MAX_BROKEN_RUNS: usize = 3;
-/// Maximum number of sources that are asked for one frame. The route leads to the origin before that.
+/// Maximum number of failed attempts to fetch one frame. A route falls back to the origin before this limit.
 const MAX_SOURCES: usize = 16;
 /// Close a run if its remainder is cached and at least this long.
 const MIN_CACHED_REST: u64 = 64 << 10;

@@ -24,7 +24,7 @@ use crate::policy::History;
 const MAX_READS: usize = 32;
 /// Maximum number of concurrent queries to the index. Most are answered from memory.
 const MAX_LOOKUPS: usize = 8;
-/// A caller looks this often whether the disk has been bypassed meanwhile.
+/// The interval at which a waiting caller checks whether the disk has been bypassed.
 const WAIT_STEP: Duration = Duration::from_millis(100);
 /// While the store closes, it looks this often whether its threads have ended, or hang.
 const CLOSE_STEP: Duration = Duration::from_millis(1);

@@ -30,7 +30,7 @@ pub(crate) const CHUNKS: Calls =
     Calls::new(16, "content-chunks").max_bytes(8 << 10, MAX_CHUNK).concurrent(256);
 /// How long a node of an earlier release waits for a chunk.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a peer waits for the memory of a chunk before it is sent elsewhere. Two nodes may each be waiting for the other.
+/// Timeout for reserving a buffer for a peer's request. The peer then tries another source, so two nodes cannot deadlock.
 const LANE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks for a chunk.
