@@ -138,7 +138,7 @@ impl Interests {
             }
             _ => {}
         }
-        let reply = self.scratch.reply(&interest, &request, &answer.known);
+        let reply = self.scratch.reply(&interest, &request, answer);
         *if reply.is_nack() { &mut self.counters.not_found } else { &mut self.counters.answered } += 1;
         reply.replace(packet, &udp)
     }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
-use fabric_dataplane::packet::MacAddr;
+use fabric_dataplane::packet::{MacAddr, Sum};
 
 use crate::packet::Data;
 use crate::request::{Part, Subject};
 use crate::segment::Chunk;
+use crate::signatures::Signatures;
 
 /// Questions of one worker that are open at a time. Interests that need a further one are dropped.
 pub const QUESTIONS: usize = 1024;
@@ -72,7 +73,11 @@ impl<'a> Question<'a> {
 
     /// Returns the answer to this question. With a `lifetime` of zero, only the Interests that wait for it get it.
     pub fn answer(&self, known: Known, lifetime: Duration) -> Answer {
-        Answer { name: self.subject.name.into(), part: self.subject.part, known, lifetime }
+        let signatures = match &known {
+            Known::Chunk(chunk) => Signatures::new(chunk),
+            _ => Signatures::default(),
+        };
+        Answer { name: self.subject.name.into(), part: self.subject.part, known, signatures, lifetime }
     }
 }
 
@@ -82,6 +87,8 @@ pub struct Answer {
     name: Box<[u8]>,
     part: Part,
     pub(crate) known: Known,
+    /// The signatures of a chunk's segments. They stay valid because `name` and `known` never change.
+    signatures: Signatures,
     /// How long the worker may use it.
     pub(crate) lifetime: Duration,
 }
@@ -90,6 +97,12 @@ impl Answer {
     #[inline]
     pub(crate) fn subject(&self) -> Subject<'_> {
         Subject { name: &self.name, part: self.part }
+    }
+
+    /// Replaces the bytes in `out` with the packet of a segment, and returns their sum. `None` if this answer lacks the segment.
+    pub(crate) fn write_segment(&self, number: u64, out: &mut Vec<u8>) -> Option<Sum> {
+        let Known::Chunk(chunk) = &self.known else { return None };
+        self.signatures.write_segment(chunk, &self.name, number, out)
     }
 }
 

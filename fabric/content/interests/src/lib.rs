@@ -9,6 +9,7 @@
 //! | `reply` | makes the reply to an Interest |
 //! | [`host`] | the messages between workers and the host |
 //! | [`segment`] | divides a file into segments |
+//! | `signatures` | caches the signatures of a chunk's segments |
 //! | [`packet`] | NDN packets: reads Interests, makes Data and Nacks |
 
 pub mod function;
@@ -18,6 +19,7 @@ mod pending;
 mod reply;
 pub mod request;
 pub mod segment;
+mod signatures;
 mod table;
 
 pub use function::{Interests, Node};

@@ -107,6 +107,16 @@ fn only_element(bytes: &[u8]) -> Option<(u64, &[u8])> {
     element(bytes).filter(|(.., rest)| rest.is_empty()).map(|(kind, value, _)| (kind, value))
 }
 
+/// The value of a DigestSha256 signature. It is the end of a Data packet.
+pub(crate) type Signature = [u8; 32];
+
+/// Returns the SHA-256 of the signed part of a packet.
+pub(crate) fn sign(signed: &[u8]) -> Signature {
+    let mut signature = Signature::default();
+    signature.copy_from_slice(digest(&SHA256, signed).as_ref());
+    signature
+}
+
 /// The fields of a Data packet.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a> {
@@ -121,8 +131,8 @@ pub struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    /// Replaces the bytes in `out` with the packet, signed by its SHA-256. Returns the position of the name's components.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) -> Range<usize> {
+    /// Replaces the bytes in `out` with the packet. `sign` gets its signed part. Returns the position of the name's components.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, sign: impl FnOnce(&[u8]) -> Signature) -> Range<usize> {
         let numbered_len = |kind, number| element_len(kind, integer_len(number));
         let freshness = self.freshness.as_millis() as u64;
         let name_len = self.name.len() + self.segment.map_or(0, |(this, _)| numbered_len(SEGMENT, this));
@@ -149,8 +159,8 @@ impl Fields<'_> {
         }
         write_element(out, CONTENT, self.content);
         out.extend(SIGNED_BY_DIGEST);
-        let signature = digest(&SHA256, &out[out.len() - signed_len..]);
-        write_element(out, SIGNATURE_VALUE, signature.as_ref());
+        let signature = sign(&out[out.len() - signed_len..]);
+        write_element(out, SIGNATURE_VALUE, &signature);
         name
     }
 }
@@ -172,7 +182,7 @@ impl Data {
             return None;
         }
         let mut bytes = Vec::new();
-        let name = fields.write(&mut bytes);
+        let name = fields.write(&mut bytes, sign);
         (bytes.len() <= MAX_DATA).then(|| Self { sum: Sum::of(&bytes), bytes: bytes.into(), name })
     }
 

@@ -6,7 +6,7 @@ use fabric_dataplane::packet::Sum;
 use fabric_dataplane::packet::udp4::{Udp4, turn_around};
 use ring::digest::{SHA256, digest};
 
-use crate::host::Known;
+use crate::host::{Answer, Known};
 use crate::packet::{Interest, write_link_header, write_nack};
 use crate::request::Request;
 
@@ -33,14 +33,13 @@ impl Scratch {
         &'a mut self,
         interest: &Interest<'_>,
         request: &Request<'_>,
-        known: &'a Known,
+        answer: &'a Answer,
     ) -> Reply<'a> {
-        let data = match known {
+        let data = match &answer.known {
             Known::Data(data) => request.has_name_of(data).then(|| (data.bytes(), data.sum())),
-            Known::Chunk(chunk) => chunk.segment(request.subject.name, request.segment).map(|fields| {
-                fields.write(&mut self.segment);
-                (&self.segment[..], Sum::of(&self.segment))
-            }),
+            Known::Chunk(_) => {
+                answer.write_segment(request.segment, &mut self.segment).map(|sum| (&self.segment[..], sum))
+            }
             Known::Neighbour(_) | Known::Nothing => None,
         };
         let has_digest = |data| request.digest.is_none_or(|wanted| digest(&SHA256, data).as_ref() == wanted);

@@ -346,3 +346,27 @@ fn a_worker_holds_few_chunks_and_the_host_frees_them() {
     node.answers.free_spent();
     assert!(chunk.data.is_unique());
 }
+
+#[test]
+fn a_signature_is_reused_only_for_the_same_packet() {
+    let mut node = TestNode::new(254);
+    let first = chunk(0);
+    for chunk in [
+        first.clone(),
+        Chunk { freshness: 2 * SECOND, ..first.clone() },
+        Chunk { file_length: CHUNK_LEN, ..first.clone() },
+        Chunk { data: vec![9; CHUNK_LEN as usize].into(), ..first },
+    ] {
+        for version in ["/files/a/v=7", "/files/a/v=8", "/files/b/v=7"] {
+            let name: Name = version.parse().expect("a name");
+            node.ask(&format!("{version}/seg=5"));
+            node.host_says(Known::Chunk(chunk.clone()));
+            for number in [5, 1023, 5, 1023] {
+                let expected =
+                    Data::new(&chunk.segment(name.as_bytes(), number).expect("a segment")).expect("a packet");
+                assert_eq!(payloads(&node.ask(&format!("{version}/seg={number}"))), [expected.bytes()]);
+            }
+        }
+        node.wait(SECOND);
+    }
+}
