@@ -16,6 +16,8 @@ use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wire::{Datagram, Ethernet, Mac, ethertype};
 use fabric_dataplane::counters::Published;
+use fabric_dataplane::function::{Burst, Context, NetworkFunction};
+use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::MacAddr;
 use fabric_interests::function::InterestCounters;
 use fabric_interests::{Answers, Chunk, Interests, Node, PORT, Question, Wanted};
@@ -29,7 +31,7 @@ const EXPONENT: f64 = 0.99;
 /// Bytes of each file.
 const CONTENT: &[u8] = &[b'x'; 32];
 const SECONDS: u64 = 2;
-/// Interests that may come before the worker knows all files.
+/// Maximum number of Interests that may wait for the host.
 const MOST_QUESTIONS: u64 = 1 << 20;
 const NODE: MacAddr = MacAddr([0x02, 0, 0, 0x77, 0, 0xfe]);
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
@@ -46,17 +48,21 @@ pub(crate) struct Capacity {
 
 pub(crate) fn measure(rounds: usize) -> Result<Capacity, Box<dyn Error>> {
     let (zipf, mut random) = (Zipf::new(FILES, EXPONENT), Random::new(99));
-    compare("interests", (0..INTERESTS).map(|_| format!("/files/site/{:05}", zipf.draw(&mut random))), rounds)
+    compare(
+        &["interests"],
+        (0..INTERESTS).map(|_| format!("/files/site/{:05}", zipf.draw(&mut random))),
+        rounds,
+    )
 }
 
 /// Runs in a process of its own.
 pub(crate) fn work(file: &Path) -> Result<(), Box<dyn Error>> {
-    answer_all(file, |_| (Bytes::from_static(CONTENT), CONTENT.len() as u64))
+    answer_all(file, Duration::from_secs(3600), |_| (Bytes::from_static(CONTENT), CONTENT.len() as u64))
 }
 
 /// Measures testpmd and a hidden `command` of this program in turns, with Interests for `names`.
 pub(crate) fn compare(
-    command: &str,
+    command: &[&str],
     names: impl Iterator<Item = String>,
     rounds: usize,
 ) -> Result<Capacity, Box<dyn Error>> {
@@ -66,16 +72,18 @@ pub(crate) fn compare(
     let (mut hits, mut macswap) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         macswap.push(macswap_mpps(&file, SECONDS as usize)?);
-        hits.push(capacity::run(&[command, &file.display().to_string()])?);
+        hits.push(capacity::run(&[command, &[&file.display().to_string()]].concat())?);
     }
     let median = |rounds: &[f64]| Spread::of(rounds.iter().copied()).map_or(0.0, |spread| spread.median);
     let of_macswap = Spread::of_ratios(&hits, &macswap);
     Ok(Capacity { hit_mpps: median(&hits), macswap_mpps: median(&macswap), of_macswap })
 }
 
-/// Lets a worker answer the Interests of a capture file. Its host `read`s each chunk and the length of its file at once, and only once.
+/// Lets a worker answer the Interests of a capture file. Its host `read`s each chunk and the length of its file at once. The worker
+/// uses each answer for `lifetime`.
 pub(crate) fn answer_all(
     file: &Path,
+    lifetime: Duration,
     read: impl Fn(&Wanted<'_>) -> (Bytes, u64) + Send + 'static,
 ) -> Result<(), Box<dyn Error>> {
     let answers = Answers::new();
@@ -85,13 +93,13 @@ pub(crate) fn answer_all(
         let wanted = question.subject.wanted()?;
         let (data, file_length) = read(&wanted);
         let chunk = Chunk { index: wanted.chunk, data, file_length, freshness: Duration::from_secs(1) };
-        Some(question.answer(wanted.answer(wanted.version.unwrap_or(1), chunk)?, Duration::from_secs(3600)))
+        Some(question.answer(wanted.answer(wanted.version.unwrap_or(1), chunk)?, lifetime))
     };
     let ask = Box::new(move |question: &[u8]| answer(question).is_some_and(|answer| host.send(answer)));
     let clients = vec!["10.77.0.0/24".parse()?];
     let node = Arc::new(Node { mac: NODE, address: format!("{ADDRESS}/24").parse()?, clients });
     let counters = Published::new::<InterestCounters>();
-    let function = Interests::new(node, ask, answers, Arc::clone(&counters));
+    let function = TickEachBurst(Interests::new(node, ask, answers, Arc::clone(&counters)));
     let mpps: f64 = capacity::mpps_of(file, Duration::from_secs(SECONDS), NODE, Box::new(function))?;
     let others: u64 = counters.read().filter(|(name, ..)| *name != "answered").map(|(.., count)| count).sum();
     if others > MOST_QUESTIONS {
@@ -99,6 +107,21 @@ pub(crate) fn answer_all(
     }
     capacity::print(&mpps);
     Ok(())
+}
+
+/// Takes the host's answers after each burst. Unlike a client, a capture file does not wait for replies, so its Interests would
+/// overflow the pending table before the next tick.
+struct TickEachBurst(Interests);
+
+impl<P: PacketBuf> NetworkFunction<P> for TickEachBurst {
+    fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
+        self.0.process(burst, context);
+        self.0.tick(context);
+    }
+
+    fn publish(&mut self) {
+        NetworkFunction::<P>::publish(&mut self.0);
+    }
 }
 
 /// Interests of sixteen clients, as `python-ndn` sends them.

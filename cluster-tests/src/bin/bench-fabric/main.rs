@@ -84,7 +84,7 @@ enum Case {
     Far,
     /// 50 clients in three racks pull an image.
     Image,
-    /// A file from a node that is a switch.
+    /// TCP from, to and through a node that is a switch.
     HostPort,
 }
 
@@ -96,14 +96,14 @@ enum Hidden {
     Interests { file: PathBuf },
     /// The same for the segments of a large file.
     #[command(hide = true)]
-    Segments { file: PathBuf },
+    Segments { lifetime_ms: u64, file: PathBuf },
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let Arguments { output, mib, rounds, only, racks, uplink_mbit, hidden } = Arguments::parse();
     match hidden {
         Some(Hidden::Interests { file }) => return interests::work(&file),
-        Some(Hidden::Segments { file }) => return segments::work(&file),
+        Some(Hidden::Segments { lifetime_ms, file }) => return segments::work(lifetime_ms, &file),
         None => {}
     }
     open_files::allow(OPEN_FILES)?;
@@ -122,7 +122,10 @@ fn main() -> Result<(), Box<dyn Error>> {
                 });
             }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
-            Case::Segments => report.segments = Some(segments::measure(rounds)?),
+            Case::Segments => {
+                report.first_segments = Some(segments::measure(segments::FIRST_LIFETIME_MS, rounds)?);
+                report.segments = Some(segments::measure(segments::REPEATED_LIFETIME_MS, rounds)?);
+            }
             Case::Crowd => report.crowd = Some(crowd::measure(&racks, uplink_mbit)?),
             Case::Costs => report.costs = Some(costs::measure(files.path(), rounds)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,

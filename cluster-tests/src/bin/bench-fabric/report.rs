@@ -39,7 +39,9 @@ pub(crate) struct Report {
     pub(crate) ablation: Ablation,
     /// Interests on the packet path.
     pub(crate) capacity: Option<Capacity>,
-    /// Segments of a large file on the packet path.
+    /// First Interests for the segments of a large file on the packet path.
+    pub(crate) first_segments: Option<Capacity>,
+    /// Repeated Interests for the segments of a large file on the packet path.
     pub(crate) segments: Option<Capacity>,
     /// Many racks that read the same new file.
     pub(crate) crowd: Option<Crowds>,
@@ -128,6 +130,7 @@ impl Report {
             ratio_to_nginx,
             ablation,
             capacity,
+            first_segments: None,
             segments,
             crowd,
             costs,
@@ -354,7 +357,11 @@ impl report::Report for Report {
         }
         let tables = [speeds, self.ranges_table(), self.small_table(), self.image_table(), capacity, spine];
         let crowd = self.crowd.as_ref().map(Crowds::table);
-        let segments = self.segments.as_ref().map(crate::segments::table);
+        let segments = self
+            .first_segments
+            .as_ref()
+            .zip(self.segments.as_ref())
+            .map(|(first, repeated)| crate::segments::table(first, repeated));
         self.costs
             .iter()
             .flat_map(Costs::tables)
