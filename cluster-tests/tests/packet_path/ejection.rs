@@ -1,9 +1,11 @@
-//! Servers that die: their keys go to the others, and come home when they are back.
+//! Servers that die: their keys go to the others, and come home when they are back. Reloads move keys, too.
 
-use crate::support::{get, pool_client, set, smart};
-use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient};
-use cluster_tests::rack::{Driver, Rack};
+use crate::support::{get, heat, pool_client, set, smart};
+use cluster_tests::memcached::{Command, Encoding, Item, Outcome, TcpClient, UdpClient};
+use cluster_tests::rack::{Driver, MEMCACHED_PORT, NODE_ADDRESS, Rack, smartswitch_binary};
 use cluster_tests::wait;
+use std::net::SocketAddrV4;
+use std::thread;
 use std::time::Duration;
 
 const KEYS: usize = 60;
@@ -114,4 +116,86 @@ fn a_server_that_hung_is_emptied_before_it_is_used_again() {
             assert_eq!(get(&mut udp, key).as_deref(), Some(&b"old"[..]), "{key}");
         }
     });
+}
+
+/// Reloads the node with the servers that have these indexes in `original`, its first configuration.
+fn reload(rack: &Rack, original: &toml::Table, servers: &[usize]) {
+    let mut config = original.clone();
+    let list = &mut config["pool"][0]["server"];
+    *list = Vec::from_iter(servers.iter().map(|index| list[*index].clone())).into();
+    std::fs::write(rack.directory().join("smartswitch.toml"), toml::to_string(&config).unwrap()).unwrap();
+    let report =
+        rack.switch_host().exec(smartswitch_binary().unwrap().to_str().unwrap(), &["reload"]).unwrap();
+    assert!(report.contains("pool.web.server.") && !report.contains("restart"), "{report}");
+}
+
+/// Replaces, adds, reorders and removes servers, and checks after each reload where the keys are.
+fn change_servers(rack: &Rack, serves_tcp: bool) {
+    let original =
+        std::fs::read_to_string(rack.directory().join("smartswitch.toml")).unwrap().parse().unwrap();
+    let mut udp = pool_client(rack);
+    let mut tcp =
+        serves_tcp.then(|| TcpClient::connect(SocketAddrV4::new(NODE_ADDRESS, MEMCACHED_PORT)).unwrap());
+    reload(rack, &original, &[0]);
+    set(&mut udp, "hot", b"old");
+    heat(rack, &mut udp, "hot");
+    reload(rack, &original, &[1]);
+    assert_eq!(get(&mut udp, "hot"), None, "the new server does not have the key");
+
+    let requests = || {
+        let status = rack.admin().status().unwrap();
+        let mut servers = status["pools"][0]["servers"].as_array().unwrap().iter();
+        servers.find(|server| server["name"] == "mc2").unwrap()["requests"].as_u64().unwrap()
+    };
+    for servers in [&[2, 1, 0][..], &[1, 2]] {
+        let before = requests();
+        reload(rack, &original, servers);
+        assert!(requests() >= before, "a server that stays keeps its counters");
+        let shown = rack.admin().metrics().unwrap().sum("smartswitch_pool_server_alive");
+        assert_eq!(shown, servers.len() as f64);
+
+        let value = format!("{servers:?}");
+        names().iter().for_each(|key| set(&mut udp, key, value.as_bytes()));
+        let get_all = format!("get {}\r\n", names().join(" "));
+        for (index, server) in rack.servers().iter().enumerate() {
+            assert_eq!(
+                server.ask(&get_all).unwrap().contains(&value),
+                servers.contains(&index),
+                "server {index} of {value}"
+            );
+        }
+        for key in names() {
+            assert_eq!(get(&mut udp, &key).as_deref(), Some(value.as_bytes()), "{key}");
+        }
+        if let Some(tcp) = &mut tcp {
+            wait::until_true("TCP to find all keys", NOTICED, || {
+                let reply = tcp.ask(get_all.as_bytes(), |reply| reply.ends_with(b"END\r\n")).unwrap();
+                String::from_utf8(reply).unwrap().matches(&value).count() == KEYS
+            })
+            .unwrap();
+        }
+    }
+}
+
+#[test]
+fn reloads_change_the_servers_and_lose_no_request() {
+    for serves_tcp in [false, true] {
+        let rack = smart(Driver::AfXdp, 3).configure(move |config| {
+            config.dataplane.host_interface = serves_tcp.then(|| "ss0".to_owned());
+            config.pool[0].listen = serves_tcp.then(|| format!("0.0.0.0:{MEMCACHED_PORT}"));
+        });
+        let rack = rack.build().unwrap();
+        thread::scope(|scope| {
+            let changes = scope.spawn(|| rack.client(0).run(|| change_servers(&rack, serves_tcp)));
+            rack.client(1).run(|| {
+                let mut udp = pool_client(&rack);
+                // Both calls panic if a request gets no reply.
+                for key in names().iter().cycle().take_while(|_| !changes.is_finished()) {
+                    get(&mut udp, key);
+                    set(&mut udp, &format!("{key}-written"), b"value");
+                }
+            });
+        });
+        assert_eq!(rack.admin().metrics().unwrap().sum("drop_forged_reply"), 0.0);
+    }
 }

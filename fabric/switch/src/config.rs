@@ -27,6 +27,8 @@ pub struct Config {
     pub address: Option<Ipv4Net>,
     /// The node's own MAC address.
     pub mac: MacAddr,
+    /// The tagged VLAN of `address` and of the host interface.
+    pub vlan: Option<u16>,
     /// The router through which the host interface reaches other networks. It is in the network of `address`.
     pub gateway: Option<Ipv4Addr>,
     /// Processor cores, one worker each. At least one, each named once.
@@ -122,6 +124,7 @@ impl Config {
         let mut config = Self {
             address,
             mac,
+            vlan: None,
             gateway: gateway(document, host_interface.as_ref().and(address)),
             cores,
             huge_pages,

@@ -41,7 +41,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return context.hand_over(worker, packet);
         }
         let bytes = packet.bytes();
-        if !self.is_from_server(bytes) {
+        if !self.is_from_server(bytes, context.now()) {
             return self.counters.drop_forged_reply += 1;
         }
         if !udp.checksums_ok(bytes) {
@@ -53,7 +53,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let id = RequestId(frame.request_id);
         let under_way = self.upstream.under_way(id);
         if let Some((server, _)) = under_way
-            && self.state.server_mac(server).0 != bytes[6..12]
+            && server.0 != bytes[6..12]
         {
             return self.late(frame, body);
         }

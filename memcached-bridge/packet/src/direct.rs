@@ -27,7 +27,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     pub(super) fn touches_server(&self, frame: &[u8]) -> bool {
         let Some((dst, rest)) = frame.split_first_chunk::<6>() else { return false };
         let Some(src) = rest.first_chunk::<6>() else { return false };
-        dst[0] & 1 == 1 || self.state.is_server(dst) || self.state.is_server(src)
+        dst[0] & 1 == 1 || self.servers.contains(dst) || self.servers.contains(src)
     }
 
     pub(super) fn direct(&mut self, now: Nanos) {

@@ -65,7 +65,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     fn source(&self, server: MemberIndex) -> Source {
-        Source::of_mac(self.state.server_mac(server).0, self.pool().service_port)
+        Source::of_mac(self.servers.mac(server).0, self.pool().service_port)
     }
 
     fn fill(&mut self, key: KeyBytes, hash: u64, server: MemberIndex, context: &mut dyn Context<P>) {
@@ -73,7 +73,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let (Some(cache), tracking) = (&mut self.cache, self.state.tracking()) else { return };
         if tracking.adopt(&wanted, now + refresh_window(cache.lease), &mut cache.table, now) {
             self.share(&wanted.key, hash, now);
-        } else if self.state.may_ask(server)
+        } else if self.servers.may_ask(server)
             && let Some(fill) = tracking.begin_fill(wanted, cache.lease, now)
         {
             self.send_fill(fill, server, context);
@@ -86,14 +86,16 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         for _ in 0..MAX_ORDERED_FILLS {
             let Some(fill) = self.state.tracking().next_fill(true, lease, context.now()) else { return };
             let server = self.ring.locate(&fill.key);
-            if self.source(server) == fill.source && self.state.may_ask(server) {
+            if self.source(server) == fill.source && self.servers.may_ask(server) {
                 self.send_fill(fill, server, context);
             }
         }
     }
 
     fn send_fill(&mut self, fill: Fill, server: MemberIndex, context: &mut dyn Context<P>) {
-        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, server) else { return };
+        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, self.servers.mac(server)) else {
+            return;
+        };
         let sent = self.send_upstream(server, id, &[b"mg ", &fill.key, b" v f c t k\r\n"], context);
         if !sent {
             self.upstream.close(id);
@@ -163,7 +165,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) -> bool {
         let server = self.ring.locate(&key);
-        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, server) else { return false };
+        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, self.servers.mac(server)) else {
+            return false;
+        };
         let mut line = [0; MAX_MARK_STALE_LEN];
         let mut out = Fixed::new(&mut line);
         render::mark_stale(&mut out, &key, cas, keeps_cas);

@@ -219,7 +219,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Sends each get on to the server of its key.
     fn redirect_all(&mut self, candidates: &[Candidate], burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         let busy = burst.len() >= BUSY;
-        let spares_dead = self.state.spares_dead_servers();
+        let spares_dead = self.servers.spares_dead_servers();
         for candidate in candidates {
             let slot = usize::from(candidate.slot);
             if !self.state.allows(candidate.client) {
@@ -229,15 +229,15 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             }
             let Some(packet) = burst.undecided(slot) else { continue };
             let server = self.ring.locate_hash(candidate.ring_hash);
-            if spares_dead && !self.state.may_ask(server) {
+            if spares_dead && !self.servers.may_ask(server) {
                 self.counters.drop_server_down += 1;
                 burst.decide(slot, Verdict::Drop);
                 continue;
             }
-            packet.bytes_mut()[..6].copy_from_slice(&self.state.server_mac(server).0);
+            packet.bytes_mut()[..6].copy_from_slice(&self.servers.mac(server).0);
             burst.decide(slot, Verdict::Deliver);
             self.counters.redirected += 1;
-            self.status.count_request(server);
+            self.servers.count_requests(server, self.worker.0, 1);
             let Some(cache) = &mut self.cache else { continue };
             // A get that the kernel has sampled has its weight already.
             let weight = if !busy || candidate.weight > 1 {

@@ -20,7 +20,8 @@
 //! ```
 //!
 //! One instance per pool and worker. What the workers share is in [`PoolState`]: the epochs and writes in flight
-//! ([`Coherence`](memcached_bridge::coherence::Coherence)), the servers' liveness and the ring ([`Members`](memcached_bridge::members::Members)).
+//! ([`Coherence`](memcached_bridge::coherence::Coherence)), and the servers with their liveness and the ring ([`ServerList`]).
+//! A reload replaces the servers: see [`PoolState::replace_servers`].
 //!
 //! **Bounds.** Held fragments, held datagrams, gathered requests and requests of the node itself live in slabs of
 //! fixed size; each says in its module what happens when it is full.
@@ -47,6 +48,7 @@ mod probe;
 mod reply;
 mod request;
 mod scatter;
+mod servers;
 mod state;
 mod upstream;
 mod wire;
@@ -70,6 +72,7 @@ use memcached_bridge::hot::{HotTable, Hottest, Sampler, WorkerStatus};
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
 pub use counters::PoolCounters;
+pub use servers::ServerList;
 pub use state::PoolState;
 pub use wire::REPLY_PACKET_BYTES;
 
@@ -90,8 +93,10 @@ pub const HELD_PACKETS: usize =
 pub struct MemcachedSwitch<P> {
     state: Arc<PoolState>,
     worker: WorkerId,
+    servers: Arc<ServerList>,
     ring: Arc<Ring>,
-    ring_generation: u64,
+    /// The generation of the shared state that `servers` and `ring` are from.
+    generation: u64,
     /// `None` if the pool has no cache: then writes need no tracking either.
     cache: Option<Cache>,
     upstream: Upstream,
@@ -99,7 +104,6 @@ pub struct MemcachedSwitch<P> {
     fragments: Fragments<P>,
     datagrams: Datagrams<P>,
     postponed: VecDeque<Postponed<P>>,
-    prober: Option<probe::Prober>,
     counters: PoolCounters,
     published: Arc<Published>,
     status: Arc<WorkerStatus>,
@@ -146,17 +150,19 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let pool = state.pool();
         let (published, status) = state.of_worker(worker);
         let shared = state.kernel().and_then(|kernel| kernel.values(worker.0.into()));
+        let generation = state.generation();
+        let servers = state.servers();
         Self {
             worker,
-            ring: state.members().ring(),
-            ring_generation: state.members().generation(),
+            ring: servers.members().ring(),
+            servers,
+            generation,
             cache: pool.cache.map(|limits| Cache::new(&state, &limits, shared)),
             upstream: Upstream::new(),
             gathers: Gathers::new(),
             fragments: Fragments::new(pieces::FRAGMENT_LIMITS),
             datagrams: Datagrams::new(),
             postponed: postponed::queue(),
-            prober: (worker == WorkerId(0)).then(|| probe::Prober::new(pool)),
             counters: PoolCounters::default(),
             published,
             status,
@@ -173,11 +179,24 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         self.state.pool()
     }
 
-    fn adopt_ring(&mut self) {
-        let generation = self.state.members().generation();
-        if generation != self.ring_generation {
-            self.ring = self.state.members().ring();
-            self.ring_generation = generation;
+    /// Adopts a new ring or new servers. Call it after a burst was received, and before its snapshot.
+    fn adopt_servers(&mut self) {
+        let generation = self.state.generation();
+        if generation == self.generation {
+            return;
+        }
+        self.generation = generation;
+        let servers = self.state.servers();
+        self.ring = servers.members().ring();
+        if Arc::ptr_eq(&servers, &self.servers) {
+            return;
+        }
+        self.servers = servers;
+        // This worker may have sent a fill to an old server after the reload had invalidated the cache.
+        self.state.coherence().bump_pool();
+        if self.worker == probe::PROBING_WORKER {
+            // A probe may have ended after the reload had copied the marks.
+            self.servers.mark_members();
         }
     }
 
@@ -248,7 +267,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
 impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
-        self.adopt_ring();
+        self.adopt_servers();
         let view = self.state.coherence().snapshot(context.now());
         self.sort(burst);
         self.decide_candidates(burst, &view, context);
@@ -259,7 +278,7 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
 
     fn tick(&mut self, context: &mut dyn Context<P>) {
         let now = context.now();
-        self.adopt_ring();
+        self.adopt_servers();
         if self.cache.is_some() {
             self.state.coherence().sweep(now, SWEEP_BUDGET);
             self.fill_ordered(context);

@@ -8,6 +8,7 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::ethernet::Ethernet;
 use fabric_dataplane::packet::ipv4::{Ipv4, header_checksum_ok};
 use fabric_dataplane::packet::{EtherType, Headers, Network, Transport, udp};
+use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 
 use super::request::client;
@@ -54,7 +55,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             Network::Ipv4(ipv4) if self.is_request_piece(&headers, ipv4) => {
                 self.piece(slot, &headers, burst, view, context);
             }
-            Network::Ipv4(ipv4) if self.is_forged_reply(&headers, ipv4, packet.bytes()) => {
+            Network::Ipv4(ipv4) if self.is_forged_reply(&headers, ipv4, packet.bytes(), context.now()) => {
                 self.counters.drop_forged_reply += 1;
                 Self::drop_slot(burst, slot);
             }
@@ -74,7 +75,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Whether a packet that no server sent is a reply from the virtual address, or may be, being a fragment.
-    fn is_forged_reply(&self, headers: &Headers, ipv4: &Ipv4, frame: &[u8]) -> bool {
+    fn is_forged_reply(&self, headers: &Headers, ipv4: &Ipv4, frame: &[u8], now: Nanos) -> bool {
         let at = self.state.address();
         let is_reply = match &headers.transport {
             Transport::Udp(udp) => udp.src_port == at.service_port,
@@ -82,7 +83,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             Transport::Tcp(_) | Transport::Other => false,
         };
         let of_pool = headers.vlan.unwrap_or(0) == at.vlan && u32::from(ipv4.src) == at.vip;
-        is_reply && of_pool && !self.is_from_server(frame)
+        is_reply && of_pool && !self.is_from_server(frame, now)
     }
 
     /// Whether a packet goes to or from the service port of a server, or may, being a fragment.

@@ -10,7 +10,7 @@ use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Probing;
 
 /// One memcached server of a pool. Several servers share the pool's virtual address; the MAC tells them apart.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
     /// The name the key distribution hashes (`host:port` or an alias, as twemproxy has it).
     pub name: String,
@@ -29,7 +29,7 @@ pub struct NodeAddress {
     pub mac: MacAddr,
     /// Source address of what the node sends.
     pub ip: Ipv4Addr,
-    /// Whether the host kernel owns [`ip`](NodeAddress::ip) and answers ARP for it.
+    /// Whether the host kernel owns [`ip`](NodeAddress::ip) and answers ARP for it on the pool's VLAN.
     pub kernel_answers_arp: bool,
 }
 
@@ -44,7 +44,7 @@ pub struct Pool {
     pub service_port: u16,
     /// The 802.1Q VLAN of the pool; `None` for untagged frames.
     pub vlan: Option<u16>,
-    /// At least one server.
+    /// The servers at the start; at least one. [`PoolState::servers`](crate::PoolState::servers) has the current ones.
     pub servers: Vec<Server>,
     /// How a key finds its server.
     pub placement: Placement,

@@ -7,59 +7,54 @@
 //! With `flush_on_return` a dead server gets no requests of clients. When it has answered a probe, the next one is `flush_all`, and
 //! its reply brings the server back. The server's socket is a queue: what clients wrote before the server died is executed before the flush.
 
-use fabric_dataplane::function::Context;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+
+use fabric_dataplane::function::{Context, WorkerId};
 use fabric_dataplane::io::PacketBuf;
+use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{NotYet, WriteId};
-use memcached_bridge::hashing::MemberIndex;
-use memcached_bridge::members::Probing;
 
 use super::MemcachedSwitch;
-use super::pool::Pool;
 use super::upstream::{Purpose, RequestId};
 
-#[derive(Debug)]
-pub(super) struct Prober {
-    probing: Probing,
-    servers: Vec<Watched>,
+/// The worker that sends the probes.
+pub(super) const PROBING_WORKER: WorkerId = WorkerId(0);
+
+/// The state of one server's probes. It outlives reloads, and only [`PROBING_WORKER`] writes it.
+#[derive(Debug, Default)]
+pub(super) struct ProbeState {
+    /// The time of the next probe, in nanoseconds.
+    next: AtomicU64,
+    failures: AtomicU32,
+    /// The server was dead, and has answered a probe: the next one empties it.
+    may_be_emptied: AtomicBool,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Watched {
-    next: Nanos,
-    failures: u32,
-    /// It was dead, and has answered a probe: the next one empties it.
-    may_be_emptied: bool,
-}
-
-impl Prober {
-    pub(super) fn new(pool: &Pool) -> Self {
-        let watched = Watched { next: Nanos(0), failures: 0, may_be_emptied: false };
-        Self { probing: pool.probing, servers: vec![watched; pool.servers.len()] }
-    }
-
-    /// A server that is due for a probe, which it is taken to get, and whether the probe empties it.
-    fn due(&mut self, now: Nanos) -> Option<(usize, bool)> {
-        let index = self.servers.iter().position(|watched| watched.next <= now)?;
-        let watched = &mut self.servers[index];
-        watched.next = now + self.probing.interval;
-        Some((index, std::mem::take(&mut watched.may_be_emptied)))
-    }
-
-    /// Returns whether the server is to be marked dead.
-    fn failed(&mut self, server: usize) -> bool {
-        let failures = &mut self.servers[server].failures;
-        *failures = failures.saturating_add(1);
-        *failures >= self.probing.failures
+impl ProbeState {
+    /// Returns the number of probes that were lost in a row.
+    pub(super) fn failures(&self) -> u32 {
+        self.failures.load(Relaxed)
     }
 }
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
     pub(super) fn probe(&mut self, context: &mut dyn Context<P>) {
+        if self.worker != PROBING_WORKER {
+            return;
+        }
         let now = context.now();
-        while let Some((server, empties)) = self.prober.as_mut().and_then(|prober| prober.due(now)) {
-            let member = MemberIndex(server as u16);
-            let Some(id) = self.upstream.open(now + self.pool().probing.interval, member) else { return };
+        let next = now + self.pool().probing.interval;
+        for member in self.servers.indexes() {
+            let probes = &self.servers.probes()[usize::from(member.0)];
+            if probes.next.load(Relaxed) > now.0 {
+                continue;
+            }
+            probes.next.store(next.0, Relaxed);
+            let empties = probes.may_be_emptied.swap(false, Relaxed);
+            let server = self.servers.mac(member);
+            let Some(id) = self.upstream.open(next, server) else { return };
             // If other nodes have values of the pool in their caches, the server is asked for its version once more.
             let flush = if empties { self.begin_flush(id, now).ok() } else { None };
             let (command, purpose): (&[u8], _) = match flush {
@@ -96,31 +91,32 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
-    pub(super) fn probe_answered(&mut self, server: usize) {
-        let Some(prober) = &mut self.prober else { return };
-        let watched = &mut prober.servers[server];
-        if prober.probing.flush_on_return && !self.state.members().is_alive(server) {
-            watched.may_be_emptied = true;
-            return;
+    pub(super) fn probe_answered(&self, server: MacAddr) {
+        let Some(index) = self.servers.index_of(server) else { return };
+        if self.pool().probing.flush_on_return && !self.servers.members().is_alive(index) {
+            self.servers.probes()[index].may_be_emptied.store(true, Relaxed);
+        } else {
+            self.set_failures(index, 0);
         }
-        watched.failures = 0;
-        self.state.members().mark(server, true);
     }
 
     /// A dead server has replied to `flush_all`.
-    pub(super) fn flush_answered(&mut self, server: usize, reply: &[u8]) {
-        let Some(prober) = &mut self.prober else { return };
+    pub(super) fn flush_answered(&mut self, server: MacAddr, reply: &[u8]) {
+        let Some(index) = self.servers.index_of(server) else { return };
         if reply == b"OK\r\n" {
-            prober.servers[server].failures = 0;
             self.counters.servers_emptied += 1;
-            self.state.members().mark(server, true);
+            self.set_failures(index, 0);
         }
     }
 
-    pub(super) fn probe_lost(&mut self, server: usize) {
+    pub(super) fn probe_lost(&mut self, server: MacAddr) {
         self.counters.probes_lost += 1;
-        if self.prober.as_mut().is_some_and(|prober| prober.failed(server)) {
-            self.state.members().mark(server, false);
-        }
+        let Some(index) = self.servers.index_of(server) else { return };
+        self.set_failures(index, self.servers.probes()[index].failures().saturating_add(1));
+    }
+
+    fn set_failures(&self, index: usize, failures: u32) {
+        self.servers.probes()[index].failures.store(failures, Relaxed);
+        self.servers.members().mark(index, failures < self.pool().probing.failures);
     }
 }

@@ -16,7 +16,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     pub(super) fn reply(&mut self, slot: usize, udp: Udp4, burst: &mut Burst<P>, now: Nanos) {
         let Some(packet) = burst.undecided(slot) else { return };
         let bytes = packet.bytes();
-        if !self.is_from_server(bytes) {
+        if !self.is_from_server(bytes, now) {
             self.counters.drop_forged_reply += 1;
             return Self::drop_slot(burst, slot);
         }
@@ -42,8 +42,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Whether `frame` comes from a server of the pool. Who else speaks for the virtual address forges.
-    pub(super) fn is_from_server(&self, frame: &[u8]) -> bool {
-        frame[6..].first_chunk().is_some_and(|mac| self.state.is_server(mac))
+    pub(super) fn is_from_server(&self, frame: &[u8], now: Nanos) -> bool {
+        frame[6..].first_chunk().is_some_and(|mac| self.servers.may_reply(mac, now))
     }
 
     /// Ends write `id`, whose reply has come. If nobody waits for it, it was given up before: nothing cached can be

@@ -128,7 +128,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Sends the request in `self.packets` where it is to go.
     pub(super) fn follow(&mut self, route: Route, client: &Client, context: &mut dyn Context<P>) {
         match route {
-            Route::Server(server) if !self.state.may_ask(server) => {
+            Route::Server(server) if !self.servers.may_ask(server) => {
                 self.counters.drop_server_down += 1;
                 self.packets.clear();
             }
@@ -160,13 +160,13 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     fn redirect_packets(&mut self, server: MemberIndex, context: &mut dyn Context<P>) {
-        let mac = self.state.server_mac(server);
+        let mac = self.servers.mac(server);
         for mut packet in self.packets.drain(..) {
             ethernet::set_destination(packet.bytes_mut(), mac);
             context.emit(packet);
         }
         self.counters.redirected += 1;
-        self.status.count_request(server);
+        self.servers.count_requests(server, self.worker.0, 1);
     }
 
     pub(super) fn route(
@@ -225,7 +225,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     ) -> Route {
         let class = request.class();
         match (class, request.keys().nth(1).is_some()) {
-            (Class::Keyless | Class::Quit, _) => Route::Server(self.state.any_server()),
+            (Class::Keyless | Class::Quit, _) => Route::Server(self.servers.any_server()),
             (Class::WriteAll, _) => self.broadcast(client, request, context),
             (Class::Read, several) => {
                 let gather = (several && self.one_server(request).is_none())
@@ -246,7 +246,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     fn redirect_one(&self, request: &Request<'_>) -> Route {
         match request.key() {
             Some(key) => Route::Server(self.ring.locate(&key)),
-            None => Route::Server(self.state.any_server()),
+            None => Route::Server(self.servers.any_server()),
         }
     }
 
@@ -258,7 +258,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) -> Route {
         let mut servers = commands.iter().flat_map(Request::keys).map(|key| self.ring.locate(&key));
-        let server = servers.next().unwrap_or_else(|| self.state.any_server());
+        let server = servers.next().unwrap_or_else(|| self.servers.any_server());
         let mixed = servers.any(|other| other != server);
         if mixed || commands.iter().any(|request| request.class() == Class::WriteAll) {
             self.counters.refused_mixed += 1;

@@ -81,11 +81,11 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return Some(self.gathers.arrive(gather, part, (0, 1), packet, (0, end)));
         }
         let server = self.ring.locate(key);
-        if !self.state.may_ask(server) {
+        if !self.servers.may_ask(server) {
             self.counters.drop_server_down += 1;
             return None;
         }
-        let id = self.upstream.open(context.now() + GATHER_PATIENCE, server)?;
+        let id = self.upstream.open(context.now() + GATHER_PATIENCE, self.servers.mac(server))?;
         // Parts that write (`gat`) do so under the node's own request.
         let write = (request.class() == Class::Write)
             .then(|| self.state.write_id(self.state.address().node, self.own_port(), id.0));
@@ -100,7 +100,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.upstream.close(id);
             return None;
         }
-        self.status.count_request(server);
+        self.servers.count_requests(server, self.worker.0, 1);
         // A key that came in a text command fits.
         let key = KeyBytes::try_from(key).ok();
         // Without a cache nobody waits for the end of a write.
@@ -168,7 +168,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return Route::Error("CLIENT_ERROR flush_all delay beyond 30 days");
         }
         let living =
-            self.state.servers().filter(|server| self.state.members().is_alive(usize::from(server.0)));
+            self.servers.indexes().filter(|server| self.servers.members().is_alive(usize::from(server.0)));
         let parts = living.count().min(MAX_PARTS);
         let merge = Merge::AllOk(flush_reply(request));
         let Some(id) = self.begin_gather(client, parts, merge, context.now()) else { return Route::Ended };
@@ -179,7 +179,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let mut command = ArrayString::<24>::new();
         // Fits: the delay has at most seven digits.
         let _ = write!(command, "flush_all {delay}");
-        for server in self.state.servers() {
+        for server in self.servers.indexes() {
             self.send_flush(server, id, &command, parts, context);
         }
         self.counters.broadcasts += 1;
@@ -224,13 +224,15 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) {
         let part = self
-            .state
-            .servers()
+            .servers
+            .indexes()
             .take_while(|other| *other != server)
-            .filter(|other| self.state.members().is_alive(usize::from(other.0)))
+            .filter(|other| self.servers.members().is_alive(usize::from(other.0)))
             .count();
-        let living = self.state.members().is_alive(usize::from(server.0)) && part < parts;
-        let Some(id) = self.upstream.open(context.now() + GATHER_PATIENCE, server) else { return };
+        let living = self.servers.members().is_alive(usize::from(server.0)) && part < parts;
+        let Some(id) = self.upstream.open(context.now() + GATHER_PATIENCE, self.servers.mac(server)) else {
+            return;
+        };
         let noreply: &[u8] = if living { b"" } else { b" noreply" };
         let sent = self.send_upstream(server, id, &[command.as_bytes(), noreply, b"\r\n"], context);
         if sent && living {

@@ -1,23 +1,24 @@
 //! What the workers of a pool share, and what they show of themselves.
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fabric_dataplane::allowlist::Allowlist;
 use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::WorkerId;
-use fabric_dataplane::packet::ethernet::MacAddr;
 use fabric_dataplane::packet::udp4::{IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
-use memcached_bridge::hashing::{MemberIndex, RingError};
+use memcached_bridge::hashing::RingError;
 use memcached_bridge::hot::WorkerStatus;
-use memcached_bridge::members::{Change, Members};
+use memcached_bridge::members::Change;
 
 use super::counters::PoolCounters;
 use super::kernel::KernelPool;
-use super::pool::Pool;
+use super::kernel::upkeep::{RELOAD_PAUSE, Upkeep};
+use super::pool::{Pool, Server};
+use super::servers::ServerList;
 
 /// A pool as its workers share it.
 #[derive(Debug)]
@@ -25,22 +26,30 @@ pub struct PoolState {
     pool: Pool,
     address: Address,
     allowed: Allowlist,
-    macs: Vec<MacAddr>,
-    /// One bit for each value of the last six bits of the servers' MACs: most frames are told apart by it.
-    mac_filter: u64,
     tracking: Tracking,
-    members: Arc<Members>,
+    /// Locked only to copy or replace the pointer, because workers lock it too.
+    servers: Mutex<Arc<ServerList>>,
+    /// Grows with each new ring and each new list of servers.
+    generation: AtomicU64,
+    /// Locked throughout a change of the ring or the servers. Workers never lock it.
+    control: Mutex<Control>,
     counters: CounterSet,
     workers: Vec<Arc<WorkerStatus>>,
     kernel: Option<KernelPart>,
+}
+
+/// The state of the threads that change a pool.
+#[derive(Debug, Default)]
+struct Control {
+    upkeep: Upkeep,
+    /// Replaced lists are kept while a worker has them, so that no worker has to free one.
+    retired: Vec<Arc<ServerList>>,
 }
 
 /// The kernel's part in a pool, and what it shows.
 #[derive(Debug)]
 struct KernelPart {
     pool: KernelPool,
-    /// Whether all requests go to the workers, because of a dead server.
-    is_closed: AtomicBool,
     published: Arc<Published>,
     status: Arc<WorkerStatus>,
 }
@@ -67,8 +76,7 @@ impl PoolState {
         seed: u64,
         kernel: Option<KernelPool>,
     ) -> Result<Arc<Self>, RingError> {
-        let servers = pool.servers.iter().map(|server| (&server.name, server.weight));
-        let members = Members::new(&pool.placement, servers, pool.probing, pool.cache)?;
+        let servers = ServerList::new(&pool, pool.servers.clone(), workers)?;
         let mut limits = CoherenceLimits { seed, ..CoherenceLimits::default() };
         if let Some(cache) = pool.cache {
             limits.lease = cache.lease;
@@ -82,21 +90,22 @@ impl PoolState {
             service_port: pool.service_port,
             upstream_port: pool.upstream_port,
         };
-        let macs: Vec<MacAddr> = pool.servers.iter().map(|server| server.mac).collect();
-        let status = |_| Arc::new(WorkerStatus::new(pool.servers.len()));
+        let mut control = Control::default();
+        // The list of servers counts the requests.
+        let status = |_| Arc::new(WorkerStatus::new(0));
         let epochs = kernel.as_ref().and_then(KernelPool::epochs);
         let kernel = kernel.map(|kernel| {
-            kernel.set_ring(&members.ring());
+            control.upkeep.update(&kernel, &servers, Nanos(0));
             let (published, status) = (Published::new::<PoolCounters>(), status(workers));
-            KernelPart { pool: kernel, is_closed: AtomicBool::new(false), published, status }
+            KernelPart { pool: kernel, published, status }
         });
         Ok(Arc::new(Self {
             address,
             allowed: Allowlist::new(&pool.clients),
-            mac_filter: macs.iter().fold(0, |filter, mac| filter | filter_bit(&mac.0)),
-            macs,
             tracking: Tracking::new(&pool.name, limits, epochs),
-            members,
+            servers: Mutex::new(Arc::new(servers)),
+            generation: AtomicU64::new(0),
+            control: Mutex::new(control),
             counters: CounterSet::new::<PoolCounters>("pool", Some(&pool.name), workers.into()),
             workers: (0..workers).map(status).collect(),
             kernel,
@@ -119,9 +128,14 @@ impl PoolState {
         &self.tracking
     }
 
-    /// Liveness of the servers, and the ring.
-    pub fn members(&self) -> &Arc<Members> {
-        &self.members
+    /// Returns the current servers.
+    pub fn servers(&self) -> Arc<ServerList> {
+        Arc::clone(&lock(&self.servers))
+    }
+
+    #[inline]
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 
     /// How many workers serve the pool.
@@ -143,7 +157,7 @@ impl PoolState {
     }
 
     /// Returns the kernel's part, if it has one.
-    pub(super) fn kernel(&self) -> Option<&KernelPool> {
+    pub fn kernel(&self) -> Option<&KernelPool> {
         self.kernel.as_ref().map(|part| &part.pool)
     }
 
@@ -152,30 +166,57 @@ impl PoolState {
         let workers = self.counters.workers.iter().zip(&self.workers).enumerate();
         let workers = workers.map(|(id, (published, status))| (id.to_string(), &**published, &**status));
         let kernel = self.kernel.as_ref().map(|part| {
-            part.pool.publish(&part.published, &part.status);
+            let mut control = lock(&self.control);
+            control.upkeep.collect(&part.pool, &self.servers(), self.workers());
+            part.pool.publish(&part.published);
             ("kernel".to_owned(), &*part.published, &*part.status)
         });
         workers.chain(kernel)
     }
 
     /// Puts the keys of dead servers to the others, and gives them back to those that have returned. Not for a worker.
-    pub fn apply_members(&self, now: Nanos) -> Vec<Change> {
-        let generation = self.members.generation();
+    /// Returns the changes, and the list that their indexes refer to.
+    pub fn apply_members(&self, now: Nanos) -> (Vec<Change>, Arc<ServerList>) {
+        let Control { upkeep, retired } = &mut *lock(&self.control);
+        retired.retain(|list| Arc::strong_count(list) > 1);
+        let servers = self.servers();
         // Nobody may be sent to a server by the old ring once a write can have gone to another by the new one.
-        let close = || self.kernel().into_iter().for_each(KernelPool::close);
-        let changes = self.members.apply(self.coherence(), now, close);
-        if let Some(KernelPart { pool: kernel, is_closed, .. }) = &self.kernel {
-            // The kernel would send requests to dead servers of its ring.
-            let closes = (0..self.macs.len())
-                .any(|server| !self.may_ask(MemberIndex(server as u16)) && !self.members.is_ejected(server));
-            let was_closed = is_closed.swap(closes, Ordering::Relaxed);
-            if closes {
-                kernel.close();
-            } else if was_closed || self.members.generation() != generation {
-                kernel.set_ring(&self.members.ring());
-            }
+        let pause = || self.kernel().into_iter().for_each(|kernel| upkeep.pause(kernel, now));
+        let changes = servers.members().apply(self.coherence(), now, pause);
+        if !changes.is_empty() {
+            self.generation.fetch_add(1, Ordering::Release);
         }
-        changes
+        if let Some(kernel) = self.kernel() {
+            upkeep.update(kernel, &servers, now);
+        }
+        (changes, servers)
+    }
+
+    /// Replaces the servers. Each request that arrives after this call goes to the new ones. Not for a worker.
+    ///
+    /// The cache is invalidated, because keys move. The epochs, the writes in flight and the leases of other nodes stay, because they are
+    /// kept by key. The XDP program pauses until a later [`apply_members`](Self::apply_members).
+    ///
+    /// # Errors
+    /// If no ring can be built over `servers`. Nothing changes then.
+    pub fn replace_servers(&self, servers: Vec<Server>, now: Nanos) -> Result<(), RingError> {
+        if self.servers().configured() == servers {
+            return Ok(());
+        }
+        let mut new = ServerList::new(&self.pool, servers, self.workers())?;
+        let Control { upkeep, retired } = &mut *lock(&self.control);
+        let old = self.servers();
+        new.inherit(&old, now);
+        new.members().apply(self.coherence(), now, || ());
+        if let Some(kernel) = self.kernel() {
+            upkeep.pause(kernel, now + RELOAD_PAUSE);
+            upkeep.collect(kernel, &old, self.workers());
+        }
+        *lock(&self.servers) = Arc::new(new);
+        self.generation.fetch_add(1, Ordering::Release);
+        self.coherence().bump_pool();
+        retired.push(old);
+        Ok(())
     }
 
     pub(super) fn address(&self) -> &Address {
@@ -209,39 +250,8 @@ impl PoolState {
         let received = (request.end - request.l3) as f64;
         (payload + IP_AND_UDP) as f64 <= self.pool.amplification_limit * received
     }
-
-    /// Whether no requests may go to dead servers, because these are to be emptied first, and there are some.
-    #[inline]
-    pub(super) fn spares_dead_servers(&self) -> bool {
-        self.pool.probing.flush_on_return && !self.members.all_alive()
-    }
-
-    /// Whether requests may go to this server now.
-    #[inline]
-    pub(super) fn may_ask(&self, server: MemberIndex) -> bool {
-        !self.spares_dead_servers() || self.members.is_alive(usize::from(server.0))
-    }
-
-    #[inline]
-    pub(super) fn server_mac(&self, server: MemberIndex) -> MacAddr {
-        self.macs[usize::from(server.0)]
-    }
-
-    /// The first server that lives: for requests that any server can answer.
-    pub(super) fn any_server(&self) -> MemberIndex {
-        let index = (0..self.macs.len()).find(|index| self.members.is_alive(*index)).unwrap_or(0);
-        MemberIndex(index as u16)
-    }
-
-    pub(super) fn servers(&self) -> impl Iterator<Item = MemberIndex> + use<> {
-        (0..self.macs.len() as u16).map(MemberIndex)
-    }
-
-    pub(super) fn is_server(&self, mac: &[u8; 6]) -> bool {
-        self.mac_filter & filter_bit(mac) != 0 && self.macs.iter().any(|server| server.0 == *mac)
-    }
 }
 
-fn filter_bit(mac: &[u8; 6]) -> u64 {
-    1 << (mac[5] & 63)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
+use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::WriteId;
-use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::hot::{Fill, KeyBytes};
 
 use super::gather::GatherId;
@@ -28,10 +28,10 @@ pub(super) enum Purpose {
     Part { gather: GatherId, part: u16, write: Option<WriteId>, key: Option<KeyBytes> },
     /// The recache token of the item with this CAS is given back. `keeps_cas` says whether the request asks to keep the CAS.
     Token { key: KeyBytes, cas: u64, keeps_cas: bool },
-    /// Whether the server at this index lives.
-    Probe { server: usize },
-    /// `flush_all` to the server at this index, which was dead. `write` if it is counted.
-    Flush { server: usize, write: Option<WriteId> },
+    /// Whether this server lives.
+    Probe { server: MacAddr },
+    /// `flush_all` to this server, which was dead. `write` if it is counted.
+    Flush { server: MacAddr, write: Option<WriteId> },
 }
 
 /// The request id of a request to a server.
@@ -41,8 +41,8 @@ pub(super) struct RequestId(pub(super) u16);
 #[derive(Debug)]
 struct Slot {
     generation: u16,
-    /// Who was asked, and alone may answer.
-    server: MemberIndex,
+    /// Who was asked, and alone may answer. An index would not survive a reload.
+    server: MacAddr,
     deadline: Nanos,
     purpose: Purpose,
 }
@@ -57,8 +57,12 @@ pub(super) struct Upstream {
 
 impl Upstream {
     pub(super) fn new() -> Self {
-        let slot =
-            |_| Slot { generation: 0, server: MemberIndex(0), deadline: Nanos(0), purpose: Purpose::Free };
+        let slot = |_| Slot {
+            generation: 0,
+            server: MacAddr::default(),
+            deadline: Nanos(0),
+            purpose: Purpose::Free,
+        };
         Self { slots: (0..SLOTS).map(slot).collect(), free: (0..SLOTS as u16).collect(), cursor: 0 }
     }
 
@@ -68,7 +72,7 @@ impl Upstream {
     }
 
     /// Takes a slot for a request to `server`, or `None` if all are taken.
-    pub(super) fn open(&mut self, deadline: Nanos, server: MemberIndex) -> Option<RequestId> {
+    pub(super) fn open(&mut self, deadline: Nanos, server: MacAddr) -> Option<RequestId> {
         let index = self.free.pop_front()?;
         let slot = &mut self.slots[usize::from(index)];
         slot.deadline = deadline;
@@ -82,7 +86,7 @@ impl Upstream {
     }
 
     /// Whom request `id` was sent to and what it is for, if it is under way.
-    pub(super) fn under_way(&self, id: RequestId) -> Option<(MemberIndex, &Purpose)> {
+    pub(super) fn under_way(&self, id: RequestId) -> Option<(MacAddr, &Purpose)> {
         let slot = &self.slots[slot_of(id)];
         let current = slot.generation << SLOT_BITS == id.0 & !(SLOTS as u16 - 1);
         (current && !matches!(slot.purpose, Purpose::Free)).then_some((slot.server, &slot.purpose))
@@ -121,24 +125,27 @@ fn slot_of(id: RequestId) -> usize {
 mod tests {
     use super::*;
 
-    const SERVER: MemberIndex = MemberIndex(3);
+    const SERVER: MacAddr = MacAddr([3; 6]);
 
     #[test]
     fn a_late_reply_does_not_match_the_slots_next_request() {
         let mut upstream = Upstream::new();
         let first = upstream.open(Nanos(10), SERVER).unwrap();
-        upstream.assign(first, Purpose::Probe { server: 1 });
-        assert!(matches!(upstream.close(first), Purpose::Probe { server: 1 }));
+        upstream.assign(first, Purpose::Probe { server: MacAddr([1; 6]) });
+        assert!(matches!(upstream.close(first), Purpose::Probe { server: MacAddr([1, ..]) }));
         let second = loop {
             let id = upstream.open(Nanos(20), SERVER).unwrap();
-            upstream.assign(id, Purpose::Probe { server: 2 });
+            upstream.assign(id, Purpose::Probe { server: MacAddr([2; 6]) });
             if slot_of(id) == slot_of(first) {
                 break id;
             }
         };
         assert_eq!(upstream.room(), 0, "the slot that was free last is taken last");
         assert!(upstream.under_way(first).is_none());
-        assert!(matches!(upstream.under_way(second), Some((SERVER, Purpose::Probe { server: 2 }))));
+        assert!(matches!(
+            upstream.under_way(second),
+            Some((SERVER, Purpose::Probe { server: MacAddr([2, ..]) }))
+        ));
     }
 
     #[test]
@@ -146,10 +153,13 @@ mod tests {
         let mut upstream = Upstream::new();
         for deadline in [5, 50] {
             let id = upstream.open(Nanos(deadline), SERVER).unwrap();
-            upstream.assign(id, Purpose::Probe { server: deadline as usize });
+            upstream.assign(id, Purpose::Probe { server: MacAddr([deadline as u8; 6]) });
         }
         let mut budget = SLOTS;
-        assert!(matches!(upstream.expire(Nanos(10), &mut budget), Some(Purpose::Probe { server: 5 })));
+        assert!(matches!(
+            upstream.expire(Nanos(10), &mut budget),
+            Some(Purpose::Probe { server: MacAddr([5, ..]) })
+        ));
         assert!(upstream.expire(Nanos(10), &mut budget).is_none());
         assert_eq!(upstream.room(), SLOTS - 1);
     }

@@ -129,7 +129,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     ) -> bool {
         let at = self.state.address();
         let spec = Udp4Spec {
-            dst_mac: self.state.server_mac(server),
+            dst_mac: self.servers.mac(server),
             src_mac: self.pool().node.mac,
             vlan: at.vlan,
             src: at.node,

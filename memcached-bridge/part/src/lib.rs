@@ -75,6 +75,7 @@ pub struct Memcached {
     neighbours: Arc<Neighbours>,
     discovery: Discovery,
     kernel: Arc<KernelPath>,
+    clock: Clock,
 }
 
 impl Memcached {
@@ -116,7 +117,7 @@ impl Memcached {
         discovery.follow(&config);
         kernel.start(config.kernel_settings());
         let (config, opened) = (Mutex::new(config), Mutex::new(opened));
-        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery, kernel })
+        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery, kernel, clock })
     }
 
     /// Returns the state of each pool, however it is served.
@@ -208,16 +209,11 @@ impl Part for Memcached {
         Router::new().route("/api/memcached/where", get(server_of)).with_state(self)
     }
 
-    /// Pools and routes over TCP change with a reload. Pools on the packet path wait for a restart, because workers keep theirs.
+    /// Pools and routes over TCP change with a reload, and so do the servers of pools on the packet path.
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
-        if self.proxies.is_none() {
-            return false;
-        }
-        let Some(pool) = path.strip_prefix("pool.") else { return path.starts_with("route.") };
-        let pool = node_part::config::difference::first_key(pool);
         let config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let new = Config::read(new, fabric_switch::Config::read(new).as_ref());
-        !config.is_on_path(&pool) && !new.is_on_path(&pool)
+        config.reloads(path, &new, self.proxies.is_some())
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
@@ -225,13 +221,17 @@ impl Part for Memcached {
         if let Some((embedded, new)) = self.embedded.as_ref().zip(new.embedded.as_ref()) {
             embedded.reload(new)?;
         }
-        let Some(proxies) = &self.proxies else { return Ok(()) };
         let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let merged = config.reloaded(new);
-        proxies.reload(&merged)?;
-        self.neighbours.add(proxies.tracking(), &merged);
-        self.discovery.follow(&merged);
+        if let Some(proxies) = &self.proxies {
+            proxies.reload(&merged)?;
+            self.neighbours.add(proxies.tracking(), &merged);
+            self.discovery.follow(&merged);
+        }
         *config = merged;
+        if let Some(path) = &self.path {
+            path.reload(&config, self.clock)?;
+        }
         Ok(())
     }
 

@@ -133,12 +133,27 @@ impl SharedPool {
         let (threads, health) = (self.threads.len(), self.health.of_successor(&self.pool, &pool));
         let lease = |pool: &Pool| pool.cache.map(|cache| cache.lease);
         let (was_shared, keeps_lease) = (self.coherence().is_shared(), lease(&pool) == lease(&self.pool));
-        if lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease) {
-            return Self::with(pool, threads, self.tracking.clone(), health, Arc::clone(&self.tokens));
-        }
-        let tracking = Self::own_tracking(&pool, seed);
+        let keeps_tracking =
+            lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease);
+        let tracking = if keeps_tracking { self.tracking.clone() } else { Self::own_tracking(&pool, seed) };
         let successor = Self::with(pool, threads, tracking, health, Arc::clone(&self.tokens))?;
-        successor.coherence().close(now, apart);
+        if !keeps_tracking {
+            successor.coherence().close(now, apart);
+        }
+        // Ejected servers stay ejected.
+        for (index, server) in successor.pool.servers.iter().enumerate() {
+            let was_ejected = || {
+                self.pool
+                    .servers
+                    .iter()
+                    .position(|old| old.name == server.name)
+                    .is_some_and(|old| self.members.is_ejected(old))
+            };
+            if !successor.health.is_up(index) && was_ejected() {
+                successor.members.mark(index, false);
+            }
+        }
+        successor.members.apply(successor.coherence(), now, || ());
         Ok(successor)
     }
 

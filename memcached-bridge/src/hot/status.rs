@@ -55,11 +55,6 @@ impl WorkerStatus {
         requests.store(requests.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Sets the number of requests that were sent to a server.
-    pub fn set_requests(&self, server: MemberIndex, requests: u64) {
-        self.server_requests[usize::from(server.0)].store(requests, Ordering::Relaxed);
-    }
-
     /// Publishes the table's size, and goes on with the walk for its hottest keys.
     pub fn publish_cache(&self, table: &HotTable, walk: &mut Hottest) {
         self.cache_entries.store(table.len() as u64, Ordering::Relaxed);

@@ -15,6 +15,8 @@
 //! **Writes** go to a worker, which raises the key's epoch before they leave, in memory that the program reads. See
 //! [`coherence`](memcached_bridge::coherence).
 
+pub(crate) mod upkeep;
+
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,11 +25,10 @@ use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::CoherenceLimits;
 use memcached_bridge::hashing::{KeyHash, MemberIndex, Ring};
-use memcached_bridge::hot::WorkerStatus;
 use memcached_bridge::hot::kernel::{CELLS, Place, SLOT, SLOTS, Values};
 
 use super::counters::PoolCounters;
-use super::pool::Pool;
+use super::pool::{Pool, Server};
 
 /// The compiled program.
 pub const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/program.o"));
@@ -38,6 +39,8 @@ pub(crate) const SAMPLE: [u8; 2] = [0x53, 0x08];
 
 /// Most networks of clients in the program's table. Workers serve the clients of further networks.
 const MAX_NETWORKS: usize = 16;
+/// Maximum number of servers in the program's table. Workers serve a pool while it has more.
+const MAX_SERVERS: usize = 1024;
 /// Entries of the largest ring.
 const RING: usize = 1 << 16;
 /// Counters of a processor before those of the servers, in this order: gets redirected, gets answered, packets dropped since a value changed.
@@ -118,21 +121,14 @@ impl Plan {
     /// Makes room for `pool`, one of `pools`. `None` if the kernel cannot serve it.
     pub fn add(&mut self, pool: &Pool, pools: &[Pool]) -> Option<Planned> {
         let is_cached = pool.cache.is_some();
-        // The workers have to see writes that reach the servers of a pool with a cache by another pool.
-        let has_server_of = |other: &Pool| {
-            let has = |mac| other.servers.iter().any(|server| server.mac == mac);
-            other.service_port == pool.service_port && pool.servers.iter().any(|server| has(server.mac))
-        };
-        let feeds_cache =
-            !is_cached && pools.iter().any(|other| other.cache.is_some() && has_server_of(other));
         let is_known = pool.placement.part.is_none() && number_of(pool.placement.hash).is_some();
-        if self.pools.len() == MAX_POOLS || feeds_cache || !is_known {
+        if self.pools.len() == MAX_POOLS || feeds_cache(pool, pools) || !is_known {
             return None;
         }
-        let counters_of_processor = COUNTERS + pool.servers.len();
+        let counters_of_processor = COUNTERS + MAX_SERVERS;
         let networks = 1;
         let servers = networks + MAX_NETWORKS;
-        let counters = servers + pool.servers.len();
+        let counters = servers + MAX_SERVERS;
         let cells = counters + self.processors * counters_of_processor;
         let ring = cells + if is_cached { CELLS } else { 0 };
         // On a cache line of their own.
@@ -175,6 +171,15 @@ impl Plan {
     }
 }
 
+/// Whether `pool` has no cache, but shares a server with one of `pools` that has. The workers then have to see the replies to its writes.
+pub fn feeds_cache(pool: &Pool, pools: &[Pool]) -> bool {
+    let has_server_of = |other: &Pool| {
+        let has = |mac| other.servers.iter().any(|server| server.mac == mac);
+        other.service_port == pool.service_port && pool.servers.iter().any(|server| has(server.mac))
+    };
+    pool.cache.is_none() && pools.iter().any(|other| other.cache.is_some() && has_server_of(other))
+}
+
 /// The program's number of a hash function.
 fn number_of(hash: KeyHash) -> Option<u32> {
     const KNOWN: [KeyHash; 5] =
@@ -188,7 +193,9 @@ pub struct KernelPool {
     words: &'static [AtomicU64],
     values: &'static [AtomicU64],
     plan: Planned,
-    servers: Vec<u64>,
+    /// The field `bit` of the program's `struct pool`. The program ignores a pool whose bit is 0.
+    bit: &'static AtomicU64,
+    vlan: u16,
 }
 
 impl KernelPool {
@@ -197,50 +204,36 @@ impl KernelPool {
         let multiplier = all.multiplier();
         memory.words[MULTIPLIER].store(multiplier, Ordering::Relaxed);
         let described = &memory.pools[place(address(pool), multiplier) * POOL..];
-        described
-            .iter()
-            .zip(plan.describe(pool, all.workers))
-            .for_each(|(word, value)| word.store(value, Ordering::Relaxed));
+        store(described, plan.describe(pool, all.workers));
         let words = &memory.words[plan.first..plan.first + plan.end];
-        let store = |place: usize, values: &mut dyn Iterator<Item = u64>| {
-            words[place..].iter().zip(values).for_each(|(word, value)| word.store(value, Ordering::Relaxed));
-        };
         let networks = pool.clients.iter().map(|network| {
             // As they are in packets: most significant byte first.
             let bytes = |address: Ipv4Addr| u64::from(u32::from_ne_bytes(address.octets()));
             bytes(network.netmask()) << 32 | bytes(network.network())
         });
-        store(plan.networks, &mut networks.chain(std::iter::repeat(u64::MAX)).take(MAX_NETWORKS));
+        store(&words[plan.networks..plan.servers], networks.chain(std::iter::repeat(u64::MAX)));
         let vlan = pool.vlan.unwrap_or_default();
-        let servers: Vec<u64> = pool.servers.iter().map(|server| station(server.mac, vlan)).collect();
-        store(plan.servers, &mut servers.iter().copied());
         let slots = plan.slots * SLOT..;
         let values = memory.values.get(slots).unwrap_or_default();
-        Self { words, values, plan, servers }
+        Self { words, values, plan, bit: &described[1], vlan }
     }
 
-    /// Returns the keys of the pool's servers in the program's map `servers`.
-    pub fn servers(&self) -> &[u64] {
-        &self.servers
-    }
-
-    /// Returns the bit that stands for the pool in the values there.
-    pub fn bit(&self) -> u64 {
-        1 << self.plan.number
+    /// Leaves all packets of the pool to the workers, for good. Returns whether the program had served the pool until now.
+    pub fn disable(&self) -> bool {
+        self.bit.swap(0, Ordering::AcqRel) != 0
     }
 
     /// Leaves all requests to the workers until there is a new ring.
-    pub(super) fn close(&self) {
+    fn close(&self) {
         self.words[0].store(0, Ordering::Release);
     }
 
-    /// Has the program redirect by `ring`, if it can.
-    pub(super) fn set_ring(&self, ring: &Ring) {
-        self.close();
-        let Some(table) = ring.table() else { return };
-        for (word, entry) in self.words[self.plan.ring..].iter().zip(&table.entries) {
-            word.store(*entry, Ordering::Relaxed);
-        }
+    /// Has the program redirect to `servers` by `ring`, if it can. The pool must be closed.
+    fn open(&self, servers: &[Server], ring: &Ring) {
+        let stations = servers.iter().map(|server| station(server.mac, self.vlan));
+        store(&self.words[self.plan.servers..self.plan.counters], stations.chain([0]));
+        let Some(table) = ring.table().filter(|_| servers.len() <= MAX_SERVERS) else { return };
+        store(&self.words[self.plan.ring..], table.entries.iter().copied());
         self.words[0].store((table.kind as u64) << 32 | table.entries.len() as u64, Ordering::Release);
     }
 
@@ -263,18 +256,26 @@ impl KernelPool {
     }
 
     /// Publishes what the program has counted.
-    pub(super) fn publish(&self, published: &Published, status: &WorkerStatus) {
-        let counters = &self.words[self.plan.counters..self.plan.cells];
-        let sum = |index: usize| -> u64 {
-            let processors = counters.iter().skip(index).step_by(self.plan.counters_of_processor);
-            processors.map(|counter| counter.load(Ordering::Relaxed)).sum()
-        };
-        let (redirected, hits, drop_value_changed) = (sum(0), sum(1), sum(2));
+    pub(super) fn publish(&self, published: &Published) {
+        let [redirected, hits, drop_value_changed] = [0, 1, 2].map(|index| self.counter(index));
         published.publish(&PoolCounters { redirected, hits, drop_value_changed, ..PoolCounters::default() });
-        for server in 0..self.servers.len() {
-            status.set_requests(MemberIndex(server as u16), sum(COUNTERS + server));
-        }
     }
+
+    /// Returns how many requests the program has sent to all the servers that have had this index.
+    fn requests(&self, server: MemberIndex) -> u64 {
+        self.counter(COUNTERS + usize::from(server.0))
+    }
+
+    /// Returns the sum of a counter over all processors.
+    fn counter(&self, index: usize) -> u64 {
+        let counters = &self.words[self.plan.counters..self.plan.cells];
+        let processors = counters.iter().skip(index).step_by(self.plan.counters_of_processor);
+        processors.map(|counter| counter.load(Ordering::Relaxed)).sum()
+    }
+}
+
+fn store(words: &[AtomicU64], values: impl IntoIterator<Item = u64>) {
+    words.iter().zip(values).for_each(|(word, value)| word.store(value, Ordering::Relaxed));
 }
 
 impl Planned {

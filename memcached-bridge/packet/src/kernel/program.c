@@ -17,6 +17,8 @@
 #define MAX_KEY 128
 // Clients behind more networks are left to the worker.
 #define MAX_NETWORKS 16
+// Maximum number of servers of a pool.
+#define MAX_SERVERS 1024
 // Seconds after which the worker looks for a silent station.
 #define FRESH 1
 // Places for pools.
@@ -58,7 +60,7 @@ struct station {
 	__u32 interface;
 	__u32 port;
 	__u64 heard;
-	// As in `servers`.
+	// The pools that the station was found to be a server of in this second, one bit for each.
 	__u64 pools;
 };
 
@@ -158,14 +160,6 @@ struct {
 	__type(key, __u32);
 	__type(value, __u64);
 } rules SEC(".maps");
-
-// The pools that a station is a server of, one bit for each.
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 4096);
-	__type(key, __u64);
-	__type(value, __u64);
-} servers SEC(".maps");
 
 // The second word multiplies the address of a pool so that the upper bits of the product are its place here.
 struct {
@@ -274,8 +268,7 @@ static __always_inline void learn(__u64 key, __u32 interface, const struct port 
 		bpf_map_delete_elem(&stations, &key);
 		return;
 	}
-	__u64 *serves = bpf_map_lookup_elem(&servers, &key);
-	struct station heard = { interface, port->number, now, serves ? *serves : 0 };
+	struct station heard = { interface, port->number, now, 0 };
 	bpf_map_update_elem(&stations, &key, &heard, BPF_ANY);
 }
 
@@ -362,6 +355,20 @@ __noinline int may_use(__u32 networks, __be32 client)
 #pragma clang loop unroll(disable)
 	for (int index = 0; index < MAX_NETWORKS; index++) {
 		if (is_in(client, read_word(networks + index)))
+			return true;
+	}
+	return false;
+}
+
+// Whether a station is in a pool's list of servers, which ends at the first 0.
+__noinline int is_server(__u32 servers, __u64 station)
+{
+#pragma clang loop unroll(disable)
+	for (int index = 0; index < MAX_SERVERS; index++) {
+		__u64 server = read_word(servers + index);
+		if (!server)
+			break;
+		if (server == station)
 			return true;
 	}
 	return false;
@@ -618,8 +625,11 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 
 	int verdict;
 	if (is_reply) {
-		if (!(station->pools & pool->bit))
-			return to_worker(ctx, source);
+		if (!(station->pools & pool->bit)) {
+			if (!is_server(pool->servers, source))
+				return to_worker(ctx, source);
+			station->pools |= pool->bit;
+		}
 		// A worker has to see the replies to writes. Those begin with neither "VALUE" nor "END\r\n", with few exceptions.
 		if (pool->epochs && *(__u16 *)(payload + 2) == 0) {
 			const unsigned char *body = payload + 8;

@@ -24,7 +24,7 @@ fn a_dead_server_gets_nothing_but_probes_until_it_was_emptied() {
         rig.pass(INTERVAL * 5);
         rig.sent(server_port(0));
         rig.state.apply_members(rig.now);
-        assert!(!rig.state.members().is_alive(0));
+        assert!(!rig.state.servers().members().is_alive(0));
         for request in ["get a\r\n", "get a b\r\n", "set a 0 0 1\r\n1\r\n", "mg a v\r\n"] {
             rig.ask(1, request);
         }
@@ -36,7 +36,7 @@ fn a_dead_server_gets_nothing_but_probes_until_it_was_emptied() {
         let flush = next_probe(&mut rig, 0);
         assert_eq!(flush.text(), "flush_all\r\n");
         rig.reply(0, &flush, "OK\r\n");
-        assert!(rig.state.members().is_alive(0));
+        assert!(rig.state.servers().members().is_alive(0));
         assert_eq!(rig.counter("servers_emptied"), 1);
         rig.ask(3, "get a\r\n");
         assert!(rig.sent(server_port(0)).iter().any(|sent| sent.text() == "get a\r\n"));
@@ -56,5 +56,5 @@ fn a_flush_without_a_reply_brings_no_server_back() {
         rig.reply(0, &probe, "VERSION 1.6.18\r\n");
         assert_eq!(next_probe(&mut rig, 0).text(), "flush_all\r\n");
     }
-    assert!(!rig.state.members().is_alive(0));
+    assert!(!rig.state.servers().members().is_alive(0));
 }

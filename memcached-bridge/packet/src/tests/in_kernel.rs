@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aya::maps::{Array, HashMap};
 use aya::programs::{TestRun as _, TestRunOptions, Xdp};
 use aya::{Ebpf, EbpfLoader};
+use fabric_dataplane::packet::MacAddr;
 use memcached_bridge::hot::kernel::SLOT;
 use memcached_bridge::protocol::udp::Frame;
 use nix::time::{ClockId, clock_gettime};
@@ -14,6 +15,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use super::rig::*;
+use crate::kernel::upkeep::RELOAD_PAUSE;
 use crate::kernel::{KernelPool, Memory, PROGRAM, Plan, station};
 use crate::pool::Pool;
 
@@ -66,16 +68,19 @@ impl Kernel {
         self.update_stations();
     }
 
-    /// Stations as they are once the worker has had its frame of each in this second. The program reads the same coarse clock.
     fn update_stations(&mut self) {
+        self.place_stations(LOOPBACK, LOOPBACK + 1);
+    }
+
+    /// Stations as they are once the worker has had its frame of each in this second. The program reads the same coarse clock.
+    fn place_stations(&mut self, client_interface: u32, server_interface: u32) {
         let now = clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE).unwrap();
         let heard = (now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64) >> 30;
         let mut stations: HashMap<_, u64, [u64; 3]> =
             self.loaded.map_mut("stations").unwrap().try_into().unwrap();
-        let interface = |interface: u32| u64::from(interface);
-        stations.insert(station(CLIENT_MAC, 0), [interface(LOOPBACK), heard, 0], 0).unwrap();
+        stations.insert(station(CLIENT_MAC, 0), [client_interface.into(), heard, 0], 0).unwrap();
         for server in 0..4 {
-            stations.insert(station(server_mac(server), 0), [interface(LOOPBACK + 1), heard, 0], 0).unwrap();
+            stations.insert(station(server_mac(server), 0), [server_interface.into(), heard, 0], 0).unwrap();
         }
     }
 
@@ -84,10 +89,22 @@ impl Kernel {
         for (index, words) in (0..).zip(words.chunks(BYTES / 8)) {
             let bytes: Vec<u8> =
                 words.iter().flat_map(|word| word.load(Ordering::Relaxed).to_ne_bytes()).collect();
-            if bytes.iter().any(|byte| *byte != 0) {
+            // Zeros are skipped for speed, except among the first words, which a reload clears.
+            if index < 64 || bytes.iter().any(|byte| *byte != 0) {
                 map.set(index, <[u8; BYTES]>::try_from(bytes).unwrap(), 0).unwrap();
             }
         }
+    }
+
+    /// Returns the station to which the program redirects a frame of the client or of a server.
+    fn redirects(&mut self, frame: &[u8]) -> Option<MacAddr> {
+        let is_request = frame[6..12] == CLIENT_MAC.0;
+        // A second may end just before the program runs.
+        (0..2).find_map(|_| {
+            self.place_stations(LOOPBACK + u32::from(!is_request), LOOPBACK + u32::from(is_request));
+            let (verdict, after) = self.run(frame);
+            (verdict == XDP_REDIRECT).then(|| MacAddr(*after.first_chunk().unwrap()))
+        })
     }
 
     /// Runs the program. Returns its verdict, and the packet after it.
@@ -157,5 +174,31 @@ fn root_the_kernel_answers_as_a_worker_does() {
         rig.ask(8, &format!("set {key} 0 0 1\r\nx\r\n"));
         kernel.update(&rig);
         assert_eq!(kernel.run(&frame), (XDP_PASS, frame));
+    }
+}
+
+#[test]
+fn root_the_kernel_follows_a_reload() {
+    let (mut rig, mut kernel) = both(pool(1, false));
+    for (before, after) in [(&[0][..], &[2, 1, 0][..]), (&[2, 1, 0], &[1])] {
+        let get = |rig: &Rig, index| {
+            request(CLIENT, Frame::single(7), format!("get {}\r\n", rig.key_of(index, 0)).as_bytes())
+        };
+        kernel.update(&rig);
+        assert_eq!(kernel.redirects(&get(&rig, 0)), Some(server_mac(before[0])));
+        rig.reload(after);
+        rig.state.apply_members(rig.now);
+        kernel.update(&rig);
+        assert_eq!(kernel.redirects(&get(&rig, 0)), None);
+        rig.pass(RELOAD_PAUSE);
+        rig.state.apply_members(rig.now);
+        kernel.update(&rig);
+        for (index, server) in after.iter().enumerate() {
+            assert_eq!(kernel.redirects(&get(&rig, index)), Some(server_mac(*server)));
+        }
+        for server in 0..4 {
+            let passes = kernel.redirects(&reply_from(server_mac(server), SERVICE)).is_some();
+            assert_eq!(passes, after.contains(&server), "the reply of {server} in {after:?}");
+        }
     }
 }

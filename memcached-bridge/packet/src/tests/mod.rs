@@ -7,5 +7,6 @@ mod hits;
 mod in_kernel;
 mod pieces;
 mod redirects;
+mod reloads;
 mod rig;
 mod writes;

@@ -128,8 +128,11 @@ impl<S> Switch<S> {
     }
 }
 
+fn server(index: usize) -> Server {
+    Server { name: format!("mc{index}"), mac: server_mac(index), port: None, weight: 1 }
+}
+
 pub(super) fn pool(servers: usize, cache: bool) -> Pool {
-    let server = |index| Server { name: format!("mc{index}"), mac: server_mac(index), port: None, weight: 1 };
     Pool {
         name: "web".into(),
         vip: VIP,
@@ -175,6 +178,12 @@ impl Rig {
         rig
     }
 
+    /// Replaces the pool's servers by those with these numbers, and runs one tick.
+    pub(super) fn reload(&mut self, servers: &[usize]) {
+        self.state.replace_servers(servers.iter().copied().map(server).collect(), self.now).unwrap();
+        self.pass(Duration::from_millis(1));
+    }
+
     /// A request of the client.
     pub(super) fn ask(&mut self, request_id: u16, body: &str) {
         let frame = request(CLIENT, Frame::single(request_id), body.as_bytes());
@@ -199,7 +208,7 @@ impl Rig {
 
     /// The index of the server of `key`.
     pub(super) fn home(&self, key: &str) -> usize {
-        usize::from(self.state.members().ring().locate(key.as_bytes()).0)
+        usize::from(self.state.servers().members().ring().locate(key.as_bytes()).0)
     }
 
     /// The `n`-th key of server `server`.

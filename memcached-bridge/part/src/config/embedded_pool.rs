@@ -20,7 +20,10 @@ pub(super) struct EmbeddedPoolPlaces {
 }
 
 /// Reads a pool whose `store` was read already.
-pub(super) fn read(mut table: Reader<'_, '_>) -> Option<(EmbeddedPool, EmbeddedPoolPlaces)> {
+pub(super) fn read(
+    mut table: Reader<'_, '_>,
+    switch: Option<&fabric_switch::Config>,
+) -> Option<(EmbeddedPool, EmbeddedPoolPlaces)> {
     let name = name(&mut table);
     let name = table.required("name", "\"web\"", name);
     let vip = table.parsed::<Ipv4Addr>("vip", "an IPv4 address such as \"10.0.0.100\"");
@@ -28,7 +31,7 @@ pub(super) fn read(mut table: Reader<'_, '_>) -> Option<(EmbeddedPool, EmbeddedP
     let clients = networks(&mut table, "clients");
     let clients = table.required("clients", "[\"10.0.0.0/24\"]", clients);
     let port = integer(&mut table, "port", 1..=65_535, 11_211) as u16;
-    let vlan = table.integer("vlan", 1..=4094).map(|vlan| vlan.value as u16);
+    let vlan = super::pool::vlan(&mut table, switch);
     let amplification_limit = table.float("amplification_limit", 0.0).map_or(3.0, |limit| limit.value);
     if let Some(listen) = table.text("listen") {
         let remedy = "remove it: over TCP the embedded server listens where `listen` in [embedded] says";
@@ -156,10 +159,10 @@ fn host_path(
     let Some(switch) = switch else { return };
     let (name, vip, port) = (&pool.name, pool.vip, pool.port);
     let found = format!("{vip}:{port}");
-    if switch.host_interface.is_none() || pool.vlan.is_some() {
+    if switch.host_interface.is_none() || pool.vlan != switch.vlan {
         let message = format!("pool `{name}` answers datagrams in one packet, not TCP nor fragments");
-        let remedy = match pool.vlan {
-            Some(_) => "those go to `host_interface`, which is on no VLAN".to_owned(),
+        let remedy = match pool.vlan.filter(|_| pool.vlan != switch.vlan) {
+            Some(vlan) => format!("those go to `host_interface`, which needs `vlan = {vlan}` in [node]"),
             None => format!(
                 "for those, add `host_interface = \"ss0\"` to [dataplane] and `listen = \"{found}\"` to [embedded]"
             ),

@@ -11,12 +11,14 @@
 //! | `routes` | `[[route]]` |
 //! | `listener` | addresses for clients: limits, passwords, TLS |
 //! | `check` | what shows only when several sections are compared |
+//! | `reload` | the changes that a reload applies |
 
 mod check;
 mod embedded_pool;
 mod intercept;
 mod listener;
 mod pool;
+mod reload;
 mod routes;
 mod server;
 mod source;
@@ -65,13 +67,18 @@ impl Config {
             embedded,
             proxy,
             path_interfaces,
+            port_names: switch
+                .iter()
+                .flat_map(|switch| &switch.ports)
+                .map(|port| port.name.clone())
+                .collect(),
             pools: Vec::new(),
             embedded_pools: Vec::new(),
             routes: Vec::new(),
         };
         for mut table in document.tables("pool", "[[pool]]") {
             if table.word("store", &[("embedded", ())]).is_some() {
-                if let Some((pool, spans)) = embedded_pool::read(table) {
+                if let Some((pool, spans)) = embedded_pool::read(table, switch) {
                     config.embedded_pools.push(pool);
                     places.embedded_pools.push(spans);
                 }

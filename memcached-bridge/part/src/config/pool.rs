@@ -58,7 +58,7 @@ pub(super) fn read(
         vip: vip.as_ref().map(|vip| vip.value),
         port: integer(&mut table, "port", 1..=65_535, 11_211) as u16,
         tcp,
-        vlan: table.integer("vlan", 1..=4094).map(|vlan| vlan.value as u16),
+        vlan: vlan(&mut table, switch.filter(|_| vip.is_some())),
         distribution: table
             .word("distribution", &Distribution::ALL)
             .map_or(Distribution::Ketama, |word| word.value),
@@ -127,6 +127,11 @@ fn pool_tcp(table: &mut Reader<'_, '_>, intercept: Option<Span>) -> (Option<Pool
     };
     let is_served = tcp.frontend.is_some() || !table.has("vip");
     (is_served.then_some(tcp), listen)
+}
+
+/// Reads the VLAN of a pool. The default is the VLAN of the node's own address.
+pub(super) fn vlan(table: &mut Reader<'_, '_>, switch: Option<&fabric_switch::Config>) -> Option<u16> {
+    table.integer("vlan", 1..=4094).map(|vlan| vlan.value as u16).or_else(|| switch?.vlan)
 }
 
 fn hash_tag(table: &mut Reader<'_, '_>) -> Option<[u8; 2]> {

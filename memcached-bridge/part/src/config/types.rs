@@ -30,6 +30,8 @@ pub struct Config {
     pub proxy: Proxy,
     /// The interfaces that the packet path uses.
     pub path_interfaces: Vec<String>,
+    /// The names of the packet path's ports, by index.
+    pub port_names: Vec<String>,
     /// Pools of servers.
     pub pools: Vec<Pool>,
     /// Pools on the packet path that the node answers from its own store.
@@ -48,22 +50,6 @@ impl Config {
     pub fn is_on_path(&self, name: &str) -> bool {
         self.pools_on_path().any(|(pool, _)| pool.name == name)
             || self.embedded_pools.iter().any(|pool| pool.name == name)
-    }
-
-    /// Returns `new`, but with the pools of the packet path as they run: workers keep theirs until a restart.
-    pub(crate) fn reloaded(&self, new: Self) -> Self {
-        let kept = self.pools_on_path().map(|(pool, _)| pool.clone());
-        let others = new.pools.iter().filter(|pool| pool.vip.is_none() && !self.is_on_path(&pool.name));
-        let before = |name: &str| self.pools.iter().find(|pool| pool.name == name);
-        let others = others.map(|pool| pool.clone().with_servers_of(before(&pool.name)));
-        Self {
-            embedded: self.embedded.clone(),
-            proxy: self.proxy,
-            path_interfaces: self.path_interfaces.clone(),
-            pools: kept.chain(others).collect(),
-            embedded_pools: self.embedded_pools.clone(),
-            routes: new.routes,
-        }
     }
 }
 

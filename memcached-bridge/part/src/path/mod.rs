@@ -13,7 +13,7 @@ use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::time::Nanos;
 use fabric_switch::config::KernelPath;
-use fabric_switch::{Functions, KernelError, KernelProgram, Packet, Station, processors};
+use fabric_switch::{Clock, Functions, KernelError, KernelProgram, Packet, Station, processors};
 use ipnet::{IpNet, Ipv4Net};
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
@@ -44,8 +44,6 @@ pub enum PathError {
 pub struct PathPools {
     pub(crate) pools: Vec<Arc<PoolState>>,
     pub(crate) embedded_pools: Vec<Arc<EmbeddedState>>,
-    /// Servers whose port is configured.
-    pinned: Vec<Station>,
     /// What the kernel runs for the pools, until the switch takes it.
     program: Mutex<Option<KernelProgram>>,
     memory: Option<Memory>,
@@ -62,14 +60,10 @@ impl PathPools {
         server: Option<&Arc<session::Server>>,
     ) -> Result<Self, PathError> {
         let workers = switch.cores.len() as u16;
-        let node = switch.address.map(|address| NodeAddress {
-            mac: switch.mac,
-            ip: address.addr(),
-            kernel_answers_arp: switch.host_interface.is_some(),
-        });
         let upstream_ports = (UPSTREAM_PORT..).step_by(usize::from(workers));
         let pools = config.pools_on_path().zip(upstream_ports);
-        let pools = pools.filter_map(|((config, vip), port)| Some(pool(config, vip, node?, port)));
+        let pools = pools
+            .filter_map(|((config, vip), port)| Some(pool(config, vip, node_on(config.vlan, switch)?, port)));
         let pools: Vec<Pool> = pools.collect();
         let (program, memory, in_kernel) = match load(&pools, switch)? {
             Some((program, memory, pools)) => (Some(program), Some(memory), pools),
@@ -85,14 +79,34 @@ impl PathPools {
         // The configuration has been checked: there is a server if there are such pools.
         let embedded_pools = config.embedded_pools.iter().zip(server.into_iter().cycle());
         let embedded_pools = embedded_pools.filter_map(|(pool, server)| {
-            Some(EmbeddedState::new(embedded_pool(pool, node?), Arc::clone(server), workers))
+            Some(EmbeddedState::new(
+                embedded_pool(pool, node_on(pool.vlan, switch)?),
+                Arc::clone(server),
+                workers,
+            ))
         });
-        let pinned = config.pools_on_path().flat_map(|(pool, _)| {
-            let pinned = pool.servers.iter().filter_map(|server| Some((server.mac?, server.port?)));
-            pinned.map(|(mac, port)| Station { vlan: pool.vlan.unwrap_or_default(), mac, port })
-        });
-        let (embedded_pools, pinned) = (embedded_pools.collect(), pinned.collect());
-        Ok(Self { pools, embedded_pools, pinned, program: Mutex::new(program), memory })
+        Ok(Self { pools, embedded_pools: embedded_pools.collect(), program: Mutex::new(program), memory })
+    }
+
+    /// Gives each pool the servers that it has in `config`.
+    pub(crate) fn reload(&self, config: &Config, clock: Clock) -> Result<(), PathError> {
+        let reloaded = |state: &Arc<PoolState>| {
+            let configured = config.pools.iter().filter(|pool| pool.name == state.pool().name);
+            Pool { servers: configured.flat_map(servers).collect(), ..state.pool().clone() }
+        };
+        let pools: Vec<Pool> = self.pools.iter().map(reloaded).collect();
+        for (state, pool) in self.pools.iter().zip(&pools) {
+            if kernel::feeds_cache(pool, &pools) && state.kernel().is_some_and(KernelPool::disable) {
+                tracing::info!(
+                    pool = pool.name,
+                    "workers handle all packets of the pool: it shares a server with a pool that has a cache"
+                );
+            }
+        }
+        self.pools.iter().zip(pools).try_for_each(|(state, pool)| {
+            let replaced = state.replace_servers(pool.servers, clock.now());
+            replaced.map_err(|source| PathError::Ring { pool: pool.name, source })
+        })
     }
 
     /// Returns what pools over TCP share with the pool of the same name on the packet path.
@@ -123,7 +137,14 @@ impl Functions for PathPools {
     }
 
     fn stations(&self) -> Vec<Station> {
-        self.pinned.clone()
+        let mut stations = Vec::new();
+        for state in &self.pools {
+            let vlan = state.pool().vlan.unwrap_or_default();
+            let pinned =
+                |server: &Server| Some(Station { vlan, mac: server.mac, port: server.port?.0.into() });
+            stations.extend(state.servers().configured().iter().filter_map(pinned));
+        }
+        stations
     }
 
     fn host_addresses(&self) -> Vec<Ipv4Addr> {
@@ -146,8 +167,9 @@ impl Functions for PathPools {
         }
         for state in &self.pools {
             let pool = state.pool();
-            for change in state.apply_members(now) {
-                let name = |index: usize| pool.servers[index].name.as_str();
+            let (changes, servers) = state.apply_members(now);
+            for change in changes {
+                let name = |index: usize| servers.configured()[index].name.as_str();
                 match change {
                     Change::Ejected(index) => {
                         let server = name(index);
@@ -178,24 +200,15 @@ fn load(pools: &[Pool], switch: &fabric_switch::Config) -> Result<Option<InKerne
         return Ok(None);
     }
     let load = || {
-        let mut program = KernelProgram::load(kernel::PROGRAM, &plan.sizes())?;
+        let program = KernelProgram::load(kernel::PROGRAM, &plan.sizes())?;
         let memory = Memory {
             words: program.memory("words")?,
             values: program.memory("values")?,
             pools: program.memory("pools")?,
         };
-        // One station can serve several pools.
-        let mut servers: HashMap<u64, u64> = HashMap::new();
         let served = pools.iter().zip(&planned);
         let served = served.map(|(pool, planned)| Some(KernelPool::new(pool, (*planned)?, &plan, memory)));
-        let served: Vec<_> = served.collect();
-        for pool in served.iter().flatten() {
-            pool.servers().iter().for_each(|server| *servers.entry(*server).or_default() |= pool.bit());
-        }
-        for (server, pools) in servers {
-            program.insert("servers", server.to_ne_bytes(), pools.to_ne_bytes())?;
-        }
-        Ok((program, memory, served))
+        Ok((program, memory, served.collect()))
     };
     match load() {
         Ok(loaded) => Ok(Some(loaded)),
@@ -228,7 +241,13 @@ fn embedded_pool(config: &config::EmbeddedPool, node: NodeAddress) -> EmbeddedPo
     }
 }
 
-fn pool(config: &config::Pool, vip: Ipv4Addr, node: NodeAddress, upstream_port: u16) -> Pool {
+/// Returns the node's address for a pool on `vlan`. The host's kernel gets only the frames of the node's own VLAN.
+fn node_on(vlan: Option<u16>, switch: &fabric_switch::Config) -> Option<NodeAddress> {
+    let kernel_answers_arp = switch.host_interface.is_some() && vlan == switch.vlan;
+    Some(NodeAddress { mac: switch.mac, ip: switch.address?.addr(), kernel_answers_arp })
+}
+
+fn servers(config: &config::Pool) -> Vec<Server> {
     let server = |server: &config::Server| {
         Some(Server {
             name: server.name.clone(),
@@ -237,12 +256,16 @@ fn pool(config: &config::Pool, vip: Ipv4Addr, node: NodeAddress, upstream_port: 
             weight: server.weight,
         })
     };
+    config.servers.iter().filter_map(server).collect()
+}
+
+fn pool(config: &config::Pool, vip: Ipv4Addr, node: NodeAddress, upstream_port: u16) -> Pool {
     Pool {
         name: config.name.clone(),
         vip,
         service_port: config.port,
         vlan: config.vlan,
-        servers: config.servers.iter().filter_map(server).collect(),
+        servers: servers(config),
         placement: config.placement(),
         clients: ipv4(&config.clients),
         tracks_tcp: config.tcp.is_some(),

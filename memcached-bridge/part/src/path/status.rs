@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use memcached_packet::PoolState;
 use memcached_packet::embedded::EmbeddedState;
+use memcached_packet::{PoolState, ServerList};
 use node_part::metrics::Metrics;
 
 use super::PathPools;
@@ -12,14 +12,15 @@ use crate::status::{CacheStatus, HotKey, LatencyStatus, PoolStatus, ServerStatus
 impl PathPools {
     pub(crate) fn describe(&self) -> impl Iterator<Item = PoolStatus> {
         let embedded = self.embedded_pools.iter().map(|pool| describe_embedded_pool(pool));
-        self.pools.iter().map(|pool| describe_pool(pool)).chain(embedded)
+        self.pools.iter().map(|pool| describe_pool(pool, &pool.servers())).chain(embedded)
     }
 
     /// Returns the server that has `key` now.
     pub(crate) fn server_of(&self, pool: &str, key: &[u8]) -> Option<ServerStatus> {
         let state = self.pools.iter().find(|state| state.pool().name == pool)?;
-        let index = usize::from(state.members().ring().locate(key).0);
-        describe_pool(state).servers.into_iter().nth(index)
+        let servers = state.servers();
+        let index = usize::from(servers.members().ring().locate(key).0);
+        describe_pool(state, &servers).servers.into_iter().nth(index)
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
@@ -27,17 +28,17 @@ impl PathPools {
     }
 }
 
-fn describe_pool(state: &PoolState) -> PoolStatus {
+fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
     let pool = state.pool();
     let mut counters = BTreeMap::new();
-    let mut requests = vec![0; pool.servers.len()];
+    let mut requests = vec![0; servers.configured().len()];
     let mut cache = CacheStatus::default();
     let mut hot_keys = Vec::new();
-    for (_, published, worker) in state.published() {
+    for (index, (_, published, worker)) in state.published().enumerate() {
         for (name, _, value) in published.read() {
             *counters.entry(name.to_owned()).or_default() += value;
         }
-        requests.iter_mut().zip(worker.server_requests()).for_each(|(sum, requests)| *sum += requests);
+        requests.iter_mut().zip(servers.requests(index)).for_each(|(sum, requests)| *sum += requests);
         let (entries, bytes) = worker.cache();
         cache.entries += entries;
         cache.bytes += bytes;
@@ -46,12 +47,12 @@ fn describe_pool(state: &PoolState) -> PoolStatus {
     }
     cache.capacity = pool.cache.map_or(0, |limits| limits.capacity_bytes as u64 * u64::from(state.workers()));
     let server = |(index, requests): (usize, u64)| ServerStatus {
-        name: pool.servers[index].name.clone(),
-        mac: pool.servers[index].mac.to_string(),
+        name: servers.configured()[index].name.clone(),
+        mac: servers.configured()[index].mac.to_string(),
         address: String::new(),
-        alive: state.members().is_alive(index),
-        down: (!state.members().is_alive(index)).then(|| "does not answer probes".to_owned()),
-        ejected: state.members().is_ejected(index),
+        alive: servers.members().is_alive(index),
+        down: (!servers.members().is_alive(index)).then(|| "does not answer probes".to_owned()),
+        ejected: servers.members().is_ejected(index),
         requests,
         latency: Vec::new(),
     };
@@ -77,7 +78,8 @@ fn describe_embedded_pool(state: &EmbeddedState) -> PoolStatus {
 
 fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
     let pool = state.pool();
-    for (worker, published, status) in state.published() {
+    let servers = state.servers();
+    for (index, (worker, published, status)) in state.published().enumerate() {
         let labels = [("pool", pool.name.as_str()), ("worker", worker.as_str())];
         // The switch shows the counters of its workers.
         for (name, help, value) in published.read().filter(|_| worker == "kernel") {
@@ -96,15 +98,15 @@ fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
             &labels,
             bytes as f64,
         );
-        for (server, requests) in pool.servers.iter().zip(status.server_requests()) {
+        for (server, requests) in servers.configured().iter().zip(servers.requests(index)) {
             let labels = [labels[0], labels[1], ("server", server.name.as_str())];
             let help = "Requests sent to the server.";
             metrics.counter("smartswitch_pool_server_requests_total", help, &labels, requests);
         }
     }
-    for (index, server) in pool.servers.iter().enumerate() {
+    for (index, server) in servers.configured().iter().enumerate() {
         let labels = [("pool", pool.name.as_str()), ("server", server.name.as_str())];
-        let alive = f64::from(u8::from(state.members().is_alive(index)));
+        let alive = f64::from(u8::from(servers.members().is_alive(index)));
         metrics.gauge("smartswitch_pool_server_alive", "1 if the server answers probes.", &labels, alive);
     }
     let coherence = state.coherence().statistics();

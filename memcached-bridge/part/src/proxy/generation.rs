@@ -18,7 +18,7 @@ use node_part::limits::Clients;
 use node_part::tls::{Acceptor, Connector};
 
 use super::listeners::{self, Listener, Place};
-use super::status::Counters;
+use super::status::{Counters, describe};
 use super::{OpenFrontend, OpenPool, OpenRoute, Serving, StartError};
 use crate::config::{self, Config, Frontend, PoolTcp};
 use crate::passwords::{self, PasswordError};
@@ -157,6 +157,7 @@ fn open_pool(
             .transpose()?,
         login: tcp.server_password_file.as_deref().map(passwords::read_login).transpose()?,
         server_handshakes_failed: AtomicU64::new(0),
+        earlier: old.filter(|_| pool.vip.is_some()).map(|old| describe(old, None)),
     }))
 }
 

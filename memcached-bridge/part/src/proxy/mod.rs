@@ -47,6 +47,7 @@ use tokio::sync::watch;
 
 use crate::config::{self, Config};
 use crate::passwords::PasswordError;
+use crate::status::PoolStatus;
 pub(crate) use generation::APART;
 use generation::Generation;
 use listeners::Place;
@@ -95,6 +96,8 @@ struct OpenPool {
     login: Option<Login>,
     /// TLS handshakes with servers that failed.
     server_handshakes_failed: AtomicU64,
+    /// The status before the last reload, if the pool is on the packet path too. The sums over both paths must not fall.
+    earlier: Option<PoolStatus>,
 }
 
 /// A route that is served.
@@ -233,7 +236,7 @@ impl Proxies {
     /// # Errors
     /// [`StartError`]; everything stays as it is then.
     pub fn reload(&self, config: &Config) -> Result<(), StartError> {
-        // Pools that are on the packet path, too, change only with a restart: there is nothing new to share.
+        // Only a restart adds a pool to the packet path. A pool that is on it already passes its tracking on to its successor.
         let (before, tracking) = (self.served.now(), HashMap::new());
         let (serving, generations) =
             generation::next(config, &before, &tracking, self.reloads.len(), self.clock.now())?;

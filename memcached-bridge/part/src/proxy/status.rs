@@ -7,7 +7,7 @@ use memcached_proxy::{FrontendId, Latency};
 use node_part::metrics::Metrics;
 
 use super::{OpenFrontend, OpenPool, OpenRoute, Proxies, Serving};
-use crate::config::Destination;
+use crate::config::{Destination, Server};
 use crate::status::{
     CacheStatus, HotKey, LatencyStatus, LeadStatus, PoolStatus, RouteStatus, ServerStatus, escape_key,
     hottest,
@@ -100,10 +100,14 @@ fn describe_route(route: &OpenRoute, frontend: Option<&OpenFrontend>) -> RouteSt
     }
 }
 
-fn describe(pool: &OpenPool, frontend: Option<&OpenFrontend>) -> PoolStatus {
+pub(super) fn describe(pool: &OpenPool, frontend: Option<&OpenFrontend>) -> PoolStatus {
     let shared = &pool.shared;
-    let mut counters = BTreeMap::new();
-    let mut requests = vec![0; pool.config.servers.len()];
+    let mut counters = pool.earlier.as_ref().map(|earlier| earlier.counters.clone()).unwrap_or_default();
+    let earlier_requests = |server: &Server| {
+        let mut earlier = pool.earlier.iter().flat_map(|earlier| &earlier.servers);
+        earlier.find(|earlier| earlier.name == server.name).map_or(0, |earlier| earlier.requests)
+    };
+    let mut requests: Vec<u64> = pool.config.servers.iter().map(earlier_requests).collect();
     let mut cache = CacheStatus::default();
     let mut hot_keys = Vec::new();
     for thread in shared.threads() {

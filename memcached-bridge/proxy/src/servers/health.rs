@@ -160,12 +160,17 @@ impl Servers {
             _ => self.may_return(server),
         };
         let shared = &self.pools[usize::from(server.pool)].shared;
-        if !is_ready || !shared.health().set_up(index) {
+        if !is_ready {
             return;
         }
-        shared.members().mark(index, true);
-        self.actions.push_back(Action::Health(server, None));
-        self.apply_marks(server.pool);
+        if shared.health().set_up(index) {
+            self.actions.push_back(Action::Health(server, None));
+        }
+        // During a reload, the pool's predecessor may have been the first to find the server up.
+        if !shared.members().is_alive(index) {
+            shared.members().mark(index, true);
+            self.apply_marks(server.pool);
+        }
     }
 
     /// Whether a server that answers probes may get requests again. One that hung executes the writes first that it had not read, so that they do

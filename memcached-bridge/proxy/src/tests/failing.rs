@@ -45,6 +45,8 @@ fn a_server_that_cannot_be_reached_is_ejected_and_comes_back() {
         rig.ask(client, &get);
     }
     assert_eq!(rig.changes, [Change::Ejected(1)]);
+    let reloaded = rig.shared.successor(rig.shared.pool().clone(), 5, rig.now, rig.now).unwrap();
+    assert!(reloaded.members().is_ejected(1), "a reload keeps the server ejected");
     assert_eq!(rig.home(&key), 0);
     assert_eq!(rig.ask(client, &get), "END\r\n");
     rig.pass(Duration::from_secs(1));

@@ -75,7 +75,11 @@ fn what_does_not_fit_is_said_with_a_remedy() {
             "error: full replies of pool `web` do not pass an `mtu` of 1400",
         ),
         ("host_interface = \"ss0\"\n", "", "warning: pool `web` answers datagrams in one packet, not TCP"),
-        ("store =", "vlan = 7\nstore =", "remedy: those go to `host_interface`, which is on no VLAN"),
+        (
+            "store =",
+            "vlan = 7\nstore =",
+            "remedy: those go to `host_interface`, which needs `vlan = 7` in [node]",
+        ),
         ("10.0.0.100:11211", "127.0.0.1:11211", "warning: nobody listens on 10.0.0.100:11211 over TCP"),
         (
             "listen = \"10.0.0.100:11211\"\nclients = [\"10.0.0.0/24\"]",
@@ -99,4 +103,11 @@ fn it_needs_the_packet_path_and_the_nodes_address() {
     let without = format!("{}{}", &NODE[..start], &NODE[end..]);
     assert_problem(&without, "error: `vip` in [[pool]] needs the packet path");
     assert_problem(&NODE.replace("address = \"10.0.0.254/24\"\n", ""), "needs the node's own address");
+}
+
+#[test]
+fn a_pool_is_on_the_vlan_of_the_node() {
+    let tagged = NODE.replace("[node]", "[node]\nvlan = 7");
+    assert_eq!(good(&tagged).memcached.embedded_pools[0].vlan, Some(7));
+    assert_problem(&tagged.replace("store =", "vlan = 8\nstore ="), "needs `vlan = 8` in [node]");
 }
