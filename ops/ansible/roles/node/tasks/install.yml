@@ -31,10 +31,16 @@
     - {src: "{{ smartswitch_certificate }}.key", dest: node.key}
   loop_control:
     label: "{{ item.dest }}"
+# The ports of a switch are not prepared yet, so a full check would refuse them. update.yml does it later.
+- name: Find out whether this release can check only the text of a switch's configuration
+  ansible.builtin.command: smartswitch check --help
+  register: node_check_help
+  changed_when: false
+  when: smartswitch_sections.dataplane is defined
 - name: Write the configuration
   ansible.builtin.template:
     src: node.toml.j2
     dest: /etc/smartswitch/node.toml
     mode: "0640"
     group: smartswitch
-    validate: smartswitch check --config %s
+    validate: smartswitch check --config %s {{ '--text-only' if '--text-only' in node_check_help.stdout | default('') else '' }}

@@ -10,7 +10,9 @@
   ansible.builtin.include_role:
     name: packet_path
   vars:
-    packet_path_devices: "{{ smartswitch_sections.dataplane.port | selectattr('device', 'defined') | map(attribute='device') | list }}"
+    packet_path_devices: >-
+      {{ smartswitch_sections.dataplane.port | selectattr('device', 'defined') | map(attribute='device') | list +
+         smartswitch_sections.dataplane.port | selectattr('bond', 'defined') | map(attribute='bond') | flatten }}
     packet_path_workers: "{{ smartswitch_sections.dataplane.cores | length }}"
   when: smartswitch_sections.dataplane is defined
 - name: Start the node where it does not run

@@ -1,4 +1,4 @@
-# DPDK devices of the ports in [dataplane], such as 0000:03:00.0 or net_af_xdp0,iface=eth1. The role `node` fills it in.
+# DPDK devices of the ports in [dataplane] and of the members of bonds, such as 0000:03:00.0 or net_af_xdp0,iface=eth1. The role `node` fills it in.
 packet_path_devices: []
 # Workers in [dataplane]. Each has a queue on each port.
 packet_path_workers: 1

@@ -30,6 +30,6 @@
     mode: "0644"
 - name: Let the node use the cards
   ansible.builtin.copy:
-    content: "SUBSYSTEM==\"vfio\", GROUP=\"smartswitch\", MODE=\"0660\"\n"
+    src: "{{ packet_path_package_sources }}/udev.rules"
     dest: /etc/udev/rules.d/60-smartswitch.rules
     mode: "0644"

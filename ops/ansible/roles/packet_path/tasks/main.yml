@@ -14,9 +14,28 @@
     path: /etc/systemd/system/smartswitch.service.d
     state: directory
     mode: "0755"
-- name: Prepare cards and interfaces at each start of the node
+- name: Allow AF_XDP ports
+  ansible.builtin.copy:
+    src: "{{ packet_path_package_sources }}/af-xdp.conf"
+    dest: /etc/systemd/system/smartswitch.service.d/af-xdp.conf
+    mode: "0644"
+  when: packet_path_has_af_xdp
+- name: Remove the capability that only AF_XDP ports need
+  ansible.builtin.file:
+    path: /etc/systemd/system/smartswitch.service.d/af-xdp.conf
+    state: absent
+  when: not packet_path_has_af_xdp
+- name: Write the script that prepares NICs and interfaces
   ansible.builtin.template:
-    src: packet-path.conf.j2
+    src: prepare-ports.j2
+    dest: /usr/local/sbin/smartswitch-prepare-ports
+    mode: "0755"
+- name: Run the script at each start of the node
+  ansible.builtin.copy:
+    content: |
+      # Written by Ansible.
+      [Service]
+      ExecStartPre=+/usr/local/sbin/smartswitch-prepare-ports
     dest: /etc/systemd/system/smartswitch.service.d/packet-path.conf
     mode: "0644"
 - name: List the users of the host

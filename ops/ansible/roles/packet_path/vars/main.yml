@@ -1,4 +1,9 @@
+# Members of bonds that are written as a device, such as net_bonding0,mode=4,slave=0000:03:00.0,slave=0000:03:00.1.
+packet_path_members: "{{ packet_path_devices | select('match', 'net_bonding') | map('regex_findall', ',slave=([^,]+)') | flatten }}"
 # Full PCI addresses of the network cards. All other devices begin with "net_".
 packet_path_cards: >-
-  {{ packet_path_devices | reject('match', 'net_') | map('split', ',') | map('first') | map('lower')
+  {{ (packet_path_devices + packet_path_members) | reject('match', 'net_') | map('split', ',') | map('first') | map('lower')
      | map('regex_replace', '^(?=[0-9a-f]{2}:)', '0000:') | list }}
+packet_path_has_af_xdp: "{{ packet_path_devices | select('match', 'net_af_xdp') | list | length > 0 }}"
+# The role copies the udev rule and the drop-in from the package's sources, because packages up to 0.3.0 lack them.
+packet_path_package_sources: "{{ role_path }}/../../../package"
