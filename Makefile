@@ -27,7 +27,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package quick test-without-root test test-one test-all test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package quick test-without-root test test-one test-all test-pci test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -77,8 +77,13 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs, the
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
 	cargo test --profile fast --quiet --workspace --features cluster-tests/bench --doc
 	cargo nextest run $(TESTS) --features cluster-tests/bench --ignore-default-filter
+	python3 -B cluster-tests/pci $(CARGO_TARGET_DIR)/fast/smartswitch
 	ops/linux-6.1
 	ops/fuzz 2
+
+test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ONLY=bond for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+	$(if $(SMARTSWITCH_BIN),,cargo build --profile fast -p smartswitch)
+	python3 -B cluster-tests/pci $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $(ONLY:%=--only %)
 
 test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
 	$(if $(SMARTSWITCH_BIN),,cargo build $(SMALL))

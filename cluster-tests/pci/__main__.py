@@ -1,0 +1,82 @@
+"""Runs the packaged service on emulated PCI NICs through vfio, in a virtual machine with Debian's kernel. It needs root, but no KVM.
+
+ops/pci-guest makes the machine's disk. rack.py describes its NICs and cables, and all checks share one boot.
+"""
+
+import argparse
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
+
+import access
+import bond
+import rack
+import service
+import switching
+import watchdog
+from expectations import Failure
+from guest import IMAGE, Guest
+from isolation import isolate
+
+# Maximum time for the boot and all checks.
+TIMEOUT_S = 3600
+
+CHECKS: dict[str, Callable[[Guest], None]] = {
+    "udev": access.udev_grants_only_nics,
+    "driver": access.check_reports_a_kernel_driver,
+    "permissions": access.check_reports_a_forbidden_group,
+    "af-xdp": access.af_xdp_needs_the_drop_in,
+    "switching": switching.each_model_carries_traffic,
+    "vlan": switching.the_node_answers_on_its_vlan,
+    "bond": bond.traffic_survives_the_loss_of_either_member,
+    "watchdog": watchdog.only_a_frozen_node_is_restarted,
+}
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python3 cluster-tests/pci", description=__doc__)
+    parser.add_argument("binary", type=Path, help="the smartswitch binary, built with DPDK")
+    parser.add_argument("--only", action="append", choices=list(CHECKS), help="run this check; may be repeated")
+    parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if not shutil.which(options.binary.resolve()):
+        parser.error(f"{options.binary} is not an executable file")
+    if os.geteuid():
+        parser.error("namespaces need root")
+    if not (IMAGE / "made-by").exists():
+        parser.error("the virtual machine is missing; run: ops/setup test-pci")
+    return options
+
+
+def passes(name: str, guest: Guest) -> bool:
+    """Runs a check and prints its outcome. After a failure, it also prints the node's log."""
+    cursor = service.log_cursor(guest)
+    start = time.monotonic()
+    try:
+        CHECKS[name](guest)
+    except Failure as failure:
+        print(f"FAIL {name}: {failure}\nThe node's log:\n{service.log_after(guest, cursor)}")
+        return False
+    print(f"ok   {name} ({time.monotonic() - start:.0f} s)")
+    return True
+
+
+def main() -> int:
+    options = parse_options()
+    if not options.folder:
+        return isolate("pci", TIMEOUT_S)
+    package = service.build_package(options.binary, options.folder)
+    guest = Guest(options.folder, package, rack.qemu_options())
+    rack.prepare(guest)
+    service.install(guest, package)
+    package.unlink()
+    outcomes = [passes(name, guest) for name in options.only or CHECKS]
+    return 0 if all(outcomes) else 1
+
+
+sys.exit(main())
