@@ -1,9 +1,5 @@
 # Brings a running node up to date with its files. What has to be done is decided by what runs, and not by what this run of Ansible
 # changed: so the next run completes one that was interrupted.
-- name: Prepare new ports, which the reload and the check would refuse otherwise
-  ansible.builtin.command: /usr/local/sbin/smartswitch-prepare-ports
-  changed_when: false
-  when: smartswitch_sections.dataplane is defined
 - name: Take on the configuration and certificates
   ansible.builtin.command: smartswitch reload --json {{ '--dry-run' if ansible_check_mode else '' }}
   check_mode: false

@@ -25,17 +25,9 @@
     path: /etc/systemd/system/smartswitch.service.d/af-xdp.conf
     state: absent
   when: not packet_path_has_af_xdp
-- name: Write the script that prepares NICs and interfaces
+- name: Prepare cards and interfaces at each start of the node
   ansible.builtin.template:
-    src: prepare-ports.j2
-    dest: /usr/local/sbin/smartswitch-prepare-ports
-    mode: "0755"
-- name: Run the script at each start of the node
-  ansible.builtin.copy:
-    content: |
-      # Written by Ansible.
-      [Service]
-      ExecStartPre=+/usr/local/sbin/smartswitch-prepare-ports
+    src: packet-path.conf.j2
     dest: /etc/systemd/system/smartswitch.service.d/packet-path.conf
     mode: "0644"
 - name: List the users of the host
