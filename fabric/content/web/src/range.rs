@@ -2,6 +2,10 @@
 
 use std::ops::Range;
 
+use http::HeaderMap;
+
+use crate::fields;
+
 /// The part of a file that a request asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
@@ -28,6 +32,14 @@ pub fn wanted(range: &str, length: u64) -> Wanted {
         _ => return Wanted::All,
     };
     if range.is_empty() { Wanted::Nothing } else { Wanted::Part(range) }
+}
+
+/// Returns the single range of a request, for a file of unknown length. The end of the file counts as `u64::MAX`.
+pub fn requested(request: &HeaderMap) -> Option<Range<u64>> {
+    match wanted(fields::range(request)?.to_str().ok()?, u64::MAX) {
+        Wanted::Part(range) => Some(range),
+        Wanted::All | Wanted::Nothing => None,
+    }
 }
 
 #[cfg(test)]

@@ -8,8 +8,7 @@ use std::ops::Range;
 use headers::{ContentRange, HeaderMapExt as _};
 use http::HeaderMap;
 
-use crate::fields;
-use crate::range::{self, Wanted};
+use crate::range;
 
 /// A shorter range fits into the client's first receive window, so the origin sends all of it with or without a node.
 const MIN_BYTES: u64 = 128 << 10;
@@ -31,8 +30,7 @@ pub fn may_answer_seek(response: &HeaderMap) -> bool {
 
 /// Whether a request has a range that is too short for a seek.
 pub fn is_short_range(request: &HeaderMap) -> bool {
-    let wanted = fields::range(request).and_then(|range| Some(range::wanted(range.to_str().ok()?, u64::MAX)));
-    matches!(wanted, Some(Wanted::Part(range)) if range.end - range.start <= MIN_BYTES)
+    range::requested(request).is_some_and(|range| range.end - range.start <= MIN_BYTES)
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use axum::http::{HeaderMap, HeaderValue};
 use fabric_content::Route;
 use fabric_content::span::{Location, Order};
-use fabric_web::fields;
-use fabric_web::range::{Wanted, wanted};
+use fabric_web::{fields, range};
 
 /// The state that the upstream requests of one client's request share.
 #[derive(Default)]
@@ -26,8 +25,7 @@ impl Spans {
         headers: &HeaderMap,
         first_byte: Option<u64>,
     ) -> Location {
-        let range = fields::range(headers).and_then(|range| Some(wanted(range.to_str().ok()?, u64::MAX)));
-        let Some(Wanted::Part(range)) = range else { return Location::default() };
+        let Some(range) = range::requested(headers) else { return Location::default() };
         let is_new_read = first_byte == Some(range.start);
         let mut location = route.locate(range, is_new_read).await;
         if self.is_fetcher.fetch_or(location.order == Order::NoTree, Relaxed) {

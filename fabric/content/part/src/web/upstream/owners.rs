@@ -4,8 +4,7 @@ use axum::body::Body;
 use axum::http::Method;
 use fabric_content::pool::{Hop, Placement};
 use fabric_content::{Fault, FetchedFrom, Object};
-use fabric_web::range::{Wanted, wanted};
-use fabric_web::{Part, fields};
+use fabric_web::{Part, range};
 
 use super::{Fetched, Upstream, may_use_peers};
 use crate::web::error::UpstreamError;
@@ -37,9 +36,7 @@ impl Upstream {
         placement: &Placement,
         tunneled: Tunneled<'_>,
     ) -> Result<Fetched, UpstreamError> {
-        let range =
-            fields::range(tunneled.headers).and_then(|range| Some(wanted(range.to_str().ok()?, u64::MAX)));
-        let range = if let Some(Wanted::Part(range)) = range { range } else { 0..u64::MAX };
+        let range = range::requested(tunneled.headers).unwrap_or(0..u64::MAX);
         let mut asked = tunneled.request.hops.clone();
         while tunneled.role != Role::Relay
             && asked.len() < MAX_HOPS
