@@ -55,7 +55,14 @@ impl Loads {
 
     /// Returns a new entry with a `range` of the `len` bytes of data in an entry on disk. `None`: the whole entry is to be loaded.
     /// That is also so once short reads have cost as much as that, so that hot entries reach the memory.
-    pub(super) async fn excerpt(&self, name: Name, range: Range<usize>, len: usize) -> Option<Chunk> {
+    /// With `may_have_grown`, the entry may have less data than `len`, as that of an HDFS block before an append.
+    pub(super) async fn excerpt(
+        &self,
+        name: Name,
+        range: Range<usize>,
+        len: usize,
+        may_have_grown: bool,
+    ) -> Option<Chunk> {
         let spent = self.spent.remove(&name).map_or(0, |(_, spent)| spent) + range.len() + READ_OVERHEAD;
         if spent >= len || self.store.is_in_memory(name.as_name()) {
             return None;
@@ -64,15 +71,18 @@ impl Loads {
         let _permit = self.lane.acquire(range.len() as u64).await;
         let read = |range| self.store.excerpt(name.as_name(), range);
         let data = read(HEADER + range.start..HEADER + range.end).await?;
-        let mut appendix = Bytes::new();
-        if data.chunk_len != HEADER + len {
-            let (header, tail) = tokio::join!(read(0..HEADER), read(HEADER + len..data.chunk_len));
-            // An HDFS block may have had another length when it was stored.
-            if header?.bytes[..] != (len as u32).to_le_bytes() {
-                return None;
-            }
-            appendix = tail?.bytes;
+        if data.chunk_len < HEADER + len {
+            return None;
         }
+        let tail = HEADER + len..data.chunk_len;
+        let has_len = async {
+            tail.is_empty() && !may_have_grown
+                || read(0..HEADER).await.is_some_and(|header| header.bytes[..] == (len as u32).to_le_bytes())
+        };
+        let appendix = async {
+            if tail.is_empty() { Some(Bytes::new()) } else { Some(read(tail.clone()).await?.bytes) }
+        };
+        let (true, Some(appendix)) = tokio::join!(has_len, appendix) else { return None };
         chunk::cut(&data.bytes, &range, &appendix, len).map(Chunk::of)
     }
 

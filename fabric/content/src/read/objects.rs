@@ -157,13 +157,21 @@ impl Objects {
     }
 
     /// Reads the start of a short range from disk, without the rest of its extent. `None`: only [`Self::find`] may have it.
-    pub(super) async fn excerpt(&self, object: &Object, wanted: &Range<u64>) -> Option<Segment> {
+    pub(super) async fn excerpt(
+        &self,
+        object: &Object,
+        wanted: &Range<u64>,
+        may_have_grown: bool,
+    ) -> Option<Segment> {
         let extent = self.with_extents(object, |extents| extents.at(wanted.start).cloned()).await??;
         let Range { start, end } = extent.range;
         let range =
             start.max(wanted.start - wanted.start % MIN_PAGE)..end.min(wanted.end.next_multiple_of(MIN_PAGE));
         let offsets = (range.start - start) as usize..(range.end - start) as usize;
-        let entry = self.loads.excerpt(extent.name(object).ok()?, offsets, (end - start) as usize).await?;
+        let entry = self
+            .loads
+            .excerpt(extent.name(object).ok()?, offsets, (end - start) as usize, may_have_grown)
+            .await?;
         Segment::of(entry, FetchedFrom::Disk, &range)
     }
 

@@ -270,7 +270,7 @@ impl Reader {
         let is_short = position < end && end - start <= MAX_SHORT;
         for object in candidates() {
             if found.is_none() && read.keep() == Keep::Disk && is_short {
-                found = Box::pin(objects.excerpt(object, &(position..end))).await;
+                found = Box::pin(objects.excerpt(object, &(position..end), read.is_framed())).await;
             }
             if found.is_none() && read.keep() == Keep::Disk {
                 found = Box::pin(objects.find(object, position)).await;
