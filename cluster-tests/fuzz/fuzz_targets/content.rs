@@ -32,6 +32,8 @@ fuzz_target!(|input: &[u8]| {
     _ = fabric_content::claim::decode_sources(input);
     assert!(span::Query::decode(input).ok().is_none_or(|query| !query.range.is_empty()));
     _ = span::Location::decode(input);
+    let entry = naming::Name::of([b"owners", &b"files"[..], b"a", input].map(naming::Component::generic));
+    _ = entry.map(|entry| fabric_content::pool::offer::Offer::parse(entry.as_name()));
     let object = Object { name: naming::Name::root(), length: 3 << 20 };
     if let Some(extent) =
         naming::NameRef::from_bytes(input).ok().and_then(|name| Extent::parse(&object, name))

@@ -4,6 +4,7 @@
 //! Neither an arbiter nor the directory takes part in a read.
 
 pub(crate) mod crowds;
+pub mod offer;
 
 use std::collections::HashMap;
 use std::ops::Range;

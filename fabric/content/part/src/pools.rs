@@ -1,6 +1,6 @@
 //! Applies the [`DiskPolicy`] of each origin, and keeps the members of its [pool](fabric_content::pool) up to date.
 //!
-//! A member publishes its capacity in the directory, as `/owners/SPACE/ORIGIN/OFFER`. Nodes of earlier releases publish none, and so own
+//! A member publishes its capacity in the directory, as an [`Offer`]. Nodes of earlier releases publish none, and so own
 //! nothing. Only one node has the section of a folder, so that node publishes the policy for the others.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -9,63 +9,28 @@ use std::time::Duration;
 
 use fabric_content::outside::DirectoryError;
 use fabric_content::pool::Members;
+use fabric_content::pool::offer::{Offer, ROOT};
 use fabric_content::topology::Zone;
 use fabric_content::{Content, Directory as _, Peers as _};
 use fabric_store::Store;
-use naming::{Component, Digest, Name, NameRef, NodeId};
+use naming::{Component, Digest, Name, NodeId};
 use naming_directory_client::client::Copy;
-use prost::Message;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::config::{Config, DiskPolicy, Place};
 use crate::neighbours::{Neighbours, copies};
 
-const ROOT: &[u8] = b"owners";
 /// The polling interval for this node's capacity and for the cached entries of the directory.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the directory may take to change this node's entries.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The last component of an entry.
-#[derive(Clone, Copy, PartialEq, Message)]
-struct Offer {
-    /// Makes the name unique. The directory lists only 64 nodes for one name.
-    #[prost(uint64, tag = "1")]
-    node: u64,
-    /// The run of the node. A later run may be of an earlier release.
-    #[prost(uint64, tag = "2")]
-    epoch: u64,
-    /// The bytes of its healthy drives. 0 if it owns nothing.
-    #[prost(uint64, tag = "3")]
-    capacity: u64,
-    /// [`DiskPolicy::pool`] of the node's folder.
-    #[prost(enumeration = "Zone", optional, tag = "4")]
-    pool: Option<i32>,
-    /// [`DiskPolicy::share`] of the node's folder.
-    #[prost(uint32, optional, tag = "5")]
-    share: Option<u32>,
-}
-
-impl Offer {
-    fn name(&self, prefix: &Name) -> Option<Name> {
-        let offer = self.encode_to_vec();
-        let parts = [Component::generic(ROOT)].into_iter().chain(prefix.as_name().components());
-        Name::of(parts.chain([Component::generic(&offer)])).ok()
-    }
-
-    /// Returns the prefix of the origin's objects, and the offer.
-    fn parse(entry: NameRef<'_>) -> Option<(Name, Self)> {
-        let offer = Self::decode(entry.components().nth(3)?.value()).ok()?;
-        Some((Name::of(entry.components().skip(1).take(2)).ok()?, offer))
-    }
-
-    /// Returns the policy of a folder, if the offer has one.
-    fn policy(&self) -> Option<DiskPolicy> {
-        let pool = self.pool.and_then(|zone| zone.try_into().ok());
-        let policy = DiskPolicy { pool, share: self.share.and_then(|share| share.try_into().ok()) };
-        (policy != DiskPolicy::default()).then_some(policy)
-    }
+/// Returns the policy of a folder, if the offer has one.
+fn folder_policy(offer: &Offer) -> Option<DiskPolicy> {
+    let pool = offer.pool.and_then(|zone| zone.try_into().ok());
+    let policy = DiskPolicy { pool, share: offer.share.and_then(|share| share.try_into().ok()) };
+    (policy != DiskPolicy::default()).then_some(policy)
 }
 
 /// An origin with a policy.
@@ -92,7 +57,7 @@ impl State {
     fn origins(&self, this: Option<NodeId>) -> BTreeMap<Name, Origin> {
         let others = self.offers.iter().filter(|(_, offer)| NodeId::new(offer.node) != this);
         let folders = others.filter_map(|(prefix, offer)| {
-            let policy = offer.policy()?;
+            let policy = folder_policy(offer)?;
             let label = prefix.as_name().components().last()?.value().escape_ascii().to_string();
             Some((prefix.clone(), Origin { label, policy, is_own_folder: false }))
         });
