@@ -9,7 +9,7 @@ use node_budget::Budget;
 use node_part::config::{File, Problem};
 use node_part::kind::{Shared, Wiring};
 use node_part::terminal::Escaped;
-use node_part::{BoxError, GRACE, Part, listen, systemd, tls};
+use node_part::{BoxError, GRACE, Part, listen, systemd, tls, watchdog};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -60,6 +60,8 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry, version: &'static str
         Arc::new(Reloader::new(options.config.clone(), file, problems, starter, registry, telemetry.log()));
 
     let runtime = Builder::new_multi_thread().worker_threads(default_threads()).enable_all().build()?;
+    runtime.spawn(watchdog::watch_runtime("main runtime"));
+    watchdog::start()?;
     runtime.spawn(calls.serve(Arc::clone(&reloader)));
     let explain =
         |serves: &[String]| mirrors.iter().for_each(|mirrors| mirrors.explain(serves, telemetry.format));

@@ -20,6 +20,7 @@
 //! | [`http`] | HTTP servers: who may connect, how many, and for how long |
 //! | [`tls`] | TLS to clients and to servers |
 //! | [`systemd`] | the service manager: the state of the node, and sockets that outlive a restart |
+//! | [`watchdog`] | has systemd restart a node with a stuck thread |
 //! | [`sampling`] | which requests are traced |
 //!
 //! Nothing here knows a protocol or another part.
@@ -39,6 +40,7 @@ pub mod status;
 pub mod systemd;
 pub mod terminal;
 pub mod tls;
+pub mod watchdog;
 
 use std::error::Error;
 use std::sync::Arc;

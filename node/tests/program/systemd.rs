@@ -41,6 +41,24 @@ fn systemd_learns_when_the_node_serves_and_when_it_stops() {
 }
 
 #[test]
+fn a_healthy_node_keeps_feeding_the_watchdog() {
+    let notify = fresh_directory().join("notify");
+    let systemd = UnixDatagram::bind(&notify).unwrap();
+    systemd.set_read_timeout(Some(DEADLINE)).unwrap();
+    let environment = format!("export NOTIFY_SOCKET={} WATCHDOG_USEC=5000000", notify.display());
+    let _node = Node::start_after(
+        &environment,
+        &["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"],
+        Stdio::inherit(),
+    );
+    let (mut message, mut fed) = ([0; 1024], 0);
+    while fed < 4 {
+        let length = systemd.recv(&mut message).unwrap();
+        fed += usize::from(&message[..length] == b"WATCHDOG=1");
+    }
+}
+
+#[test]
 fn a_start_that_fails_has_systemd_close_the_sockets() {
     let notify = fresh_directory().join("notify");
     let systemd = UnixDatagram::bind(&notify).unwrap();

@@ -153,6 +153,7 @@ impl Directory {
         let (fabric, shards) = (config.fabric, config.shards);
 
         let thread = Thread::spawn().map_err(OpenError::Thread)?;
+        thread.runtime().spawn(node_part::watchdog::watch_runtime("fabric"));
         let link = Link::open(node, None, others)?;
         let unconnected = fabric.clone().and_then(|fabric| {
             let _on = thread.enter();
