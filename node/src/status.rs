@@ -161,7 +161,7 @@ impl Registry {
         entries
             .into_iter()
             .map(describe)
-            .filter(|part| !part.serves.is_empty() || !part.troubles.is_empty())
+            .filter(|part| [&part.serves, &part.troubles, &part.faults].iter().any(|lines| !lines.is_empty()))
             .collect()
     }
 

@@ -172,7 +172,6 @@ impl Server {
 
 impl Part for Join {
     fn serves(&self) -> Vec<String> {
-        // The status leaves out a part that names nothing here, with its faults.
         vec![match (&self.server, self.renewal.config().role) {
             (Some(server), _) => format!("join {}", server.address),
             (None, Role::Issuer(issuer) | Role::Member(issuer)) => format!("certificates from {issuer}"),
