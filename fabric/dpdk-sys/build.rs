@@ -12,10 +12,11 @@ const FUNCTIONS: &[&str] = &[
     "rte_dev_probe",
     "rte_dev_remove",
     "rte_eal_init",
+    "rte_eth_allmulticast_enable",
     "rte_eth_dev_(adjust_nb_rx_tx_desc|close|configure|get_mtu|get_port_by_name|info_get|set_mtu|socket_id)",
     "rte_eth_dev_callback_register",
     "rte_eth_dev_rx_intr_(ctl_q_get_fd|disable|enable)",
-    "rte_eth_dev_(start|stop)",
+    "rte_eth_dev_(reset|start|stop)",
     "rte_eth_macaddr_get",
     "rte_eth_promiscuous_(enable|get)",
     "rte_eth_(rx|tx)_queue_setup",
@@ -27,10 +28,12 @@ const FUNCTIONS: &[&str] = &[
 const TYPES: &[&str] = &["rte_eth_(conf|dev_info|stats)", "rte_ether_addr"];
 const CONSTANTS: &[&str] = &[
     "FABRIC_.*",
+    "RTE_EAL_PMD_PATH",
     "RTE_ETHER_(CRC|HDR)_LEN",
     "RTE_ETH_NAME_MAX_LEN",
     "RTE_MAX_ETHPORTS",
     "RTE_PKTMBUF_HEADROOM",
+    "RTE_VER_(MONTH|YEAR)",
 ];
 /// Known by name only: they are used through pointers, and their definitions would pull in more.
 const INCOMPLETE: &[&str] = &["rte_device", "rte_mbuf", "rte_mempool"];

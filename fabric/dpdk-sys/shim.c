@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include <rte_branch_prediction.h>
+#include <rte_eth_bond_8023ad.h>
 #include <rte_prefetch.h>
 #include <rte_version.h>
 
@@ -161,6 +162,32 @@ int fabric_link_get(uint16_t port, struct fabric_link *link)
 	link->speed = state.link_speed;
 	link->up = state.link_status == RTE_ETH_LINK_UP;
 	return result;
+}
+
+#if RTE_VERSION >= RTE_VERSION_NUM(23, 11, 0, 0)
+#define MEMBER_INFO rte_eth_bond_8023ad_member_info
+#else
+#define MEMBER_INFO rte_eth_bond_8023ad_slave_info
+#endif
+
+int fabric_bond_is_distributing(uint16_t bond, uint16_t member)
+{
+	struct MEMBER_INFO info;
+	char name[32];
+	int result = -ENOTSUP;
+
+	/* The driver is a plug-in, which the binary must not need. Its ABI changes each November. */
+	snprintf(name, sizeof(name), "librte_net_bond.so.%d", RTE_VER_YEAR + (RTE_VER_MONTH == 11));
+	void *driver = dlopen(name, RTLD_LAZY | RTLD_NOLOAD);
+
+	if (driver) {
+		__typeof__(MEMBER_INFO) *describe = dlsym(driver, RTE_STR(MEMBER_INFO));
+
+		if (describe)
+			result = describe(bond, member, &info);
+		dlclose(driver);
+	}
+	return result < 0 ? result : (info.actor_state & STATE_DISTRIBUTING) != 0;
 }
 
 uint32_t fabric_lcore_id(void)

@@ -83,6 +83,10 @@ struct fabric_link {
 /* 0, or a negative errno. Does not wait for the link. */
 int fabric_link_get(uint16_t port, struct fabric_link *link);
 
+/* Returns 1 if LACP lets a member of a bond send, and 0 if it does not. A negative number: the bond has another mode, or the
+ * member has no link. */
+int fabric_bond_is_distributing(uint16_t bond, uint16_t member);
+
 /* UINT32_MAX in a thread that is not registered. */
 uint32_t fabric_lcore_id(void);
 uint64_t fabric_rdtsc(void);

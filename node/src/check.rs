@@ -77,6 +77,9 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     // clap requires one of them.
     let path = options.file.as_deref().or(options.config.as_deref()).unwrap_or(Path::new(""));
     let user = options.user.clone().or_else(|| Some(service::user_of(path)?.name));
+    if user.is_some() && !options.text_only {
+        fabric_switch::intercept::firewall::read_early();
+    }
     user.as_deref().map(service::become_user).transpose()?;
     let as_user = user.map(|user| format!(" (as the user {user})")).unwrap_or_default();
     let file = File::open(path).map_err(|error| format!("{error}{as_user}"))?;

@@ -26,6 +26,17 @@ groups:
           summary: "The part {{ $labels.part }} of node {{ $labels.instance }} serves with a fault, such as a failed cache disk."
           action: "`smartswitch status` on the host names it. Without its disk, a cache sends more requests to the origins."
 
+      - alert: SmartSwitchLinkDown
+        # A port that had no link for a day is not in use.
+        expr: >-
+          smartswitch_port_link_up == 0 and max_over_time(smartswitch_port_link_up[1d]) == 1
+          or smartswitch_port_inactive_members > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Port {{ $labels.port }} of node {{ $labels.instance }} has lost a link."
+          action: "`smartswitch status` on the host names it. Check the cable, and the port at its other end."
+
       - alert: SmartSwitchCacheDiskErrors
         expr: >-
           increase(smartswitch_content_disk_errors_total[1h]) > 0

@@ -46,6 +46,9 @@ tests:
       - {series: 'smartswitch_directory_voters{instance="b",shard="1"}', values: "2x90"}
       - {series: 'smartswitch_part_troubles{instance="b",part="hdfs"}', values: "1x90"}
       - {series: 'smartswitch_part_faults{instance="b",part="content"}', values: "1x90"}
+      - {series: 'smartswitch_port_link_up{instance="b",port="lost"}', values: "1x40 0x49"}
+      - {series: 'smartswitch_port_link_up{instance="b",port="unused"}', values: "0x90"}
+      - {series: 'smartswitch_port_inactive_members{instance="b",port="bond"}', values: "1x90"}
       - {series: 'smartswitch_content_disk_errors_total{instance="b"}', values: "0+1x90"}
       - {series: 'smartswitch_content_disk_damaged_chunks_total{instance="b"}', values: "0+1x90"}
       - {series: 'smartswitch_content_disk_index_resets_total{instance="c"}', values: "1x90"}
@@ -73,6 +76,7 @@ tests:
           - {labels: '{alertname="SmartSwitchNodeWaits"}', value: 1}
           - {labels: '{alertname="SmartSwitchPartWaits"}', value: 1}
           - {labels: '{alertname="SmartSwitchPartHasFault"}', value: 1}
+          - {labels: '{alertname="SmartSwitchLinkDown"}', value: 2}
           - {labels: '{alertname="SmartSwitchCacheDiskErrors"}', value: 1}
           - {labels: '{alertname="SmartSwitchCacheDiskDamaged"}', value: 2}
           - {labels: '{alertname="SmartSwitchCertificateFileExpires"}', value: 1}

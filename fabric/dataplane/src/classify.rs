@@ -13,12 +13,12 @@ const PORTS: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
 pub(crate) const PLAIN_IPV4: u8 = 0x45;
 pub(crate) const ICMP: u8 = 1;
 
-/// Two bitmaps over the slots of a burst. Only frames with IPv4 and without a VLAN tag have a bit set.
+/// Two bitmaps over the slots of a burst. Only frames with IPv4 have a bit set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Classes {
-    /// TCP and ICMP.
+    /// TCP and ICMP without a VLAN tag.
     pub(crate) not_udp: u64,
-    /// ICMP, TCP with a watched port, and TCP whose ports lie behind IPv4 options.
+    /// ICMP, TCP with a watched port, and TCP whose ports lie behind IPv4 options. They may have one 802.1Q tag.
     pub(crate) watched: u64,
 }
 
@@ -46,12 +46,14 @@ impl Classifier {
     /// Adds the frame in `slot` to its classes.
     #[inline]
     pub(crate) fn add(&self, classes: &mut Classes, slot: usize, frame: &[u8]) {
+        let is_tagged = frame.get(ETHER_TYPE..ETHER_TYPE + 2) == Some(&EtherType::VLAN.0.to_be_bytes());
+        let frame = if is_tagged { &frame[ethernet::TAG_LEN..] } else { frame };
         let Some(head) = frame.first_chunk::<{ PORTS + 4 }>() else { return };
         let word = |at: usize| u16::from_be_bytes([head[at], head[at + 1]]);
         let bit = |port: u16| self.bits[usize::from(port / 8)] >> (port % 8) & 1;
         if matches!(head[PROTOCOL], tcp::PROTOCOL | ICMP) && word(ETHER_TYPE) == EtherType::IPV4.0 {
             let has_ports = head[PROTOCOL] == tcp::PROTOCOL && head[ethernet::HEADER_LEN] == PLAIN_IPV4;
-            classes.not_udp |= 1 << slot;
+            classes.not_udp |= u64::from(!is_tagged) << slot;
             if !has_ports || bit(word(PORTS)) | bit(word(PORTS + 2)) != 0 {
                 classes.watched |= 1 << slot;
             }

@@ -59,7 +59,7 @@ impl<P: PacketBuf> Burst<P> {
     }
 
     /// Returns the slots with ICMP, or with TCP from or to one of the [watched ports](NetworkFunction::tcp_ports). TCP with IPv4 options
-    /// is always included. IPv6 and frames with a VLAN tag never are.
+    /// is always included. IPv6 and frames with two VLAN tags never are.
     pub fn watched(&self) -> impl Iterator<Item = usize> + use<P> {
         slots(self.classes.watched)
     }

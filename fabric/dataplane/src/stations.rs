@@ -11,7 +11,7 @@
 //! one second, between two loads of one reader. A writer that loses a race leaves the learning to the next frame.
 //! A station that is heard of again by the same port is written at most once a second.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::io::PortId;
@@ -222,6 +222,7 @@ pub struct Stations {
     buckets: Box<[Bucket]>,
     aging_seconds: u32,
     seed: u64,
+    has_topology_changed: AtomicBool,
 }
 
 impl Stations {
@@ -232,6 +233,7 @@ impl Stations {
             buckets: (0..buckets).map(|_| Bucket::default()).collect(),
             aging_seconds: config.aging.as_secs().min(u64::from(u32::MAX)) as u32,
             seed: config.seed,
+            has_topology_changed: false.into(),
         }
     }
 
@@ -246,8 +248,8 @@ impl Stations {
     }
 
     /// Makes `mac` in `vlan` a station that is always at `port`: it never moves, and is never forgotten. With
-    /// [`PortId::NONE`] it is the node itself, and frames to it that no function claims go nowhere. Meant for the
-    /// time before the workers run: one that learns the same station at the same moment may undo it.
+    /// [`PortId::NONE`] it is the node itself, and frames to it that no function claims go nowhere. A worker
+    /// that learns the same station at the same moment may undo it.
     ///
     /// # Errors
     /// [`NoRoomToPin`] if its bucket has none.
@@ -266,6 +268,34 @@ impl Stations {
                 return Ok(());
             }
         }
+    }
+
+    /// Forgets a station, also if it is pinned.
+    pub fn unpin(&self, vlan: u16, mac: MacAddr) {
+        let key = Key::new(vlan, mac.to_u64());
+        if let Some((way, value)) = self.bucket(key).look(key) {
+            self.bucket(key).empty(way, value);
+        }
+    }
+
+    /// Forgets the learned stations at the ports that `is_stale` selects, so that their frames are flooded. Reads the whole table.
+    pub fn flush(&self, is_stale: impl Fn(PortId) -> bool) {
+        for (bucket, way) in self.buckets.iter().flat_map(|bucket| (0..WAYS).map(move |way| (bucket, way))) {
+            if let Some((_, value)) =
+                bucket.read(way).filter(|(_, value)| !value.has(PINNED) && is_stale(value.port()))
+            {
+                bucket.empty(way, value);
+            }
+        }
+    }
+
+    /// Returns whether a BPDU has announced a topology change since the last call. The caller then [flushes](Self::flush) the table.
+    pub fn take_topology_change(&self) -> bool {
+        self.has_topology_changed.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_topology_change(&self) {
+        self.has_topology_changed.store(true, Ordering::Relaxed);
     }
 
     /// The addresses of all stations, in no order. Those that come or go meanwhile may be missing.

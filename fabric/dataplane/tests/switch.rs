@@ -36,8 +36,36 @@ fn groups_are_flooded() {
 }
 
 #[test]
+fn bpdus_are_flooded_and_tell_of_topology_changes() {
+    let mut rig = Rig::new(3);
+    for (kind, flags, is_change) in
+        [(0, 0x80, false), (0, 1, true), (2, 0x3c, false), (2, 0x3d, true), (0x80, 0, true)]
+    {
+        assert_eq!(rig.pass(0, &frame(A, MacAddr::BRIDGES, &[0x42, 0x42, 3, 0, 0, 0, kind, flags])).len(), 2);
+        assert_eq!(rig.stations.take_topology_change(), is_change);
+    }
+    assert_eq!(rig.pass(0, &frame(A, MacAddr([1, 0x80, 0xc2, 0, 0, 2]), b"lacp")), []);
+}
+
+#[test]
+fn a_flush_forgets_only_the_learned_stations_of_its_port() {
+    let mut rig = Rig::new(3);
+    rig.pass(0, &frame(A, B, b""));
+    rig.pass(1, &frame(B, A, b""));
+    rig.stations.pin(0, C, PortId(0)).unwrap();
+    rig.stations.flush(|port| port == PortId(0));
+    assert_eq!(
+        [A, B, C].map(|mac| rig.stations.find(0, mac, rig.now)),
+        [None, Some(PortId(1)), Some(PortId(0))]
+    );
+    rig.stations.unpin(0, C);
+    assert_eq!(rig.stations.find(0, C, rig.now), None);
+}
+
+#[test]
 fn bridge_protocols_are_not_forwarded() {
     let mut rig = Rig::new(2);
+    rig.worker.forward_bpdus(false);
     for last in 0..16 {
         assert_eq!(rig.pass(0, &frame(A, MacAddr([1, 0x80, 0xc2, 0, 0, last]), b"bpdu")), []);
     }

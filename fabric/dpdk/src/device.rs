@@ -5,8 +5,10 @@ use crate::events::{is_unbound, packet_files};
 use crate::guest::{self, Guest};
 use crate::interface::Interface;
 use crate::mempool::Mempool;
-use crate::port::{PortInfo, PortProblem, PortStatistics};
+use crate::port::{Member, PortInfo, PortProblem, PortStatistics};
 use crate::ports::PortsConfig;
+use crate::probe::{self, kernel_interface, queue_hint};
+use crate::reset;
 use crate::spec::{Bus, PortSpec};
 use crate::xdp_socket::UnboundSocket;
 use fabric_dpdk_sys as sys;
@@ -15,7 +17,6 @@ use std::ffi::{CStr, CString};
 use std::io::{self, Write as _};
 use std::mem;
 use std::os::fd::RawFd;
-use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// What a frame has besides its payload: Ethernet header, two VLAN tags, FCS.
@@ -23,21 +24,6 @@ const FRAME_OVERHEAD_BYTES: u32 = sys::RTE_ETHER_HDR_LEN + 2 * 4 + sys::RTE_ETHE
 
 /// Packets in each queue, unless the device wants another number.
 const DESCRIPTORS: u16 = 1024;
-
-/// The DPDK drivers that use a network interface of the kernel, each with the name of its argument for the number of queues.
-const ON_INTERFACES: [(&str, &str); 2] = [("net_af_packet", "qpairs"), ("net_af_xdp", "queue_count")];
-
-/// How to give a virtual device more queues.
-const QUEUE_HINTS: &[(&str, &str)] = &[
-    ("net_af_packet", "set qpairs= to the number of workers"),
-    (
-        "net_af_xdp",
-        "set queue_count= to the number of workers, and the interface's channels too (ethtool -L)",
-    ),
-    ("net_vhost", "set queues= to the number of workers"),
-    ("net_virtio_user", "set queues= to the number of workers"),
-    ("net_pcap", "give one rx_pcap= and tx_pcap= for each worker"),
-];
 
 /// The DPDK port numbers that are open. They make a [`Device`] the only one of its port, hence a queue that of one worker.
 /// Locked while devices come and go, which DPDK wants done one after another.
@@ -53,6 +39,8 @@ pub(crate) struct Device {
     port: u16,
     bus: Bus,
     info: PortInfo,
+    /// The NICs of a bond: their PCI addresses, and their numbers in DPDK.
+    members: Vec<(String, u16)>,
     /// The open files that tell of packets, by queue. Empty for network cards.
     files: Vec<Vec<RawFd>>,
     /// The other end of a `net_vhost` port.
@@ -70,7 +58,7 @@ pub(crate) struct Device {
 impl Device {
     /// Attaches, configures and starts the device.
     pub(crate) fn open(spec: &PortSpec, config: &PortsConfig) -> Result<Self, PortProblem> {
-        probe(spec, config.workers)?;
+        probe::device(spec, config.workers)?;
         let mut open = open_ports();
         // These libraries warn of much that does no harm. Their warnings are shown only if the port cannot be opened.
         // SAFETY: `OPEN` is locked, and the libraries run only while a device is opened or closed.
@@ -78,26 +66,33 @@ impl Device {
         let interface = kernel_interface(spec).and_then(|name| Interface::find(name).ok());
         let is_xdp = spec.vdev_driver() == Some("net_af_xdp");
         let earlier = packet_files(spec);
+        let members = spec.nics().into_iter().filter(|_| spec.is_bond());
+        let members = members
+            .map(|nic| Ok((nic.name().to_owned(), attach(&nic, &open)?)))
+            .collect::<Result<_, PortProblem>>()?;
         let port = attach(spec, &open)?;
-        open.insert(port);
         // From here on, dropping it undoes what was done.
         let mut device = Self {
             port,
             bus: spec.bus(),
             info: PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() },
             files: vec![Vec::new(); usize::from(config.workers)],
+            members,
             guest: None,
             xdp_pool: (is_xdp && spec.argument("shared_umem").is_none()).then_some(config.pool),
             is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
             interface,
             control: Mutex::new(()),
         };
+        open.extend(device.numbers());
         // `net_af_packet` opens the sockets of all queues at once, in their order.
         for (index, file) in packet_files(spec).difference(&earlier).enumerate() {
             device.files[index % usize::from(config.workers)].push(*file);
         }
+        let resets = Vec::from_iter(device.numbers().filter(|port| reset::is_due(*port)));
         let result = device.set_up(spec, config);
         if result.is_err() {
+            resets.into_iter().for_each(reset::request);
             // SAFETY: a C string, which nobody writes while `OPEN` is locked.
             _ = io::stderr().write_all(unsafe { CStr::from_ptr(sys::fabric_bpf_warnings()) }.to_bytes());
         }
@@ -106,12 +101,18 @@ impl Device {
         result.map(|()| device)
     }
 
-    /// Returns whether the device's interface is gone, or another interface has its name now.
+    /// Returns DPDK's numbers of the port and of its members.
+    fn numbers(&self) -> impl Iterator<Item = u16> {
+        self.members.iter().map(|(_, port)| *port).chain([self.port])
+    }
+
+    /// Returns whether the device needs a reset, its interface is gone, or another interface has that name now.
     pub(crate) fn is_lost(&self) -> bool {
-        self.interface.as_ref().is_some_and(|own| {
-            Interface::find(&own.name).is_ok_and(|found| found.index != own.index)
-                || self.files.iter().flatten().copied().any(is_unbound)
-        })
+        self.numbers().any(reset::is_due)
+            || self.interface.as_ref().is_some_and(|own| {
+                Interface::find(&own.name).is_ok_and(|found| found.index != own.index)
+                    || self.files.iter().flatten().copied().any(is_unbound)
+            })
     }
 
     /// DPDK's number of the port.
@@ -130,11 +131,32 @@ impl Device {
     }
 
     pub(crate) fn is_up(&self) -> bool {
+        if self.is_bond() {
+            return self.members().iter().any(|member| member.is_active);
+        }
+        self.has_link(self.port) && self.interface.as_ref().is_none_or(Interface::is_running)
+    }
+
+    #[inline]
+    pub(crate) fn is_bond(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    pub(crate) fn members(&self) -> Vec<Member> {
+        let describe = |(device, port): &(String, u16)| {
+            let has_link = self.has_link(*port);
+            // SAFETY: the bond is open, and this only reads its state.
+            let is_active = has_link && unsafe { sys::fabric_bond_is_distributing(self.port, *port) } != 0;
+            Member { device: device.clone(), has_link, is_active }
+        };
+        self.members.iter().map(describe).collect()
+    }
+
+    fn has_link(&self, port: u16) -> bool {
         let _control = self.control();
-        let mut link = sys::fabric_link { speed: u32::MAX, up: false };
+        let mut link = sys::fabric_link::default();
         // SAFETY: the port is open, and `link` is ours to write.
-        let returned = unsafe { sys::fabric_link_get(self.port, &mut link) };
-        returned == 0 && link.up && self.interface.as_ref().is_none_or(Interface::is_up)
+        unsafe { sys::fabric_link_get(port, &mut link) == 0 && link.up }
     }
 
     /// What DPDK counts; zeros if the driver does not.
@@ -163,10 +185,23 @@ impl Device {
     }
 
     fn set_up(&mut self, spec: &PortSpec, config: &PortsConfig) -> Result<(), PortProblem> {
+        // SAFETY: the ports are ours, and no worker has their queues yet.
+        self.numbers().try_for_each(|port| unsafe { reset::prepare(port) })?;
+        if self.is_bond() {
+            // A bond takes its members at its first configuration. Only then does it know its limits, and whether it has RSS.
+            // SAFETY: the port is ours and stopped, and DPDK copies the configuration.
+            step("add its members", unsafe {
+                sys::rte_eth_dev_configure(self.port, 1, 1, &Default::default())
+            })?;
+        }
         let device = self.describe()?;
         self.check(spec, &device, config)?;
         let mtu = config.mtu.filter(|mtu| !leaves_mtu_to_kernel(spec, &device, *mtu));
         let mut ethernet = ethernet_config(&device, config.workers, mtu);
+        if self.is_bond() {
+            // Fast free needs one pool, and LACPDUs come from the driver's own.
+            ethernet.txmode.offloads = 0;
+        }
         if spec.is_vhost() {
             spec.listens_at().into_iter().for_each(guest::remove_stale_socket);
             self.guest = Some(Guest::follow(self.port)?);
@@ -181,6 +216,11 @@ impl Device {
         // SAFETY: the port is ours.
         let promiscuous = unsafe { sys::rte_eth_promiscuous_enable(self.port) };
         unless_unsupported("receive frames to any address (promiscuous)", promiscuous)?;
+        if !spec.nics().is_empty() {
+            // The promiscuous mode of `iavf` is for unicast only. Drivers that refuse this call need none, or have neither mode.
+            // SAFETY: the port is ours.
+            unsafe { sys::rte_eth_allmulticast_enable(self.port) };
+        }
         // SAFETY: the port is ours, configured, and all its queues are set up.
         step("start it", unsafe { sys::rte_eth_dev_start(self.port) })?;
         if spec.is_vhost() {
@@ -300,17 +340,19 @@ impl Drop for Device {
         }
         // SAFETY: the port is ours, and nobody can poll its queues any more: whoever can, keeps the device from being dropped.
         // Stopping a port that was not started does nothing. Errors leave nothing to do.
-        unsafe {
-            sys::rte_eth_dev_stop(self.port);
-            sys::rte_eth_dev_close(self.port);
+        unsafe { sys::rte_eth_dev_stop(self.port) };
+        self.numbers().for_each(|port| _ = open.remove(&port));
+        if reset::is_due(self.port) {
+            return;
         }
+        // SAFETY: the port is ours and stopped.
+        unsafe { sys::rte_eth_dev_close(self.port) };
         if let (Bus::Vdev, Ok(description)) = (self.bus, description) {
             // SAFETY: the device was there before its port was closed, and only this removes it.
             unsafe { sys::rte_dev_remove(description.device) };
         }
         // SAFETY: the port is closed.
         unbound.into_iter().for_each(|socket| unsafe { socket.close() });
-        open.remove(&self.port);
     }
 }
 
@@ -319,35 +361,6 @@ pub(crate) const DEFAULT_MTU: u16 = 1500;
 
 /// What DPDK adds to an MTU to get a frame's length.
 const HEADER_AND_FCS_BYTES: u32 = 18;
-
-fn queue_hint(spec: &PortSpec) -> &'static str {
-    let hint = QUEUE_HINTS.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
-    hint.map_or("run fewer workers", |(_, hint)| hint)
-}
-
-/// Returns the name of the existing kernel interface that a device uses.
-pub(crate) fn kernel_interface(spec: &PortSpec) -> Option<&str> {
-    spec.interface().filter(|_| ON_INTERFACES.iter().any(|(driver, _)| spec.vdev_driver() == Some(driver)))
-}
-
-/// Finds the problems of a port that show without DPDK. Opens nothing: a running node may have the device.
-///
-/// # Errors
-/// If the card or the interface is missing, or the device is given fewer queues than there are `workers`.
-pub fn probe(spec: &PortSpec, workers: u16) -> Result<(), PortProblem> {
-    if spec.bus() == Bus::Pci && !Path::new("/sys/bus/pci/devices").join(spec.name()).exists() {
-        return Err(PortProblem::NoCard);
-    }
-    let driver = ON_INTERFACES.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
-    let Some(((_, queues), interface)) = driver.zip(spec.interface()) else { return Ok(()) };
-    Interface::find(interface).map_err(|_| PortProblem::NoInterface(interface.to_owned()))?;
-    match spec.argument(queues).unwrap_or("1").parse() {
-        Ok(offered) if offered < workers => {
-            Err(PortProblem::TooFewQueues { direction: "receive", offered, workers, hint: queue_hint(spec) })
-        }
-        _ => Ok(()),
-    }
-}
 
 /// Finds the device's port; makes the device if it is virtual or has not been probed yet.
 fn attach(spec: &PortSpec, open: &BTreeSet<u16>) -> Result<u16, PortProblem> {
@@ -391,6 +404,6 @@ pub(crate) fn step(step: &'static str, returned: i32) -> Result<(), PortProblem>
     Errno::check(returned).map(mem::drop).map_err(|errno| PortProblem::Step { step, errno })
 }
 
-fn unless_unsupported(what: &'static str, returned: i32) -> Result<(), PortProblem> {
+pub(crate) fn unless_unsupported(what: &'static str, returned: i32) -> Result<(), PortProblem> {
     if returned == -Errno::ENOTSUP.0 { Ok(()) } else { step(what, returned) }
 }

@@ -2,7 +2,7 @@
 
 use crate::errno::Errno;
 use crate::huge_pages::free_huge_pages_mib;
-use crate::spec::{Bus, PortSpec};
+use crate::spec::PortSpec;
 use fabric_dataplane::io::HugePages;
 use fabric_dpdk_sys as sys;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -61,7 +61,7 @@ impl EalOptions {
         arguments.extend(["-m".into(), self.memory_mib.to_string()]);
         let memory: &[&str] = if huge_pages { &["--in-memory"] } else { &["--no-huge", "--no-shconf"] };
         arguments.extend(memory.iter().copied().map(str::to_owned));
-        let pci: Vec<_> = self.ports.iter().filter(|spec| spec.bus() == Bus::Pci).collect();
+        let pci: Vec<_> = self.ports.iter().flat_map(PortSpec::nics).collect();
         if pci.is_empty() {
             arguments.push("--no-pci".into());
         }
@@ -132,6 +132,14 @@ impl Eal {
         sched_setaffinity(this_thread, &affinity).map_err(EalError::Affinity)?;
         started.map_err(|errno| EalError::Init { errno, command_line: arguments.join(" ") })?;
         Ok(Self(()))
+    }
+
+    /// Returns the EAL that the unit tests share.
+    #[cfg(test)]
+    pub(crate) fn of_tests() -> Self {
+        static EAL: std::sync::OnceLock<Eal> = std::sync::OnceLock::new();
+        let options = EalOptions { huge_pages: HugePages::Never, memory_mib: 64, ..EalOptions::default() };
+        *EAL.get_or_init(|| Self::init(&options).unwrap())
     }
 }
 

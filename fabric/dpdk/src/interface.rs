@@ -29,22 +29,53 @@ impl Interface {
 
     /// Returns whether the interface is set up. It may have no carrier.
     pub(crate) fn is_up(&self) -> bool {
+        self.has_flag(libc::IFF_UP)
+    }
+
+    /// Returns whether the interface is up, and has a carrier.
+    pub(crate) fn is_running(&self) -> bool {
+        self.has_flag(libc::IFF_RUNNING)
+    }
+
+    fn has_flag(&self, flag: i32) -> bool {
         let mut request = Request::new(&self.name);
         // SAFETY: this call follows no pointer in the request, and writes the flags.
         unsafe {
-            request.ask(libc::SIOCGIFFLAGS as _)
-                && i32::from(request.0.ifr_ifru.ifru_flags) & libc::IFF_UP != 0
+            request.ask(libc::SIOCGIFFLAGS as _) && i32::from(request.0.ifr_ifru.ifru_flags) & flag != 0
         }
+    }
+
+    /// Returns the number of queues that get packets, and their kind in the words of `ethtool -L`. `None` if the driver does not tell.
+    pub(crate) fn receive_queues(&self) -> Option<(u32, &'static str)> {
+        let mut channels = [GET_CHANNELS, 0, 0, 0, 0, 0, 0, 0, 0];
+        // SAFETY: this is a `struct ethtool_channels`.
+        let [.., rx, _, _, combined] = unsafe { self.ethtool(&mut channels) }.then_some(channels)?;
+        // `ethtool -X` may have left some queues without flows.
+        let mut table = vec![0; 2 + MAX_RSS_ENTRIES];
+        table[..2].copy_from_slice(&[GET_RSS_TABLE, MAX_RSS_ENTRIES as u32]);
+        // SAFETY: this is a `struct ethtool_rxfh_indir` with as many entries as it says.
+        let last = unsafe { self.ethtool(&mut table) }.then(|| table[2..].iter().max().copied()).flatten();
+        let queues = (rx + combined).min(last.map_or(u32::MAX, |last| last + 1));
+        Some((queues, if combined > 0 { "combined" } else { "rx" }))
+    }
+
+    /// Runs the ethtool command with which `data` begins. Returns whether it succeeded.
+    ///
+    /// # Safety
+    /// `data` consists of integers, and is as long as the command's struct.
+    unsafe fn ethtool<T>(&self, data: &mut [T]) -> bool {
+        let mut request = Request::new(&self.name);
+        request.0.ifr_ifru.ifru_data = data.as_mut_ptr().cast();
+        // SAFETY: the caller's promise.
+        unsafe { request.ask(libc::SIOCETHTOOL as _) }
     }
 
     /// Returns whether packets come from another kernel's memory and not from a wire. Their checksums may be unfinished.
     pub(crate) fn is_virtual(&self) -> bool {
         let mut info = [0_u8; DRIVER_INFO_BYTES];
         info[..4].copy_from_slice(&GET_DRIVER_INFO.to_ne_bytes());
-        let mut request = Request::new(&self.name);
-        request.0.ifr_ifru.ifru_data = info.as_mut_ptr().cast();
-        // SAFETY: the request points to as many bytes as this command writes.
-        let is_known = unsafe { request.ask(libc::SIOCETHTOOL as _) };
+        // SAFETY: `info` has as many bytes as this command writes.
+        let is_known = unsafe { self.ethtool(&mut info) };
         let driver = info[4..].split(|byte| *byte == 0).next().unwrap_or_default();
         !is_known || VIRTUAL_DRIVERS.iter().any(|name| name.as_bytes() == driver)
     }
@@ -135,6 +166,11 @@ const VIRTUAL_DRIVERS: [&str; 8] =
 // `ETHTOOL_GDRVINFO` and the size of `struct ethtool_drvinfo`, in which the driver's name follows the command.
 const GET_DRIVER_INFO: u32 = 3;
 const DRIVER_INFO_BYTES: usize = 196;
+
+// `ETHTOOL_GCHANNELS` and `ETHTOOL_GRXFHINDIR`.
+const GET_CHANNELS: u32 = 0x3c;
+const GET_RSS_TABLE: u32 = 0x38;
+const MAX_RSS_ENTRIES: usize = 4096;
 
 // Of `linux/netdev.h`.
 const GET_DEVICE: u8 = 1;

@@ -155,10 +155,7 @@ impl KernelProgram {
     }
 
     /// Writes an entry of a hash map.
-    ///
-    /// # Errors
-    /// If there is no such map, or it is full.
-    pub fn insert<const K: usize, const V: usize>(
+    fn insert<const K: usize, const V: usize>(
         &mut self,
         map: &'static str,
         key: [u8; K],
@@ -250,10 +247,16 @@ impl KernelProgram {
         let name = device.and_then(PortSpec::interface);
         let port = self.ports.iter().find(|port| Some(port.interface.name.as_str()) == name);
         let interface = port.map_or(u32::MAX, |port| port.interface.index);
-        let mut station = [0; 8];
-        station[..6].copy_from_slice(&mac.0);
-        station[6..].copy_from_slice(&vlan.to_ne_bytes());
-        self.insert("pinned", station, interface.to_ne_bytes())
+        self.insert("pinned", station_key(vlan, mac), interface.to_ne_bytes())
+    }
+
+    /// Lets a pinned station be heard on any port again.
+    ///
+    /// # Errors
+    /// If it is not pinned.
+    pub fn unpin(&mut self, vlan: u16, mac: MacAddr) -> Result<(), KernelError> {
+        let map = self.ebpf.map_mut("pinned").ok_or(KernelError::Missing("pinned"))?;
+        Ok(HashMap::<_, [u8; 8], [u8; 4]>::try_from(map)?.remove(&station_key(vlan, mac))?)
     }
 
     /// Returns the interfaces that the program runs on, and whether each takes frames that the kernel redirects. The other end of a virtual
@@ -298,6 +301,13 @@ impl KernelProgram {
 /// Returns the largest number of processors that the machine can have. A program has counters for each of them.
 pub fn processors() -> usize {
     aya::util::nr_cpus().unwrap_or(1)
+}
+
+fn station_key(vlan: u16, mac: MacAddr) -> [u8; 8] {
+    let mut key = [0; 8];
+    key[..6].copy_from_slice(&mac.0);
+    key[6..].copy_from_slice(&vlan.to_ne_bytes());
+    key
 }
 
 fn program(ebpf: &mut Ebpf) -> Result<&mut Xdp, KernelError> {

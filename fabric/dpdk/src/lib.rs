@@ -29,6 +29,8 @@
 //! | [`spec`] | what a configuration says about a port |
 //! | [`port`] | one device: its queues, capabilities, statistics |
 //! | [`ports`] | all devices of a node, and each worker's way to them |
+//! | [`probe`] | the problems of a port that show before DPDK starts |
+//! | `reset` | resets that drivers ask for |
 //! | [`worker_io`] | [`fabric_dataplane::io::PacketIo`] over one worker's queues |
 //! | `tap` | the port to the host's kernel |
 //! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone |
@@ -56,13 +58,14 @@ pub mod mbuf;
 pub mod mempool;
 pub mod port;
 pub mod ports;
+pub mod probe;
+mod reset;
 pub mod spec;
 mod tap;
 pub mod worker_io;
 mod xdp_socket;
 
 pub use clock::Clock;
-pub use device::probe as probe_port;
 pub use eal::{Eal, EalError, EalOptions};
 pub use errno::Errno;
 pub use events::{Doorbell, Events};
@@ -73,7 +76,7 @@ pub use kernel::{KernelError, KernelProgram, TrafficCounters};
 pub use lcore::{Lcore, LcoreError, LcoreThread};
 pub use mbuf::Mbuf;
 pub use mempool::{Mempool, PoolConfig, PoolError};
-pub use port::{PortError, PortInfo, PortProblem, PortStatistics};
+pub use port::{Member, PortError, PortInfo, PortProblem, PortStatistics};
 pub use ports::{Ports, PortsConfig};
 pub use spec::{Bus, PortSpec, SpecError};
 pub use worker_io::WorkerIo;

@@ -131,7 +131,7 @@ impl fmt::Debug for Mbuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Eal, EalOptions, HugePages, Mempool, PoolConfig};
+    use crate::{Eal, Mempool, PoolConfig};
 
     fn filled(pool: Mempool, len: usize, byte: u8) -> Mbuf {
         let mut packet = pool.allocate().unwrap();
@@ -156,8 +156,7 @@ mod tests {
 
     #[test]
     fn segments_become_one_if_they_fit() {
-        let options = EalOptions { huge_pages: HugePages::Never, memory_mib: 64, ..EalOptions::default() };
-        let eal = Eal::init(&options).unwrap();
+        let eal = Eal::of_tests();
         let pool = Mempool::create(eal, &PoolConfig { packets: 63, data_room_bytes: 1024 }).unwrap();
         let packet = joined(filled(pool, 1000, 1), filled(pool, 24, 2)).unwrap();
         assert_eq!(packet.bytes(), [[1; 1000].as_slice(), &[2; 24]].concat());

@@ -95,7 +95,15 @@ impl Mempool {
     ///
     /// # Errors
     /// [`PoolError`]
-    pub fn create(_eal: Eal, config: &PoolConfig) -> Result<Self, PoolError> {
+    pub fn create(eal: Eal, config: &PoolConfig) -> Result<Self, PoolError> {
+        Self::create_on(eal, config, None)
+    }
+
+    /// Makes a pool in the memory of a NUMA node, or of any.
+    ///
+    /// # Errors
+    /// [`PoolError`]
+    pub fn create_on(_eal: Eal, config: &PoolConfig, numa_node: Option<u16>) -> Result<Self, PoolError> {
         let most = u16::MAX - sys::RTE_PKTMBUF_HEADROOM as u16;
         let PoolConfig { packets, data_room_bytes } = *config;
         if data_room_bytes > most {
@@ -105,8 +113,16 @@ impl Mempool {
         let name = CString::new(format!("packets{number}")).expect("no NUL in it");
         let buffer = data_room_bytes + sys::RTE_PKTMBUF_HEADROOM as u16;
         // SAFETY: the EAL runs, and DPDK copies the name. -1: memory of any NUMA node.
-        let raw =
-            unsafe { sys::rte_pktmbuf_pool_create(name.as_ptr(), packets, config.cache(), 0, buffer, -1) };
+        let raw = unsafe {
+            sys::rte_pktmbuf_pool_create(
+                name.as_ptr(),
+                packets,
+                config.cache(),
+                0,
+                buffer,
+                numa_node.map_or(-1, i32::from),
+            )
+        };
         let raw = NonNull::new(raw).ok_or_else(|| {
             let mib = config.memory_mib();
             PoolError::Create { packets, data_room_bytes, mib, errno: Errno::last() }

@@ -17,6 +17,17 @@ pub struct PortInfo {
     pub promiscuous: bool,
 }
 
+/// A NIC of a bond.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its PCI address.
+    pub device: String,
+    /// Whether its link is up.
+    pub has_link: bool,
+    /// Whether it has a link, and LACP lets it carry traffic.
+    pub is_active: bool,
+}
+
 /// What a port counted since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PortStatistics {
@@ -133,8 +144,34 @@ pub enum PortProblem {
         /// What may help.
         hint: &'static str,
     },
+    /// Packets arrive in queues that no worker reads.
+    #[error(
+        "it receives in {queues} queues, and workers read only {workers}, so the flows of the others are lost; {remedy}"
+    )]
+    UnservedQueues {
+        /// Queues that get packets.
+        queues: u32,
+        /// The number of workers.
+        workers: u16,
+        /// The command or the setting that helps.
+        remedy: String,
+    },
+    /// DPDK lacks the driver of a virtual device.
+    #[error("DPDK's driver {0} is not installed; install the package librte-meta-net")]
+    NoDriver(String),
+    /// The kernel has not given a NIC to DPDK.
+    #[error("the NIC {nic} is bound to {driver}; run `driverctl set-override {nic} vfio-pci`")]
+    NotBound {
+        /// Its PCI address.
+        nic: String,
+        /// The kernel's driver.
+        driver: String,
+    },
+    /// The user may not open the IOMMU group of a NIC.
+    #[error("the node may not open {0}; give it to the node's group, as the package's udev rule does")]
+    NoAccess(String),
     /// The device cannot have this MTU.
-    #[error("an MTU of {wanted} is out of its range of {least} to {most}")]
+    #[error("an MTU of {wanted} is out of its range of {least} to {most}; change `mtu`")]
     Mtu {
         /// The MTU asked for.
         wanted: u16,

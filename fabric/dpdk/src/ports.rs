@@ -1,10 +1,11 @@
 //! All ports of a node, and their queues dealt out to the workers.
 
-use crate::device::{Device, kernel_interface};
+use crate::device::Device;
 use crate::eal::Eal;
 use crate::interface::Interface;
 use crate::mempool::Mempool;
-use crate::port::{PortError, PortInfo, PortProblem, PortStatistics};
+use crate::port::{Member, PortError, PortInfo, PortProblem, PortStatistics};
+use crate::probe::{self, kernel_interface};
 use crate::spec::PortSpec;
 use crate::tap::{Tap, TapQueue};
 use crate::worker_io::{Drops, Lane, Queue, WorkerIo};
@@ -168,8 +169,21 @@ impl Ports {
         })
     }
 
-    /// Returns whether a port's kernel interface was deleted or replaced. The port then has to be [closed](Self::close): a second call
-    /// may not say so again.
+    /// Returns the NICs of a bond. Other ports have none.
+    pub fn members(&self, port: PortId) -> Vec<Member> {
+        if let Some(Driver::Dpdk(device)) = self.driver(port) { device.members() } else { Vec::new() }
+    }
+
+    /// Checks a port again, because the queues of its interface may have changed.
+    ///
+    /// # Errors
+    /// As for [`probe::device`].
+    pub fn probe(&self, port: PortId) -> Result<(), PortProblem> {
+        probe::device(&self.0.config.specs[usize::from(port.0)], self.0.config.workers)
+    }
+
+    /// Returns whether a port needs a reset, or its kernel interface was deleted or replaced. The port then has to be
+    /// [closed](Self::close): a second call may not say so again.
     pub fn is_lost(&self, port: PortId) -> bool {
         self.driver(port).is_some_and(|driver| match driver {
             Driver::Dpdk(device) => device.is_lost(),
@@ -203,6 +217,7 @@ impl Ports {
             return Err(PortProblem::NoBuffers);
         }
         let interface = kernel_interface(spec).map(find_if_up).transpose()?;
+        self.probe(port)?;
         let driver = match (interface, failure) {
             (None, _) => Driver::open(spec, config)?,
             (Some(interface), Some((index, problem))) if index == interface.index => {

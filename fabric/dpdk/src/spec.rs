@@ -54,6 +54,38 @@ pub struct PortSpec {
 }
 
 impl PortSpec {
+    /// Returns the LACP bond of the NICs at these PCI addresses. It spreads flows by their addresses and ports.
+    ///
+    /// # Errors
+    /// The first member that is no PCI address.
+    pub fn bond<'a>(number: usize, members: impl IntoIterator<Item = &'a str>) -> Result<Self, &'a str> {
+        let key = if (sys::RTE_VER_YEAR, sys::RTE_VER_MONTH) >= (23, 11) { "member" } else { "slave" };
+        let argument = |member| pci_address(member).map(|address| format!(",{key}={address}")).ok_or(member);
+        let (name, members) = (
+            format!("net_bonding{number}"),
+            members.into_iter().map(argument).collect::<Result<String, _>>()?,
+        );
+        Ok(Self {
+            device_string: format!("{name},mode=4,xmit_policy=l34{members}"),
+            name_len: name.len(),
+            bus: Bus::Vdev,
+        })
+    }
+
+    /// Whether the device is of DPDK's bonding driver.
+    pub fn is_bond(&self) -> bool {
+        self.name().starts_with("net_bonding")
+    }
+
+    /// Returns the PCI devices that the port drives: itself, or the members of a bond.
+    pub fn nics(&self) -> Vec<Self> {
+        if self.bus == Bus::Pci {
+            return vec![self.clone()];
+        }
+        let members = self.arguments().filter(|(key, _)| self.is_bond() && ["slave", "member"].contains(key));
+        members.filter_map(|(_, member)| parse(&pci_address(member)?).ok()).collect()
+    }
+
     /// The device's name: its full PCI address, or driver and number.
     pub fn name(&self) -> &str {
         &self.device_string[..self.name_len]
@@ -87,7 +119,7 @@ impl PortSpec {
         self.name().starts_with("net_vhost")
     }
 
-    /// Whether the device is this crate's port to the host's kernel: `net_host0,iface=NAME,mac=ADDRESS`.
+    /// Whether the device is this crate's port to the host's kernel: `net_host0,iface=NAME,mac=ADDRESS`, perhaps with `vlan=ID`.
     pub fn is_host(&self) -> bool {
         self.vdev_driver() == Some("net_host")
     }
@@ -100,9 +132,11 @@ impl PortSpec {
 
     /// The value of an argument.
     pub fn argument(&self, key: &str) -> Option<&str> {
-        let mut arguments =
-            self.device_string.split(',').skip(1).filter_map(|argument| argument.split_once('='));
-        arguments.find(|(name, _)| *name == key).map(|(_, value)| value)
+        self.arguments().find(|(name, _)| *name == key).map(|(_, value)| value)
+    }
+
+    fn arguments(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.device_string.split(',').skip(1).filter_map(|argument| argument.split_once('='))
     }
 }
 
@@ -307,6 +341,14 @@ mod tests {
             assert_eq!((spec.name(), spec.bus(), spec.vdev_driver()), (name, Bus::Vdev, Some(driver)));
             assert_eq!((spec.device_string(), spec.to_string().as_str()), (text, text));
         }
+    }
+
+    #[test]
+    fn a_bond_drives_its_members() {
+        let bond = PortSpec::bond(2, ["03:00.0", "0000:03:00.1"]).unwrap();
+        assert_eq!(parsed(bond.device_string()), bond);
+        assert_eq!(bond.nics(), ["0000:03:00.0", "0000:03:00.1"].map(parsed));
+        assert_eq!(PortSpec::bond(0, ["03:00.0", "eth1"]), Err("eth1"));
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! The port to the host's kernel: a TAP interface with segmentation offload, and one queue for each worker.
 //!
 //! The kernel hands over up to 64 KiB of TCP or UDP with one system call, and the worker cuts them into frames. DPDK's `net_tap` takes
-//! a system call and a signal for each frame.
+//! a system call and a signal for each frame. In the other direction, the worker joins the TCP segments of a burst.
+//!
+//! With a VLAN, the TAP is an access port: the kernel gets only the frames of that VLAN, and never sees the tag.
 
 use std::fs::File;
 use std::io::{IoSlice, Read as _, Write as _};
@@ -12,8 +14,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use fabric_dataplane::io::{BURST, PacketBuf as _, Packets, PortId};
-use fabric_dataplane::packet::MacAddr;
-use fabric_dataplane::packet::offload::{HEADER_LEN, Offloaded};
+use fabric_dataplane::packet::offload::{Coalesced, Offloaded};
+use fabric_dataplane::packet::{MacAddr, ethernet};
 use fabric_dataplane::time::Nanos;
 use nix::libc;
 
@@ -37,6 +39,7 @@ const SILENCE_PER_PAUSE: u64 = 8;
 pub(crate) struct Tap {
     pub(crate) info: PortInfo,
     interface: Interface,
+    vlan: Option<u16>,
     queues: Vec<(File, Counters)>,
 }
 
@@ -61,6 +64,11 @@ impl Tap {
         let failed = |error: io::Error| PortProblem::NoTap(error.to_string());
         let mac = spec.argument("mac").unwrap_or_default().parse::<MacAddr>();
         let mac = mac.map_err(|error| PortProblem::NoTap(error.to_string()))?;
+        let vlan = spec
+            .argument("vlan")
+            .map(str::parse::<u16>)
+            .transpose()
+            .map_err(|error| PortProblem::NoTap(error.to_string()))?;
         let queues = (0..config.workers).map(|_| Ok((open_queue(name, mac)?, Counters::default())));
         let queues = queues.collect::<io::Result<_>>().map_err(failed)?;
         let interface = Interface::find(name).map_err(failed)?;
@@ -68,6 +76,7 @@ impl Tap {
         Ok(Self {
             info: PortInfo { name, mac: mac.0, mtu, queues: config.workers, promiscuous: true },
             interface,
+            vlan,
             queues,
         })
     }
@@ -180,7 +189,9 @@ impl TapQueue {
                 continue;
             };
             let end = packet.frames().min(first + into.remaining_capacity());
-            into.extend((first..end).filter_map(|index| cut(&packet, index, port, pool, counters)));
+            into.extend(
+                (first..end).filter_map(|index| cut(&packet, index, self.tap.vlan, port, pool, counters)),
+            );
             self.unfinished = (end < packet.frames()).then_some((len, end));
             if into.is_full() {
                 return;
@@ -191,16 +202,28 @@ impl TapQueue {
     /// Hands the packets to the kernel, and frees them. Returns how many it did not take.
     pub(crate) fn transmit(&mut self, now: Nanos, packets: &mut Packets<Mbuf>) -> usize {
         let (mut file, counters) = (&self.tap.queues[self.queue].0, &self.tap.queues[self.queue].1);
-        let mut refused = 0;
-        for packet in packets.drain(..) {
-            if file.write_vectored(&[IoSlice::new(&[0; HEADER_LEN]), IoSlice::new(packet.bytes())]).is_ok() {
-                counters.tx_packets.add(1);
-                counters.tx_bytes.add(packet.bytes().len() as u64);
-            } else {
-                counters.tx_errors.add(1);
-                refused += 1;
+        let (mut rest, mut refused) = (&packets[..], 0);
+        while let [first, following @ ..] = rest {
+            let Some(packet) =
+                Coalesced::new(first.bytes(), following.iter().map(Mbuf::bytes), self.tap.vlan)
+            else {
+                rest = following;
+                continue;
+            };
+            let (frames, mut slices) = (&rest[..packet.frames], [IoSlice::new(&packet.headers); BURST + 1]);
+            for (slice, frame) in slices[1..].iter_mut().zip(frames) {
+                *slice = IoSlice::new(&frame.bytes()[packet.payload..]);
             }
+            if file.write_vectored(&slices[..=frames.len()]).is_ok() {
+                counters.tx_packets.add(frames.len() as u64);
+                counters.tx_bytes.add(frames.iter().map(|frame| frame.bytes().len() as u64).sum());
+            } else {
+                counters.tx_errors.add(frames.len() as u64);
+                refused += frames.len();
+            }
+            rest = &rest[frames.len()..];
         }
+        packets.clear();
         // The kernel often answers at once.
         (self.last_packet, self.next_read) = (now, now);
         refused
@@ -211,6 +234,7 @@ impl TapQueue {
 fn cut(
     packet: &Offloaded<'_>,
     index: usize,
+    vlan: Option<u16>,
     port: PortId,
     pool: Mempool,
     counters: &Counters,
@@ -219,9 +243,13 @@ fn cut(
         counters.rx_no_mbuf.add(1);
         return None;
     };
-    let len = packet.frame_len(index);
+    let tag_len = vlan.map_or(0, |_| ethernet::TAG_LEN);
+    let len = tag_len + packet.frame_len(index);
     frame.set_len(len).inspect_err(|_| counters.rx_too_long.add(1)).ok()?;
-    packet.write(index, frame.bytes_mut());
+    packet.write(index, &mut frame.bytes_mut()[tag_len..]);
+    if let Some(vlan) = vlan {
+        ethernet::insert_tag(frame.bytes_mut(), vlan);
+    }
     frame.set_ingress(port);
     counters.rx_packets.add(1);
     counters.rx_bytes.add(len as u64);

@@ -206,6 +206,11 @@ impl PacketIo for WorkerIo {
             Queue::Host(tap) => return tap.receive(port, self.pool, self.now, into),
             Queue::Closed => return,
         };
+        if device.is_bond() {
+            // The driver sends its LACPDUs only during a transmit, so an idle bond needs empty ones.
+            // SAFETY: the port is open as long as `self` is, and the queue is only ours. No packet is read.
+            unsafe { sys::fabric_offer(device.number(), self.queue, into.as_mut_ptr().cast(), 0) };
+        }
         let (len, room) = (into.len(), into.remaining_capacity() as u16);
         if room == 0 {
             return;

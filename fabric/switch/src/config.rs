@@ -1,4 +1,6 @@
-//! `[dataplane]`: ports, cores and memory of the packet path. And `address`, `mac` and `gateway` of `[node]`.
+//! `[dataplane]`: ports, cores and memory of the packet path. And `address`, `mac`, `vlan` and `gateway` of `[node]`.
+
+mod port;
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -8,14 +10,11 @@ use fabric_dataplane::io::HugePages;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::worker::{Idle, MAX_EMITTED};
 use ipnet::Ipv4Net;
-use node_part::config::values::{integer, name};
+use node_part::config::values::integer;
 use node_part::config::{Document, Located, Reader, Span};
 
 use crate::external::{self, FunctionConfig};
-use crate::socket;
 
-const DEVICE: &str = "give a PCI address such as \"0000:03:00.0\"; a kernel interface such as eth1 is \
-                      \"net_af_xdp0,iface=eth1\"";
 /// Packets in a worker's queues of one port at most. `net_af_xdp` has the most: 2048 to be filled, and about as many on their way
 /// out.
 const QUEUED_PACKETS: usize = 4096;
@@ -47,6 +46,8 @@ pub struct Config {
     pub stations: usize,
     /// How long the switch remembers a silent station.
     pub station_age: Duration,
+    /// Whether the BPDUs of spanning tree protocols are flooded.
+    pub forward_bpdus: bool,
     /// Whether the kernel handles packets before the workers, on the ports where it can.
     pub kernel_path: KernelPath,
     /// Name of the TAP interface to the host's kernel.
@@ -101,7 +102,12 @@ impl fmt::Debug for Places {
 impl Config {
     /// Reads the packet path; `None` without `[dataplane]`.
     pub fn read(document: &Document<'_>) -> Option<Self> {
+        let vlan = document.table("node").and_then(|mut table| table.integer("vlan", 1..=4094));
         let Some(mut table) = document.table("dataplane") else {
+            if let Some(vlan) = vlan {
+                let remedy = "add [dataplane], or use a VLAN interface of Linux";
+                document.error(&vlan.span, "`vlan` in [node] needs the packet path", remedy);
+            }
             // Reports functions that lack the packet path.
             external::config::read(document, Vec::new());
             gateway(document, None);
@@ -124,7 +130,7 @@ impl Config {
         let mut config = Self {
             address,
             mac,
-            vlan: None,
+            vlan: vlan.map(|vlan| vlan.value as u16),
             gateway: gateway(document, host_interface.as_ref().and(address)),
             cores,
             huge_pages,
@@ -134,6 +140,7 @@ impl Config {
             idle,
             stations: integer(&mut table, "stations", 16..=1 << 24, 16_384) as usize,
             station_age: Duration::from_secs(integer(&mut table, "station_age_s", 1..=86_400, 300)),
+            forward_bpdus: table.boolean("forward_bpdus").is_none_or(|key| key.value),
             kernel_path: kernel_path.unwrap_or_default(),
             host_interface,
             ports: Vec::new(),
@@ -146,7 +153,7 @@ impl Config {
         };
         let mut sockets = Vec::new();
         for port in table.tables("port", "[[dataplane.port]]") {
-            config.ports.extend(self::port(port, &config, &mut sockets));
+            config.ports.extend(port::read(port, &config, &mut sockets));
         }
         config.functions = external::config::read(document, sockets);
         #[cfg(feature = "dpdk")]
@@ -155,7 +162,7 @@ impl Config {
             table.error(
                 &table.span,
                 message,
-                "remove some; `host_interface` and each function with a `socket` count too",
+                "remove some; `host_interface`, each NIC of a bond and each function with a `socket` count too",
             );
         }
         if config.ports.is_empty() {
@@ -185,10 +192,11 @@ impl Config {
         u32::try_from(self.cores.len() * of_each).unwrap_or(u32::MAX)
     }
 
-    /// Returns the number of all ports, with those of the host and of external functions.
+    /// Returns the number of all ports, with the members of bonds, and those of the host and of external functions.
     fn port_count(&self) -> usize {
         let functions = self.functions.iter().filter(|function| function.socket.is_some());
-        self.ports.len() + usize::from(self.host_interface.is_some()) + functions.count()
+        let ports: usize = self.ports.iter().map(|port| port::device_names(&port.device).len()).sum();
+        ports + usize::from(self.host_interface.is_some()) + functions.count()
     }
 }
 
@@ -282,74 +290,4 @@ fn interface(table: &mut Reader<'_, '_>) -> Option<String> {
         return None;
     }
     Some(name.value)
-}
-
-fn port(mut table: Reader<'_, '_>, config: &Config, sockets: &mut Vec<String>) -> Option<Port> {
-    let (others, workers) = (&config.ports, config.cores.len());
-    let name = name(&mut table);
-    let name = table.required("name", "\"sw1\"", name);
-    let device = table.text("device");
-    if let Some(device) = &device {
-        sockets.extend(check_device(&table, device, workers));
-    }
-    let vm = socket::read(&mut table, "vm", sockets);
-    if let (Some(_), Some(vm)) = (&device, &vm) {
-        table.error(&vm.span, "the port has both `device` and `vm`", "remove one of them");
-    }
-    let vm = vm.map(|vm| Located { value: socket::device("vm", others.len(), &vm.value, workers), ..vm });
-    let device = table.required("device", "\"net_af_xdp0,iface=sw1\"", device.or(vm));
-    table.finish_with(|table| {
-        let (name, device) = (name?, device?);
-        for other in others {
-            if other.name == name.value {
-                let message = format!("two ports are called `{}`", name.value);
-                table.error(&name.span, message, "give each its own name");
-            }
-            let device_name = device_name(&device.value);
-            if self::device_name(&other.device) == device_name {
-                let message = format!("port `{}` already has the device `{device_name}`", other.name);
-                let remedy = "give each port its own device; virtual ones differ in their number, as net_af_xdp0 and net_af_xdp1";
-                table.error(&device.span, message, remedy);
-            }
-        }
-        Some(Port { name: name.value, device: device.value })
-    })
-}
-
-/// Returns a device's name without its arguments: `net_af_xdp0` for `net_af_xdp0,iface=eth1`.
-fn device_name(device: &str) -> &str {
-    device.split_once(',').map_or(device, |(name, _)| name).trim()
-}
-
-/// Reports the problems of a device. Returns its socket if it is of `net_vhost`.
-#[cfg(feature = "dpdk")]
-fn check_device(table: &Reader<'_, '_>, device: &Located<String>, workers: usize) -> Option<String> {
-    use nix::unistd::AccessFlags;
-
-    let is_vhost = device.value.trim_start().starts_with("net_vhost");
-    let remedy = if is_vhost { "write `vm = \"/path/of/the/socket\"` in place of `device`" } else { DEVICE };
-    let refuse = |reason: &dyn fmt::Display| {
-        table.error(&device.span, format!("`device` in [[dataplane.port]]: {reason}"), remedy)
-    };
-    let spec =
-        device.value.parse::<fabric_dpdk::PortSpec>().inspect_err(|error| refuse(&error.reason)).ok()?;
-    if !is_vhost {
-        table.probe("device", move || fabric_dpdk::probe_port(&spec, workers as u16));
-        return None;
-    }
-    if !spec.argument("queues").unwrap_or("1").parse().is_ok_and(|queues: usize| queues >= workers) {
-        refuse(&format_args!("it needs queues={workers}, one for each worker"));
-    }
-    if let Some(path) = spec.listens_at() {
-        socket::probe_folder(table, "device", path, AccessFlags::W_OK | AccessFlags::X_OK);
-    }
-    spec.interface().map(str::to_owned)
-}
-
-#[cfg(not(feature = "dpdk"))]
-fn check_device(table: &Reader<'_, '_>, device: &Located<String>, _workers: usize) -> Option<String> {
-    if device.value.trim().is_empty() {
-        table.error(&device.span, "`device` in [[dataplane.port]]: the name is missing", DEVICE);
-    }
-    None
 }

@@ -3,12 +3,12 @@
 use std::sync::atomic::AtomicU64;
 
 use fabric_dataplane::io::PortId;
-use fabric_dataplane::packet::MacAddr;
 use fabric_dpdk::{KernelError, KernelProgram, PortSpec, Ports, TrafficCounters};
 
 use crate::config::{Config, KernelPath};
 use crate::external;
 use crate::path::StartError;
+use crate::pins::Pinned;
 
 /// The program on its ports. It is to be dropped after the workers have stopped: without it they get no packets.
 pub(crate) struct Kernel {
@@ -21,7 +21,7 @@ pub(crate) struct Kernel {
     /// Interfaces that took no redirected frames when they were last checked.
     refused: Vec<String>,
     /// The stations that are always at one port, with their VLANs.
-    pins: Vec<(u16, MacAddr, PortId)>,
+    pins: Pinned,
 }
 
 /// Runs `program` on the ports that can run it. Returns `None` if it fails, and workers can do its work.
@@ -29,7 +29,7 @@ pub(crate) fn attach(
     program: KernelProgram,
     ports: &Ports,
     names: &[(String, PortSpec)],
-    pins: &[(u16, MacAddr, PortId)],
+    pins: &Pinned,
     config: &Config,
 ) -> Result<Option<Kernel>, StartError> {
     let mut kernel = match Kernel::new(program, names, pins, config) {
@@ -56,14 +56,14 @@ impl Kernel {
     fn new(
         program: KernelProgram,
         names: &[(String, PortSpec)],
-        pins: &[(u16, MacAddr, PortId)],
+        pins: &Pinned,
         config: &Config,
     ) -> Result<Self, KernelError> {
         let (traffic, rules) = (program.traffic()?, program.memory("rules")?);
         external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
         let is_required = config.kernel_path == KernelPath::Require;
         let mut kernel =
-            Self { program, traffic, rules, is_required, refused: Vec::new(), pins: pins.to_vec() };
+            Self { program, traffic, rules, is_required, refused: Vec::new(), pins: pins.clone() };
         // If the map is too small, this fails while all ports still have the program of DPDK.
         kernel.pin_stations(names)?;
         Ok(kernel)
@@ -101,8 +101,23 @@ impl Kernel {
         }
     }
 
+    /// Replaces the pinned stations, if they have changed.
+    pub(crate) fn set_pins(&mut self, pins: &Pinned, names: &[(String, PortSpec)]) {
+        if self.pins == *pins {
+            return;
+        }
+        let before = std::mem::replace(&mut self.pins, pins.clone());
+        before
+            .keys()
+            .filter(|station| !pins.contains_key(station))
+            .for_each(|(vlan, mac)| _ = self.program.unpin(*vlan, *mac));
+        if let Err(error) = self.pin_stations(names) {
+            tracing::warn!(%error, "the XDP program does not bind all servers to their ports; restart the node");
+        }
+    }
+
     fn pin_stations(&mut self, names: &[(String, PortSpec)]) -> Result<(), KernelError> {
-        self.pins.iter().try_for_each(|(vlan, mac, port)| {
+        self.pins.iter().try_for_each(|((vlan, mac), port)| {
             self.program.pin(*vlan, *mac, names.get(usize::from(port.0)).map(|(_, device)| device))
         })
     }

@@ -6,11 +6,13 @@
 //! | module | what it has |
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
-//! | [`config`] | `[dataplane]`, and `address`, `mac` and `gateway` of `[node]` |
+//! | [`config`] | `[dataplane]`, and `address`, `mac`, `vlan` and `gateway` of `[node]` |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | [`intercept`] | hands connections to real servers to the node's own parts, also on a Linux bridge or router |
 //! | `programs` | runs `ip` and `nft` |
+//! | `rights` | the capabilities and drop-ins of the service, for `check` |
+//! | `links`, `pins` | follow the links of the ports, and the stations that are bound to a port (feature `dpdk`) |
 //! | `socket` | the sockets of virtual machines and external functions |
 //! | `supervisor` | opens ports again whose interfaces were created anew, and names the ports' troubles (feature `dpdk`) |
 //! | [`status`] | workers, ports and functions for the status |
@@ -26,8 +28,13 @@ pub mod intercept;
 mod kernel;
 pub mod kind;
 #[cfg(feature = "dpdk")]
+mod links;
+#[cfg(feature = "dpdk")]
 mod path;
+#[cfg(feature = "dpdk")]
+mod pins;
 mod programs;
+mod rights;
 mod socket;
 pub mod status;
 #[cfg(feature = "dpdk")]
@@ -76,7 +83,8 @@ pub trait Functions: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the stations whose port the configuration names. No other port can claim their MAC address.
+    /// Returns the stations whose port the configuration names. No other port can claim their MAC address. Called
+    /// several times a second, so a reload can change them.
     fn stations(&self) -> Vec<Station> {
         Vec::new()
     }
@@ -167,19 +175,6 @@ impl KernelProgram {
     /// # Errors
     /// Never.
     pub fn memory(&self, _map: &'static str) -> Result<&'static [std::sync::atomic::AtomicU64], KernelError> {
-        match self.0 {}
-    }
-
-    /// Writes an entry of a hash map.
-    ///
-    /// # Errors
-    /// Never.
-    pub fn insert<const K: usize, const V: usize>(
-        &mut self,
-        _map: &'static str,
-        _key: [u8; K],
-        _value: [u8; V],
-    ) -> Result<(), KernelError> {
         match self.0 {}
     }
 }

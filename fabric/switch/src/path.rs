@@ -15,17 +15,17 @@ use std::time::Duration;
 use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::io::PortId;
-use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::stations::{NoRoomToPin, Stations, StationsConfig};
 use fabric_dataplane::visit::{Chain, Function};
 use fabric_dataplane::worker::{Idle, Mailboxes, Worker};
 use fabric_dpdk::spec::SpecError;
 use fabric_dpdk::{
     Doorbell, Eal, EalError, EalOptions, KernelError, LcoreError, LcoreThread, Mempool, PoolConfig,
-    PoolError, PortError, PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore,
+    PoolError, PortError, PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
 };
 
 use crate::host::Host;
+use crate::pins::Pins;
 use crate::programs::IpError;
 use crate::supervisor::Supervisor;
 use crate::worker::{self, Activity, Sleep, Wake};
@@ -54,8 +54,8 @@ pub enum StartError {
     Lcore(#[from] LcoreError),
     #[error("workers cannot wait for packets: {0}")]
     Events(#[source] io::Error),
-    #[error("station {mac} cannot be pinned to its port: {reason}")]
-    Pin { mac: String, reason: String },
+    #[error(transparent)]
+    Pin(#[from] NoRoomToPin),
     #[error(transparent)]
     Host(#[from] IpError),
     #[error("`kernel_path`: {0}")]
@@ -74,6 +74,8 @@ pub struct Switch {
     pub(crate) traffic: Option<TrafficCounters>,
     /// Name and device of each port, by id.
     pub(crate) names: Vec<(String, PortSpec)>,
+    /// The weaknesses of the NICs, for the status.
+    pub(crate) notes: Vec<String>,
     pub(crate) stations: Arc<Stations>,
     pub(crate) workers: Vec<RunningWorker>,
     pub(crate) counters: Vec<CounterSet>,
@@ -116,33 +118,30 @@ impl Switch {
             memory_mib: config.memory_mib.max(buffers.memory_mib() + 64),
             ..EalOptions::for_ports(&specs)
         })?;
-        let pool = Mempool::create(eal, &buffers)?;
+        let pool = create_pool(eal, &buffers, &specs)?;
         let clock = fabric_dpdk::Clock::start();
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
         opening.mtu = Some(config.mtu);
         let (ports, ios) = Ports::open(eal, &opening)?;
-        let pins = pins(&config, &functions);
-        let program = functions.iter().find_map(|functions| functions.kernel_program());
-        let kernel = program.map(|program| kernel::attach(program, &ports, &names, &pins, &config));
-        let kernel = kernel.transpose()?.flatten();
-        let host =
-            Host::new(&config, functions.iter().flat_map(|functions| functions.host_addresses()).collect());
-        host.iter().try_for_each(Host::configure)?;
         let stations = Arc::new(Stations::new(StationsConfig {
             capacity: config.stations,
             aging: config.station_age,
             seed: RandomState::new().hash_one(0),
         }));
-        for (vlan, mac, port) in &pins {
-            let failed =
-                |reason: NoRoomToPin| StartError::Pin { mac: mac.to_string(), reason: reason.to_string() };
-            stations.pin(*vlan, *mac, *port).map_err(failed)?;
-        }
+        let mut pins = Pins::new(&config, &functions);
+        pins.apply(&stations)?;
+        let program = functions.iter().find_map(|functions| functions.kernel_program());
+        let kernel = program.map(|program| kernel::attach(program, &ports, &names, &pins.current, &config));
+        let kernel = kernel.transpose()?.flatten();
+        let host =
+            Host::new(&config, functions.iter().flat_map(|functions| functions.host_addresses()).collect());
+        host.iter().try_for_each(Host::configure)?;
         functions.iter().for_each(|functions| functions.maintain(clock.now()));
         let chain = chain(&config);
         let external =
             chain.iter().flat_map(|chain| &chain.functions).map(|function| function.counters.clone());
         let mut switch = Self {
+            notes: nic_notes(&ports, &names, &config.cores),
             clock,
             ports,
             traffic: kernel.as_ref().map(|kernel| kernel.traffic),
@@ -166,7 +165,7 @@ impl Switch {
                 thread::sleep(MAINTENANCE);
             }
         }));
-        switch.supervisor = Some(Supervisor::start(switch.ports.clone(), switch.names.clone(), kernel, host));
+        switch.supervisor = Some(Supervisor::start(&switch, pins, kernel, host));
         Ok(switch)
     }
 
@@ -194,11 +193,12 @@ impl Switch {
             let id = WorkerId(index as u16);
             let functions = functions.iter().flat_map(|functions| functions.of_worker(id)).collect();
             let mut worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), functions);
+            worker.forward_bpdus(config.forward_bpdus);
             if let Some(chain) = &self.chain {
                 worker.visit(Arc::clone(chain));
             }
             let published = worker.published();
-            let activity = Arc::new(Activity::default());
+            let activity = Arc::new(Activity::new());
             let wake = Wake { mailboxes: mailboxes.clone(), doorbells: Arc::clone(&doorbells) };
             let (clock, stop) = (self.clock, Arc::clone(&self.stop));
             let seen = Arc::clone(&activity);
@@ -263,7 +263,8 @@ fn how_to_sleep(io: &WorkerIo, idle: Idle) -> io::Result<Sleep> {
 fn port_names(config: &Config) -> Result<Vec<(String, PortSpec)>, SpecError> {
     let ports = config.ports.iter().map(|port| (port.name.clone(), port.device.clone()));
     let host = config.host_interface.as_ref().filter(|_| config.address.is_some());
-    let host = host.map(|name| (name.clone(), format!("net_host0,iface={name},mac={}", config.mac)));
+    let vlan = config.vlan.map(|vlan| format!(",vlan={vlan}")).unwrap_or_default();
+    let host = host.map(|name| (name.clone(), format!("net_host0,iface={name},mac={}{vlan}", config.mac)));
     let functions = config.functions.iter().enumerate().filter_map(|(index, function)| {
         let device = socket::device("function", index, function.socket.as_ref()?, config.cores.len());
         Some((format!("function/{}", function.name), device))
@@ -279,18 +280,43 @@ fn chain(config: &Config) -> Option<Arc<Chain<Packet>>> {
         (Function::new(&function.name, port, config.cores.len()), function.policy.clone())
     });
     let (address, issuer) = (config.address.map(|address| address.addr()), RandomState::new().hash_one(0));
-    (!config.functions.is_empty())
-        .then(|| Arc::new(Chain::new(functions.collect(), config.mac, address, issuer)))
+    (!config.functions.is_empty()).then(|| {
+        Arc::new(
+            Chain::new(functions.collect(), config.mac, address, issuer).on_vlan(config.vlan.unwrap_or(0)),
+        )
+    })
 }
 
-/// Returns the stations that are always at one port: the node itself, and the servers whose port is configured.
-fn pins(config: &Config, functions: &[Arc<dyn Functions>]) -> Vec<(u16, MacAddr, PortId)> {
-    let has_host_port = config.host_interface.is_some() && config.address.is_some();
-    let node_port = if has_host_port { PortId(config.ports.len() as u16) } else { PortId::NONE };
-    let mut vlans: Vec<u16> = functions.iter().flat_map(|functions| functions.vlans()).chain([0]).collect();
-    vlans.sort_unstable();
-    vlans.dedup();
-    let servers = functions.iter().flat_map(|functions| functions.stations());
-    let servers = servers.map(|station| (station.vlan, station.mac, PortId(station.port as u16)));
-    vlans.into_iter().map(|vlan| (vlan, config.mac, node_port)).chain(servers).collect()
+/// Makes the pool on the NUMA node of the first NIC, if that node has the memory.
+fn create_pool(eal: Eal, buffers: &PoolConfig, specs: &[PortSpec]) -> Result<Mempool, PoolError> {
+    if let Some(node) = specs.iter().find_map(probe::numa_node) {
+        match Mempool::create_on(eal, buffers, Some(node)) {
+            Ok(pool) => return Ok(pool),
+            Err(error) => {
+                tracing::warn!(%error, node, "the packet buffers are not on the NIC's NUMA node; reserve huge pages there")
+            }
+        }
+    }
+    Mempool::create(eal, buffers)
+}
+
+/// Logs and returns the weaknesses of the NICs, each with its remedy.
+fn nic_notes(ports: &Ports, names: &[(String, PortSpec)], cores: &[usize]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (id, (name, device)) in ports.ids().zip(names) {
+        if !device.nics().is_empty() && ports.info(id).is_some_and(|info| !info.promiscuous) {
+            notes.push(format!("port `{name}` has no promiscuous mode, and may get only frames to its own MAC address; trust the virtual function, or use another NIC"));
+        }
+        let Some(node) = probe::numa_node(device) else { continue };
+        if let Some(core) = cores
+            .iter()
+            .find(|core| !Path::new(&format!("/sys/devices/system/node/node{node}/cpu{core}")).exists())
+        {
+            notes.push(format!(
+                "port `{name}` is on NUMA node {node}, and core {core} is not; choose `cores` of that node"
+            ));
+        }
+    }
+    notes.iter().for_each(|note| tracing::warn!("{note}"));
+    notes
 }

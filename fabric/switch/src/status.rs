@@ -42,6 +42,20 @@ pub struct PortStatus {
     pub tx_bytes: u64,
     /// Packets that the port dropped, in both directions.
     pub drops: u64,
+    /// The NICs of a bond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberStatus>,
+}
+
+/// A NIC of a bond.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct MemberStatus {
+    /// Its PCI address.
+    pub device: String,
+    /// Whether its link is up.
+    pub link: bool,
+    /// Whether it carries traffic.
+    pub active: bool,
 }
 
 #[cfg(feature = "dpdk")]
@@ -51,7 +65,7 @@ mod of_switch {
 
     use fabric_dataplane::counters::CounterSet;
     use fabric_dataplane::io::PortId;
-    use fabric_dpdk::PortStatistics;
+    use fabric_dpdk::{Member, PortStatistics};
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
     use nix::errno::Errno;
@@ -60,10 +74,10 @@ mod of_switch {
     use node_part::status::Status;
     use node_part::{BoxError, Draining, Part};
 
-    use super::{PortStatus, WorkerStatus};
+    use super::{MemberStatus, PortStatus, WorkerStatus};
     use crate::Switch;
+    use crate::links::is_wired;
     use crate::path::RunningWorker;
-    use crate::supervisor::Supervisor;
 
     /// Counters of a worker that count no drops.
     const NO_DROPS: [&str; 12] = [
@@ -118,8 +132,16 @@ mod of_switch {
                         "the node may not connect to {socket}; let a group of the node's user write to it"
                     )
                 })
-                .chain(self.supervisor.iter().flat_map(Supervisor::troubles))
+                .chain(self.supervisor.iter().flat_map(|supervisor| supervisor.problems().troubles))
                 .collect()
+        }
+
+        fn faults(&self) -> Vec<String> {
+            self.supervisor.iter().flat_map(|supervisor| supervisor.problems().faults).collect()
+        }
+
+        fn notes(&self) -> Vec<String> {
+            self.notes.clone()
         }
 
         /// The workers run until the switch is dropped, so that clients can finish.
@@ -156,6 +178,7 @@ mod of_switch {
                     device: device.to_string(),
                     mac: mac.unwrap_or_default(),
                     link: self.ports.is_up(id),
+                    members: self.ports.members(id).into_iter().map(describe_member).collect(),
                     rx_packets: counted.rx_packets,
                     rx_bytes: counted.rx_bytes,
                     tx_packets: counted.tx_packets,
@@ -188,7 +211,19 @@ mod of_switch {
         }
 
         fn collect_ports(&self, metrics: &mut Metrics) {
-            for (id, (name, _)) in self.ports.ids().zip(&self.names) {
+            for (id, (name, device)) in self.ports.ids().zip(&self.names) {
+                if is_wired(device) {
+                    let help = "1 if the link of a port is up. Virtual machines and the host interface are left out.";
+                    metrics.gauge(
+                        "smartswitch_port_link_up",
+                        help,
+                        &[("port", name)],
+                        self.ports.is_up(id).into(),
+                    );
+                    let idle = self.ports.members(id).iter().filter(|member| !member.is_active).count();
+                    let help = "NICs of a bond that have no link, or no LACP partner.";
+                    metrics.gauge("smartswitch_port_inactive_members", help, &[("port", name)], idle as f64);
+                }
                 let counted = self.statistics(id);
                 for (counter, help, value) in [
                     ("rx_packets", "Packets received.", counted.rx_packets),
@@ -208,6 +243,10 @@ mod of_switch {
                 }
             }
         }
+    }
+
+    fn describe_member(member: Member) -> MemberStatus {
+        MemberStatus { device: member.device, link: member.has_link, active: member.is_active }
     }
 
     /// Returns the key of a function in the status, such as `pool sessions`.

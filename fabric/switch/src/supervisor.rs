@@ -1,5 +1,5 @@
-//! The thread that watches the ports. It opens a port again whose interface was deleted and created anew, and names the reason while
-//! a port does not work. The other ports go on meanwhile.
+//! The thread that watches the ports. It opens a port again that needs a reset, or whose interface was created anew. It names
+//! the reason while a port does not work. The other ports go on meanwhile.
 
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,36 +7,47 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use fabric_dataplane::io::PortId;
-use fabric_dpdk::{PortSpec, Ports};
+use fabric_dataplane::stations::Stations;
+use fabric_dpdk::{PortProblem, PortSpec, Ports};
 use node_part::BoxError;
 
-use crate::OFFLOAD_REMEDY;
 use crate::host::Host;
 use crate::kernel::Kernel;
+use crate::links::Link;
+use crate::pins::Pins;
+use crate::{OFFLOAD_REMEDY, Switch};
 
-/// Time between two checks of the ports.
-const INTERVAL: Duration = Duration::from_millis(500);
+/// Time between two checks of the links.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Checks of the links for each check of the interfaces, which takes more system calls.
+const LINK_CHECKS: u32 = 5;
 /// How long a packet that was cut off counts as a trouble.
 const CUT_OFF_TROUBLE: Duration = Duration::from_secs(60);
 
+/// The problems of the ports, one sentence for each.
+#[derive(Clone, Default)]
+pub(crate) struct Problems {
+    /// Ports that do not work.
+    pub(crate) troubles: Vec<String>,
+    /// Lost links, which a redundant network survives.
+    pub(crate) faults: Vec<String>,
+}
+
 /// The handle of the thread, which ends when this is dropped.
 pub(crate) struct Supervisor {
-    troubles: Arc<Mutex<Vec<String>>>,
+    problems: Arc<Mutex<Problems>>,
     stop: Sender<()>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Supervisor {
-    /// Starts the thread. `names` has the name and the device of each port.
-    pub(crate) fn start(
-        ports: Ports,
-        names: Vec<(String, PortSpec)>,
-        kernel: Option<Kernel>,
-        host: Option<Host>,
-    ) -> Self {
-        let ((stop, stopped), troubles) = (mpsc::channel(), Arc::<Mutex<Vec<String>>>::default());
-        let published = Arc::clone(&troubles);
+    pub(crate) fn start(switch: &Switch, pins: Pins, kernel: Option<Kernel>, host: Option<Host>) -> Self {
+        let ((stop, stopped), problems) = (mpsc::channel(), Arc::<Mutex<Problems>>::default());
+        let (published, ports, names) = (Arc::clone(&problems), switch.ports.clone(), switch.names.clone());
         let mut watched = Watched {
+            links: ports.ids().zip(&names).map(|(id, (name, device))| Link::new(id, name, device)).collect(),
+            stations: Arc::clone(&switch.stations),
+            pins,
             kernel,
             host,
             without_program: vec![None; names.len()],
@@ -45,17 +56,23 @@ impl Supervisor {
             names,
         };
         let thread = thread::spawn(move || {
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let found = watched.check();
-                *published.lock().unwrap_or_else(PoisonError::into_inner) = found;
+            let mut found = Problems::default();
+            for round in (1..=LINK_CHECKS).cycle() {
+                found.faults = watched.check_stations();
+                if round == LINK_CHECKS {
+                    found.troubles = watched.check();
+                }
+                published.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+                if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                    return;
+                }
             }
         });
-        Self { troubles, stop, thread: Some(thread) }
+        Self { problems, stop, thread: Some(thread) }
     }
 
-    /// Returns one sentence for each port that does not work.
-    pub(crate) fn troubles(&self) -> Vec<String> {
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn problems(&self) -> Problems {
+        self.problems.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -67,6 +84,9 @@ impl Drop for Supervisor {
 }
 
 struct Watched {
+    links: Vec<Link>,
+    stations: Arc<Stations>,
+    pins: Pins,
     kernel: Option<Kernel>,
     host: Option<Host>,
     ports: Ports,
@@ -78,6 +98,17 @@ struct Watched {
 }
 
 impl Watched {
+    /// Updates the stations for lost links, topology changes and reloads. Returns the faults.
+    fn check_stations(&mut self) -> Vec<String> {
+        self.links.iter_mut().for_each(|link| link.check(&self.ports, &self.stations));
+        if self.stations.take_topology_change() {
+            self.stations.flush(|_| true);
+        }
+        let unpinned = self.pins.apply(&self.stations).err().map(|error| error.to_string());
+        self.kernel.iter_mut().for_each(|kernel| kernel.set_pins(&self.pins.current, &self.names));
+        self.links.iter().flat_map(Link::faults).chain(unpinned).collect()
+    }
+
     /// Repairs the ports, and returns the troubles that remain.
     fn check(&mut self) -> Vec<String> {
         let troubles = self.ports.ids().filter_map(|port| self.check_port(port)).collect();
@@ -86,19 +117,23 @@ impl Watched {
     }
 
     fn check_port(&mut self, port: PortId) -> Option<String> {
-        let name = self.names[usize::from(port.0)].0.clone();
+        let (name, device) = self.names[usize::from(port.0)].clone();
+        let cause = if device.nics().is_empty() { "lost its interface" } else { "needs a reset" };
         if self.ports.is_lost(port) {
-            tracing::warn!(port = name, "the port is closed, because its interface is gone");
+            tracing::warn!(port = name, "the port is closed, because it {cause}");
             self.close(port);
         }
         if self.ports.info(port).is_none() {
             if let Err(error) = self.reopen(port) {
-                return Some(format!("port `{name}` lost its interface, and is closed: {error}"));
+                return Some(format!("port `{name}` {cause}, and is closed: {error}"));
             }
             tracing::info!(port = name, "the port is open again");
         }
-        if self.names[usize::from(port.0)].1.is_host() {
+        if device.is_host() {
             return self.check_host(port, &name);
+        }
+        if let Err(problem @ PortProblem::UnservedQueues { .. }) = self.ports.probe(port) {
+            return Some(format!("port `{name}`: {problem}"));
         }
         if let Some(error) = &self.without_program[usize::from(port.0)] {
             return Some(format!("port `{name}` is open again, but without the XDP program: {error}"));

@@ -10,6 +10,7 @@ use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Backoff, Idle, Mailboxes, Patience, Rest, TICK, Worker};
 use fabric_dpdk::{Clock, Doorbell, Events, Mbuf, WorkerIo};
 use nix::sys::prctl;
+use node_part::watchdog::Heartbeat;
 
 /// Rounds between two checks of the stop flag.
 const ROUNDS: u64 = 64;
@@ -17,8 +18,10 @@ const ROUNDS: u64 = 64;
 const TIMER_SLACK_NS: u64 = 1_000;
 
 /// How busy a worker is.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Activity {
+    /// It outlives the thread, so the watchdog also notices a worker that has ended.
+    heartbeat: Arc<Heartbeat>,
     busy: AtomicU64,
     rounds: AtomicU64,
     /// Thousandths of the last period's time spent in rounds that found work.
@@ -26,6 +29,15 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
+    pub(crate) fn new() -> Self {
+        Self {
+            heartbeat: Heartbeat::new("packet worker"),
+            busy: 0.into(),
+            rounds: 0.into(),
+            busy_permille: 0.into(),
+        }
+    }
+
     /// Returns the rounds that found work, and all rounds, since the start.
     pub(crate) fn read(&self) -> (u64, u64) {
         (self.busy.load(Ordering::Relaxed), self.rounds.load(Ordering::Relaxed))
@@ -54,6 +66,7 @@ impl Load {
         }
         let period = ended.since(self.period_began);
         if period >= PERIOD {
+            activity.heartbeat.beat();
             let permille = self.busy.as_nanos() * 1000 / period.as_nanos().max(1);
             activity.busy_permille.store(permille as u64, Ordering::Relaxed);
             *self = Self { period_began: ended, busy: Duration::ZERO };

@@ -30,7 +30,7 @@ pub(crate) async fn accept(
 ) {
     let mut connections = JoinSet::new();
     loop {
-        let (stream, client) = tokio::select! {
+        let (stream, client, in_use) = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
             _ = draining.wait_for(|draining| *draining) => break,
@@ -43,7 +43,7 @@ pub(crate) async fn accept(
             if let Err(error) = served.await {
                 tracing::debug!(%client, %error, "a connection of an HDFS client ends");
             }
-            drop(place);
+            drop((place, in_use));
         });
     }
     drop(listener);

@@ -7,12 +7,11 @@
 use std::fs;
 use std::path::Path;
 
+use fabric_netlink::{Netlink, attribute, u32_at};
 use nix::libc::{
     IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINK, IFLA_LINK_NETNSID, IFLA_LINKINFO, NETLINK_ROUTE, RTM_GETLINK,
     RTM_NEWLINK,
 };
-
-use crate::netlink::{Netlink, attribute, u32_at};
 
 /// A bridge's own switch for `br_netfilter`.
 const IFLA_BR_NF_CALL_IPTABLES: u16 = 36;

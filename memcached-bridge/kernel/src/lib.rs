@@ -15,7 +15,7 @@
 //! | `crash` | keeps them attached until the sockets of a crashed process are reset |
 //! | `machine` | interfaces, and what the process may do |
 //! | `conntrack` | finds bridges on which a firewall would drop translated segments |
-//! | `socket`, `netlink` | ask the kernel about a socket, and tell a client that its socket is gone |
+//! | `socket` | asks the kernel about a socket, and tells a client that its socket is gone |
 
 mod bypass;
 mod connections;
@@ -23,7 +23,6 @@ mod conntrack;
 mod crash;
 mod hooks;
 mod machine;
-mod netlink;
 mod path;
 mod program;
 mod settings;

@@ -3,12 +3,12 @@
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 
+use fabric_netlink::{Netlink, attribute, u32_at};
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::bypass::Segments;
-use crate::netlink::{Netlink, attribute, u32_at};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// The attribute with `struct tcp_info`.

@@ -135,7 +135,7 @@ impl Server {
         http.preserve_header_case(true);
         let connections = GracefulShutdown::new();
         loop {
-            let (tcp, client) = tokio::select! {
+            let (tcp, client, in_use) = tokio::select! {
                 accepted = listener.accept() => accepted,
                 _ = draining.wait_for(|draining| *draining) => break,
             };
@@ -180,7 +180,7 @@ impl Server {
                 if let Err(error) = connection.await {
                     tracing::debug!(server, %client, %error, "an HTTP connection is lost");
                 }
-                drop(place);
+                drop((place, in_use));
             });
         }
         drop(listener);

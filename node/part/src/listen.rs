@@ -18,7 +18,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 pub use address::{Address, AddressError, unix_path};
-pub use backlog::{Accepted, Backlog};
+pub use backlog::{Accepted, Backlog, InUse};
 pub(crate) use ports::wildcard_owner;
 pub use ports::{has_unacknowledged, is_own_address, is_own_port, local_user};
 pub use unix::{SocketFile, connect as connect_unix};
@@ -129,14 +129,15 @@ const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHO
 
 impl Listener {
     /// Accepts the next connection, as [`accept`] does. Clients over a Unix socket have the address 127.0.0.1.
-    pub async fn accept(&self) -> (TcpStream, SocketAddr) {
-        match self {
+    pub async fn accept(&self) -> (TcpStream, SocketAddr, InUse) {
+        let (stream, client) = match self {
             Listener::Tcp(listener) => accept(listener).await,
-            Listener::Intercepted(backlog) => accept_by(|| backlog.accept()).await,
+            Listener::Intercepted(backlog) => return accept_by(|| backlog.accept()).await,
             Listener::Unix(listener) => {
                 accept_by(|| async { Ok((unix::as_tcp(listener.accept().await?.0)?, LOCAL)) }).await
             }
-        }
+        };
+        (stream, client, InUse::default())
     }
 }
 
@@ -192,9 +193,7 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     accept_by(|| listener.accept()).await
 }
 
-async fn accept_by<F: Future<Output = io::Result<(TcpStream, SocketAddr)>>>(
-    accept: impl Fn() -> F,
-) -> (TcpStream, SocketAddr) {
+async fn accept_by<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
     loop {
         let accepted = accept().await;
         log(accepted.as_ref().err());

@@ -50,7 +50,7 @@ impl Node {
             table.probe("data", move || machine::writable(&data.join("directory")));
         }
         let buffers = values::size(&mut table, "buffers", MIN_BUFFERS..=u64::MAX).map(|size| size.value.0);
-        table.leave_to_others(&["address", "mac", "gateway"]);
+        table.leave_to_others(&["address", "mac", "gateway", "vlan"]);
         table.finish();
         let id = id.map_or(default.id, |id| id.value);
         let rack = rack.map_or(default.rack, |rack| rack.value);

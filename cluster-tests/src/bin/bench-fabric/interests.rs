@@ -97,7 +97,7 @@ pub(crate) fn answer_all(
     };
     let ask = Box::new(move |question: &[u8]| answer(question).is_some_and(|answer| host.send(answer)));
     let clients = vec!["10.77.0.0/24".parse()?];
-    let node = Arc::new(Node { mac: NODE, address: format!("{ADDRESS}/24").parse()?, clients });
+    let node = Arc::new(Node { vlan: 0, mac: NODE, address: format!("{ADDRESS}/24").parse()?, clients });
     let counters = Published::new::<InterestCounters>();
     let function = TickEachBurst(Interests::new(node, ask, answers, Arc::clone(&counters)));
     let mpps: f64 = capacity::mpps_of(file, Duration::from_secs(SECONDS), NODE, Box::new(function))?;

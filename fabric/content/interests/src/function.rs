@@ -27,6 +27,8 @@ const READ_AHEAD: usize = 2;
 /// The node on its network.
 #[derive(Clone, Debug)]
 pub struct Node {
+    /// The VLAN of its address, or 0 for the untagged network.
+    pub vlan: u16,
     /// Its MAC address.
     pub mac: MacAddr,
     /// Its address, with the prefix length of the network.
@@ -143,13 +145,13 @@ impl Interests {
         reply.replace(packet, &udp)
     }
 
-    /// Returns the headers of a datagram to NDN's port and this node's MAC address, on the untagged network. It comes from a client, or a
+    /// Returns the headers of a datagram to NDN's port and this node's MAC address, on the node's VLAN. It comes from a client, or a
     /// neighbour has passed it on. Then it still has the neighbour's IP address.
     #[inline]
     fn claim(&self, frame: &[u8]) -> Option<Udp4> {
         let udp = Udp4::parse(frame)?;
         let is_for_this_node = udp.dst_port == PORT
-            && udp.vlan == 0
+            && udp.vlan == self.node.vlan
             && frame.starts_with(&self.node.mac.0)
             && self.network.allows(udp.dst);
         is_for_this_node.then_some(udp)

@@ -51,6 +51,7 @@ impl TestNode {
             has_room
         };
         let node = Node {
+            vlan: 0,
             mac,
             address: format!("{address}/24").parse().expect("a network"),
             clients: vec!["10.0.0.0/25".parse().expect("a network")],

@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_switch::intercept::{Interceptor, Service};
+use fabric_web::fields;
 use fabric_web::protocol::is_plain_http;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -106,8 +107,7 @@ struct Connection {
 impl Connection {
     async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-        // For each request: a node that starts may connect before it is registered, and then keeps the connection.
-        let host = host.filter(|_| !self.neighbours.has_address(self.peer.address));
+        let host = host.filter(|_| !self.may_come_from_peer(request.headers()));
         let Some(target) =
             host.and_then(|host| self.frontend.web.sites.at_server(&self.origin, host, request.uri()))
         else {
@@ -118,6 +118,12 @@ impl Connection {
         };
         request.extensions_mut().insert(target);
         Ok(self.frontend.answer(Some(&self.origin), self.peer, request.map(Body::new)).await)
+    }
+
+    /// A peer may reach the server from another address than that of its `[fabric]`, so `Via` counts too.
+    fn may_come_from_peer(&self, headers: &HeaderMap) -> bool {
+        self.neighbours.has_address(self.peer.address)
+            || fields::has_passed_node(headers) && self.neighbours.endpoint().is_ok()
     }
 
     /// Sends a request to the address that the client has connected to, as it is.

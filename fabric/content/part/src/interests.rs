@@ -95,7 +95,7 @@ impl Interests {
 
     /// Returns what neighbours need to pass Interests on to this node.
     pub(crate) fn station(&self) -> Station {
-        let Node { mac, address, clients } = &*self.node;
+        let Node { mac, address, clients, .. } = &*self.node;
         Station { mac: *mac, serves: Digest::of(format!("{} {clients:?}", address.trunc()).as_bytes()) }
     }
 

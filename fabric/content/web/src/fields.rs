@@ -13,6 +13,8 @@ pub(crate) const ADDED: usize = 7;
 /// The longest freshness lifetime (RFC 9111, section 1.2.2).
 const MAX_LIFETIME: Duration = Duration::from_secs(1 << 31);
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
+/// The entry of a node in `Via`.
+const VIA: &str = "1.1 smartswitch";
 
 /// Lists the header names that the origin wrote with capital letters. Records and peers have this header, but clients never get it.
 pub const SPELLING: HeaderName = HeaderName::from_static("smartswitch-spelling");
@@ -190,7 +192,7 @@ pub fn add_proxy(headers: &mut HeaderMap, client: IpAddr) {
     let forwarded =
         if client.is_ipv6() { ["for=\"[", &address, "]\""].concat() } else { ["for=", &address].concat() };
     for (name, word) in [
-        (header::VIA, Ok(HeaderValue::from_static("1.1 smartswitch"))),
+        (header::VIA, Ok(HeaderValue::from_static(VIA))),
         (header::FORWARDED, HeaderValue::from_str(&forwarded)),
         (HeaderName::from_static("x-forwarded-for"), HeaderValue::from_str(&address)),
     ] {
@@ -206,6 +208,11 @@ pub fn add_proxy(headers: &mut HeaderMap, client: IpAddr) {
         }
     }
     headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
+}
+
+/// Whether a request has passed the cache of a node.
+pub fn has_passed_node(headers: &HeaderMap) -> bool {
+    words(headers, header::VIA).any(|proxy| proxy == VIA)
 }
 
 /// Whether a request has passed so many proxies that it must be going round in a circle.

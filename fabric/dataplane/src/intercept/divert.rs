@@ -9,7 +9,8 @@ use foldhash::fast::FixedState;
 use ipnet::Ipv4Net;
 
 use super::relays::Owner;
-use super::{RELAY_PORTS, RELAY_TTL, Relays, Rules};
+use super::trials::Trials;
+use super::{Bypass, MAX_PATHS, Path, RELAY_PORTS, RELAY_TTL, Relays, Rules, Sighting};
 use crate::allowlist::Allowlist;
 use crate::classify::{ICMP, PLAIN_IPV4};
 use crate::counters::Published;
@@ -20,6 +21,8 @@ use crate::packet::{EtherType, MacAddr, ethernet, ipv4, tcp};
 /// The offsets of the TTL and the protocol in an IPv4 header.
 const TTL: usize = 8;
 const PROTOCOL: usize = 9;
+/// The offset of the flags in a TCP header.
+const FLAGS: usize = 13;
 /// Type and code of "fragmentation needed" (RFC 1191).
 const TOO_BIG: [u8; 2] = [3, 4];
 /// Bytes of an ICMP message in front of the packet that it quotes.
@@ -39,13 +42,14 @@ struct Table {
     servers: HashMap<u64, Allowlist, FixedState>,
     /// The ports of the servers.
     ports: Vec<u16>,
+    bypass: Bypass,
 }
 
 impl Table {
-    fn new(rules: &Rules) -> Self {
+    fn new(rules: &Rules, bypass: Bypass) -> Self {
         let ports: BTreeSet<u16> = rules.0.keys().map(SocketAddrV4::port).collect();
         let servers = rules.0.iter().map(|(server, clients)| (key(*server), Allowlist::new(clients)));
-        Self { servers: servers.collect(), ports: Vec::from_iter(ports) }
+        Self { servers: servers.collect(), ports: Vec::from_iter(ports), bypass }
     }
 }
 
@@ -53,20 +57,28 @@ fn key(server: SocketAddrV4) -> u64 {
     u64::from(server.ip().to_bits()) << 16 | u64::from(server.port())
 }
 
-/// Carries new rules to one worker, without a lock. Newer rules replace those that the worker has not taken yet.
+/// Carries new rules to one worker, and its sightings back, without a lock.
 #[derive(Clone)]
-pub struct Inbox(Arc<ArrayQueue<Table>>);
+pub struct Inbox {
+    tables: Arc<ArrayQueue<Table>>,
+    sightings: Arc<ArrayQueue<(Path, Sighting)>>,
+}
 
 impl Default for Inbox {
     fn default() -> Self {
-        Self(Arc::new(ArrayQueue::new(1)))
+        Self { tables: Arc::new(ArrayQueue::new(1)), sightings: Arc::new(ArrayQueue::new(MAX_PATHS)) }
     }
 }
 
 impl Inbox {
-    /// Sends rules, which the worker applies from its next tick on.
-    pub fn send(&self, rules: &Rules) {
-        self.0.force_push(Table::new(rules));
+    /// Sends rules, which the worker applies from its next tick on. They replace those that it has not taken yet.
+    pub fn send(&self, rules: &Rules, bypass: &Bypass) {
+        self.tables.force_push(Table::new(rules, bypass.clone()));
+    }
+
+    /// Takes the sightings that the worker has reported.
+    pub fn sightings(&self) -> impl Iterator<Item = (Path, Sighting)> {
+        std::iter::from_fn(|| self.sightings.pop())
     }
 }
 
@@ -74,7 +86,9 @@ impl Inbox {
 pub struct Divert {
     mac: MacAddr,
     address: Ipv4Addr,
+    vlan: Option<u16>,
     table: Table,
+    trials: Trials,
     inbox: Inbox,
     relays: Arc<Relays>,
     counters: DivertCounters,
@@ -82,58 +96,90 @@ pub struct Divert {
 }
 
 impl Divert {
-    /// Returns a function without rules, for a node whose host has `mac` and `address`.
+    /// Returns a function without rules, for a node whose host has `mac` and `address` on `vlan`.
     pub fn new(
         mac: MacAddr,
         address: Ipv4Net,
+        vlan: Option<u16>,
         inbox: Inbox,
         relays: Arc<Relays>,
         published: Arc<Published>,
     ) -> Self {
-        let (table, counters) = (Table::new(&Rules::default()), DivertCounters::default());
-        Self { mac, address: address.addr(), table, inbox, relays, counters, published }
+        let (table, counters) = (Table::new(&Rules::default(), Bypass::default()), DivertCounters::default());
+        Self {
+            mac,
+            address: address.addr(),
+            vlan,
+            table,
+            trials: Trials::new(),
+            inbox,
+            relays,
+            counters,
+            published,
+        }
     }
 
     /// Applies the rules that have come since the last call.
     pub fn adopt(&mut self) {
-        if let Some(table) = self.inbox.0.pop() {
+        if let Some(table) = self.inbox.tables.pop() {
             self.table = table;
         }
     }
 
-    /// Returns whether `frame` goes to the host. Frames with a VLAN tag, and those of the host itself, never do.
+    /// Returns whether `frame` goes to the host. Frames of other VLANs, and those of the host itself, never do.
     /// A relayed packet is noted in the [`Relays`].
     #[inline]
-    pub fn diverts(&self, frame: &[u8]) -> bool {
-        frame.split_first_chunk::<{ ethernet::HEADER_LEN }>().is_some_and(|(header, packet)| {
-            header[12..] == EtherType::IPV4.0.to_be_bytes()
-                && header[6..12] != self.mac.0
-                && self.diverts_packet(packet)
+    pub fn diverts(&mut self, frame: &[u8]) -> bool {
+        ethernet::Ethernet::parse(frame).is_ok_and(|header| {
+            header.ethertype == EtherType::IPV4
+                && ethernet::is_on_vlan(frame, self.vlan)
+                && header.l3_offset <= ethernet::HEADER_LEN + ethernet::TAG_LEN
+                && header.src != self.mac
+                && self.diverts_packet(&frame[header.l3_offset..])
         })
     }
 
     /// Not inlined, which keeps the loop over a burst short.
     #[inline(never)]
-    fn diverts_packet(&self, packet: &[u8]) -> bool {
+    fn diverts_packet(&mut self, packet: &[u8]) -> bool {
         let Some((from, to)) = flow(packet) else { return false };
-        let is_relay = |client: SocketAddrV4| RELAY_PORTS.contains(&client.port());
         if self.is_client(from, to) {
-            if packet[PROTOCOL] == ICMP {
-                // The replies of a relayed connection come from the real server, so that has to hear of their size.
-                return !is_relay(from) || self.relays.owner(from).is_none();
-            }
-            if packet[TTL] <= RELAY_TTL && is_relay(from) {
-                self.relays.note(from);
-            }
-            return packet[TTL] > RELAY_TTL;
+            return self.diverts_request(packet, from, to);
         }
-        is_relay(to) && self.is_client(to, from) && self.relays.owner(to) != Some(Owner::Other)
+        if !is_relay(to) || !self.is_client(to, from) {
+            return false;
+        }
+        match self.relays.owner(to) {
+            Some(owner) => owner == Owner::This,
+            None => self.table.bypass.cause(Path { client: *to.ip(), server: from }).is_none(),
+        }
+    }
+
+    fn diverts_request(&mut self, packet: &[u8], client: SocketAddrV4, server: SocketAddrV4) -> bool {
+        let path = Path { client: *client.ip(), server };
+        let bypass = self.table.bypass.cause(path);
+        if packet[PROTOCOL] == ICMP {
+            // The replies of a relayed connection come from the real server, so that has to hear of their size.
+            return bypass.is_none() && (!is_relay(client) || self.relays.owner(client).is_none());
+        }
+        if packet[TTL] <= RELAY_TTL {
+            if is_relay(client) {
+                self.relays.note(client);
+            }
+            return false;
+        }
+        let flags = split(packet).and_then(|(_, segment)| segment.get(FLAGS).copied());
+        self.trials.diverts(path, client.port(), flags.unwrap_or(0), bypass)
     }
 
     fn is_client(&self, client: SocketAddrV4, server: SocketAddrV4) -> bool {
         self.table.servers.get(&key(server)).is_some_and(|clients| clients.allows(client.ip().to_bits()))
             && *client.ip() != self.address
     }
+}
+
+fn is_relay(client: SocketAddrV4) -> bool {
+    RELAY_PORTS.contains(&client.port())
 }
 
 /// Returns sender and receiver of a TCP segment. "Fragmentation needed" counts as a reply to the segment that it quotes.
@@ -188,6 +234,7 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
 
     fn tick(&mut self, context: &mut dyn Context<P>) {
         self.relays.set_time(context.now());
+        self.trials.tick(context.now(), |sighting| _ = self.inbox.sightings.push(sighting));
         self.adopt();
     }
 
@@ -198,7 +245,7 @@ impl<P: PacketBuf> NetworkFunction<P> for Divert {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::LazyLock;
+    use std::cell::RefCell;
 
     use proptest::prelude::*;
 
@@ -210,10 +257,10 @@ mod tests {
     fn function() -> Divert {
         let (inbox, address) = (Inbox::default(), "10.0.1.254/24".parse().unwrap());
         let rules = Rules([(SERVER.parse().unwrap(), vec!["10.0.0.0/8".parse().unwrap()])].into());
-        inbox.send(&Rules::default());
-        inbox.send(&rules.within(address));
+        inbox.send(&Rules::default(), &Bypass::default());
+        inbox.send(&rules.within(address), &Bypass::default());
         let mut function =
-            Divert::new(NODE, address, inbox, Arc::default(), Published::new::<DivertCounters>());
+            Divert::new(NODE, address, None, inbox, Arc::default(), Published::new::<DivertCounters>());
         function.adopt();
         function
     }
@@ -237,7 +284,7 @@ mod tests {
 
     #[test]
     fn only_the_two_flows_are_diverted() {
-        let function = function();
+        let mut function = function();
         for (from, to, expected) in [
             ("10.0.1.1:40000", SERVER, true),
             (SERVER, "10.0.1.1:1024", true),
@@ -275,23 +322,38 @@ mod tests {
     }
 
     #[test]
+    fn a_node_on_a_vlan_diverts_only_frames_of_that_vlan() {
+        let mut function = Divert { vlan: Some(7), ..function() };
+        let tags: [&[u8]; 5] = [
+            &[0x81, 0, 0x60, 7],
+            &[],
+            &[0x81, 0, 0, 8],
+            &[0x88, 0xa8, 0, 7],
+            &[0x81, 0, 0, 7, 0x81, 0, 0, 7],
+        ];
+        let request = frame(&packet(6, "10.0.1.1:40000", SERVER));
+        let diverted = tags.map(|tag| function.diverts(&[&request[..12], tag, &request[12..]].concat()));
+        assert_eq!(diverted, [true, false, false, false, false]);
+    }
+
+    #[test]
     fn only_the_node_that_relays_a_connection_gets_its_replies() {
-        let function = function();
+        let function = RefCell::new(function());
         let diverts = |from, to, ttl| {
             let mut packet = packet(6, from, to);
             packet[TTL] = ttl;
-            function.diverts(&frame(&packet))
+            function.borrow_mut().diverts(&frame(&packet))
         };
-        let diverts_error = |from, to| function.diverts(&icmp(TOO_BIG, &packet(6, from, to)));
+        let diverts_error = |from, to| function.borrow_mut().diverts(&icmp(TOO_BIG, &packet(6, from, to)));
         let (own, foreign) = ("10.0.1.1:1024", "10.0.1.1:1025");
-        function.relays.claim(own.parse().unwrap());
+        function.borrow().relays.claim(own.parse().unwrap());
         for (source, is_own) in [(own, true), (foreign, false)] {
             assert!(diverts(source, SERVER, RELAY_TTL + 1), "a client may have such a port");
             assert!(!diverts(source, SERVER, RELAY_TTL) && !diverts(source, SERVER, RELAY_TTL - 1));
             assert_eq!((diverts(SERVER, source, 1), diverts_error(source, SERVER)), (is_own, is_own));
             assert!(!diverts_error(SERVER, source));
         }
-        function.relays.claim(foreign.parse().unwrap());
+        function.borrow().relays.claim(foreign.parse().unwrap());
         assert!(diverts(SERVER, foreign, 64));
     }
 
@@ -311,8 +373,9 @@ mod tests {
             }
             bytes.truncate(len);
             // A new function for each case would allocate megabytes.
-            static FUNCTION: LazyLock<Divert> = LazyLock::new(function);
-            prop_assert!(!FUNCTION.diverts(&bytes) || bytes.windows(4).any(|four| four == [10, 0, 9, 1]));
+            thread_local!(static FUNCTION: RefCell<Divert> = RefCell::new(function()));
+            let is_diverted = FUNCTION.with_borrow_mut(|function| function.diverts(&bytes));
+            prop_assert!(!is_diverted || bytes.windows(4).any(|four| four == [10, 0, 9, 1]));
         }
     }
 }

@@ -22,11 +22,19 @@
 //! | a relayed packet passes whose source is not claimed | foreign | pass |
 //!
 //! Replies to an unknown source are diverted. So a node that is alone on a path needs an entry only if its packets come back.
-//! A router needs none: it intercepts a relayed connection like any other.
+//! A router needs none: it intercepts a relayed connection like any other, and diverts the replies for which it has a socket.
+//!
+//! # Failing open
+//!
+//! Rules and workers report the SYNs that they divert. [`Health`] compares them with the accepted connections, and has a client
+//! [bypass](Bypass) the node if its connections do not complete. Now and then, one SYN of such a client is diverted as a *trial*.
+//! If the client repeats that SYN, it passes. So a failed trial costs a second, and does not touch the client's other connections.
 
 mod divert;
+mod health;
 pub mod nftables;
 mod relays;
+mod trials;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -35,6 +43,7 @@ use std::ops::Range;
 use ipnet::Ipv4Net;
 
 pub use divert::{Divert, DivertCounters, Inbox};
+pub use health::{Bypass, Cause, Health, Path, Sighting};
 pub use relays::Relays;
 
 /// The ports from which the node connects in a client's name. They lie below the ephemeral ports of Linux, Windows and macOS.
@@ -56,11 +65,23 @@ const FOREIGN_S: u32 = 60;
 /// The same for an own connection, which would turn foreign without its entry. TCP waits up to 120 seconds between retransmissions.
 const OWN_S: u32 = 150;
 
+/// Seconds between two trials of a path. The first comes at once, because the bypass has reset connections that the client opens again.
+const RETRY_S: u32 = 20;
+/// Maximum number of paths that a worker or a table of nftables reports at once, and that bypass a node.
+pub const MAX_PATHS: usize = 8192;
+
 /// The intercepted servers, each with the networks of its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules(pub BTreeMap<SocketAddrV4, Vec<Ipv4Net>>);
 
 impl Rules {
+    /// Returns whether the rules name the client for the server.
+    pub fn contains(&self, path: Path) -> bool {
+        self.0
+            .get(&path.server)
+            .is_some_and(|clients| clients.iter().any(|network| network.contains(&path.client)))
+    }
+
     /// Returns the rules for the clients in `network`. A switch intercepts only those: other clients have a node of their own.
     pub fn within(&self, network: Ipv4Net) -> Self {
         let rules = self.0.iter().map(|(server, clients)| (*server, intersect(clients, network)));

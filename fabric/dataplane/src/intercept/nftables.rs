@@ -10,6 +10,8 @@
 //! The sets `own` and `foreign` of the bridge's table do the work of [`Relays`](super::Relays). A bridge cannot look up sockets, and a
 //! relayed connection may leave by another interface. So the node claims a source with a datagram, which the chain `claim` takes.
 //!
+//! The other sets do the work of a worker's trials. The node reads the [`SIGHTINGS`], and each renewal empties them.
+//!
 //! Both tables fail open. The kernel deletes the tables when the process that made them ends. And each rule needs an entry of the set
 //! `lease`, which expires unless the node [renews](renewal) it.
 
@@ -19,13 +21,20 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use ipnet::Ipv4Net;
 
-use super::{CLAIM_S, FOREIGN_S, MAX_RELAYS, OWN_S, RELAY_PORTS, RELAY_TTL, Rules};
+use super::{
+    Bypass, CLAIM_S, Cause, FOREIGN_S, MAX_PATHS, MAX_RELAYS, OWN_S, Path, RELAY_PORTS, RELAY_TTL, RETRY_S,
+    Rules, Sighting,
+};
 use crate::packet::MacAddr;
 
 /// The firewall mark of diverted packets.
 pub const MARK: u32 = 83;
 /// The destination of a claim: an empty UDP datagram from the claimed source, sent on a bridge with the [`MARK`]. It never leaves the host.
 pub const CLAIM_TO: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::BROADCAST, 9);
+/// The name of both tables.
+pub const TABLE: &str = "smartswitch";
+/// The sets in which both tables report paths. [`path_of`] reads their keys.
+pub const SIGHTINGS: [(&str, Sighting); 2] = [("attempts", Sighting::Attempt), ("resets", Sighting::Reset)];
 /// Seconds for which the rules outlast a node that hangs.
 const LEASE_S: u32 = 8;
 /// Type and code of "fragmentation needed". They stand where TCP has the source port.
@@ -38,6 +47,10 @@ const DESTINATION: &str = "@nh,128,32 . @nh,176,16";
 const QUOTED_SOURCE: &str = "@th,160,32 . @th,224,16";
 const QUOTED_DESTINATION: &str = "@th,192,32 . @th,240,16";
 
+const PATH: &str = "ip saddr . ip daddr . tcp dport";
+const CONNECTION: &str = "ip saddr . tcp sport . ip daddr . tcp dport";
+const SYN: &str = "tcp flags & (syn | ack) == syn";
+
 struct Table {
     name: &'static str,
     /// The sets of relayed connections.
@@ -49,24 +62,43 @@ struct Table {
 const IP: Table = Table {
     name: "ip smartswitch",
     sets: &[],
-    chains: &[("divert", Some("prerouting priority mangle")), ("too_big", None)],
+    chains: &[
+        // NAT has the priority -100. After it, a request has its real destination, and a masqueraded reply has the client's address again.
+        ("divert", Some("prerouting priority -90")),
+        ("mute", Some("output priority filter")),
+    ],
 };
 const BRIDGE: Table = Table {
     name: "bridge smartswitch",
     sets: &["own", "foreign"],
     chains: &[
         ("divert", Some("prerouting priority filter")),
-        ("too_big", None),
         ("relayed", None),
         ("claim", Some("output priority filter")),
     ],
 };
+
+/// The chains without a hook that both tables have.
+const COMMON_CHAINS: [&str; 5] = ["too_big", "report", "bypass", "pass", "try"];
+
+/// The ways in which packets reach the host.
+#[derive(Clone, Debug, Default)]
+pub struct Machine {
+    /// The addresses of its Linux bridges.
+    pub bridges: Vec<Bridge>,
+    /// Whether it forwards IPv4.
+    pub is_router: bool,
+    /// The index of the interface by which the host is a port of the packet path.
+    pub host_interface: Option<u32>,
+}
 
 /// One address of a Linux bridge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bridge {
     /// The name of its interface.
     pub name: String,
+    /// The index of its interface.
+    pub index: u32,
     /// The host's address on the bridge, with the prefix length of its network.
     pub address: Ipv4Net,
     /// The host's MAC address on the bridge.
@@ -76,19 +108,43 @@ pub struct Bridge {
 }
 
 /// Returns one line that replaces all rules in one transaction. They need a [`renewal`] to take effect.
-///
-/// `is_next_hop` tells whether packets for the servers come to the host's MAC address: it is a router, or a port of the packet path.
-pub fn ruleset(rules: &Rules, bridges: &[Bridge], is_next_hop: bool) -> String {
-    let mark = format!("meta mark set {MARK} accept");
-    let routed = matches(rules, false).filter(|_| is_next_hop).map(|rule| format!("{rule} {mark}")).collect();
+pub fn ruleset(rules: &Rules, bypass: &Bypass, machine: &Machine) -> String {
+    let ports = rules.0.keys().map(SocketAddrV4::port).collect();
+    let routed = [routed_rules(rules, bypass, machine), mute_rules(bypass).collect()].concat();
+    [IP.replace(&ports, routed), BRIDGE.replace(&ports, bridged_rules(rules, bypass, machine))]
+        .concat()
+        .join("; ")
+}
+
+fn routed_rules(rules: &Rules, bypass: &Bypass, machine: &Machine) -> Vec<String> {
+    if !machine.is_router && machine.host_interface.is_none() {
+        return Vec::new();
+    }
+    // A bridge or a worker has judged these packets. But a router may be the clients' gateway, and then also gets those that a worker passes.
+    let of_workers =
+        machine.host_interface.filter(|_| !machine.is_router).map(|index| format!("iif {index}"));
+    let judged = of_workers.into_iter().chain([format!("meta mark {MARK}")]);
+    // With `br_netfilter`, the hook also sees frames that only cross a bridge.
+    let crossing =
+        machine.bridges.iter().map(|Bridge { index, mac, .. }| format!("iif {index} ether daddr != {mac}"));
+    let exempt = judged
+        .chain(crossing)
+        .flat_map(|packets| ["report", "bypass"].map(|chain| format!("{chain} {packets} return")));
+    let diverting = divert_rules(rules, false, "", &format!("meta mark set {MARK} accept"));
+    exempt.chain(health_rules(bypass, false)).chain(diverting).collect()
+}
+
+fn bridged_rules(rules: &Rules, bypass: &Bypass, machine: &Machine) -> Vec<String> {
     let mut bridged = Vec::new();
-    for Bridge { address, mac, ports, .. } in bridges {
+    for Bridge { address, mac, ports, .. } in &machine.bridges {
         // `ether type` keeps frames with a VLAN tag out.
         let here = format!("ether type ip iif {}", set(ports));
-        let action =
-            format!("ip saddr != {} meta pkttype set host ether daddr set {mac} {mark}", address.addr());
+        // Frames that the host routes are left to the table `ip`, which sees them after NAT.
+        let is_bridged = if machine.is_router { format!("ether daddr != {mac}") } else { String::new() };
+        let condition = format!("{here} {is_bridged} ip saddr != {}", address.addr());
+        let action = format!("meta pkttype set host ether daddr set {mac} meta mark set {MARK} accept");
         let rules = rules.within(*address);
-        bridged.extend(matches(&rules, true).map(|rule| format!("{rule} {here} {action}")));
+        bridged.extend(divert_rules(&rules, true, &condition, &action));
         if !rules.0.is_empty() {
             let relayed =
                 format!("ip ttl <= {RELAY_TTL} tcp sport {} ip saddr {}", relay_ports(), address.trunc());
@@ -98,40 +154,95 @@ pub fn ruleset(rules: &Rules, bridges: &[Bridge], is_next_hop: bool) -> String {
             ));
         }
     }
-    if !bridged.is_empty() {
-        bridged.extend(owner_rules());
+    if bridged.is_empty() {
+        return bridged;
     }
-    let ports = rules.0.keys().map(SocketAddrV4::port).collect();
-    [IP.replace(&ports, routed), BRIDGE.replace(&ports, bridged)].concat().join("; ")
+    [health_rules(bypass, true), bridged, owner_rules().into()].concat()
+}
+
+/// Returns the rules that report sightings, and let bypassed clients pass. They come before those that divert.
+fn health_rules(bypass: &Bypass, is_bridge: bool) -> Vec<String> {
+    let mut rules = vec![
+        format!("report tcp flags & rst == rst add @resets {{ {PATH} }}"),
+        format!("report {SYN} add @attempts {{ {PATH} }}"),
+        format!("try {SYN} {CONNECTION} @trials delete @trials {{ {CONNECTION} }} goto pass"),
+        format!(
+            "try {SYN} {PATH} != @tried add @tried {{ {PATH} timeout {RETRY_S}s }} add @trials {{ {CONNECTION} timeout {RETRY_S}s }}"
+        ),
+        format!("try {CONNECTION} != @trials goto pass"),
+        format!("pass add @attempts {{ {PATH} }}"),
+        "pass accept".to_owned(),
+    ];
+    if !bypass.0.is_empty() {
+        rules.push(format!("divert ip ttl > {} jump bypass", if is_bridge { RELAY_TTL } else { 0 }));
+    }
+    for (server, cause, clients) in &bypassed(bypass) {
+        let chain = if *cause == Cause::NotDelivered { "try" } else { "pass" };
+        let (address, port, networks) = (server.ip(), server.port(), set(clients));
+        rules.push(format!("bypass ip daddr {address} tcp dport {port} ip saddr {networks} goto {chain}"));
+        rules.push(format!("too_big {} accept", about_reply(*server, clients)));
+        if is_bridge {
+            rules.push(format!(
+                "divert ip saddr {address} tcp sport {port} ip daddr {networks} {DESTINATION} != @own accept"
+            ));
+        }
+    }
+    rules
+}
+
+fn bypassed(bypass: &Bypass) -> Vec<(SocketAddrV4, Cause, Vec<Ipv4Net>)> {
+    let networks =
+        |clients: Vec<Ipv4Addr>| Ipv4Net::aggregate(&clients.into_iter().map(Ipv4Net::from).collect());
+    bypass
+        .clients()
+        .into_iter()
+        .map(|((server, cause), clients)| (server, cause, networks(clients)))
+        .collect()
+}
+
+/// Returns the rules that drop a firewall's rejection of a trial. The client then repeats its SYN, and does not fail.
+fn mute_rules(bypass: &Bypass) -> impl Iterator<Item = String> {
+    let tried = bypassed(bypass).into_iter().filter(|(_, cause, _)| *cause == Cause::NotDelivered);
+    tried.flat_map(|(server, _, clients)| {
+        let (address, port, networks) = (server.ip(), server.port(), set(&clients));
+        [
+            // Only the reset for a SYN has the sequence number 0.
+            format!("mute tcp flags & rst == rst tcp sequence 0 ip saddr {address} tcp sport {port} ip daddr {networks} drop"),
+            format!("mute icmp type 3 icmp code != 4 {} drop", about_request(server, &clients)),
+        ]
+    })
 }
 
 impl Table {
     /// Returns the commands that replace the rules. `ports` are those of the servers.
     fn replace(&self, ports: &BTreeSet<u16>, rules: Vec<String>) -> Vec<String> {
         let table = self.name;
+        let is_used = |chain| rules.iter().any(|rule| rule.split(' ').next() == Some(chain));
         let mut commands = vec![
             format!("add table {table} {{ flags owner; }}"),
             format!("add set {table} lease {{ type inet_proto; flags timeout; }}"),
         ];
         let relays = format!("{{ typeof {SOURCE}; flags dynamic, timeout; size {MAX_RELAYS}; }}");
         commands.extend(self.sets.iter().map(|name| format!("add set {table} {name} {relays}")));
-        for (chain, hook) in self.chains {
+        for (name, key) in [("attempts", PATH), ("resets", PATH), ("tried", PATH), ("trials", CONNECTION)] {
+            commands.push(format!(
+                "add set {table} {name} {{ typeof {key}; flags dynamic, timeout; size {MAX_PATHS}; }}"
+            ));
+        }
+        for (chain, hook) in self.chains.iter().copied().chain(COMMON_CHAINS.map(|chain| (chain, None))) {
             let kind = hook.map(|hook| format!(" {{ type filter hook {hook}; }}")).unwrap_or_default();
             commands
                 .extend([format!("add chain {table} {chain}{kind}"), format!("flush chain {table} {chain}")]);
-            commands.extend(
-                (hook.is_some() && rules.is_empty()).then(|| format!("delete chain {table} {chain}")),
-            );
-        }
-        if rules.is_empty() {
-            return commands;
+            commands
+                .extend((hook.is_some() && !is_used(chain)).then(|| format!("delete chain {table} {chain}")));
         }
         let sources = set(ports | &BTreeSet::from([TOO_BIG]));
         let first = [
             format!("divert th dport != {} th sport != {sources} accept", set(ports)),
             "divert ip protocol icmp icmp type 3 icmp code 4 @th,136,8 6 goto too_big".to_owned(),
         ];
-        commands.extend(first.into_iter().chain(rules).map(|rule| format!("add rule {table} {rule}")));
+        let first = first.iter().filter(|_| is_used("divert"));
+        commands.extend(first.chain(&rules).map(|rule| format!("add rule {table} {rule}")));
         commands
     }
 }
@@ -152,48 +263,81 @@ fn owner_rules() -> [String; 4] {
 /// Returns one line that keeps the rules in force for some seconds more.
 pub fn renewal() -> String {
     let entries = format!("{{ tcp timeout {LEASE_S}s, icmp timeout {LEASE_S}s }}");
-    [IP.name, BRIDGE.name]
-        .map(|table| format!("flush set {table} lease; add element {table} lease {entries}"))
-        .join("; ")
+    let renew = |table| {
+        let flushes =
+            ["attempts", "resets", "lease"].map(|name| format!("flush set {table} {name}; ")).concat();
+        format!("{flushes}add element {table} lease {entries}")
+    };
+    [IP.name, BRIDGE.name].map(renew).join("; ")
 }
 
-/// Returns the chain and the conditions of each rule. Servers with the same clients share one lookup.
+/// Reads a key of the [`SIGHTINGS`] as the kernel stores it: each field is padded to four bytes.
+pub fn path_of(key: &[u8]) -> Option<Path> {
+    let &[client, server, [high, low, ..]] = key.as_chunks::<4>().0 else { return None };
+    Some(Path {
+        client: client.into(),
+        server: SocketAddrV4::new(server.into(), u16::from_be_bytes([high, low])),
+    })
+}
+
+/// Returns the rules that divert packets by `action`, if they meet `condition`. Servers with the same clients share one lookup.
 /// On a bridge, the rules leave out relayed packets and the replies to foreign ones.
-fn matches(rules: &Rules, is_bridge: bool) -> impl Iterator<Item = String> {
+fn divert_rules(rules: &Rules, is_bridge: bool, condition: &str, action: &str) -> Vec<String> {
     let mut groups: BTreeMap<Vec<Ipv4Net>, Vec<SocketAddrV4>> = BTreeMap::new();
     rules
         .0
         .iter()
         .for_each(|(server, clients)| groups.entry(Ipv4Net::aggregate(clients)).or_default().push(*server));
-    let [not_relayed, not_foreign, not_about_relayed, not_about_foreign] = [
-        format!(" ip ttl > {RELAY_TTL}"),
-        format!(" {DESTINATION} != @foreign"),
-        format!(" {QUOTED_DESTINATION} != @own {QUOTED_DESTINATION} != @foreign"),
-        format!(" {QUOTED_SOURCE} != @foreign"),
-    ]
-    .map(|condition| if is_bridge { condition } else { String::new() });
-    let relay = relay_ports();
+    let choose = |bridged: String, routed: &str| if is_bridge { bridged } else { routed.to_owned() };
+    let not_relayed = choose(format!("ip ttl > {RELAY_TTL}"), "");
+    let is_own = choose(format!("{DESTINATION} != @foreign"), "socket transparent 1");
+    let not_about_relayed =
+        choose(format!("{QUOTED_DESTINATION} != @own {QUOTED_DESTINATION} != @foreign"), "");
+    let is_about_own = choose(format!("{QUOTED_SOURCE} != @foreign"), "socket transparent 1");
+    let (relay, condition) = (relay_ports(), format!("ip protocol @lease {condition}"));
     let mut found = Vec::new();
     for (clients, servers) in groups {
-        let ends = ends(&servers);
-        let range = |net: &Ipv4Net| format!("{}-{}", net.network().to_bits(), net.broadcast().to_bits());
-        let (networks, ranges) = (set(&clients), set(clients.iter().map(range)));
-        found.push(format!("divert ip daddr . tcp dport {ends} ip saddr {networks}{not_relayed}"));
-        found.push(format!(
-            "divert tcp dport {relay} ip saddr . tcp sport {ends} ip daddr {networks}{not_foreign}"
-        ));
-        // The quoted packet has its addresses at the bits 160 and 192 of the message, and its ports at 224 and 240.
+        let (ends, networks) = (ends(&servers), set(&clients));
+        let is_request = format!("ip daddr . tcp dport {ends} ip saddr {networks} {not_relayed} {condition}");
+        let is_reply =
+            format!("tcp dport {relay} ip saddr . tcp sport {ends} ip daddr {networks} {is_own} {condition}");
+        found.push(format!("divert tcp flags & (syn | rst) != 0 {is_request} jump report"));
+        found.extend([is_request, is_reply].map(|packets| format!("divert {packets} {action}")));
         for server in servers {
-            let (address, port) = (server.ip().to_bits(), server.port());
-            found.push(format!(
-                "too_big @th,160,32 {address} @th,224,16 {port} @th,192,32 {ranges}{not_about_relayed}"
-            ));
-            found.push(format!(
-                "too_big @th,192,32 {address} @th,240,16 {port} @th,160,32 {ranges} @th,224,16 {relay}{not_about_foreign}"
-            ));
+            let messages = [
+                format!("{} {not_about_relayed}", about_reply(server, &clients)),
+                format!("{} @th,224,16 {relay} {is_about_own}", about_request(server, &clients)),
+            ];
+            found.extend(messages.map(|messages| format!("too_big {messages} {condition} {action}")));
         }
     }
-    found.into_iter().map(|rule| rule + " ip protocol @lease")
+    found
+}
+
+/// Matches an ICMP message about a packet to a server. The quoted addresses are at the bits 160 and 192, and the ports at 224 and 240.
+fn about_request(server: SocketAddrV4, clients: &[Ipv4Net]) -> String {
+    format!(
+        "@th,192,32 {} @th,240,16 {} @th,160,32 {}",
+        server.ip().to_bits(),
+        server.port(),
+        ranges(clients)
+    )
+}
+
+/// Matches an ICMP message about a packet from a server.
+fn about_reply(server: SocketAddrV4, clients: &[Ipv4Net]) -> String {
+    format!(
+        "@th,160,32 {} @th,224,16 {} @th,192,32 {}",
+        server.ip().to_bits(),
+        server.port(),
+        ranges(clients)
+    )
+}
+
+fn ranges(networks: &[Ipv4Net]) -> String {
+    set(networks
+        .iter()
+        .map(|network| format!("{}-{}", network.network().to_bits(), network.broadcast().to_bits())))
 }
 
 fn relay_ports() -> String {

@@ -10,6 +10,9 @@ pub const HEADER_LEN: usize = 14;
 /// Bytes of one VLAN tag.
 pub const TAG_LEN: usize = 4;
 
+/// Bytes of the two MAC addresses, which a tag follows.
+pub const ADDRESSES_LEN: usize = 12;
+
 /// A MAC address, in the order of the wire.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MacAddr(pub [u8; 6]);
@@ -17,6 +20,9 @@ pub struct MacAddr(pub [u8; 6]);
 impl MacAddr {
     /// The address of all stations.
     pub const BROADCAST: MacAddr = MacAddr([0xff; 6]);
+
+    /// The destination of the BPDUs of spanning tree protocols.
+    pub const BRIDGES: MacAddr = MacAddr([1, 0x80, 0xc2, 0, 0, 0]);
 
     /// Whether it names a group of stations; broadcast is one.
     pub fn is_multicast(self) -> bool {
@@ -118,6 +124,32 @@ pub fn set_destination(frame: &mut [u8], mac: MacAddr) {
 /// If the frame is shorter than 12 bytes.
 pub fn set_source(frame: &mut [u8], mac: MacAddr) {
     frame[6..12].copy_from_slice(&mac.0);
+}
+
+/// Returns whether the outer tag of a frame is the 802.1Q tag of `vlan`. `None` stands for no tag.
+#[inline]
+pub fn is_on_vlan(frame: &[u8], vlan: Option<u16>) -> bool {
+    let Some(&[a, b, c, d, ..]) = frame.get(ADDRESSES_LEN..) else { return false };
+    let (ethertype, id) = (EtherType(u16::from_be_bytes([a, b])), u16::from_be_bytes([c, d]) & 0x0fff);
+    vlan.map_or(!ethertype.is_tag(), |vlan| ethertype == EtherType::VLAN && id == vlan)
+}
+
+/// Tags a frame that begins [`TAG_LEN`] bytes into `buffer`. It then fills the buffer.
+pub fn insert_tag(buffer: &mut [u8], vlan: u16) {
+    if let Some(head) = buffer.first_chunk_mut::<{ ADDRESSES_LEN + TAG_LEN }>() {
+        head.copy_within(TAG_LEN.., 0);
+        head[ADDRESSES_LEN..].copy_from_slice([EtherType::VLAN.0, vlan].map(u16::to_be_bytes).as_flattened());
+    }
+}
+
+/// Returns whether a frame is a BPDU of STP, RSTP or MSTP that announces a topology change (IEEE 802.1Q, section 14).
+pub fn is_topology_change(frame: &[u8]) -> bool {
+    // The LLC header, the protocol, the version, the type and the flags.
+    match frame.get(HEADER_LEN..) {
+        Some([0x42, 0x42, 3, 0, 0, _, 0x80, ..]) => true,
+        Some([0x42, 0x42, 3, 0, 0, _, 0 | 2, flags, ..]) => flags & 1 != 0,
+        _ => false,
+    }
 }
 
 /// A valid Ethernet header.

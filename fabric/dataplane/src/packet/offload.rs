@@ -4,12 +4,18 @@
 //! see [`Offloaded`]. A `veth` does not, so [`finish_checksum`] recognizes it by the frame alone.
 //!
 //! In both cases the checksum field holds the sum of the pseudo header, and the checksum lacks the sum of the segment itself.
+//!
+//! In the other direction, [`Coalesced`] joins received segments (GRO).
+
+mod coalesce;
 
 use std::ops::Range;
 
 use super::checksum::or_all_ones;
 use super::ethernet::Ethernet;
 use super::{EtherType, Sum, tcp, udp};
+
+pub use coalesce::Coalesced;
 
 /// Bytes of a virtio-net header. A header of zeros asks for no work.
 pub const HEADER_LEN: usize = 10;

@@ -98,6 +98,7 @@ pub struct Chain<P> {
     pub(super) issuer: u64,
     pub(super) mac: MacAddr,
     address: Option<Ipv4Addr>,
+    vlan: u16,
 }
 
 impl<P> Chain<P> {
@@ -123,7 +124,13 @@ impl<P> Chain<P> {
             issuer,
             mac,
             address,
+            vlan: 0,
         }
+    }
+
+    /// Sets the VLAN of the node's address. 0 is the untagged network.
+    pub fn on_vlan(self, vlan: u16) -> Self {
+        Self { vlan, ..self }
     }
 
     /// Returns the policy of each function.
@@ -160,7 +167,7 @@ impl<P> Chain<P> {
         };
         let own = (port, u32::from(address), &self.mac.0[..]);
         // On other VLANs the node's MAC address is not pinned, so any station could use it.
-        Udp4::parse(frame).filter(|udp| udp.vlan == 0).is_some_and(|udp| {
+        Udp4::parse(frame).filter(|udp| udp.vlan == self.vlan).is_some_and(|udp| {
             (udp.dst_port, udp.dst, &frame[..6]) == own || (udp.src_port, udp.src, &frame[6..12]) == own
         })
     }

@@ -101,6 +101,11 @@ impl<I: PacketIo> Worker<I> {
         self.switch.visits = Some(visits);
     }
 
+    /// Sets whether BPDUs are flooded, which is the default, or dropped.
+    pub fn forward_bpdus(&mut self, forwards: bool) {
+        self.switch.forwards_bpdus = forwards;
+    }
+
     /// One round over all ports and the mailbox. `now` must not go back.
     pub fn step(&mut self, now: Nanos) -> Work {
         self.switch.begin(now);

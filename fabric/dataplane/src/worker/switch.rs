@@ -6,7 +6,7 @@ use super::counts::WorkerCounters;
 use super::mailbox::{Mailboxes, NotHandedOver};
 use crate::function::{Context, WorkerId};
 use crate::io::{PacketBuf, PacketIo, Packets, PortId};
-use crate::packet::{EtherType, MacAddr};
+use crate::packet::{EtherType, MacAddr, ethernet};
 use crate::stations::{Key, Learned, Second, Stations};
 use crate::time::Nanos;
 use crate::visit::{Leg, Next, Visits};
@@ -14,7 +14,7 @@ use crate::visit::{Leg, Next, Visits};
 /// Emitted packets that wait for the end of the burst. When as many wait, they are delivered ahead of it.
 pub const MAX_EMITTED: usize = 1024;
 
-const ETHERNET: usize = crate::packet::ethernet::HEADER_LEN;
+const ETHERNET: usize = ethernet::HEADER_LEN;
 const MAC: u64 = 0xffff_ffff_ffff;
 const GROUP: u64 = 1 << 40;
 
@@ -26,6 +26,7 @@ pub(super) struct Switch<I: PacketIo> {
     /// The number of ports with stations. Those of external functions follow them.
     pub(super) station_ports: u16,
     pub(super) id: WorkerId,
+    pub(super) forwards_bpdus: bool,
     stations: Arc<Stations>,
     mailboxes: Mailboxes<I::Packet>,
     /// By port: what leaves it next.
@@ -69,6 +70,7 @@ impl<I: PacketIo> Switch<I> {
         let waiting = (0..io.ports()).map(|_| Packets::new()).collect();
         Self {
             visits: None,
+            forwards_bpdus: true,
             station_ports: io.ports(),
             io,
             counters: WorkerCounters::default(),
@@ -247,7 +249,13 @@ impl<I: PacketIo> Switch<I> {
 
     #[cold]
     fn deliver_to_group(&mut self, destination: u64, packet: I::Packet) {
-        if MacAddr::from_u64(destination).is_link_local_group() {
+        let destination = MacAddr::from_u64(destination);
+        if destination == MacAddr::BRIDGES && self.forwards_bpdus {
+            // This switch runs no spanning tree. Its neighbours find a loop through it by hearing each other.
+            if ethernet::is_topology_change(packet.bytes()) {
+                self.stations.note_topology_change();
+            }
+        } else if destination.is_link_local_group() {
             self.counters.link_local_group += 1;
             return;
         }

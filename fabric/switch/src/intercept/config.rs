@@ -3,22 +3,18 @@
 use std::net::SocketAddr;
 
 use ipnet::IpNet;
-use nix::unistd::{User, geteuid};
 use node_part::config::{Document, Reader, Span};
 use node_part::listen::Address;
 
-use super::linux;
-
-/// The bit of `CAP_NET_ADMIN` among the capabilities.
-const NET_ADMIN: u32 = 12;
-/// The user of the package's service, whose unit grants the capability. `check` becomes this user without it.
-const SERVICE_USER: &str = "smartswitch";
+use super::{firewall, linux};
+use crate::rights;
 
 /// Reads `intercept`, and returns its span if it is true. `check` then tries what the machine needs.
 pub fn read(table: &mut Reader<'_, '_>) -> Option<Span> {
     let key = table.boolean("intercept").filter(|key| key.value)?;
     table.probe("intercept", linux::find_nft);
     table.probe("intercept", check_rights);
+    table.advise("intercept", firewall::check);
     Some(key.span)
 }
 
@@ -54,11 +50,7 @@ pub fn check<'s>(
 }
 
 fn check_rights() -> Result<(), &'static str> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = |line: &str| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok();
-    let is_service =
-        || User::from_uid(geteuid()).is_ok_and(|user| user.is_some_and(|user| user.name == SERVICE_USER));
-    if status.lines().find_map(effective).is_some_and(|bits| bits >> NET_ADMIN & 1 == 1) || is_service() {
+    if rights::has(rights::NET_ADMIN) || rights::is_service() {
         return Ok(());
     }
     Err(

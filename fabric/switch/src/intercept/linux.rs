@@ -11,10 +11,13 @@ use fabric_dataplane::packet::MacAddr;
 use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 
+use super::queries;
 use crate::programs::{self, ip};
 
 /// The routing table that delivers all packets to the host's sockets.
 const TABLE: u32 = 21_335;
+/// The number of rules in [`routing`].
+const ROUTING_RULES: usize = 2;
 /// A command that changes nothing, and the beginning of its answer. It tells that `nft` has finished the command before it.
 const FENCE: (&str, &str) = ("describe meta mark", "meta expression");
 
@@ -40,7 +43,7 @@ impl Netfilter {
     /// Puts the rules in force for some seconds.
     pub(super) fn apply(&mut self, ruleset: String) -> io::Result<()> {
         let (renewal, fence) = (nftables::renewal(), FENCE.0);
-        if ruleset == self.ruleset {
+        if ruleset == self.ruleset && queries::routing_rules()? >= ROUTING_RULES {
             // nft adds each line to its history unless it repeats the last one, so a fence of its own would leak memory.
             // In the same line it answers before the kernel does, and the next call gets the kernel's error.
             return self.run(&format!("{renewal}; {fence}"));
@@ -51,6 +54,9 @@ impl Netfilter {
             // Removes the routing rules that a killed node may have left behind.
             remove_routing();
             routing("add").iter().try_for_each(|line| ip(line)).map_err(io::Error::other)?;
+        } else {
+            // Another program may have removed some. Those that are there are refused.
+            routing("add").iter().for_each(|line| _ = ip(line));
         }
         self.run(&format!("{renewal}\n{fence}"))
     }
@@ -120,7 +126,13 @@ pub(super) fn bridges() -> Vec<Bridge> {
         ports.sort_unstable();
         let (address, mac) =
             (Ipv4Net::with_netmask(address?, mask?).ok()?, read::<MacAddr>(&own.join("address"))?);
-        (!ports.is_empty()).then_some(Bridge { name, address, mac, ports })
+        (!ports.is_empty()).then_some(Bridge {
+            name,
+            index: read(&own.join("ifindex"))?,
+            address,
+            mac,
+            ports,
+        })
     };
     getifaddrs().into_iter().flatten().filter_map(bridge).collect()
 }

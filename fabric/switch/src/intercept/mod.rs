@@ -14,30 +14,35 @@
 //! | [`config`] | the key `intercept` |
 //! | `server` | one intercepted server: its addresses, listeners and probes |
 //! | `steering` | gives the rules to the kernel and to the workers |
-//! | `linux` | `nft`, `ip`, and the machine's bridges |
+//! | `relay` | connections from a client's address, and their return path |
+//! | `closing` | closes and resets the connections of clients |
+//! | `linux`, `queries` | `nft`, `ip`, the machine's bridges, and the kernel's state |
+//! | [`firewall`] | warns of forward chains that diverted packets skip |
 //! | `sockets` | sockets with addresses of other machines |
 //! | `status` | what is intercepted, and why not |
 
+mod closing;
 pub mod config;
+pub mod firewall;
 pub mod kind;
 mod linux;
+mod queries;
+mod relay;
 mod server;
 mod sockets;
 mod status;
 mod steering;
 
-use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use fabric_dataplane::intercept::Health;
 use fabric_dataplane::intercept::nftables::Bridge;
 use ipnet::{IpNet, Ipv4Net};
 use node_part::listen::Backlog;
-use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use server::Server;
-use steering::{Outcomes, Workers};
+use steering::{Diverted, Outcomes, Workers};
 
 /// A server whose connections a part wants.
 #[derive(Clone, Default)]
@@ -76,6 +81,8 @@ struct Shared {
     /// The Linux bridges, as of the last renewal of the rules.
     bridges: Mutex<Vec<Bridge>>,
     outcomes: Mutex<Outcomes>,
+    health: Mutex<Health>,
+    diverted: watch::Sender<Diverted>,
 }
 
 impl Interceptor {
@@ -94,28 +101,6 @@ impl Interceptor {
         servers.push(Arc::clone(&server));
         tokio::spawn(server.run(self.clone()));
         backlog
-    }
-
-    /// Connects to the server of an intercepted connection, from its client's address. So the server sees the real client.
-    ///
-    /// # Errors
-    /// If the server does not accept the connection within some seconds.
-    pub async fn connect(&self, client: SocketAddr, server: SocketAddr) -> io::Result<TcpStream> {
-        let SocketAddr::V4(client) = client else { return Err(io::ErrorKind::Unsupported.into()) };
-        let interface = self.0.workers.get().map(|workers| workers.interface.as_str());
-        sockets::connect(client, server, interface, |source| self.claim(source)).await
-    }
-
-    /// Tells the workers and the client's bridge that the next connection from `source` is the node's own.
-    fn claim(&self, source: SocketAddrV4) -> io::Result<()> {
-        if let Some(workers) = self.0.workers.get() {
-            workers.relays.claim(source);
-        }
-        let bridge = lock(&self.0.bridges)
-            .iter()
-            .find(|bridge| bridge.address.contains(source.ip()))
-            .map(|bridge| bridge.name.clone());
-        bridge.map_or(Ok(()), |bridge| sockets::send_claim(source, &bridge))
     }
 }
 

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, SocketAddrV4};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use fabric_dataplane::intercept::Path;
 use node_part::GRACE;
-use node_part::listen::{self, Accepted, Backlog};
+use node_part::listen::{self, Accepted, Backlog, InUse};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::{Semaphore, mpsc};
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::status::Why;
-use super::{Interceptor, Service, lock, sockets};
+use super::{Interceptor, Service, closing, lock, queries, sockets};
 
 /// Time between two lookups of a server's name.
 const RESOLVE: Duration = Duration::from_secs(10);
@@ -24,8 +25,6 @@ const RESOLVE: Duration = Duration::from_secs(10);
 const MAX_ADDRESSES: usize = 64;
 /// Time between two probes.
 const PROBE: Duration = Duration::from_secs(1);
-/// How long a probe may take. This allows for a lost SYN.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two polls of a part that probes the server itself.
 const POLL: Duration = Duration::from_millis(50);
 /// The pause after a failure. Each change resets connections, so the interception must not flap.
@@ -44,6 +43,8 @@ pub(super) struct Server {
     /// Whether each address could be intercepted. The key `None` stands for a name without addresses.
     states: Mutex<BTreeMap<Option<SocketAddrV4>, Result<(), Why>>>,
     pending: Arc<Semaphore>,
+    /// Whether this machine has translated the destination of the last probe.
+    is_translated: AtomicBool,
     /// Connections that went to the part.
     pub(super) served: AtomicU64,
     /// Connections that went on to the server.
@@ -59,6 +60,7 @@ impl Server {
             backlog: Arc::downgrade(&backlog),
             states: Mutex::new([(None, Err(Why::Starting))].into()),
             pending: Arc::new(Semaphore::new(MAX_PENDING)),
+            is_translated: false.into(),
             served: AtomicU64::new(0),
             relayed: AtomicU64::new(0),
         };
@@ -71,6 +73,12 @@ impl Server {
 
     pub(super) fn states(&self) -> BTreeMap<Option<SocketAddrV4>, Result<(), Why>> {
         lock(&self.states).clone()
+    }
+
+    /// Whether DNAT on this machine takes all connections before the node sees them.
+    pub(super) fn is_translated(&self) -> bool {
+        self.is_translated.load(Ordering::Relaxed)
+            && [&self.served, &self.relayed].iter().all(|count| count.load(Ordering::Relaxed) == 0)
     }
 
     /// Whether the part still accepts connections.
@@ -134,7 +142,11 @@ impl Server {
             }
             sleep(HOLD_DOWN).await;
         };
-        tokio::join!(self.accept(listener, &interceptor), self.probe(address, &interceptor));
+        tokio::join!(
+            self.accept(listener, address, &interceptor),
+            self.probe(address, &interceptor),
+            interceptor.probe_return_paths(address)
+        );
     }
 
     async fn probe(&self, address: SocketAddrV4, interceptor: &Interceptor) {
@@ -144,13 +156,20 @@ impl Server {
             let failure = match why_down.as_ref().and_then(|why_down| why_down()) {
                 None if is_up && why_down.is_some() => None,
                 // A part takes its servers for up until its first probes have failed.
-                None => connect(address).await.err().map(|error| error.to_string()),
+                None => self.connect(address).await.err().map(|error| error.to_string()),
                 failure => failure,
             };
             is_up = failure.is_none();
             self.note(Some(address), failure.map_or(Ok(()), |failure| Err(Why::Down(failure))), interceptor);
             sleep(if is_up { why_down.map_or(PROBE, |_| POLL) } else { HOLD_DOWN }).await;
         }
+    }
+
+    async fn connect(&self, address: SocketAddrV4) -> io::Result<()> {
+        if let SocketAddr::V4(own) = sockets::probe(address).await?.local_addr()? {
+            self.is_translated.store(queries::is_translated(own, address) == Some(true), Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     fn note(&self, address: Option<SocketAddrV4>, state: Result<(), Why>, interceptor: &Interceptor) {
@@ -160,16 +179,29 @@ impl Server {
         }
     }
 
-    async fn accept(self: &Arc<Self>, listener: TcpListener, interceptor: &Interceptor) {
+    async fn accept(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        address: SocketAddrV4,
+        interceptor: &Interceptor,
+    ) {
         loop {
             let (stream, client) = listen::accept(&listener).await;
+            let SocketAddr::V4(source) = client else { continue };
+            let path = Path { client: *source.ip(), server: address };
+            let Ok(in_use) = closing::guard(&stream, path, interceptor.0.diverted.subscribe()) else {
+                continue;
+            };
+            if lock(&interceptor.0.health).accept(path) {
+                interceptor.0.changed.notify_one();
+            }
             let Ok(permit) = Arc::clone(&self.pending).try_acquire_owned() else {
-                _ = self.hand_over(stream, client).await;
+                _ = self.hand_over(stream, client, in_use).await;
                 continue;
             };
             let (server, interceptor) = (Arc::clone(self), interceptor.clone());
             tokio::spawn(async move {
-                if let Err(error) = server.dispatch(stream, client, &interceptor).await {
+                if let Err(error) = server.dispatch(stream, client, in_use, &interceptor).await {
                     tracing::debug!(%client, %error, "an intercepted connection ends");
                 }
                 drop(permit);
@@ -182,6 +214,7 @@ impl Server {
         &self,
         mut stream: TcpStream,
         client: SocketAddr,
+        in_use: InUse,
         interceptor: &Interceptor,
     ) -> io::Result<()> {
         let mut is_understood = true;
@@ -191,16 +224,19 @@ impl Server {
             is_understood = len == 0 || understands(&first[..len]);
         }
         if is_understood && self.is_open() {
-            return self.hand_over(stream, client).await;
+            return self.hand_over(stream, client, in_use).await;
         }
         self.relayed.fetch_add(1, Ordering::Relaxed);
         let mut server = interceptor.connect(client, stream.local_addr()?).await?;
         copy_bidirectional(&mut stream, &mut server).await.map(drop)
     }
 
-    async fn hand_over(&self, stream: TcpStream, client: SocketAddr) -> io::Result<()> {
+    async fn hand_over(&self, stream: TcpStream, client: SocketAddr, in_use: InUse) -> io::Result<()> {
         self.served.fetch_add(1, Ordering::Relaxed);
-        self.queue.send((stream.into_std()?, client)).await.map_err(|_| ErrorKind::ConnectionAborted.into())
+        self.queue
+            .send((stream.into_std()?, client, in_use))
+            .await
+            .map_err(|_| ErrorKind::ConnectionAborted.into())
     }
 }
 
@@ -222,8 +258,4 @@ fn open(address: SocketAddrV4) -> Result<TcpListener, Why> {
         ErrorKind::PermissionDenied => Why::Rights,
         _ => Why::Port(error.to_string()),
     })
-}
-
-async fn connect(address: SocketAddrV4) -> io::Result<TcpStream> {
-    timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await?
 }

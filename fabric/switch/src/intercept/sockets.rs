@@ -17,15 +17,24 @@ use tokio::time::timeout;
 const BACKLOG: u32 = 1024;
 /// How long a server may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(5);
+/// How long a probe may take. This allows for a lost SYN.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Ports that are tried for one connection.
 const ATTEMPTS: usize = 64;
-/// The time after which the kernel probes a silent connection. Once the interception has ended, the node hears nothing more of its
-/// peer, so only this frees the connection. The probes also keep a relayed connection known to the nodes on its path.
+/// The time after which the kernel probes a silent connection. Once the interception has ended, the node hears nothing more of a
+/// server, so only this frees a relayed connection. The probes also keep it known to the nodes on its path.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Listens at the address of a server.
+/// Listens at the address of a server. Its connections are reset unless they are [closed in order](super::closing).
 pub(super) fn listen(server: SocketAddrV4) -> io::Result<TcpListener> {
-    bound(server.into())?.listen(BACKLOG)
+    let socket = bound(server.into())?;
+    SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
+    socket.listen(BACKLOG)
+}
+
+/// Connects to a server from the node's own address.
+pub(super) async fn probe(server: SocketAddrV4) -> io::Result<TcpStream> {
+    timeout(PROBE_TIMEOUT, TcpStream::connect(server)).await?
 }
 
 /// Connects to `server` from the address of `client`, and one of the [`RELAY_PORTS`]. The packets leave by `interface`, if there is one.

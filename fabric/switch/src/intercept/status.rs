@@ -1,9 +1,10 @@
 //! What is intercepted, and why not: for the status, the metrics and the log.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use fabric_dataplane::intercept::Cause;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use node_part::metrics::Metrics;
@@ -39,6 +40,25 @@ pub(super) enum Why {
     NoPath,
     #[error("the kernel has no rules for it: {0}")]
     Kernel(String),
+    #[error(
+        "this machine translates its address (DNAT), as kube-proxy does; name the servers behind that address instead"
+    )]
+    Translated,
+    #[error(
+        "the diverted connections of {0} do not reach the node, so they pass uncached; add `meta mark 83 accept` to the firewall's input chain, and check `rp_filter` and the route to the clients"
+    )]
+    NotDelivered(String),
+    #[error(
+        "the server's replies to {0} do not return through this machine, so their connections pass uncached; route both directions through it, or remove them from `clients`"
+    )]
+    NoReturn(String),
+}
+
+impl Why {
+    /// Whether the cause is the network around the node, whose health check then passes.
+    fn is_fault(&self) -> bool {
+        matches!(self, Self::Translated | Self::NotDelivered(_) | Self::NoReturn(_))
+    }
 }
 
 /// The value of `state` in the status and in metrics.
@@ -53,6 +73,9 @@ fn label(state: &Result<(), Why>) -> &'static str {
         Err(Why::Down(_)) => "server_down",
         Err(Why::NoPath) => "no_path",
         Err(Why::Kernel(_)) => "kernel_refuses",
+        Err(Why::Translated) => "translated",
+        Err(Why::NotDelivered(_)) => "not_delivered",
+        Err(Why::NoReturn(_)) => "no_return_path",
     }
 }
 
@@ -62,6 +85,8 @@ struct Row {
     server: String,
     address: Option<SocketAddrV4>,
     state: Result<(), Why>,
+    /// The number of clients whose connections have failed, and that bypass the node.
+    bypassed: usize,
 }
 
 impl Row {
@@ -80,15 +105,43 @@ impl Interceptor {
 
     fn rows(&self) -> Vec<Row> {
         let (outcomes, mut rows) = (lock(&self.0.outcomes).clone(), Vec::new());
+        let bypass = self.0.diverted.borrow().bypass.clients();
         for server in self.open_servers() {
             let service = server.service();
             rows.extend(server.states().into_iter().map(|(address, state)| {
                 let outcome = address.and_then(|address| outcomes.get(&address)).cloned();
-                let state = state.and(outcome.unwrap_or(Err(Why::Starting)));
-                Row { owner: service.owner.clone(), server: service.server.clone(), address, state }
+                let failed = |cause| {
+                    address.and_then(|address| bypass.get(&(address, cause)).cloned()).unwrap_or_default()
+                };
+                let [not_delivered, no_return] = [Cause::NotDelivered, Cause::NoReturn].map(failed);
+                let fault = server
+                    .is_translated()
+                    .then_some(Why::Translated)
+                    .or(name_clients(&not_delivered).map(Why::NotDelivered))
+                    .or(name_clients(&no_return).map(Why::NoReturn));
+                let state = state.and(outcome.unwrap_or(Err(Why::Starting))).and(fault.map_or(Ok(()), Err));
+                let bypassed = not_delivered.len() + no_return.len();
+                Row { owner: service.owner.clone(), server: service.server.clone(), address, state, bypassed }
             }));
         }
         rows
+    }
+
+    /// Describes the servers that are not intercepted for one of the `wanted` reasons.
+    fn problems(&self, wanted: fn(&Why) -> bool) -> Vec<String> {
+        let problem = |row: &Row| {
+            let why = row.state.as_ref().err().filter(|why| wanted(why))?;
+            Some(format!("{} is not intercepted: {why}", row.name()))
+        };
+        self.rows().iter().filter_map(problem).collect()
+    }
+}
+
+fn name_clients(clients: &[Ipv4Addr]) -> Option<String> {
+    match clients {
+        [] => None,
+        [one] => Some(one.to_string()),
+        [first, ..] => Some(format!("{} clients, such as {first},", clients.len())),
     }
 }
 
@@ -98,20 +151,23 @@ impl Part for Interceptor {
     }
 
     fn status(&self, status: &mut Status) {
-        let describe = |Row { owner, server, address, state }: Row| {
+        let describe = |Row { owner, server, address, state, bypassed }: Row| {
             let why = state.as_ref().err().map(ToString::to_string);
-            json!({ "owner": owner, "server": server, "address": address, "state": label(&state), "why": why })
+            json!({ "owner": owner, "server": server, "address": address, "state": label(&state), "why": why, "bypassed_clients": bypassed })
         };
         status.set("intercept", &self.rows().into_iter().map(describe).collect::<Vec<Value>>());
     }
 
     fn metrics(&self, metrics: &mut Metrics) {
-        for Row { owner, server, address, state } in self.rows() {
+        for Row { owner, server, address, state, bypassed } in self.rows() {
             let address = address.map(|address| address.to_string()).unwrap_or_default();
             let labels =
                 [("owner", &*owner), ("server", &server), ("address", &address), ("state", label(&state))];
             let help = "1 if connections to the address are intercepted. Otherwise `state` says why not.";
             metrics.gauge("smartswitch_intercept_active", help, &labels, f64::from(state.is_ok()));
+            let help =
+                "Clients that reach the address directly, because their intercepted connections have failed.";
+            metrics.gauge("smartswitch_intercept_bypassed_clients", help, &labels[..3], bypassed as f64);
         }
         for server in self.open_servers() {
             let service = server.service();
@@ -129,11 +185,11 @@ impl Part for Interceptor {
     }
 
     fn troubles(&self) -> Vec<String> {
-        let trouble = |row: &Row| {
-            let why = row.state.as_ref().err().filter(|why| **why != Why::Starting)?;
-            Some(format!("{} is not intercepted: {why}", row.name()))
-        };
-        self.rows().iter().filter_map(trouble).collect()
+        self.problems(|why| *why != Why::Starting && !why.is_fault())
+    }
+
+    fn faults(&self) -> Vec<String> {
+        self.problems(Why::is_fault)
     }
 
     /// Ending the interception resets its connections, so the other parts drain first.

@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
-use fabric_dataplane::intercept::{Divert, DivertCounters, Inbox, Relays, Rules, intersect, nftables};
+use fabric_dataplane::intercept::nftables::{self, Machine};
+use fabric_dataplane::intercept::{Bypass, Divert, DivertCounters, Inbox, Path, Relays, Rules, intersect};
 use fabric_dataplane::packet::MacAddr;
 use ipnet::Ipv4Net;
+use nix::net::if_::if_nametoindex;
 use node_part::{BoxError, Draining, GRACE, listen};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::linux::{self, Netfilter};
 use super::status::Why;
-use super::{Interceptor, lock};
+use super::{Interceptor, lock, queries};
 use crate::{Config, Functions, Packet};
 
 /// Time between two renewals of the kernel's rules. Each finds the bridges and their ports anew.
@@ -27,12 +29,26 @@ const FLUSH: Duration = Duration::from_millis(50);
 /// Whether the connections to each server that is up are diverted.
 pub(super) type Outcomes = BTreeMap<SocketAddrV4, Result<(), Why>>;
 
+/// The rules in force, and their exceptions.
+#[derive(Default, PartialEq)]
+pub(super) struct Diverted {
+    rules: Rules,
+    pub(super) bypass: Bypass,
+}
+
+impl Diverted {
+    pub(super) fn contains(&self, path: Path) -> bool {
+        self.rules.contains(path) && self.bypass.cause(path).is_none()
+    }
+}
+
 /// The workers of the packet path.
 pub(super) struct Workers {
     pub(super) interface: String,
     pub(super) relays: Arc<Relays>,
     address: Ipv4Net,
     mac: MacAddr,
+    vlan: Option<u16>,
     inboxes: Vec<Inbox>,
     counters: CounterSet,
 }
@@ -45,6 +61,7 @@ impl Workers {
             address: config.address?,
             relays: Arc::default(),
             mac: config.mac,
+            vlan: config.vlan,
             inboxes: config.cores.iter().map(|_| Inbox::default()).collect(),
             counters: CounterSet::new::<DivertCounters>("intercept", None, config.cores.len()),
         })
@@ -55,7 +72,7 @@ impl Functions for Workers {
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
         let inbox = self.inboxes[usize::from(worker.0)].clone();
         let (relays, counters) = (Arc::clone(&self.relays), self.counters.of_worker(worker));
-        vec![Box::new(Divert::new(self.mac, self.address, inbox, relays, counters))]
+        vec![Box::new(Divert::new(self.mac, self.address, self.vlan, inbox, relays, counters))]
     }
 
     fn counters(&self) -> Vec<CounterSet> {
@@ -82,7 +99,7 @@ impl Interceptor {
         while netfilter.is_some() && Instant::now() < deadline && listen::has_unacknowledged(&servers) {
             sleep(FLUSH).await;
         }
-        self.send_to_workers(&Rules::default());
+        self.publish(Diverted::default());
         Ok(spawn_blocking(move || drop(netfilter)).await?)
     }
 
@@ -103,11 +120,13 @@ impl Interceptor {
                 rules.0.extend((passes && !clients.is_empty()).then(|| (address, clients.clone())));
             }
         }
+        let bypass = self.review(netfilter.is_some());
+        let host_interface =
+            self.0.workers.get().and_then(|workers| if_nametoindex(&*workers.interface).ok());
+        let machine = Machine { bridges, is_router, host_interface };
         let applied = (!rules.0.is_empty()).then(|| {
             let mut netfilter = netfilter.map_or_else(Netfilter::open, Ok)?;
-            netfilter
-                .apply(nftables::ruleset(&rules, &bridges, is_router || switch.is_some()))
-                .map(|()| netfilter)
+            netfilter.apply(nftables::ruleset(&rules, &bypass, &machine)).map(|()| netfilter)
         });
         if let Some(Err(error)) = &applied {
             outcomes.extend(
@@ -118,15 +137,39 @@ impl Interceptor {
         for server in rules.0.keys().filter(|server| known.get(server) != Some(&Ok(()))) {
             tracing::info!(%server, "connections to a server are intercepted");
         }
-        self.send_to_workers(&rules);
+        self.publish(Diverted { rules, bypass });
         *known = outcomes;
         applied?.ok()
     }
 
-    fn send_to_workers(&self, rules: &Rules) {
+    /// Collects the sightings of the kernel and the workers, and returns the clients that bypass the node.
+    fn review(&self, has_tables: bool) -> Bypass {
+        let of_kernel = if has_tables { queries::sightings() } else { Ok(Vec::new()) };
+        let mut sightings = of_kernel
+            .inspect_err(|error| tracing::warn!(%error, "the sets of nftables cannot be read"))
+            .unwrap_or_default();
+        sightings.extend(
+            self.0.workers.get().into_iter().flat_map(|workers| &workers.inboxes).flat_map(Inbox::sightings),
+        );
+        lock(&self.0.health).review(&sightings, Instant::now().into_std())
+    }
+
+    /// Gives the rules to the workers, and resets the connections that they no longer divert.
+    fn publish(&self, diverted: Diverted) {
+        if *self.0.diverted.borrow() == diverted {
+            return;
+        }
         if let Some(workers) = self.0.workers.get() {
-            let rules = rules.within(workers.address);
-            workers.inboxes.iter().for_each(|inbox| inbox.send(&rules));
+            let rules = diverted.rules.within(workers.address);
+            workers.inboxes.iter().for_each(|inbox| inbox.send(&rules, &diverted.bypass));
+        }
+        let (now, before) = (diverted.bypass.clone(), self.0.diverted.send_replace(diverted).bypass);
+        for (Path { client, server }, cause) in now.0.iter().filter(|(path, _)| !before.0.contains_key(path))
+        {
+            tracing::warn!(%client, %server, ?cause, "a client bypasses interception; `smartswitch status` has the remedy");
+        }
+        for Path { client, server } in before.0.keys().filter(|path| !now.0.contains_key(path)) {
+            tracing::info!(%client, %server, "the bypass of a client has ended");
         }
     }
 }

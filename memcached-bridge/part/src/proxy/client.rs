@@ -12,7 +12,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::offers::Get;
 use memcached_proxy::ClientId;
 use node_part::limits::{Share, TokenBucket};
-use node_part::listen::Listener;
+use node_part::listen::{InUse, Listener};
 use node_part::tls::Stream;
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
@@ -29,12 +29,12 @@ const READS: usize = 4;
 /// Accepts clients of the frontend at index `frontend`, for ever.
 pub(super) async fn accept(shell: Rc<Shell>, frontend: u16, listener: Rc<Listener>) {
     loop {
-        let (stream, client) = listener.accept().await;
-        admit(&shell, frontend, stream, client);
+        let (stream, client, in_use) = listener.accept().await;
+        admit(&shell, frontend, stream, client, in_use);
     }
 }
 
-fn admit(shell: &Rc<Shell>, index: u16, tcp: TcpStream, client: SocketAddr) {
+fn admit(shell: &Rc<Shell>, index: u16, tcp: TcpStream, client: SocketAddr, in_use: InUse) {
     let frontend = shell.frontend(index);
     if !frontend.admits(client.ip()) {
         frontend.counters.refused_clients.fetch_add(1, Ordering::Relaxed);
@@ -53,9 +53,9 @@ fn admit(shell: &Rc<Shell>, index: u16, tcp: TcpStream, client: SocketAddr) {
     _ = tcp.set_nodelay(true);
     _ = keepalive::enable(&tcp, frontend.config.stall_timeout);
     if frontend.acceptor.is_some() {
-        spawn_local(secure(Rc::clone(shell), index, tcp, seat));
+        spawn_local(secure(Rc::clone(shell), index, tcp, seat, in_use));
     } else {
-        enter(shell, index, Stream::Plain(tcp), seat);
+        enter(shell, index, Stream::Plain(tcp), seat, in_use);
     }
 }
 
@@ -69,7 +69,7 @@ fn reject(tcp: TcpStream, frontend: &OpenFrontend) {
 }
 
 /// Does the handshake of TLS first.
-async fn secure(shell: Rc<Shell>, index: u16, tcp: TcpStream, seat: Seat) {
+async fn secure(shell: Rc<Shell>, index: u16, tcp: TcpStream, seat: Seat, in_use: InUse) {
     let frontend = Arc::clone(&seat.frontend);
     let Some(acceptor) = &frontend.acceptor else { return };
     let stream = match acceptor.accept(tcp).await {
@@ -89,17 +89,17 @@ async fn secure(shell: Rc<Shell>, index: u16, tcp: TcpStream, seat: Seat) {
     let is_same = Arc::ptr_eq(shell.frontend(index), &seat.frontend);
     let seat = if is_same { Some(seat) } else { seat.keep(shell.frontend(index), shell.now()) };
     if let Some(seat) = seat {
-        enter(&shell, index, stream, seat);
+        enter(&shell, index, stream, seat, in_use);
     }
 }
 
 /// The client can be served.
-fn enter(shell: &Rc<Shell>, index: u16, stream: Stream, seat: Seat) {
+fn enter(shell: &Rc<Shell>, index: u16, stream: Stream, seat: Seat, in_use: InUse) {
     let mut proxy = shell.proxy.borrow_mut();
     let id = proxy.client_opened(shell.frontend(index).id, shell.now());
     proxy.limit_client(id, seat.bucket());
     let task = spawn_local(read(Rc::clone(shell), id)).abort_handle();
-    let connection = Connection::new(task, Some(shell.client_socket(index, stream)), Some(seat));
+    let connection = Connection::new(task, Some(shell.client_socket(index, stream, in_use)), Some(seat));
     shell.sockets.borrow_mut().clients.insert(id, connection);
 }
 

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use memcached_bridge::offers::{Scope, Shelf};
 use memcached_kernel::Shortcut;
 use memcached_proxy::{BackendId, ClientId, Transmit};
+use node_part::listen::InUse;
 use node_part::tls::Stream;
 use slotmap::SecondaryMap;
 use tokio::io::ReadBuf;
@@ -36,6 +37,7 @@ impl Drop for Connection {
 /// The socket of a connection.
 pub(super) struct Socket {
     stream: Stream,
+    _in_use: InUse,
     /// A client's way through the kernel, and the offers that it may read there.
     shortcut: Option<(Shortcut, Scope)>,
     /// It took no more: its task waits until it does.
@@ -54,11 +56,11 @@ pub(super) enum Sent {
 
 impl Socket {
     pub(super) fn new(stream: Stream) -> Self {
-        Self { stream, shortcut: None, blocked: false, waker: None }
+        Self { stream, _in_use: InUse::default(), shortcut: None, blocked: false, waker: None }
     }
 
-    pub(super) fn of_client(stream: Stream, shortcut: Shortcut, scope: Scope) -> Self {
-        Self { shortcut: Some((shortcut, scope)), ..Self::new(stream) }
+    pub(super) fn of_client(stream: Stream, in_use: InUse, shortcut: Shortcut, scope: Scope) -> Self {
+        Self { shortcut: Some((shortcut, scope)), _in_use: in_use, ..Self::new(stream) }
     }
 
     pub(super) fn set_scope(&mut self, new: Scope) {

@@ -20,7 +20,7 @@ use memcached_kernel::Shortcut;
 use memcached_proxy::trace::Share;
 use memcached_proxy::{Action, BackendId, ClientId, Proxy, ServerId};
 use node_part::GRACE;
-use node_part::listen::Listener;
+use node_part::listen::{InUse, Listener};
 use node_part::tls::Stream;
 use slotmap::SecondaryMap;
 use tokio::runtime::{Builder, LocalOptions};
@@ -101,6 +101,7 @@ pub(super) fn run(
             }
         };
         _ = started.send(Ok(()));
+        spawn_local(node_part::watchdog::watch_runtime("memcached proxy"));
         let shell = Shell::start(index, first.serving, listeners, clock, spans, returned);
         serve(index, shell, reloads, draining).await;
     });
@@ -253,12 +254,12 @@ impl Shell {
         &self.serving.frontends[usize::from(index)]
     }
 
-    pub(super) fn client_socket(&self, frontend: u16, stream: Stream) -> Socket {
+    pub(super) fn client_socket(&self, frontend: u16, stream: Stream, in_use: InUse) -> Socket {
         // The kernel's programs know nothing of the end of an interception, so they leave such connections alone.
         let is_intercepted = self.frontend(frontend).config.intercepts().is_some();
         let shortcut =
             Shortcut::new(&self.serving.kernel, is_intercepted || matches!(stream, Stream::Tls(_)));
-        Socket::of_client(stream, shortcut, Scope::of_frontend(self.serving.generation, frontend))
+        Socket::of_client(stream, in_use, shortcut, Scope::of_frontend(self.serving.generation, frontend))
     }
 
     /// Takes no more clients, and leaves those there are to a successor.

@@ -25,6 +25,9 @@ pub(crate) fn open(
     if clients.is_empty() {
         return Ok(None);
     }
-    Interests::new(Node { mac: switch.mac, address, clients }, switch.cores.len())
-        .map(|interests| Some(Arc::new(interests)))
+    Interests::new(
+        Node { vlan: switch.vlan.unwrap_or(0), mac: switch.mac, address, clients },
+        switch.cores.len(),
+    )
+    .map(|interests| Some(Arc::new(interests)))
 }

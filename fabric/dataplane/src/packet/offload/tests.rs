@@ -145,3 +145,55 @@ proptest! {
         finish_checksum(&mut bytes[HEADER_LEN.min(len)..]);
     }
 }
+
+/// Returns the frames that a NIC makes of one large TCP packet.
+fn segments(shape: Shape, payload: &[u8], size: u16) -> Vec<Vec<u8>> {
+    let bytes = shape.of_tap(payload, Some(size));
+    let packet = Offloaded::parse(&bytes).unwrap();
+    let frame = |index| {
+        let mut frame = vec![0; packet.frame_len(index)];
+        packet.write(index, &mut frame);
+        frame
+    };
+    (0..packet.frames()).map(frame).collect()
+}
+
+fn coalesce(frames: &[Vec<u8>], vlan: Option<u16>) -> Option<Coalesced> {
+    Coalesced::new(&frames[0], frames[1..].iter().map(Vec::as_slice), vlan)
+}
+
+const DATA: Shape =
+    Shape { is_ipv4: true, is_tcp: true, is_tagged: false, id: 1, sequence: u32::MAX - 100, flags: ACK };
+
+#[test]
+fn coalescing_stops_at_a_gap_at_a_short_segment_and_at_64_kib() {
+    let run = |offset: u32, len| {
+        segments(Shape { sequence: DATA.sequence.wrapping_add(offset), ..DATA }, &vec![7; len], 1400)
+    };
+    for (first, offset, expected) in
+        [(2800, 2800, 32), (2800, 2801, 2), (2000, 2000, 2), (42_000, 42_000, 46)]
+    {
+        assert_eq!(coalesce(&[run(0, first), run(offset, 42_000)].concat(), None).unwrap().frames, expected);
+    }
+    assert!(coalesce(&run(0, 2800), Some(7)).is_none());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn coalescing_undoes_segmentation(is_tagged: bool, payload in prop::collection::vec(any::<u8>(), 200..999), size in 20..200_u16) {
+        let frames = segments(Shape { is_tagged, ..DATA }, &payload, size);
+        let packet = coalesce(&frames, is_tagged.then_some(7)).unwrap();
+        let mut joined = packet.headers.to_vec();
+        frames[..packet.frames].iter().for_each(|frame| joined.extend(&frame[packet.payload..]));
+        prop_assert_eq!(&joined[4..], &DATA.of_tap(&payload, Some(size))[4..]);
+    }
+
+    #[test]
+    fn a_damaged_segment_is_never_joined(index in 0..4_usize, at in 0..78_usize, bit in 0..8_u8) {
+        let mut frames = segments(DATA, &[7; 80], 20);
+        frames[index][at] ^= 1_u8 << bit;
+        prop_assert_eq!(coalesce(&frames, None).unwrap().frames, index.max(1));
+    }
+}

@@ -1,0 +1,132 @@
+//! Finds the problems of a port that show without DPDK. Opens nothing, because a running node may have the device.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, eaccess};
+
+use crate::interface::Interface;
+use crate::port::PortProblem;
+use crate::spec::PortSpec;
+
+/// The DPDK drivers that use a network interface of the kernel, each with the name of its argument for the number of queues.
+const ON_INTERFACES: [(&str, &str); 2] = [("net_af_packet", "qpairs"), ("net_af_xdp", "queue_count")];
+
+/// How to give a virtual device more queues.
+const QUEUE_HINTS: &[(&str, &str)] = &[
+    ("net_af_packet", "set qpairs= to the number of workers"),
+    (
+        "net_af_xdp",
+        "set queue_count= to the number of workers, and the interface's channels too (ethtool -L)",
+    ),
+    ("net_vhost", "set queues= to the number of workers"),
+    ("net_virtio_user", "set queues= to the number of workers"),
+    ("net_pcap", "give one rx_pcap= and tx_pcap= for each worker"),
+];
+
+/// The kernel's drivers beside `vfio-pci` through which DPDK can drive a NIC.
+const OTHER_DRIVERS: [&str; 5] = ["igb_uio", "uio_pci_generic", "mlx4_core", "mlx5_core", "mana"];
+/// The bytes of a page that `net_af_xdp` cannot use for a frame's payload.
+const XDP_OVERHEAD_BYTES: usize = 554;
+
+pub(crate) fn queue_hint(spec: &PortSpec) -> &'static str {
+    let hint = QUEUE_HINTS.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
+    hint.map_or("run fewer workers", |(_, hint)| hint)
+}
+
+/// Returns the name of the existing kernel interface that a device uses.
+pub(crate) fn kernel_interface(spec: &PortSpec) -> Option<&str> {
+    spec.interface().filter(|_| ON_INTERFACES.iter().any(|(driver, _)| spec.vdev_driver() == Some(driver)))
+}
+
+/// Checks that the NICs or the interface of a port exist, and that `workers` would serve all its queues.
+///
+/// # Errors
+/// The first problem.
+pub fn device(spec: &PortSpec, workers: u16) -> Result<(), PortProblem> {
+    if spec.nics().iter().any(|nic| !folder(nic).exists()) {
+        return Err(PortProblem::NoCard);
+    }
+    let driver = ON_INTERFACES.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
+    let Some(((driver, queues), name)) = driver.zip(spec.interface()) else { return Ok(()) };
+    let interface = Interface::find(name).map_err(|_| PortProblem::NoInterface(name.to_owned()))?;
+    let offered = spec.argument(queues).unwrap_or("1").parse().unwrap_or(workers);
+    if offered < workers {
+        return Err(PortProblem::TooFewQueues {
+            direction: "receive",
+            offered,
+            workers,
+            hint: queue_hint(spec),
+        });
+    }
+    let (queues, remedy) = if *driver == "net_af_packet" {
+        (offered.into(), queue_hint(spec).to_owned())
+    } else {
+        // With these arguments, the operator chooses the packets that the node gets.
+        let is_steered = spec
+            .argument("start_queue")
+            .filter(|queue| *queue != "0")
+            .or(spec.argument("xdp_prog"))
+            .is_some();
+        let Some((queues, kind)) = interface.receive_queues().filter(|_| !is_steered) else { return Ok(()) };
+        (queues, format!("run `ethtool -L {name} {kind} {workers}`"))
+    };
+    if queues > workers.into() {
+        Err(PortProblem::UnservedQueues { queues, workers, remedy })
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that DPDK's driver for a virtual device is installed, and takes frames of `mtu` bytes.
+///
+/// # Errors
+/// The first problem.
+pub fn driver(spec: &PortSpec, mtu: u16) -> Result<(), PortProblem> {
+    let driver = match spec.vdev_driver() {
+        Some(driver @ ("net_af_xdp" | "net_af_packet")) => driver,
+        _ if spec.is_bond() => "net_bond",
+        _ => return Ok(()),
+    };
+    let plug_ins = String::from_utf8_lossy(fabric_dpdk_sys::RTE_EAL_PMD_PATH);
+    let is_driver = |file: fs::DirEntry| file.file_name().to_string_lossy().contains(driver);
+    if fs::read_dir(plug_ins.trim_end_matches('\0')).is_ok_and(|files| !files.flatten().any(is_driver)) {
+        return Err(PortProblem::NoDriver(driver.to_owned()));
+    }
+    // SAFETY: this call has no preconditions.
+    let most = unsafe { nix::libc::sysconf(nix::libc::_SC_PAGESIZE) } as usize - XDP_OVERHEAD_BYTES;
+    if driver == "net_af_xdp" && usize::from(mtu) > most {
+        return Err(PortProblem::Mtu { wanted: mtu, least: 68, most: most as u16 });
+    }
+    Ok(())
+}
+
+/// Checks that a NIC is bound to a driver for DPDK, and that this user may open it.
+///
+/// # Errors
+/// The first problem.
+pub fn access(nic: &PortSpec) -> Result<(), PortProblem> {
+    let target = |link| Some(folder(nic).join(link).read_link().ok()?.file_name()?.to_str()?.to_owned());
+    let driver = target("driver").unwrap_or_else(|| "no driver".to_owned());
+    if OTHER_DRIVERS.contains(&&*driver) {
+        return Ok(());
+    }
+    if driver != "vfio-pci" {
+        return Err(PortProblem::NotBound { nic: nic.name().to_owned(), driver });
+    }
+    let group = target("iommu_group").unwrap_or_default();
+    let without_iommu = Some(format!("/dev/vfio/noiommu-{group}")).filter(|file| Path::new(file).exists());
+    let file = without_iommu.unwrap_or_else(|| format!("/dev/vfio/{group}"));
+    eaccess(&*file, AccessFlags::R_OK | AccessFlags::W_OK).map_err(|_| PortProblem::NoAccess(file))
+}
+
+/// Returns the NUMA node of a port's first NIC, if the machine tells.
+pub fn numa_node(spec: &PortSpec) -> Option<u16> {
+    let of_interface = || Some(Path::new("/sys/class/net").join(kernel_interface(spec)?).join("device"));
+    let device = spec.nics().first().map(folder).or_else(of_interface)?;
+    fs::read_to_string(device.join("numa_node")).ok()?.trim().parse().ok()
+}
+
+fn folder(nic: &PortSpec) -> PathBuf {
+    Path::new("/sys/bus/pci/devices").join(nic.name())
+}

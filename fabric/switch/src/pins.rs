@@ -1,0 +1,47 @@
+//! The stations that are always at one port: the node itself, and the servers whose port is configured.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fabric_dataplane::io::PortId;
+use fabric_dataplane::packet::MacAddr;
+use fabric_dataplane::stations::{NoRoomToPin, Stations};
+
+use crate::{Config, Functions};
+
+/// The port of each pinned station, by VLAN and MAC address.
+pub(crate) type Pinned = BTreeMap<(u16, MacAddr), PortId>;
+
+pub(crate) struct Pins {
+    functions: Vec<Arc<dyn Functions>>,
+    /// The node itself, on each of its VLANs.
+    own: Pinned,
+    pub(crate) current: Pinned,
+}
+
+impl Pins {
+    pub(crate) fn new(config: &Config, functions: &[Arc<dyn Functions>]) -> Self {
+        let has_host_port = config.host_interface.is_some() && config.address.is_some();
+        let port = if has_host_port { PortId(config.ports.len() as u16) } else { PortId::NONE };
+        let vlans = functions.iter().flat_map(|functions| functions.vlans()).chain([0]).chain(config.vlan);
+        Self {
+            functions: functions.to_vec(),
+            own: vlans.map(|vlan| ((vlan, config.mac), port)).collect(),
+            current: Pinned::new(),
+        }
+    }
+
+    /// Pins the stations that the functions name now, and releases the others.
+    pub(crate) fn apply(&mut self, stations: &Stations) -> Result<(), NoRoomToPin> {
+        let servers = self.functions.iter().flat_map(|functions| functions.stations());
+        let before = std::mem::replace(&mut self.current, self.own.clone());
+        self.current
+            .extend(servers.map(|station| ((station.vlan, station.mac), PortId(station.port as u16))));
+        before
+            .keys()
+            .filter(|station| !self.current.contains_key(station))
+            .for_each(|(vlan, mac)| stations.unpin(*vlan, *mac));
+        // All are pinned each time, because a worker may have undone a new pin.
+        self.current.iter().try_for_each(|((vlan, mac), port)| stations.pin(*vlan, *mac, *port))
+    }
+}
