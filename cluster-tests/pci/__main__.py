@@ -18,6 +18,7 @@ import bond
 import rack
 import service
 import switching
+import vlan
 import watchdog
 from expectations import Failure
 from guest import IMAGE, Guest
@@ -32,7 +33,7 @@ CHECKS: dict[str, Callable[[Guest], None]] = {
     "permissions": access.check_reports_a_forbidden_group,
     "af-xdp": access.af_xdp_needs_the_drop_in,
     "switching": switching.each_model_carries_traffic,
-    "vlan": switching.the_node_answers_on_its_vlan,
+    "vlan": vlan.the_node_serves_on_its_vlan,
     "bond": bond.traffic_survives_the_loss_of_either_member,
     "watchdog": watchdog.only_a_frozen_node_is_restarted,
 }

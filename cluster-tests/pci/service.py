@@ -31,13 +31,13 @@ def install(guest: Guest, package: Path) -> None:
     guest.run(f"head -c {package.stat().st_size} {ATTACHMENT} >/tmp/node.deb; dpkg --install /tmp/node.deb; systemctl stop smartswitch")
 
 
-def configure(guest: Guest, ports: dict[str, str | list[str]], node_keys: str = "") -> None:
+def configure(guest: Guest, ports: dict[str, str | list[str]], node_keys: str = "", sections: str = "") -> None:
     """Writes the configuration of a switch. `ports` maps each name to a device, or to the members of a bond."""
     text = f'[node]\naddress = "{ADDRESS}/24"\n{node_keys}\n[dataplane]\ncores = [0]\nhost_interface = "ss0"\nidle_max_us = 5000\n'
     for name, device in ports.items():
         key = "device" if isinstance(device, str) else "bond"
         text += f'[[dataplane.port]]\nname = "{name}"\n{key} = {json.dumps(device)}\n'
-    guest.write(CONFIG, text)
+    guest.write(CONFIG, text + sections)
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import service
 from guest import Guest
 from hosts import host
-from rack import MODELS, VIRTIO
+from rack import MODELS
 
 
 def each_model_carries_traffic(guest: Guest) -> None:
@@ -19,16 +19,3 @@ def each_model_carries_traffic(guest: Guest) -> None:
             client.download(clients[index - 1])
         # An operator checks a configuration while the node has its NICs open.
         guest.run(f"smartswitch check {service.CONFIG}; systemctl reload smartswitch")
-
-
-def the_node_answers_on_its_vlan(guest: Guest) -> None:
-    service.configure(guest, {"trunk": VIRTIO.nic}, "vlan = 10")
-    with host(guest, 1, VIRTIO.name) as client:
-        client.run(f"ip link set {VIRTIO.name} up")
-        client.run(f"ip link add tagged link {VIRTIO.name} type vlan id 10")
-        client.bring_up("tagged")
-        try:
-            with service.running(guest) as node:
-                client.exchange(node)
-        finally:
-            client.run("ip link delete tagged")

@@ -1,5 +1,7 @@
 //! Clients that know only their servers' addresses are served by the node of their rack. All servers are in rack 1.
 
+mod fail_open;
+
 use std::io::ErrorKind;
 use std::net::{SocketAddr, SocketAddrV4, TcpStream};
 use std::time::Duration;
@@ -65,7 +67,7 @@ fn download(racks: &RoutedRacks, client: &Host) -> Vec<u8> {
     std::fs::read(copy).unwrap()
 }
 
-fn ip(host: &Host, line: &str) {
+pub(crate) fn ip(host: &Host, line: &str) {
     host.exec("ip", &Vec::from_iter(line.split(' '))).unwrap();
 }
 

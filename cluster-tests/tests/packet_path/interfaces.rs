@@ -62,7 +62,7 @@ fn wait_trouble(rack: &Rack, text: &str) {
         .unwrap();
 }
 
-fn wait_ping(host: &Host, address: impl ToString) {
+pub(crate) fn wait_ping(host: &Host, address: impl ToString) {
     let arguments = ["-c", "1", "-W", "0.2", &address.to_string()];
     wait::until("an answer to a ping", 4 * IN_TIME, || host.exec("ping", &arguments).ok()).unwrap();
 }
@@ -94,7 +94,7 @@ fn tcp_and_udp_pass_with_default_offloads() {
 }
 
 #[test]
-fn the_host_port_cuts_large_packets_into_valid_frames() {
+fn the_host_port_cuts_large_packets_into_valid_frames_and_joins_segments() {
     for driver in [Driver::AfXdp, Driver::AfPacket] {
         let rack = rack(driver);
         let (host, client) = (rack.switch_host(), rack.client(0));
@@ -106,6 +106,9 @@ fn the_host_port_cuts_large_packets_into_valid_frames() {
         let sent = &serde_json::from_str::<serde_json::Value>(&link).unwrap()[0]["stats64"]["tx"];
         let frames = rack.admin().status().unwrap()["ports"][3]["rx_packets"].as_u64().unwrap();
         assert!(frames > sent["packets"].as_u64().unwrap() + 1000, "{frames} frames of {sent}");
+        let received = &serde_json::from_str::<serde_json::Value>(&link).unwrap()[0]["stats64"]["rx"];
+        let frames = rack.admin().status().unwrap()["ports"][3]["tx_packets"].as_u64().unwrap();
+        assert!(frames > received["packets"].as_u64().unwrap() + 100, "{frames} frames in {received}");
     }
 }
 

@@ -18,4 +18,5 @@ mod routed;
 mod shared_path;
 #[path = "../support/mod.rs"]
 mod support;
+mod uplinks;
 mod without_servers;
