@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use fabric_chunk::{Chunk, Store, Tier};
+use fabric_chunk::{Chunk, Excerpt, Store, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use naming::Name;
 use node_budget::{Budget, Lane, Permit, Priority};
@@ -70,20 +70,7 @@ impl Loads {
         self.spent.insert(name.clone(), spent);
         let _permit = self.lane.acquire(range.len() as u64).await;
         let read = |range| self.store.excerpt(name.as_name(), range);
-        let data = read(HEADER + range.start..HEADER + range.end).await?;
-        if data.chunk_len < HEADER + len {
-            return None;
-        }
-        let tail = HEADER + len..data.chunk_len;
-        let has_len = async {
-            tail.is_empty() && !may_have_grown
-                || read(0..HEADER).await.is_some_and(|header| header.bytes[..] == (len as u32).to_le_bytes())
-        };
-        let appendix = async {
-            if tail.is_empty() { Some(Bytes::new()) } else { Some(read(tail.clone()).await?.bytes) }
-        };
-        let (true, Some(appendix)) = tokio::join!(has_len, appendix) else { return None };
-        chunk::cut(&data.bytes, &range, &appendix, len).map(Chunk::of)
+        cut(read, range, len, may_have_grown).await
     }
 
     /// Begins to bring an entry into memory. The task tells whether it was on disk. `None` if it is in memory, or the budget is short.
@@ -109,5 +96,44 @@ impl Loads {
             task.map(|found| found.ok().flatten()).boxed().shared()
         });
         load.clone()
+    }
+}
+
+/// Makes the entry of [`Loads::excerpt`] from the ranges of the stored one that `read` returns.
+async fn cut<F: Future<Output = Option<Excerpt>>>(
+    read: impl Fn(Range<usize>) -> F,
+    range: Range<usize>,
+    len: usize,
+    may_have_grown: bool,
+) -> Option<Chunk> {
+    let data = read(HEADER + range.start..HEADER + range.end).await?;
+    if data.chunk_len < HEADER + len {
+        return None;
+    }
+    let tail = HEADER + len..data.chunk_len;
+    let has_len = async {
+        tail.is_empty() && !may_have_grown
+            || read(0..HEADER).await.is_some_and(|header| header.bytes[..] == (len as u32).to_le_bytes())
+    };
+    let appendix =
+        async { if tail.is_empty() { Some(Bytes::new()) } else { Some(read(tail.clone()).await?.bytes) } };
+    let (true, Some(appendix)) = tokio::join!(has_len, appendix) else { return None };
+    chunk::cut(&data.bytes, &range, &appendix, len).map(Chunk::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_entry_from_before_an_append_has_no_excerpts() {
+        let checksums = [1, 0, 0, 2, 0, 8, 8, 8, 8, 9, 9, 9, 9];
+        let stored = Bytes::from([&1024_u32.to_le_bytes()[..], &[7; 1024], &checksums].concat());
+        let read =
+            |range| std::future::ready(Some(Excerpt { bytes: stored.slice(range), chunk_len: stored.len() }));
+        for appended in 0..2 * checksums.len() {
+            let excerpt = cut(read, 512..1024, 1024 + appended, true).await;
+            assert_eq!(excerpt.is_some(), appended == 0, "{appended} bytes were appended");
+        }
     }
 }
