@@ -77,6 +77,8 @@ const BRIDGE: Table = Table {
         ("claim", Some("output priority filter")),
     ],
 };
+/// The table of [`mute_ports`]. It exists only while it has rules, because kernels before 5.16 lack its hook.
+const NETDEV: &str = "netdev smartswitch";
 
 /// The chains without a hook that both tables have.
 const COMMON_CHAINS: [&str; 5] = ["too_big", "report", "bypass", "pass", "try"];
@@ -103,17 +105,26 @@ pub struct Bridge {
     pub address: Ipv4Net,
     /// The host's MAC address on the bridge.
     pub mac: MacAddr,
-    /// The interface indexes of its ports. At least one.
-    pub ports: Vec<u32>,
+    /// The names of its ports, by their interface indexes. At least one.
+    pub ports: BTreeMap<u32, String>,
 }
 
-/// Returns one line that replaces all rules in one transaction. They need a [`renewal`] to take effect.
+/// Returns one line that replaces all rules in one transaction, after the [`cleanup`] of the last one. They need a [`renewal`] to take effect.
 pub fn ruleset(rules: &Rules, bypass: &Bypass, machine: &Machine) -> String {
     let ports = rules.0.keys().map(SocketAddrV4::port).collect();
     let routed = [routed_rules(rules, bypass, machine), mute_rules(bypass).collect()].concat();
-    [IP.replace(&ports, routed), BRIDGE.replace(&ports, bridged_rules(rules, bypass, machine))]
-        .concat()
-        .join("; ")
+    [
+        IP.replace(&ports, routed),
+        BRIDGE.replace(&ports, bridged_rules(rules, bypass, machine)),
+        mute_ports(bypass, machine),
+    ]
+    .concat()
+    .join("; ")
+}
+
+/// Returns the commands that must precede the successor of a [`ruleset`], in the same line.
+pub fn cleanup(ruleset: &str) -> String {
+    if ruleset.contains(NETDEV) { format!("delete table {NETDEV}; ") } else { String::new() }
 }
 
 fn routed_rules(rules: &Rules, bypass: &Bypass, machine: &Machine) -> Vec<String> {
@@ -138,7 +149,7 @@ fn bridged_rules(rules: &Rules, bypass: &Bypass, machine: &Machine) -> Vec<Strin
     let mut bridged = Vec::new();
     for Bridge { address, mac, ports, .. } in &machine.bridges {
         // `ether type` keeps frames with a VLAN tag out.
-        let here = format!("ether type ip iif {}", set(ports));
+        let here = format!("ether type ip iif {}", set(ports.keys()));
         // Frames that the host routes are left to the table `ip`, which sees them after NAT.
         let is_bridged = if machine.is_router { format!("ether daddr != {mac}") } else { String::new() };
         let condition = format!("{here} {is_bridged} ip saddr != {}", address.addr());
@@ -211,6 +222,28 @@ fn mute_rules(bypass: &Bypass) -> impl Iterator<Item = String> {
             format!("mute icmp type 3 icmp code != 4 {} drop", about_request(server, &clients)),
         ]
     })
+}
+
+/// Returns the commands that apply the [`mute_rules`] on the ports of bridges. With `br_netfilter`, a firewall's reset goes straight to the port.
+fn mute_ports(bypass: &Bypass, machine: &Machine) -> Vec<String> {
+    let rules = Vec::from_iter(mute_rules(bypass).map(|rule| format!("add rule {NETDEV} {rule}")));
+    if rules.is_empty() || machine.bridges.is_empty() {
+        return Vec::new();
+    }
+    let mut commands =
+        vec![format!("add table {NETDEV} {{ flags owner; }}"), format!("add chain {NETDEV} mute")];
+    for Bridge { mac, ports, .. } in &machine.bridges {
+        // nft has no escapes in names.
+        for (index, name) in
+            ports.iter().filter(|(_, name)| name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"'))
+        {
+            commands.extend([
+                format!("add chain {NETDEV} port{index} {{ type filter hook egress device \"{name}\" priority 0; }}"),
+                format!("add rule {NETDEV} port{index} ether saddr {mac} goto mute"),
+            ]);
+        }
+    }
+    [commands, rules].concat()
 }
 
 impl Table {

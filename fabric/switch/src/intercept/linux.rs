@@ -1,5 +1,6 @@
 //! The kernel's half of interception: rules of nftables, the route for marked packets, and the machine's bridges.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, PipeReader, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -49,7 +50,7 @@ impl Netfilter {
             return self.run(&format!("{renewal}; {fence}"));
         }
         // This fails if another node has the tables. Its route must then stay.
-        self.run(&format!("{ruleset}\n{fence}"))?;
+        self.run(&format!("{}{ruleset}\n{fence}", nftables::cleanup(&self.ruleset)))?;
         if std::mem::replace(&mut self.ruleset, ruleset).is_empty() {
             // Removes the routing rules that a killed node may have left behind.
             remove_routing();
@@ -121,9 +122,11 @@ pub(super) fn bridges() -> Vec<Bridge> {
         // An address may have a label, such as `br0:1`.
         let name = interface.interface_name.split(':').next()?.to_owned();
         let own = folder.join(&name);
-        let index = |port: fs::DirEntry| read(&folder.join(port.file_name()).join("ifindex"));
-        let mut ports: Vec<u32> = fs::read_dir(own.join("brif")).ok()?.flatten().filter_map(index).collect();
-        ports.sort_unstable();
+        let port = |port: fs::DirEntry| {
+            let name = port.file_name();
+            Some((read(&folder.join(&name).join("ifindex"))?, name.to_string_lossy().into_owned()))
+        };
+        let ports: BTreeMap<_, _> = fs::read_dir(own.join("brif")).ok()?.flatten().filter_map(port).collect();
         let (address, mac) =
             (Ipv4Net::with_netmask(address?, mask?).ok()?, read::<MacAddr>(&own.join("address"))?);
         (!ports.is_empty()).then_some(Bridge {
