@@ -2,6 +2,7 @@
 
 mod damage;
 mod drives;
+mod pressure;
 mod small;
 
 use std::cell::Cell;
@@ -37,6 +38,8 @@ enum Fault {
     ReadsHang,
     /// Each operation takes 5 ms.
     IsSlow,
+    /// Each read takes 50 ms.
+    ReadsAreSlow,
     Fails,
     FlipsBits,
 }
@@ -66,6 +69,10 @@ impl Faults {
             Fault::Fails => Err(io::Error::other("the disk is broken")),
             Fault::IsSlow => {
                 std::thread::sleep(Duration::from_millis(5));
+                Ok(now)
+            }
+            Fault::ReadsAreSlow if is_read => {
+                std::thread::sleep(Duration::from_millis(50));
                 Ok(now)
             }
             other => Ok(other),

@@ -50,10 +50,15 @@ pub(super) fn run(disk: &Disk, history: &History) {
     while disk.health.wait()
         && let Some(missing) = disk.regions.missing()
     {
-        let (mut regions, mut is_rescued) = (Vec::new(), true);
+        let (mut regions, mut is_rescued, mut has_survivors) = (Vec::new(), true, false);
+        disk.queue.set_rescuing(true);
         let chosen = (0..missing.max(1)).try_for_each(|_| {
             // A writer that has no region gets one at once, so that the pinned chunks of only one region wait for it.
             if !regions.is_empty() && disk.regions.are_exhausted() {
+                return Ok(());
+            }
+            // The writer's last region has room for the survivors of only one.
+            if has_survivors && !disk.regions.has_free() {
                 return Ok(());
             }
             let chosen = match missing {
@@ -63,8 +68,10 @@ pub(super) fn run(disk: &Disk, history: &History) {
             let Some((region, mut survivors)) = chosen else { return Ok(()) };
             regions.push(region);
             survivors.extend(eviction.rotation.survivors(items(disk, region.sequence)?, history));
+            has_survivors |= !survivors.is_empty();
             rescue_region(disk, region, &survivors).map(|is_done| is_rescued &= is_done)
         });
+        disk.queue.set_rescuing(false);
         if !is_rescued {
             disk.regions.stay(&regions);
             break;

@@ -32,6 +32,8 @@ struct State {
     /// The content in `changes`, and the [`entry_bytes`] of `order`.
     bytes: u64,
     last: u64,
+    /// Whether eviction is copying chunks out of regions.
+    is_rescuing: bool,
     stopped: bool,
 }
 
@@ -82,6 +84,12 @@ impl State {
     /// Returns the change that an entry of `order` stands for. `None` if the entry is void.
     fn current(&self, number: u64, name: &Name) -> Option<&Change> {
         self.changes.get(name.as_bytes()).filter(|(newest, _)| *newest == number).map(|(_, change)| change)
+    }
+
+    /// Whether the next change is a new chunk that could take the space of a rescued one.
+    fn next_competes(&self) -> bool {
+        let next = self.order.front().and_then(|(number, name)| self.current(*number, name));
+        self.is_rescuing && !self.stopped && matches!(next, Some(Change::Put(_, Why::New)))
     }
 }
 
@@ -177,13 +185,20 @@ impl Queue {
         self.state().changes.get(name.as_bytes()).map(|(_, change)| change.clone())
     }
 
+    /// Notes that eviction begins or ends to copy chunks.
+    pub(crate) fn set_rescuing(&self, is_rescuing: bool) {
+        self.state().is_rescuing = is_rescuing;
+        self.changed.notify_one();
+    }
+
     /// Waits for changes, and returns the oldest: `bytes` of memory, and at least one. Returns `None` when the
-    /// queue is empty and stopped.
-    pub(crate) fn take(&self, bytes: u64) -> Option<Vec<Taken>> {
+    /// queue is empty and stopped. In the writer's last region, new chunks wait for the end of a rescue.
+    pub(crate) fn take(&self, bytes: u64, is_last_region: bool) -> Option<Vec<Taken>> {
         let mut state = self.state();
         loop {
             let (mut taken, mut sum) = (Vec::new(), 0);
             while sum < bytes
+                && !(is_last_region && state.next_competes())
                 && let Some((number, name)) = state.order.pop_front()
             {
                 state.bytes -= entry_bytes(&name);
@@ -198,8 +213,10 @@ impl Queue {
             if state.stopped {
                 return None;
             }
-            state.changes.shrink_to(IDLE_CHANGES);
-            state.order.shrink_to(IDLE_CHANGES);
+            if state.order.is_empty() {
+                state.changes.shrink_to(IDLE_CHANGES);
+                state.order.shrink_to(IDLE_CHANGES);
+            }
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
@@ -246,23 +263,23 @@ mod tests {
         let queue = Queue::default();
         let (old, new) = (Chunk::of(&b"old"[..]), Chunk::of(&b"new"[..]));
         assert!(queue.put(name(1), old.clone(), Why::New) && queue.put(name(1), old.clone(), Why::New));
-        let first = queue.take(1).unwrap();
+        let first = queue.take(1, false).unwrap();
         assert_eq!((first.len(), &first[0].change), (1, &Change::Put(old, Why::New)));
         assert!(queue.remove(name(1)));
         assert!(queue.put(name(1), new.clone(), Why::New));
         queue.done(&first, false);
         let written = Change::Put(new, Why::Wrong);
         assert_eq!(queue.get(name(1).as_name()), Some(written.clone()), "a removal is not forgotten");
-        let second = queue.take(1 << 20).unwrap();
+        let second = queue.take(1 << 20, false).unwrap();
         assert_eq!((second.len(), &second[0].change), (1, &written));
         queue.done(&second, true);
         assert_eq!(queue.get(name(1).as_name()), None);
         assert_eq!(queue.state().bytes, 0);
         assert!(queue.remove(name(2)));
-        queue.done(&queue.take(1).unwrap(), true);
-        assert_eq!(queue.take(1).unwrap()[0].change, Change::Remove, "it is tried again");
+        queue.done(&queue.take(1, false).unwrap(), true);
+        assert_eq!(queue.take(1, false).unwrap()[0].change, Change::Remove, "it is tried again");
         queue.stop(false);
-        assert!(queue.take(1).is_none() && !queue.remove(name(1)));
+        assert!(queue.take(1, false).is_none() && !queue.remove(name(1)));
     }
 
     #[test]
@@ -271,7 +288,7 @@ mod tests {
         let chunk = Chunk::of(vec![1; 1 << 20]);
         let accepted = (0..100).filter(|number| queue.put(name(*number), chunk.clone(), Why::New)).count();
         assert_eq!(accepted, 63);
-        queue.done(&queue.take(1 << 20).unwrap(), false);
+        queue.done(&queue.take(1 << 20, false).unwrap(), false);
         assert!(queue.put(name(100), chunk, Why::New));
     }
 
@@ -287,7 +304,7 @@ mod tests {
         let mut expected: Vec<Name> = (0..23).chain([63]).chain(100..148).map(name).collect();
         [&mut names, &mut expected].into_iter().for_each(|names| names.sort());
         assert_eq!(names, expected);
-        queue.done(&queue.take(u64::MAX).unwrap(), false);
+        queue.done(&queue.take(u64::MAX, false).unwrap(), false);
         assert_eq!(queue.state().bytes, 0);
     }
 }

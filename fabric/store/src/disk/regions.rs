@@ -148,6 +148,10 @@ impl Regions {
         self.table().of(region).is_some_and(|slot| matches!(slot.state, State::Open | State::Full))
     }
 
+    pub(crate) fn has_free(&self) -> bool {
+        self.table().allowed().iter().any(|slot| slot.state == State::Free)
+    }
+
     /// Whether the writer has no region, and finds none until one is emptied.
     pub(crate) fn are_exhausted(&self) -> bool {
         !self.table().allowed().iter().any(|slot| matches!(slot.state, State::Free | State::Open))

@@ -44,7 +44,7 @@ pub(super) fn run(disk: &Disk) {
     let mut writer =
         Writer { disk, region: None, written: 0, allocated: 0, index: 0, buffer, filled: 0, rows, left: 0 };
     while disk.health.wait()
-        && let Some(taken) = disk.queue.take(WRITE as u64)
+        && let Some(taken) = disk.queue.take(WRITE as u64, !disk.regions.has_free())
     {
         let result = writer.write(&taken);
         disk.queue.done(&taken, result.is_err());
