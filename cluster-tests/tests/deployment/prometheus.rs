@@ -11,8 +11,8 @@ use crate::lab::ops;
 
 /// The metric of the alert for brokers.
 pub(crate) const KAFKA_METRIC: &str = "smartswitch_kafka_broker_alive";
-/// The first racks have no cache disks and no Kafka, and did not `join`. The node's test `monitoring` checks that those metrics exist.
-const ABSENT: [&str; 3] = ["_disk_", "_kafka_", "_join_"];
+/// The first racks have no cache disks, Kafka or packet path, and did not `join`. The tests `monitoring` and `uplinks` check those metrics.
+const ABSENT: [&str; 4] = ["_disk_", "_kafka_", "_port_", "_join_"];
 
 /// Checks each query of the dashboard, and each metric that an alert names. It must be valid, and find data unless it is [`ABSENT`].
 pub(crate) fn check_queries() {
