@@ -50,6 +50,7 @@ pub mod linked;
 pub mod load;
 pub mod loopback;
 pub mod memcached;
+pub mod metric_names;
 pub mod nginx;
 pub mod open_files;
 pub mod proxied;

@@ -1,9 +1,8 @@
 //! The Prometheus that the playbook installed on the first host.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_tests::wait;
+use cluster_tests::{metric_names, wait};
 use serde_json::Value;
 
 use crate::DEADLINE;
@@ -11,7 +10,8 @@ use crate::lab::ops;
 
 /// The metric of the alert for brokers.
 pub(crate) const KAFKA_METRIC: &str = "smartswitch_kafka_broker_alive";
-/// The first racks have no cache disks, Kafka or packet path, and did not `join`. The tests `monitoring` and `uplinks` check those metrics.
+/// Metrics with these words have no data, because the deployed nodes do not use those features.
+/// The tests `monitoring` and `uplinks` check that they exist.
 const ABSENT: [&str; 4] = ["_disk_", "_kafka_", "_port_", "_join_"];
 
 /// Checks each query of the dashboard, and each metric that an alert names. It must be valid, and find data unless it is [`ABSENT`].
@@ -23,8 +23,7 @@ pub(crate) fn check_queries() {
     let queries = targets.map(|target| target["expr"].as_str().unwrap().replace("$__rate_interval", "1m"));
 
     let rules = read("rules.yml");
-    let words = rules.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-    let metrics: BTreeSet<&str> = words.filter(|word| word.starts_with("smartswitch_")).collect();
+    let metrics = metric_names::of(&rules);
 
     for query in queries.chain(metrics.into_iter().map(str::to_owned)) {
         let is_absent = ABSENT.iter().any(|part| query.contains(part));

@@ -74,9 +74,8 @@ fn a_dead_link_loses_its_stations_and_is_reported() {
     wait_status(&racks, "port `uplink` has lost its link", true);
     let metrics = racks.admin(1).get("/metrics").unwrap();
     assert!(metrics.contains("smartswitch_port_link_up{port=\"uplink\"} 0"));
-    let words = include_str!("../../../ops/monitoring/rules.yml")
-        .split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-    for name in words.filter(|word| word.starts_with("smartswitch_port_")) {
+    let alerted = cluster_tests::metric_names::of(include_str!("../../../ops/monitoring/rules.yml"));
+    for name in alerted.iter().filter(|name| name.starts_with("smartswitch_port_")) {
         assert!(metrics.contains(&format!("{name}{{")), "an alert names {name}");
     }
     ip(router, "link set rack1 up");

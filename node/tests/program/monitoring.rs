@@ -7,8 +7,7 @@ use crate::support::{Node, fresh_directory, make_authority, write_config};
 
 /// Returns the names of metrics in a text, without the suffixes of histograms.
 fn metrics(text: &str) -> BTreeSet<String> {
-    let names = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-    let names = names.filter(|name| name.starts_with("smartswitch_"));
+    let names = cluster_tests::metric_names::of(text).into_iter();
     names.map(|name| name.trim_end_matches("_bucket").to_owned()).collect()
 }
 
@@ -39,7 +38,7 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ops/monitoring");
     for file in ["rules.yml", "dashboard.json"] {
         let named = metrics(&std::fs::read_to_string(folder.join(file)).unwrap());
-        // Ports need a packet path. Its test `uplinks` checks their metrics.
+        // This node has no switch ports. The cluster test `uplinks` checks the metrics of ports.
         let missing: Vec<&String> =
             named.difference(&exist).filter(|name| !name.starts_with("smartswitch_port_")).collect();
         assert!(

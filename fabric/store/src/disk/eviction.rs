@@ -57,7 +57,7 @@ pub(super) fn run(disk: &Disk, history: &History) {
             if !regions.is_empty() && disk.regions.are_exhausted() {
                 return Ok(());
             }
-            // The writer's last region has room for the survivors of only one.
+            // Without a free region, the hot chunks of a further region may not fit. So the regions chosen so far are freed first.
             if has_survivors && !disk.regions.has_free() {
                 return Ok(());
             }

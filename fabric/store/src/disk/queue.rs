@@ -32,7 +32,7 @@ struct State {
     /// The content in `changes`, and the [`entry_bytes`] of `order`.
     bytes: u64,
     last: u64,
-    /// Whether eviction is copying chunks out of regions.
+    /// Whether eviction is copying hot and pinned chunks out of the regions that it will free.
     is_rescuing: bool,
     stopped: bool,
 }
@@ -86,7 +86,7 @@ impl State {
         self.changes.get(name.as_bytes()).filter(|(newest, _)| *newest == number).map(|(_, change)| change)
     }
 
-    /// Whether the next change is a new chunk that could take the space of a rescued one.
+    /// Whether the next queued write is a new chunk, and could take disk space that eviction needs now for its copies.
     fn next_competes(&self) -> bool {
         let next = self.order.front().and_then(|(number, name)| self.current(*number, name));
         self.is_rescuing && !self.stopped && matches!(next, Some(Change::Put(_, Why::New)))
@@ -185,14 +185,14 @@ impl Queue {
         self.state().changes.get(name.as_bytes()).map(|(_, change)| change.clone())
     }
 
-    /// Notes that eviction begins or ends to copy chunks.
+    /// Records whether eviction is copying the chunks that stay cached, and wakes the writer.
     pub(crate) fn set_rescuing(&self, is_rescuing: bool) {
         self.state().is_rescuing = is_rescuing;
         self.changed.notify_one();
     }
 
     /// Waits for changes, and returns the oldest: `bytes` of memory, and at least one. Returns `None` when the
-    /// queue is empty and stopped. In the writer's last region, new chunks wait for the end of a rescue.
+    /// queue is empty and stopped. If no region is free (`is_last_region`), new chunks wait until eviction has made its copies.
     pub(crate) fn take(&self, bytes: u64, is_last_region: bool) -> Option<Vec<Taken>> {
         let mut state = self.state();
         loop {

@@ -149,7 +149,7 @@ impl Regions {
     }
 
     pub(crate) fn has_free(&self) -> bool {
-        self.table().allowed().iter().any(|slot| slot.state == State::Free)
+        self.table().free() > 0
     }
 
     /// Whether the writer has no region, and finds none until one is emptied.

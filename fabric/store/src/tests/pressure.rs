@@ -1,4 +1,4 @@
-//! New chunks that arrive faster than eviction makes room.
+//! Tests of a store that gets new chunks faster than it can evict old ones.
 
 use super::*;
 
@@ -10,7 +10,7 @@ async fn hot_chunks_outlive_a_scan_at_full_speed() {
     let tuning = Tuning { region: 16 << 20, ..tuning() };
     let store = Store::open_with(settings, tuning, faulty(&faults)).await.unwrap();
     fill(&store, 0..48).await;
-    // A third of each region, so they must be copied.
+    // Every third chunk is hot. That is too few to keep a whole region, so eviction must copy them.
     let hot = (0..48).step_by(3);
     hot.clone().for_each(|number| store.make_hot(name(number).as_name()));
 
