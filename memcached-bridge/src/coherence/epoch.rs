@@ -12,7 +12,7 @@ use super::ticks::ClosedInterval;
 use crate::offers::Guards;
 
 const PENDING_BITS: u32 = 16;
-const MAX_PENDING: u64 = (1 << PENDING_BITS) - 1;
+pub(super) const MAX_PENDING: u64 = (1 << PENDING_BITS) - 1;
 const ONE_EPOCH: u64 = 1 << PENDING_BITS;
 
 /// `{epoch: 48 bits, pending: 16 bits}`.

@@ -96,6 +96,7 @@ mod doubts;
 mod epoch;
 mod in_flight;
 mod leases;
+mod reservation;
 mod ticks;
 
 #[cfg(test)]
@@ -119,6 +120,7 @@ use epoch::Epochs;
 use in_flight::{Held, InFlight};
 use leases::Leases;
 pub use leases::NotYet;
+pub use reservation::Reservation;
 
 /// The sizes and times of a [`Coherence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
