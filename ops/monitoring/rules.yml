@@ -120,6 +120,14 @@ groups:
           summary: "Server {{ $labels.server }} of pool {{ $labels.pool }} does not answer any node."
           action: "Start the memcached server, or remove it from the pool and run site.yml."
 
+      - alert: SmartSwitchPoolNotCached
+        expr: max by (pool, member) (smartswitch_pool_blocked_by_member) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.member }} keeps the other nodes from caching the hot keys of pool {{ $labels.pool }}."
+          action: "`smartswitch status --all` says whether it is unreachable, too distant, or configured differently."
+
       - alert: SmartSwitchKafkaBrokerDown
         expr: min by (broker) (smartswitch_kafka_broker_alive) == 0
         for: 2m

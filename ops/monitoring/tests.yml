@@ -43,6 +43,7 @@ tests:
       - {series: 'up{job="smartswitch",instance="b"}', values: "1x90"}
       - {series: 'up{job="smartswitch",instance="c"}', values: "1x90"}
       - {series: 'smartswitch_directory_has_leader{instance="b",shard="1"}', values: "0x90"}
+      - {series: 'smartswitch_pool_blocked_by_member{instance="b",pool="web",member="1"}', values: "1x90"}
       - {series: 'smartswitch_directory_voters{instance="b",shard="1"}', values: "2x90"}
       - {series: 'smartswitch_part_troubles{instance="b",part="hdfs"}', values: "1x90"}
       - {series: 'smartswitch_part_faults{instance="b",part="content"}', values: "1x90"}
@@ -84,6 +85,7 @@ tests:
           - {labels: '{alertname="SmartSwitchCertificateExpires"}', value: 1}
           - {labels: '{alertname="SmartSwitchVersionsDiffer"}', value: 1}
           - {labels: '{alertname="SmartSwitchServerDown"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolNotCached"}', value: 1}
           - {labels: '{alertname="SmartSwitchKafkaBrokerDown"}', value: 1}
           - {labels: '{alertname="SmartSwitchKafkaViewErrors"}', value: 1}
           - {labels: '{alertname="SmartSwitchKafkaViewStopped"}', value: 1}

@@ -44,17 +44,7 @@ impl Shared {
         let servers: Vec<Service> =
             (1..3).map(|number| Service::memcached(&format!("mc{number}"), &logs).unwrap()).collect();
         for node in NODES {
-            let mut pool = format!(
-                "[proxy]\nthreads = 2\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nlease_ms = {}\n\
-                 hot_threshold = 2\nauto_eject = false\n{keys}\n",
-                at(node),
-                lease.as_millis()
-            );
-            for (number, server) in servers.iter().enumerate() {
-                pool +=
-                    &format!("[[pool.server]]\nname = \"mc{number}\"\naddress = \"{}\"\n", server.address());
-            }
-            fleet.add_sections(node, &pool);
+            fleet.add_sections(node, &pool(node, &servers, lease, keys));
         }
         Self { fleet, servers }
     }
@@ -72,6 +62,26 @@ impl Shared {
             (count(&self.fleet, node, "hits") > before).then_some(())
         });
     }
+}
+
+/// Returns the sections of a node, with further `keys` in its pool.
+fn pool(node: u64, servers: &[Service], lease: Duration, keys: &str) -> String {
+    let mut pool = format!(
+        "[proxy]\nthreads = 2\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nlease_ms = {}\n\
+         hot_threshold = 2\nauto_eject = false\n{keys}\n",
+        at(node),
+        lease.as_millis()
+    );
+    for (number, server) in servers.iter().enumerate() {
+        pool += &format!("[[pool.server]]\nname = \"mc{number}\"\naddress = \"{}\"\n", server.address());
+    }
+    pool
+}
+
+/// Returns `Some` if the directory no longer lists a node.
+fn is_given_up(fleet: &Fleet, node: u64) -> Option<()> {
+    let listed = fleet.directory(1, &["ls", "/node"]);
+    (listed.status.success() && !String::from_utf8(listed.stdout).unwrap().contains(&id(node))).then_some(())
 }
 
 /// Starts a node with the binary in `SMARTSWITCH_OLD_BIN` if `is_old` and there is one.
@@ -95,6 +105,26 @@ fn set(node: u64, key: &str, value: &str) {
 fn get(node: u64, key: &str) -> String {
     let reply = TcpClient::connect(at(node)).unwrap().ask_text(&format!("get {key}\r\n"), "END\r\n").unwrap();
     reply.lines().nth(1).unwrap_or_default().to_owned()
+}
+
+/// The node reads on while a write waits for other nodes, so it sees the end of the stream before it has executed the writes.
+#[test]
+fn waiting_writes_are_executed_after_their_client_has_stopped_sending() {
+    let shared = Shared::start("shared-half-close");
+    set(1, "hot", "old");
+    shared.fleet.wait("a write that waits", |fleet| {
+        shared.wait_hit(2, "hot");
+        let waits = count(fleet, 1, "waits_for_nodes");
+        let mut client = TcpStream::connect(at(1)).unwrap();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.write_all(&b"set hot 0 0 3\r\nnew\r\n".repeat(2000)).unwrap();
+        client.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(std::io::read_to_string(client).unwrap().matches("STORED\r\n").count(), 2000);
+        assert_eq!(get(2, "hot"), "new");
+        // This also waits until the node has published its counters.
+        shared.wait_hit(1, "hot");
+        (count(fleet, 1, "waits_for_nodes") > waits).then_some(())
+    });
 }
 
 #[test]
@@ -283,23 +313,60 @@ fn long_a_node_whose_registration_has_lapsed_lets_nobody_read_an_old_value() {
         reply
     };
     shared.fleet.wait("a write", |_| (write("old") == "STORED\r\n").then_some(()));
-    let is_given_up = |fleet: &Fleet| {
-        let listed = fleet.directory(1, &["ls", "/node"]);
-        (listed.status.success() && !String::from_utf8(listed.stdout).unwrap().contains(&id(3))).then_some(())
-    };
 
     shared.fleet.pause(3);
-    shared.fleet.wait("the end of the registration", is_given_up);
+    shared.fleet.wait("the end of the registration", |fleet| is_given_up(fleet, 3));
     shared.wait_hit(1, "a");
     shared.fleet.resume(3);
     assert_eq!((write("new").as_str(), get(1, "a").as_str()), ("STORED\r\n", "new"));
 
     [1, 2].iter().for_each(|other| shared.fleet.cut(3, *other));
-    shared.fleet.wait("the end of the registration", is_given_up);
+    shared.fleet.wait("the end of the registration", |fleet| is_given_up(fleet, 3));
     shared.wait_hit(1, "a");
     assert_eq!(write("cut"), "SERVER_ERROR this node is cut off from the other nodes of the pool\r\n");
     assert_eq!([get(1, "a"), get(3, "a")], ["new", "new"]);
     shared.fleet.heal();
     shared.fleet.wait("a write", |_| (write("end") == "STORED\r\n").then_some(()));
     assert_eq!(get(1, "a"), "end");
+}
+
+#[test]
+fn long_a_node_that_reaches_no_voter_but_its_readers_lets_nobody_read_an_old_value() {
+    let Shared { mut fleet, servers } = Shared::prepare("shared-unlisted", LEASE, "");
+    for voter in NODES {
+        fleet.configure(voter, &NODES, &format!("founders = {:?}", NODES.map(id)));
+        fleet.start(voter);
+    }
+    for node in [4, 5] {
+        fleet.configure(node, &NODES, "");
+        fleet.add_sections(node, &pool(node, &servers, Duration::from_secs(3), ""));
+        fleet.start(node);
+    }
+    let shared = Shared { fleet, servers };
+    [4, 5].iter().for_each(|node| shared.fleet.registered(1, *node));
+    set(4, "a", "0");
+    [4, 5].iter().for_each(|node| shared.wait_hit(*node, "a"));
+    NODES.iter().for_each(|voter| shared.fleet.cut(4, *voter));
+    shared.fleet.wait("the end of the registration", |fleet| is_given_up(fleet, 4));
+    for value in (1..100).map(|value| value.to_string()) {
+        shared.wait_hit(5, "a");
+        set(4, "a", &value);
+        assert_eq!(get(5, "a"), value);
+    }
+}
+
+#[test]
+fn the_status_names_a_node_that_keeps_the_pool_from_being_cached() {
+    let mut shared = Shared::start("shared-refusing");
+    shared.fleet.configure(4, &NODES, "");
+    shared.fleet.add_sections(4, &pool(4, &shared.servers, LEASE, "cache = 0"));
+    shared.fleet.start(4);
+    let fault = format!("pool web caches no hot keys, because node {} ({}:6364) refuses", id(4), address(4));
+    let is_reported = |fleet: &Fleet| fleet.admin(1).status().unwrap()["parts"].to_string().contains(&fault);
+    shared.fleet.wait("the fault", |fleet| {
+        (0..40).for_each(|key| _ = get(1, &key.to_string()));
+        is_reported(fleet).then_some(())
+    });
+    shared.fleet.stop(4, Signal::SIGTERM);
+    shared.fleet.wait("the end of the fault", |fleet| (!is_reported(fleet)).then_some(()));
 }

@@ -140,6 +140,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         };
         let hits = values.put(&value, now);
         cache.table.add_hits(hash, key, hits);
+        self.state.coherence().add_hits(hash, hits);
     }
 
     /// Gives back the recache token that `fill` has won by its reply: it was meant for a client, and the node makes no item

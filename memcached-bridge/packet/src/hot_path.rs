@@ -190,6 +190,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if !allowed && !self.state.within_limit(&udp, FRAME_LEN + body) {
             return Looked::Amplifies;
         }
+        self.state.coherence().add_hits(candidate.hash, 1);
         let due = allowed && now + refresh_window(cache.lease) >= expires && hit.refresh_not_before() <= now;
         match answer_in_place(packet, &udp, candidate.with_cas, &hit, body) {
             true if due => Looked::AnsweredDue,

@@ -8,11 +8,11 @@ use std::time::Duration;
 use fabric_dataplane::function::Context;
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::coherence::{NotYet, PoolView};
+use memcached_bridge::coherence::{NotYet, PoolView, Reservation};
 use memcached_bridge::protocol::{Class, Request};
 
 use super::MemcachedSwitch;
-use super::request::Route;
+use super::request::{Route, read_all};
 use super::wire::Client;
 
 /// Packets of these requests on one worker at most.
@@ -26,6 +26,7 @@ pub(super) struct Postponed<P> {
     payload: Vec<u8>,
     packets: Vec<P>,
     since: Nanos,
+    _reservations: Vec<Reservation>,
 }
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
@@ -69,8 +70,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return self.counters.drop_postponed += 1;
         }
         self.counters.postponed += 1;
+        let (commands, coherence) = (read_all(payload).unwrap_or_default(), &self.state.tracking().coherence);
+        let _reservations = self.written(&commands).filter_map(|hash| coherence.reserve(hash, now)).collect();
         let (payload, packets) = (payload.to_vec(), self.packets.drain(..).collect());
-        self.postponed.push_back(Postponed { client, payload, packets, since: now });
+        self.postponed.push_back(Postponed { client, payload, packets, since: now, _reservations });
     }
 
     /// Goes on with the requests that need not wait any longer.

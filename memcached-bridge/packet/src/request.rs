@@ -355,7 +355,7 @@ fn refuse_binary(payload: &[u8], error: ProtocolError) -> Route {
 }
 
 /// Why a datagram's commands are not forwarded.
-enum Refusal {
+pub(super) enum Refusal {
     /// It ends in the middle of a command.
     Truncated,
     Invalid {
@@ -366,7 +366,7 @@ enum Refusal {
 }
 
 /// All commands of a datagram, in order.
-fn read_all(payload: &[u8]) -> Result<Commands<'_>, Refusal> {
+pub(super) fn read_all(payload: &[u8]) -> Result<Commands<'_>, Refusal> {
     let mut commands = Commands::new();
     let mut rest = payload;
     let Some(&first) = payload.first() else { return Ok(commands) };

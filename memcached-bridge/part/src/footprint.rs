@@ -16,7 +16,7 @@ const EMBEDDED_QUEUE_BYTES: u64 = 96 << 20;
 const POOL_CLIENT_BYTES: u64 = 160 << 10;
 /// The tables of a pool in one thread, and its requests on their way to servers.
 const POOL_BYTES: u64 = 16 << 20;
-/// The leases of a pool that other nodes may serve, and the values that the node holds for them as a home or as a relay.
+/// The leases of a pool that other nodes may serve, and the values that the node holds for them as a home.
 const SHARED_POOL_BYTES: u64 = MAX_HELD_BYTES as u64 + (64 << 20);
 
 /// `workers` is the number of the packet path's workers.

@@ -170,7 +170,7 @@ impl Part for Memcached {
     }
 
     fn faults(&self) -> Vec<String> {
-        self.embedded.iter().filter_map(|embedded| embedded.disk_fault()).collect()
+        self.embedded.iter().filter_map(|embedded| embedded.disk_fault()).chain(self.neighbours.faults()).collect()
     }
 
     fn details(&self) -> Vec<String> {
@@ -193,6 +193,7 @@ impl Part for Memcached {
 
     fn metrics(&self, metrics: &mut Metrics) {
         self.pools().iter().for_each(|pool| pool.collect_servers(metrics));
+        self.neighbours.collect(metrics);
         kernel::collect(&self.kernel, metrics);
         if let Some(embedded) = &self.embedded {
             embedded.collect(metrics);

@@ -264,6 +264,7 @@ impl Caches {
         if now + refresh_window(cache.limits.lease) >= hit.expires() && hit.refresh_not_before() <= now {
             want(&mut self.wanted, home, key, hash);
         }
+        coherence.add_hits(hash, 1);
         part.counters.hits += 1;
         self.hits += 1;
         part.view.requests.count(verb, Outcome::Cached);

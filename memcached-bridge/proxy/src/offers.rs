@@ -54,6 +54,7 @@ impl Proxy {
         let terms = Terms { marks, life: until.since(now), account: Account::of_pool(home.index())? };
         let hits = shelf.offer(get, hit.stored(), terms);
         table.add_hits(hash, key, hits);
+        pool.shared.coherence().add_hits(hash, hits);
         Some(())
     }
 

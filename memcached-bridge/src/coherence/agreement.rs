@@ -5,7 +5,7 @@
 //! A hit on any node never returns a value older than the last write that was acknowledged by any node before the read arrived, nor older
 //! than a value that another client has read before. [`coherence`](super) has the rules for one node. These are added:
 //!
-//! 1. Each bucket of keys has a *home* among the pool's members. The home collects a *promise* from each member, itself included, to send no
+//! 1. Each bucket of keys has a *home* in each zone. The home collects a *promise* from each member, itself included, to send no
 //!    write of the bucket to a server without a recall. A member gives no promise while a write is under way.
 //! 2. A node caches a key only under a *lease* from a home. The lease ends before the promises do.
 //! 3. A home confirms a recall when all its readers have dropped the bucket. The write leaves then, or when the promise has ended.
@@ -24,6 +24,10 @@
 //!                                                                ◄─ Welcome ─ with the buckets that they hold
 //! ```
 //!
+//! A recall ends only the writer's promise. Readers send a new `Request` with their `Revoked`, the home sends the writer a new `Ask` with its
+//! `Return`, and the writer grants it when the write has ended. So a key is cached again without any timer. A reader whose hits do not pay for
+//! these messages stops requesting the key.
+//!
 //! A node of a release without homes is a member that asks for itself, like a home without readers.
 //!
 //! # When nodes fail
@@ -31,6 +35,7 @@
 //! | this happens | then |
 //! |---|---|
 //! | a member does not answer | nobody gets leases, until the directory says that the node is down: hot keys are read from the servers |
+//! | the directory says that a member is down, but it still answers | it stays a member, because it may still write |
 //! | a home or a reader does not answer a recall | the write waits until the promise has ended |
 //! | a node starts | it has forgotten its promises. It takes over the leases that each `Welcome` lists, so nobody drops a cache |
 //! | a home restarts | it has forgotten its readers. Its `Hello` makes them drop its leases, and it confirms nothing until all have answered |
@@ -42,18 +47,21 @@
 //!
 //! # Known limits
 //!
-//! - Without the strict setting: a node that is cut off from the others, but reaches the servers. When the directory has given it up, or if it
+//! - Without the strict setting: a node that is cut off from another member, but reaches the servers. When the directory has given it up, or if it
 //!   never knew the node, the others may miss its writes for one lease, and it may miss theirs.
 //! - A write that reaches its server later than one lease over UDP, or after its node has died or lost its registration. Other nodes may then
 //!   miss it for one more lease.
 //! - Without the strict setting: a new node writes after about two leases, even if a member has not answered. If that member runs for more
 //!   than a second without hearing from the new node or from the directory, its readers may miss those writes until it does.
+//! - Without the strict setting: a node that starts while the directory has given up another member knows of it only from its next message.
+//!   The two may miss each other's writes until one lease after that.
 //! - A machine whose monotonic clock stands still while it is suspended.
 //! - Those of [`coherence`](super).
 
 mod home;
 mod members;
 mod message;
+mod probes;
 mod reader;
 mod registration;
 mod writer;
@@ -77,13 +85,15 @@ use home::Home;
 use members::{Changes, Members};
 pub use members::{Peer, View};
 pub use message::{Content, Message, Name, Outbox, Value, Version};
+pub use probes::Obstacle;
+use probes::Probes;
 use reader::Reader;
 pub use registration::MARGIN;
 use registration::{PAUSE, Registration};
-use writer::Writer;
+use writer::{Ask, Writer};
 
 /// The most bytes of values that a node holds for the other nodes of a pool.
-pub const MAX_HELD_BYTES: usize = home::MAX_VALUE_BYTES + reader::MAX_RELAYED_BYTES;
+pub const MAX_HELD_BYTES: usize = home::MAX_VALUE_BYTES;
 
 /// The clocks of two nodes may differ by this part of the time that has passed.
 const DRIFT: u32 = 16;
@@ -106,11 +116,13 @@ pub struct Settings {
 /// One node's part in the agreement about one pool.
 ///
 /// Call [`set_view`](Self::set_view) when the pool's nodes change or the registration is renewed, [`receive`](Self::receive) with each message, and
-/// [`poll`](Self::poll) every few milliseconds. They return whether threads have something to do: writes that waited, or fills.
+/// [`poll`](Self::poll) after each [`poll_interval`](Self::poll_interval). Call [`react`](Self::react) when [`is_wanted`](Self::is_wanted) says
+/// so. They return whether threads have something to do: writes that waited, or fills.
 #[derive(Debug)]
 pub struct Agreement {
     tracking: Tracking,
     members: Members,
+    probes: Probes,
     registration: Registration,
     writer: Writer,
     home: Home,
@@ -129,6 +141,7 @@ pub struct Agreement {
 struct Context<'a> {
     tracking: &'a Tracking,
     members: &'a Members,
+    probes: &'a mut Probes,
     now: Nanos,
     /// Whether the node may ask for leases and give them.
     may_lease: bool,
@@ -158,6 +171,7 @@ impl Agreement {
         Some(Self {
             tracking: tracking.clone(),
             members: Members::new(node, hash, run, leases.lease()),
+            probes: Probes::new(run, leases.lease(), tracking.coherence.epochs.buckets() as u32),
             registration,
             writer: Writer::new(Numbers(run), now + leases.lease()),
             home: Home::new(Numbers(run)),
@@ -185,11 +199,21 @@ impl Agreement {
         matches!(message, Message::Hello { hash, .. } if *hash != self.members.hash)
     }
 
-    /// Whether a write waits for [`poll`](Self::poll). If not, `waker` is woken when one does, always the one of the first call.
+    /// Returns the time between two polls while the pool [has members](Self::has_members).
+    pub fn poll_interval(&self) -> Duration {
+        poll_interval(leases_of(&self.tracking).lease())
+    }
+
+    /// Returns the members that keep this node from caching the pool, each with the reason.
+    pub fn obstacles(&self) -> impl Iterator<Item = (NodeId, Obstacle)> {
+        self.probes.obstacles().filter(|(node, _)| self.members.contains(*node))
+    }
+
+    /// Returns whether a thread waits for [`react`](Self::react). If not, `waker` is woken when one does, always the one of the first call.
     pub fn is_wanted(&self, waker: &Waker) -> bool {
         let leases = leases_of(&self.tracking);
         leases.set_waker(waker);
-        !leases.recalls.is_empty()
+        leases.is_woken()
     }
 
     /// Changes [`Settings::is_strict`].
@@ -208,7 +232,7 @@ impl Agreement {
         let leases = leases_of(&self.tracking);
         let session = self.members.view.as_ref().map(|view| view.session);
         let (is_new_session, follows_stop) = (session != Some(view.session), view.follows_stop);
-        let changes = self.members.set_view(view, now);
+        let changes = self.members.set_view(view, &self.probes, now);
         self.registration.until = Some(registered_until);
         if is_new_session {
             // The others may have missed writes of this node. Then their leases cannot be taken over.
@@ -245,6 +269,10 @@ impl Agreement {
 
     /// Takes a message.
     pub fn receive(&mut self, from: NodeId, message: Message, now: Nanos, out: &mut Outbox) -> bool {
+        self.probes.receive(from, &message, now);
+        if matches!(message, Message::Ask { .. }) && self.members.note_ask(from) {
+            self.home.restart_rounds();
+        }
         match message {
             _ if from == self.members.this || self.is_foreign(&message) => false,
             Message::Hello { number, epoch, adopts, .. } => {
@@ -261,11 +289,22 @@ impl Agreement {
         }
     }
 
-    /// Does what is due: asks for the keys that threads want to cache, and recalls those that they want to write.
+    /// Handles the events of threads that must not wait for the next poll: a write waits, a write has ended, or a value has arrived.
+    pub fn react(&mut self, now: Nanos, out: &mut Outbox) -> bool {
+        leases_of(&self.tracking).clear_woken();
+        let is_open = self.update(now);
+        let has_work = self.act(now, out, |roles, cx| {
+            roles.writer.react(cx);
+            roles.reader.react(cx);
+        });
+        is_open | has_work
+    }
+
+    /// Does all that is due. Keys that threads want to cache are requested here, so that many share one round.
     pub fn poll(&mut self, now: Nanos, out: &mut Outbox) -> bool {
         if now >= self.next_cleaning {
             self.next_cleaning = now + CLEANING_PAUSE.min(leases_of(&self.tracking).lease());
-            let changes = self.members.forget(now);
+            let changes = self.members.forget(&self.probes, now);
             self.follow_members(changes, now, out);
             self.writer.clean(now);
             self.home.clean(now);
@@ -278,12 +317,13 @@ impl Agreement {
         }
         if !self.is_leaving {
             self.members.poll(now, out);
+            self.probes.poll(&self.members, !self.registration.has_lapsed(now), now, out);
         }
         let has_work = self.act(now, out, |roles, cx| {
             roles.writer.poll(cx);
             roles.reader.poll(cx);
         });
-        is_open | has_work | self.act(now, out, |roles, cx| roles.home.poll(cx))
+        is_open | has_work | self.react(now, out) | self.act(now, out, |roles, cx| roles.home.poll(cx))
     }
 
     fn follow_members(&mut self, changes: Changes, now: Nanos, out: &mut Outbox) {
@@ -343,6 +383,7 @@ impl Agreement {
         let mut cx = Context {
             tracking: &self.tracking,
             members: &self.members,
+            probes: &mut self.probes,
             now,
             may_lease: !self.is_leaving && self.registration.is_current(now) && now >= self.leases_from,
             knows_all_readers: now >= self.earlier_readers_until,
@@ -363,8 +404,7 @@ impl Roles<'_> {
         match message {
             Message::Hello { .. } | Message::Welcome { .. } => {}
             Message::Ask { number, lease, buckets, is_home } => {
-                let buckets = self.writer.grant((from, is_home), number, lease, buckets, cx);
-                cx.send(from, Message::Grant { number, buckets });
+                self.writer.answer(Ask { from, round: number, lease, is_home, arrived: cx.now }, buckets, cx);
             }
             Message::Grant { number, buckets } => self.home.granted(from, number, buckets, cx),
             Message::Recall { number, buckets } => {
@@ -374,17 +414,14 @@ impl Roles<'_> {
             Message::Return { number, is_home } => self.writer.confirm(from, number, is_home, cx),
             Message::Request { number, name } => self.home.request(from, number, name, cx),
             Message::Lease { number, lease, content } => {
-                self.reader.lease(from, (number, lease), content, self.writer, cx);
-            }
-            Message::Relay { to, number, lease, version } => {
-                cx.send(to, Message::Lease { number, lease, content: self.reader.relay(from, version) });
+                self.reader.lease(number, lease, content, self.writer, cx);
             }
             Message::Fetched { ticket, name, value } => self.home.fetched(ticket, &name, value, cx),
             Message::Revoke { number, buckets } => {
-                match cx.target_of(&buckets) {
+                match cx.target_of(&buckets).index() {
+                    Some(bucket) => self.reader.give_up_bucket(bucket as u32, self.writer, cx),
                     // A home needs only its own leases back.
-                    target if target == Target::GATE => self.reader.give_up_home(from, cx),
-                    target => self.reader.give_up(target, cx),
+                    None => self.reader.give_up_home(from, cx),
                 }
                 cx.send(from, Message::Revoked { number });
             }
@@ -413,7 +450,10 @@ impl Roles<'_> {
 
     /// Drops a target here and at this node's readers, and then sends `answer`.
     fn give_up(&mut self, target: Target, answer: Option<(NodeId, Message)>, cx: &mut Context<'_>) {
-        self.reader.give_up(target, cx);
+        match target.index() {
+            Some(bucket) => self.reader.give_up_bucket(bucket as u32, self.writer, cx),
+            None => self.reader.give_up_all(cx),
+        }
         self.home.revoke(target, answer, cx);
     }
 }
@@ -431,9 +471,8 @@ impl<'a> Context<'a> {
         self.leases().lease()
     }
 
-    /// Returns how long a request or a round may take.
     fn timeout(&self) -> Duration {
-        self.lease() / 4
+        timeout(self.lease())
     }
 
     fn bucket_of(&self, key: &[u8]) -> u32 {
@@ -474,6 +513,16 @@ fn leases_of(tracking: &Tracking) -> &Leases {
 /// Returns the list of buckets by which a message names a target.
 fn list_of(target: Target) -> Vec<u32> {
     target.index().map(|bucket| bucket as u32).into_iter().collect()
+}
+
+/// Returns how long a request or a round may take.
+fn timeout(lease: Duration) -> Duration {
+    lease / 4
+}
+
+/// Returns the time between two polls. It is a small part of the time in which a value is refreshed.
+fn poll_interval(lease: Duration) -> Duration {
+    (lease / 100).clamp(Duration::from_millis(2), Duration::from_millis(10))
 }
 
 /// Returns a time that is at least as long by any other clock.

@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crossbeam_queue::ArrayQueue;
 use fabric_dataplane::time::Nanos;
 
 use super::cells::Target;
+use super::payoff::Payoff;
 use crate::hot::{Filled, Wanted};
 
 /// Most entries of each queue. If there are more, threads ask again later.
@@ -58,6 +59,9 @@ pub(super) struct Leases {
     pub(super) alone_until: Time,
     /// No value that is fetched now may be used beyond this time.
     pub(super) caches_until: Time,
+    /// Until this time, the end of a write wakes the agreement, because a home waits for a promise.
+    pub(super) watches_writes_until: Time,
+    pub(super) payoff: Payoff,
     lease: Duration,
     /// Keys that threads want to cache.
     pub(super) wanted: ArrayQueue<Wanted>,
@@ -68,6 +72,8 @@ pub(super) struct Leases {
     /// Buckets that threads want to write, or the whole pool.
     pub(super) recalls: ArrayQueue<Target>,
     waker: OnceLock<Waker>,
+    /// Whether a thread has woken the agreement since it last reacted.
+    is_woken: AtomicBool,
     /// IPv4 addresses of the other nodes, 0 behind the last.
     addresses: [AtomicU32; MAX_ADDRESSES],
 }
@@ -87,12 +93,15 @@ impl Leases {
             refuses_from: never(),
             alone_until: Time::default(),
             caches_until: never(),
+            watches_writes_until: Time::default(),
+            payoff: Payoff::new(buckets),
             lease,
             wanted: ArrayQueue::new(queued),
             orders: [ArrayQueue::new(queued), ArrayQueue::new(queued)],
             filled: ArrayQueue::new(queued),
             recalls: ArrayQueue::new(2 * queued),
             waker: OnceLock::new(),
+            is_woken: AtomicBool::new(false),
             addresses: [const { AtomicU32::new(0) }; MAX_ADDRESSES],
         }
     }
@@ -123,7 +132,7 @@ impl Leases {
         if now >= self.writes_until.get() || now < self.writes_from.get() {
             return Err(NotYet);
         }
-        if now.0 >= self.granted(target).load(Ordering::Relaxed) {
+        if !self.is_granted(target, now) {
             return Ok(());
         }
         _ = self.recalls.push(target);
@@ -137,7 +146,22 @@ impl Leases {
     }
 
     pub(super) fn wake(&self) {
-        self.waker.get().into_iter().for_each(Waker::wake_by_ref);
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            self.waker.get().into_iter().for_each(Waker::wake_by_ref);
+        }
+    }
+
+    pub(super) fn is_woken(&self) -> bool {
+        self.is_woken.load(Ordering::Acquire)
+    }
+
+    pub(super) fn clear_woken(&self) {
+        self.is_woken.swap(false, Ordering::AcqRel);
+    }
+
+    /// Returns whether a write of the target needs a recall.
+    pub(super) fn is_granted(&self, target: Target, now: Nanos) -> bool {
+        now.0 < self.granted(target).load(Ordering::Relaxed)
     }
 
     /// Until when other nodes have a lease of the target.

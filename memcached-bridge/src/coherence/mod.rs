@@ -96,6 +96,7 @@ mod doubts;
 mod epoch;
 mod in_flight;
 mod leases;
+mod payoff;
 mod reservation;
 mod ticks;
 
@@ -395,6 +396,21 @@ impl Coherence {
         self.leases.as_ref().is_some_and(|leases| !leases.is_alone(now))
     }
 
+    /// Counts hits of a key. They pay for the messages that its writes cause between nodes.
+    #[inline]
+    pub fn add_hits(&self, key_hash: u64, hits: u64) {
+        if let Some(leases) = &self.leases {
+            leases.payoff.add_hits(self.epochs.bucket_of(key_hash), hits);
+        }
+    }
+
+    /// Counts a miss of a hot key. Returns `false` while the key is written too often to be worth a lease.
+    pub(crate) fn is_worth_a_lease(&self, key_hash: u64) -> bool {
+        let (Some(leases), bucket) = (&self.leases, self.epochs.bucket_of(key_hash)) else { return true };
+        leases.payoff.add_miss(bucket);
+        !leases.payoff.is_suspended(bucket)
+    }
+
     /// Has the key's home asked for a lease. If too many keys wait, a later get asks again.
     pub(crate) fn request_lease(&self, wanted: Wanted) {
         if let Some(leases) = &self.leases {
@@ -446,6 +462,14 @@ impl Coherence {
     /// [`poll`](Agreement::poll). May take a lock for a moment.
     pub fn hurry(&self) {
         self.leases.iter().for_each(Leases::wake);
+    }
+
+    /// Like [`hurry`](Self::hurry), if another node may wait for the end of a write. Call it after [`end_write`](Self::end_write).
+    #[inline]
+    pub fn hurry_after_write(&self, now: Nanos) {
+        if self.leases.as_ref().is_some_and(|leases| now < leases.watches_writes_until.get()) {
+            self.hurry();
+        }
     }
 
     /// Ends what [`announce`](Self::announce) has begun.

@@ -126,8 +126,10 @@ impl Tracking {
             return None;
         }
         if self.coherence.needs_lease(now) {
-            self.cache.defer_fill(&wanted, now + lease / 64);
-            self.coherence.request_lease(wanted);
+            if self.coherence.is_worth_a_lease(wanted.hash) {
+                self.cache.defer_fill(&wanted, now + lease / 64);
+                self.coherence.request_lease(wanted);
+            }
             return None;
         }
         self.fill(wanted, lease, now)
@@ -185,6 +187,9 @@ impl Fill {
         let may_try_again = matches!(filled, Filled::Installed | Filled::Overtaken);
         cache.defer_fill(&wanted, if may_try_again { now } else { now + lease });
         coherence.report_fill(wanted.id(), filled);
+        if !self.source.is_on_path && coherence.needs_lease(now) {
+            coherence.hurry();
+        }
         filled
     }
 }

@@ -3,10 +3,12 @@
 //!
 //! | module | what it has |
 //! |---|---|
+//! | `health` | the members that keep a pool from being cached, in the status and the metrics |
 //! | `roster` | the names by which nodes publish their pools in the directory |
 //! | `session` | the task that publishes this node's names, and follows those of the others |
 //! | `wire` | the messages on the wire |
 
+mod health;
 mod roster;
 mod session;
 mod wire;
@@ -14,6 +16,7 @@ mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::hash::{BuildHasher as _, RandomState};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
@@ -38,8 +41,9 @@ use wire::Channel;
 const LEASES: Messages = Messages::new(24, "memcached-leases").max_bytes(256 << 10);
 const VALUES: Messages = Messages::new(27, "memcached-values").max_bytes(2 << 20);
 
-/// Time between two looks at what threads want, and the same while no other node serves a pool.
+/// Time between two polls of a pool on the packet path, whose workers cannot wake a task.
 const TICK: Duration = Duration::from_millis(2);
+/// Time between two polls while no other node serves a pool.
 const IDLE_TICK: Duration = Duration::from_millis(100);
 /// How long a node that stops waits for its readers and writes, and then for the directory.
 const LEAVING: Duration = Duration::from_millis(1200);
@@ -81,6 +85,16 @@ struct Pool {
     is_on_path: bool,
     /// If a reload has removed the pool: the time at which its last clients are gone.
     ends: Option<Nanos>,
+}
+
+impl Pool {
+    fn poll_interval(&self) -> Duration {
+        match self.agreement.as_ref().filter(|agreement| agreement.has_members()) {
+            None => IDLE_TICK,
+            Some(_) if self.is_on_path => TICK,
+            Some(agreement) => agreement.poll_interval(),
+        }
+    }
 }
 
 /// This node's part in the agreements about its pools.
@@ -153,12 +167,22 @@ impl Neighbours {
 
     async fn exchange(&self, [mut leases, mut values]: [MessageInbox; 2]) {
         let mut polled = Instant::now();
+        let mut timer = pin!(sleep_until(polled));
         loop {
-            let tick = if self.any(Agreement::has_members) { TICK } else { IDLE_TICK };
+            let tick = self.pools().values().map(Pool::poll_interval).min().unwrap_or(IDLE_TICK);
+            if timer.deadline() != polled + tick {
+                timer.as_mut().reset(polled + tick);
+            }
             let message = tokio::select! {
                 message = leases.recv() => message,
                 message = values.recv() => message,
-                () = self.poll_is_due(polled + tick) => {
+                () = self.wanted() => {
+                    self.each(|_, _, agreement, now, out| agreement.react(now, out));
+                    // A busy thread may wake this task again at once.
+                    tokio::task::coop::consume_budget().await;
+                    continue;
+                }
+                () = &mut timer => {
                     polled = Instant::now();
                     self.poll();
                     continue;
@@ -174,16 +198,12 @@ impl Neighbours {
         }
     }
 
-    /// Returns at `time`, or earlier when a write waits for other nodes.
-    async fn poll_is_due(&self, time: Instant) {
-        let is_wanted = poll_fn(|context| match self.any(|agreement| agreement.is_wanted(context.waker())) {
+    /// Returns when a thread has an event for an agreement.
+    fn wanted(&self) -> impl Future<Output = ()> {
+        poll_fn(|context| match self.any(|agreement| agreement.is_wanted(context.waker())) {
             true => Poll::Ready(()),
             false => Poll::Pending,
-        });
-        tokio::select! {
-            () = is_wanted => {}
-            () = sleep_until(time) => {}
-        }
+        })
     }
 
     fn poll(&self) {

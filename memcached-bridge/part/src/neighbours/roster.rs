@@ -135,6 +135,8 @@ impl Roster {
             } else if is_home || !run.counts.contains(&run.pools.len()) {
                 let zone = neighbour.rack.as_str().rsplit_once('/').map_or("", |(zone, _)| zone);
                 view.peers.insert(node, Peer { is_home, zone: hasher.hash(0, zone.as_bytes()) });
+            } else {
+                view.outsiders.insert(node);
             }
         }
         view

@@ -39,7 +39,7 @@ struct Wire {
     lease_us: u64,
     #[prost(uint32, repeated, tag = "6")]
     buckets: Vec<u32>,
-    /// `adopts`, `is_provisional`, `is_home` or `relays`, by kind.
+    /// `adopts`, `is_provisional` or `is_home`, by kind.
     #[prost(bool, tag = "7")]
     flag: bool,
     #[prost(uint64, tag = "8")]
@@ -54,8 +54,7 @@ struct Wire {
     life_us: u64,
     #[prost(message, optional, tag = "13")]
     item: Option<Item>,
-    #[prost(fixed64, tag = "14")]
-    to: u64,
+    // Earlier releases use tag 14.
     #[prost(message, repeated, tag = "15")]
     batch: Vec<Wire>,
 }
@@ -86,7 +85,7 @@ enum Kind {
     LeaseToFetch = 10,
     LeaseOfMissing = 11,
     LeaseOfValue = 12,
-    Relay = 13,
+    // Earlier releases send kind 13 to readers in other zones. This release asks no home outside its zone.
     Fetched = 14,
 }
 
@@ -143,14 +142,11 @@ impl Wire {
             Message::Lease { number, lease, content } => match content {
                 Content::Fetch { ticket } => Self { ticket, ..timed(Kind::LeaseToFetch, number, lease) },
                 Content::Missing => timed(Kind::LeaseOfMissing, number, lease),
-                Content::Value { version, value, relays } => {
+                Content::Value { version, value } => {
                     let wire = timed(Kind::LeaseOfValue, number, lease).with_version(version);
-                    Self { item: Some(Item::new(value)), flag: relays, ..wire }
+                    Self { item: Some(Item::new(value)), ..wire }
                 }
             },
-            Message::Relay { to, number, lease, version } => {
-                Self { to: to.get(), ..timed(Kind::Relay, number, lease).with_version(version) }
-            }
             Message::Fetched { ticket, name, value } => {
                 let (item, life) = value.map(|(value, life)| (Item::new(value), life)).unzip();
                 Self { item, life_us: life.map_or(0, micros), ..of(Kind::Fetched, ticket).with_name(&name) }
@@ -167,7 +163,7 @@ impl Wire {
     }
 
     fn read(self) -> Option<Message> {
-        let Self { kind, number, hash, buckets, flag, epoch, key, ticket, round, item, to, .. } = self;
+        let Self { kind, number, hash, buckets, flag, epoch, key, ticket, round, item, .. } = self;
         let (lease, life) = (Duration::from_micros(self.lease_us), Duration::from_micros(self.life_us));
         if lease.max(life) > MAX_TIME {
             return None;
@@ -189,8 +185,7 @@ impl Wire {
             Kind::Request => Message::Request { number, name: name()? },
             Kind::LeaseToFetch => with(Content::Fetch { ticket }),
             Kind::LeaseOfMissing => with(Content::Missing),
-            Kind::LeaseOfValue => with(Content::Value { version: version?, value: value?, relays: flag }),
-            Kind::Relay => Message::Relay { to: NodeId::new(to)?, number, lease, version: version? },
+            Kind::LeaseOfValue => with(Content::Value { version: version?, value: value? }),
             Kind::Fetched => {
                 Message::Fetched { ticket: number, name: name()?, value: value.map(|value| (value, life)) }
             }
@@ -233,8 +228,7 @@ mod tests {
             with(Content::Fetch { ticket: None }),
             with(Content::Fetch { ticket: Some(0) }),
             with(Content::Missing),
-            with(Content::Value { version, value: value.clone(), relays: true }),
-            Message::Relay { to: NodeId::FIRST, number, lease, version },
+            with(Content::Value { version, value: value.clone() }),
             Message::Fetched { ticket: 6, name: name.clone(), value: Some((value, lease)) },
             Message::Fetched { ticket: 6, name, value: None },
         ]

@@ -96,6 +96,7 @@ impl Servers {
                 shared.coherence().bump_pool();
             }
         }
+        shared.coherence().hurry_after_write(self.now);
     }
 
     /// Keeps the keys of writes from being cached that are under way for longer than a write is waited for.

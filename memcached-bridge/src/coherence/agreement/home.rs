@@ -17,17 +17,26 @@ const MAX_REQUESTS: usize = 1 << 16;
 pub(super) const MAX_VALUE_BYTES: usize = 64 << 20;
 /// Most revocations under way, and most answers of each. Further writers wait until their promises have ended.
 const MAX_REVOCATIONS: usize = 1 << 14;
-/// A value of this size enters another zone only once. For a smaller one, the further message would cost more than it saves.
-const RELAYED_BYTES: usize = 8 << 10;
 /// The pause between two rounds, for each member. So a large pool asks for more buckets at once.
 const ROUND_PAUSE: Duration = Duration::from_micros(100);
 
-/// A bucket that all members have promised not to write.
+/// The members' promises about one bucket.
+#[derive(Clone, Debug, Default)]
+struct Promises {
+    /// The end of the promises.
+    until: Nanos,
+    /// The round that asked all members.
+    round: u64,
+    /// The members that have refused or recalled their promise. No lease is given until they have renewed it.
+    missing: BTreeSet<NodeId>,
+    /// The members that have renewed their promise, each with the round in which it did.
+    renewed: BTreeMap<NodeId, u64>,
+}
+
+/// A bucket that this home gives leases for.
 #[derive(Debug, Default)]
 struct Holding {
-    /// The end of the promises. 0 after a recall.
-    until: Nanos,
-    round: u64,
+    promises: Promises,
     /// The end of each reader's lease.
     readers: BTreeMap<NodeId, Nanos>,
     /// The fetches since the round.
@@ -50,8 +59,6 @@ struct Fetched {
     expires: Nanos,
     /// `None` if it cannot be cached.
     value: Option<Value>,
-    /// By zone, the reader that passes the value on.
-    relays: BTreeMap<u64, NodeId>,
 }
 
 /// A request that waits for a round or for a value.
@@ -76,7 +83,8 @@ struct Queue {
 struct Round {
     asked: Nanos,
     waiting: BTreeSet<NodeId>,
-    buckets: BTreeSet<u32>,
+    /// The promises that the home will have when all have answered.
+    buckets: BTreeMap<u32, Promises>,
 }
 
 /// A revocation of read leases that is under way. Another node has requested it, and waits with its write.
@@ -90,7 +98,7 @@ struct Revocation {
     answers: Outbox,
 }
 
-/// The use of the limits. It is counted anew when the tables are cleaned, and only grows in between.
+/// The use of the limits. It is counted anew when the tables are cleaned, and may be too high in between.
 #[derive(Debug, Default)]
 struct Usage {
     fetches: usize,
@@ -106,18 +114,21 @@ pub(super) struct Home {
     rounds: BTreeMap<u64, Round>,
     next_round: Nanos,
     revocations: BTreeMap<u64, Revocation>,
+    /// The number of each revocation, by its target.
+    revoking: BTreeMap<Target, u64>,
     usage: Usage,
 }
 
 impl Home {
     pub(super) fn new(numbers: Numbers) -> Self {
-        let (held, queues, queued, rounds, next_round, revocations, usage) = Default::default();
-        Self { numbers, held, queues, queued, rounds, next_round, revocations, usage }
+        let (held, queues, queued, rounds, next_round, revocations, revoking, usage) = Default::default();
+        Self { numbers, held, queues, queued, rounds, next_round, revocations, revoking, usage }
     }
 
     /// Returns the buckets that this node or its readers may cache, each with the end of that time.
     pub(super) fn holdings(&self) -> impl Iterator<Item = (u32, Nanos)> {
-        let end = |holding: &Holding| holding.readers.values().copied().fold(holding.until, Nanos::max);
+        let end =
+            |holding: &Holding| holding.readers.values().copied().fold(holding.promises.until, Nanos::max);
         self.held.iter().map(move |(bucket, holding)| (*bucket, end(holding)))
     }
 
@@ -130,8 +141,16 @@ impl Home {
         let bucket = cx.bucket_of(&name.key);
         let request = Request { from, number, name, arrived: cx.now };
         if cx.members.contains(from) && !self.answer(bucket, &request, cx) && self.queued < MAX_REQUESTS {
-            self.queues.entry(bucket).or_default().requests.push(request);
-            self.queued += 1;
+            let requests = &mut self.queues.entry(bucket).or_default().requests;
+            // The reader has cancelled an earlier request. If that one got the order to fetch, all others would wait in vain.
+            match requests.iter_mut().find(|earlier| earlier.from == from && earlier.name == request.name) {
+                Some(earlier) => *earlier = request,
+                None => {
+                    requests.push(request);
+                    self.queued += 1;
+                }
+            }
+            self.renew(bucket, cx);
         }
     }
 
@@ -153,37 +172,31 @@ impl Home {
             holding.fetches.insert(request.name.clone(), fetch);
         }
         let Some(fetch) = holding.fetches.get_mut(&request.name) else { return false };
-        let (ticket, granted) = (fetch.ticket, without_drift(holding.until.since(arrived)));
-        let with = |content| (from, Message::Lease { number, lease: granted, content });
-        let (to, message) = match &mut fetch.result {
-            None if self.usage.value_bytes >= MAX_VALUE_BYTES => with(Content::Fetch { ticket: None }),
+        let (ticket, granted) = (fetch.ticket, without_drift(holding.promises.until.since(arrived)));
+        let content = match &fetch.result {
+            None if self.usage.value_bytes >= MAX_VALUE_BYTES => Content::Fetch { ticket: None },
             None if now < fetch.next_order => return false,
             None => {
                 fetch.next_order = now + lease / 16;
-                with(Content::Fetch { ticket: Some(ticket) })
+                Content::Fetch { ticket: Some(ticket) }
             }
-            Some(Fetched { value: None, .. }) => with(Content::Missing),
-            Some(Fetched { value: Some(value), expires, relays, .. }) => {
-                let version = Version { round: holding.round, ticket, life: expires.since(arrived) };
-                let is_far = |zone: &u64| Some(*zone) != cx.members.zone_of(cx.members.this);
-                let zone =
-                    cx.members.zone_of(from).filter(is_far).filter(|_| value.bytes.len() >= RELAYED_BYTES);
-                match zone.map(|zone| *relays.entry(zone).or_insert(from)) {
-                    Some(relay) if relay != from => {
-                        (relay, Message::Relay { to: from, number, lease: granted, version })
-                    }
-                    relay => with(Content::Value { version, value: value.clone(), relays: relay.is_some() }),
-                }
+            Some(Fetched { value: None, .. }) => Content::Missing,
+            Some(Fetched { value: Some(value), expires, .. }) => {
+                let round = *holding.promises.renewed.get(&from).unwrap_or(&holding.promises.round);
+                let version = Version { round, ticket, life: expires.since(arrived) };
+                Content::Value { version, value: value.clone() }
             }
         };
-        holding.readers.insert(from, holding.until);
-        cx.send(to, message);
+        holding.readers.insert(from, holding.promises.until);
+        cx.send(from, Message::Lease { number, lease: granted, content });
         true
     }
 
     /// Answers the requests for a bucket that need not wait any longer.
     fn answer_queue(&mut self, bucket: u32, cx: &mut Context<'_>) {
         let Some(mut queue) = self.queues.remove(&bucket) else { return };
+        // This node's own request goes first, because its fetch needs no message.
+        queue.requests.sort_by_key(|request| request.from != cx.members.this);
         let (before, timeout) = (queue.requests.len(), cx.timeout());
         queue
             .requests
@@ -208,46 +221,76 @@ impl Home {
         let Some(fetch) = holding.fetches.get_mut(name).filter(is_awaited) else { return };
         let (value, life) = value.unzip();
         self.usage.value_bytes += value.as_ref().map_or(0, |value| value.bytes.len());
-        let expires = life.map_or(holding.until, |life| holding.until.min(fetch.ordered + life));
-        fetch.result = Some(Fetched { arrived: cx.now, expires, value, relays: BTreeMap::new() });
+        let expires =
+            life.map_or(holding.promises.until, |life| holding.promises.until.min(fetch.ordered + life));
+        fetch.result = Some(Fetched { arrived: cx.now, expires, value });
         self.answer_queue(bucket, cx);
     }
 
     /// Notes a `Grant`.
     pub(super) fn granted(&mut self, from: NodeId, number: u64, buckets: Vec<u32>, cx: &mut Context<'_>) {
         let Some(round) = self.rounds.get_mut(&number) else { return };
-        let granted = BTreeSet::from_iter(buckets);
-        for refused in round.buckets.extract_if(.., |bucket| !granted.contains(bucket)) {
-            self.queues.entry(refused).and_modify(|queue| queue.next_round = cx.now + cx.lease() / 32);
+        if !round.waiting.remove(&from) {
+            return;
         }
-        round.waiting.remove(&from);
+        if buckets.is_empty() {
+            // The member may refuse for a long time, and nothing tells when that ends.
+            cx.probes.suspect(from);
+            for bucket in std::mem::take(&mut round.buckets).into_keys() {
+                self.queues.entry(bucket).and_modify(|queue| queue.next_round = cx.now + cx.lease() / 32);
+            }
+        }
+        let granted = BTreeSet::from_iter(buckets);
+        for (_, promises) in round.buckets.iter_mut().filter(|(bucket, _)| !granted.contains(bucket)) {
+            promises.missing.insert(from);
+        }
         if round.waiting.is_empty()
-            && let Some(Round { asked, buckets, .. }) = self.rounds.remove(&number)
+            && let Some(round) = self.rounds.remove(&number)
         {
-            let until = asked + without_drift(cx.lease());
-            for bucket in buckets {
+            for (bucket, promises) in round.buckets {
                 let holding = self.held.entry(bucket).or_default();
-                if until > holding.until {
-                    (holding.until, holding.round) = (until, number);
+                if promises.until >= holding.promises.until {
+                    holding.promises = promises;
                     holding.fetches.clear();
                 }
+                self.queues.entry(bucket).and_modify(|queue| queue.next_round = cx.now);
                 self.answer_queue(bucket, cx);
+                self.renew(bucket, cx);
             }
         }
     }
 
-    /// Ends the rounds under way, because they ask the wrong members.
+    /// Ends the rounds under way and drops incomplete promises, because the members have changed.
     pub(super) fn restart_rounds(&mut self) {
-        for bucket in std::mem::take(&mut self.rounds).into_values().flat_map(|round| round.buckets) {
+        for (bucket, _) in std::mem::take(&mut self.rounds).into_values().flat_map(|round| round.buckets) {
             self.queues.entry(bucket).and_modify(|queue| queue.next_round = Nanos(0));
+        }
+        for holding in self.held.values_mut().filter(|holding| !holding.promises.missing.is_empty()) {
+            holding.promises = Promises::default();
         }
     }
 
-    /// Gives up a target, and asks its readers to drop it. `answer` is sent when they have.
+    /// Gives up the promise of `writer` about one bucket. Those of the other members still hold.
+    fn release(&mut self, bucket: u32, writer: NodeId) {
+        let held = self.held.get_mut(&bucket).map(|holding| &mut holding.promises);
+        // The recall may have overtaken a `Grant`.
+        let asked = self.rounds.values_mut().filter_map(|round| round.buckets.get_mut(&bucket));
+        for promises in asked.chain(held) {
+            promises.missing.insert(writer);
+        }
+    }
+
+    /// Asks the readers of a target to drop it. `answer` is sent to the writer when they have.
     pub(super) fn revoke(&mut self, target: Target, answer: Option<(NodeId, Message)>, cx: &mut Context<'_>) {
+        if let (Some(bucket), Some((writer, _))) = (target.index(), &answer) {
+            self.release(bucket as u32, *writer);
+        } else {
+            self.restart_rounds();
+            self.held.values_mut().for_each(|holding| holding.promises = Promises::default());
+        }
         // The target has got no new readers since an earlier revocation began, so many writers need only one.
         if let Some(Revocation { answers, .. }) =
-            self.revocations.values_mut().find(|other| other.target == target)
+            self.revoking.get(&target).and_then(|number| self.revocations.get_mut(number))
         {
             let has_room = answers.len() < MAX_REVOCATIONS;
             let answer = answer.filter(|answer| has_room && !answers.contains(answer));
@@ -256,18 +299,14 @@ impl Home {
         let answers = Outbox::from_iter(answer);
         let mut revocation = Revocation { target, waiting: BTreeSet::new(), ends: cx.now, answers };
         for (_, holding) in self.held.range_mut(target.buckets()) {
-            holding.until = Nanos(0);
-            holding.fetches.clear();
+            for (_, fetch) in std::mem::take(&mut holding.fetches) {
+                self.usage.fetches -= 1;
+                self.usage.value_bytes -= fetch.value_bytes();
+            }
             for (reader, until) in holding.readers.iter().filter(|(_, until)| **until > cx.now) {
                 revocation.waiting.insert(*reader);
                 revocation.ends = revocation.ends.max(*until);
             }
-        }
-        for round in self.rounds.values_mut() {
-            round.buckets.extract_if(target.buckets(), |_| true).for_each(drop);
-        }
-        for (_, queue) in self.queues.range_mut(target.buckets()) {
-            queue.next_round = cx.now + cx.lease() / 32;
         }
         if self.revocations.len() < MAX_REVOCATIONS {
             let number = self.numbers.take();
@@ -275,6 +314,7 @@ impl Home {
                 cx.send(*reader, Message::Revoke { number, buckets: list_of(target) });
             }
             self.revocations.insert(number, revocation);
+            self.revoking.insert(target, number);
             self.finish_revocation(number, cx);
         }
     }
@@ -294,9 +334,13 @@ impl Home {
             && self.revocations.get(&number).is_some_and(is_over)
             && let Some(Revocation { target, answers, .. }) = self.revocations.remove(&number)
         {
+            self.revoking.remove(&target);
             // No round has begun for these buckets since the revocation did, so they have no new readers.
-            self.held.extract_if(target.buckets(), |_, _| true).for_each(drop);
+            self.held.range_mut(target.buckets()).for_each(|(_, holding)| holding.readers.clear());
             answers.into_iter().for_each(|(to, message)| cx.send(to, message));
+            if let Some(bucket) = target.index() {
+                self.renew(bucket as u32, cx);
+            }
         }
     }
 
@@ -305,63 +349,100 @@ impl Home {
         for number in Vec::from_iter(self.revocations.keys().copied()) {
             self.finish_revocation(number, cx);
         }
-        self.rounds.retain(|_, round| cx.now.since(round.asked) < cx.timeout());
+        let (now, timeout) = (cx.now, cx.timeout());
+        for (_, round) in self.rounds.extract_if(.., |_, round| now.since(round.asked) >= timeout) {
+            round.waiting.into_iter().for_each(|member| cx.probes.suspect(member));
+        }
         for bucket in Vec::from_iter(self.queues.keys().copied()) {
             self.answer_queue(bucket, cx);
         }
-        if cx.may_lease && cx.now >= self.next_round && !self.queues.is_empty() {
+        if cx.now >= self.next_round {
             self.begin_round(cx);
         }
     }
 
+    /// Returns whether requests for a bucket wait for a round that may begin now.
+    fn needs_round(&self, bucket: u32, cx: &Context<'_>) -> bool {
+        let holding = self.held.get(&bucket);
+        let is_served = |request| holding.is_some_and(|holding| holding.serves(request, cx));
+        let Some(queue) = self.queues.get(&bucket) else { return false };
+        let targets = [Target::GATE, Target::bucket(bucket as usize)];
+        cx.may_lease
+            && cx.now >= queue.next_round
+            && !targets.iter().any(|target| self.revoking.contains_key(target))
+            && !queue.requests.iter().all(is_served)
+    }
+
+    /// Asks the writers of a bucket for new promises, if a reader waits. They answer as soon as their writes have ended.
+    fn renew(&mut self, bucket: u32, cx: &mut Context<'_>) {
+        let Some(Holding { promises, .. }) = self.held.get(&bucket) else { return };
+        if promises.missing.is_empty() || !self.needs_round(bucket, cx) {
+            return;
+        }
+        let ends_soon = promises.until < cx.now + cx.lease() / 2;
+        if ends_soon || !promises.missing.iter().all(|writer| cx.members.contains(*writer)) {
+            return self.ask_all(vec![bucket], cx);
+        }
+        // The new promises begin later than those of the other members, so the end stays the same.
+        let (number, mut promises) = (self.numbers.take(), promises.clone());
+        let waiting = std::mem::take(&mut promises.missing);
+        promises.renewed.extend(waiting.iter().map(|writer| (*writer, number)));
+        self.ask(number, Round { asked: cx.now, waiting, buckets: [(bucket, promises)].into() }, cx);
+    }
+
+    /// Begins one round for all buckets that need one.
     fn begin_round(&mut self, cx: &mut Context<'_>) {
-        let revoked: BTreeSet<Target> =
-            self.revocations.values().map(|revocation| revocation.target).collect();
-        if revoked.contains(&Target::GATE) {
-            return;
-        }
         let asked: usize = self.rounds.values().map(|round| round.buckets.len()).sum();
-        let (mut room, mut buckets) = (MAX_BUCKETS.saturating_sub(self.held.len() + asked), BTreeSet::new());
-        for (&bucket, queue) in self.queues.iter_mut().filter(|(_, queue)| cx.now >= queue.next_round) {
-            let holding = self.held.get(&bucket);
-            let is_served = |request| holding.is_some_and(|holding| holding.serves(request, cx));
-            let is_needed = !queue.requests.iter().all(is_served);
-            if is_needed
-                && (holding.is_some() || room > 0)
-                && !revoked.contains(&Target::bucket(bucket as usize))
-            {
-                room -= usize::from(holding.is_none());
-                queue.next_round = cx.now + cx.timeout();
-                buckets.insert(bucket);
-            }
+        let needed = self.queues.keys().copied().filter(|bucket| self.needs_round(*bucket, cx));
+        let (mut buckets, new): (Vec<u32>, Vec<u32>) =
+            needed.partition(|bucket| self.held.contains_key(bucket));
+        buckets.extend(new.into_iter().take(MAX_BUCKETS.saturating_sub(self.held.len() + asked)));
+        if !buckets.is_empty() {
+            self.next_round = cx.now + (ROUND_PAUSE * cx.members.others.len() as u32).min(cx.lease() / 32);
+            self.ask_all(buckets, cx);
         }
-        if buckets.is_empty() {
-            return;
+    }
+
+    fn ask_all(&mut self, buckets: Vec<u32>, cx: &mut Context<'_>) {
+        let (round, until) = (self.numbers.take(), cx.now + without_drift(cx.lease()));
+        let waiting = cx.members.others.iter().copied().chain([cx.members.this]).collect();
+        let buckets =
+            buckets.into_iter().map(|bucket| (bucket, Promises { until, round, ..Promises::default() }));
+        self.ask(round, Round { asked: cx.now, waiting, buckets: buckets.collect() }, cx);
+    }
+
+    fn ask(&mut self, number: u64, round: Round, cx: &mut Context<'_>) {
+        let buckets = Vec::from_iter(round.buckets.keys().copied());
+        for &bucket in &buckets {
+            self.queues.entry(bucket).and_modify(|queue| queue.next_round = cx.now + cx.timeout());
         }
-        let (number, lease) = (self.numbers.take(), cx.lease());
-        let waiting: BTreeSet<NodeId> = cx.members.others.iter().copied().chain([cx.members.this]).collect();
-        let ask = Message::Ask { number, lease, buckets: buckets.iter().copied().collect(), is_home: true };
-        waiting.iter().for_each(|member| cx.send(*member, ask.clone()));
-        self.next_round = cx.now + (ROUND_PAUSE * waiting.len() as u32).min(lease / 32);
-        self.rounds.insert(number, Round { asked: cx.now, waiting, buckets });
+        let ask = Message::Ask { number, lease: cx.lease(), buckets, is_home: true };
+        round.waiting.iter().for_each(|member| cx.send(*member, ask.clone()));
+        self.rounds.insert(number, round);
     }
 
     /// Forgets the buckets whose leases have ended.
     pub(super) fn clean(&mut self, now: Nanos) {
         self.held.retain(|_, holding| {
             holding.readers.retain(|_, until| *until > now);
-            holding.until > now || !holding.readers.is_empty()
+            holding.promises.until > now || !holding.readers.is_empty()
         });
         let fetches = || self.held.values().flat_map(|holding| holding.fetches.values());
-        let values = fetches().filter_map(|fetch| fetch.result.as_ref()?.value.as_ref());
         self.usage =
-            Usage { fetches: fetches().count(), value_bytes: values.map(|value| value.bytes.len()).sum() };
+            Usage { fetches: fetches().count(), value_bytes: fetches().map(Fetch::value_bytes).sum() };
+    }
+}
+
+impl Fetch {
+    fn value_bytes(&self) -> usize {
+        self.result.as_ref().and_then(|result| result.value.as_ref()).map_or(0, |value| value.bytes.len())
     }
 }
 
 impl Holding {
-    /// Whether the promises last long enough for a lease. If not, the bucket needs a new round.
+    /// Whether the promises are complete and last long enough for a lease. If not, the bucket needs a new round.
     fn serves(&self, request: &Request, cx: &Context<'_>) -> bool {
-        cx.may_lease && self.until > cx.now && self.until >= request.arrived + cx.lease() / 2
+        let Promises { until, missing, .. } = &self.promises;
+        cx.may_lease && missing.is_empty() && *until > cx.now && *until >= request.arrived + cx.lease() / 2
     }
 }

@@ -1,4 +1,5 @@
-//! The members of a pool: the nodes that the directory lists, and those that have just said `Hello`.
+//! The members of a pool: the nodes that the directory lists, those that have just said `Hello`, and those that the
+//! directory has given up but that still answer. The last ones may still write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use naming::NodeId;
 
+use super::probes::Probes;
 use super::{Message, Outbox};
 use crate::random::Random;
 
@@ -24,10 +26,19 @@ pub struct View {
     pub epoch: u64,
     /// The live nodes that may write to the pool, this one included.
     pub peers: BTreeMap<NodeId, Peer>,
+    /// The live nodes that do not serve the pool.
+    pub outsiders: BTreeSet<NodeId>,
     /// Nodes that have stopped in order, with their epochs.
     pub stopped: BTreeMap<NodeId, u64>,
     /// Whether this node's previous run has stopped in order. Then none of its writes is on the way.
     pub follows_stop: bool,
+}
+
+impl View {
+    /// Returns whether the node is known not to write to the pool.
+    fn rules_out(&self, node: NodeId) -> bool {
+        self.outsiders.contains(&node) || self.stopped.contains_key(&node)
+    }
 }
 
 /// A node that may write to a pool.
@@ -100,28 +111,31 @@ impl Members {
         self.view.is_some() && self.greeted.is_empty()
     }
 
-    /// Returns the home of a bucket, by rendezvous hashing. Nodes need not agree on it: a bucket with two homes only costs more.
+    /// Returns the home of a bucket in this node's zone, by rendezvous hashing. Nodes need not agree on it: a further home only costs more.
     pub(super) fn home_of(&self, bucket: u32) -> Option<NodeId> {
-        let homes = self.view.as_ref()?.peers.iter().filter(|(_, peer)| peer.is_home);
+        let peers = &self.view.as_ref()?.peers;
+        let zone = peers.get(&self.this).map(|peer| peer.zone);
+        let homes = peers.iter().filter(|(_, peer)| peer.is_home && Some(peer.zone) == zone);
         let salt = Random(bucket.into()).word();
         let home = homes.map(|(node, _)| *node).max_by_key(|node| Random(node.get() ^ salt).word());
         // There is none if the directory is too full for the nodes' names.
         home.or(Some(self.this))
     }
 
-    pub(super) fn zone_of(&self, node: NodeId) -> Option<u64> {
-        Some(self.view.as_ref()?.peers.get(&node)?.zone)
+    /// Returns whether the directory lists the node as a live member.
+    pub(super) fn is_listed(&self, node: NodeId) -> bool {
+        self.view.as_ref().is_some_and(|view| view.peers.contains_key(&node))
     }
 
     /// Applies a view of the directory. New members are greeted by the next [`poll`](Self::poll).
-    pub(super) fn set_view(&mut self, view: View, now: Nanos) -> Changes {
+    pub(super) fn set_view(&mut self, view: View, probes: &Probes, now: Nanos) -> Changes {
         let mut is_larger = false;
         for node in view.peers.keys() {
             is_larger |= self.admit(*node);
         }
         self.newcomers.retain(|node, (_, epoch)| view.stopped.get(node) != Some(epoch));
         self.view = Some(view);
-        let changes = self.forget(now);
+        let changes = self.forget(probes, now);
         Changes { any: changes.any || is_larger, ..changes }
     }
 
@@ -137,6 +151,11 @@ impl Members {
         }
     }
 
+    /// Notes an `Ask`, which shows that its sender serves the pool. Returns whether the sender is a new member.
+    pub(super) fn note_ask(&mut self, from: NodeId) -> bool {
+        self.view.as_ref().is_some_and(|view| !view.rules_out(from)) && self.admit(from)
+    }
+
     fn admit(&mut self, node: NodeId) -> bool {
         let is_new = node != self.this && self.others.insert(node);
         if is_new {
@@ -148,11 +167,12 @@ impl Members {
     }
 
     /// Forgets the members that are gone.
-    pub(super) fn forget(&mut self, now: Nanos) -> Changes {
+    pub(super) fn forget(&mut self, probes: &Probes, now: Nanos) -> Changes {
         let (Some(view), mut changes) = (&self.view, Changes::default()) else { return Changes::default() };
         self.newcomers.retain(|_, (came, _)| now.since(*came) < NEWCOMER);
         self.others.retain(|node| {
-            let stays = view.peers.contains_key(node) || self.newcomers.contains_key(node);
+            let may_write = !view.rules_out(*node) && !probes.is_silent(*node);
+            let stays = view.peers.contains_key(node) || self.newcomers.contains_key(node) || may_write;
             if !stays {
                 self.silent.remove(node);
                 changes.any = true;

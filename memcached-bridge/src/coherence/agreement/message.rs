@@ -37,7 +37,7 @@ pub enum Message {
         /// The buckets that the sender holds, as a home or as a reader.
         buckets: Vec<u32>,
     },
-    /// Asks for the promise to write these buckets only after a `Recall`.
+    /// Asks for the promise to write these buckets only after a `Recall`. If it names one bucket, the answer may wait for the end of a write.
     Ask {
         /// The number of the round. Repeated in the answer.
         number: u64,
@@ -84,17 +84,6 @@ pub enum Message {
         lease: Duration,
         /// Where the value is.
         content: Content,
-    },
-    /// Asks a node near the reader to send it a `Lease` with a value that the node has got earlier.
-    Relay {
-        /// The reader.
-        to: NodeId,
-        /// Number of the `Request`.
-        number: u64,
-        /// Duration of the lease, from the arrival of the `Request`.
-        lease: Duration,
-        /// The value.
-        version: Version,
     },
     /// Brings the home a value that the sender was told to fetch.
     Fetched {
@@ -144,15 +133,13 @@ pub enum Content {
         version: Version,
         /// The value.
         value: Value,
-        /// Whether the reader keeps the value for [`Message::Relay`].
-        relays: bool,
     },
 }
 
 /// Identifies a value that a home has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// The home's round. The value was fetched after all members had granted it.
+    /// The round in which the receiver gave its promise. The value was fetched afterwards.
     pub round: u64,
     /// The ticket of the fetch.
     pub ticket: u64,

@@ -11,11 +11,10 @@ use super::{Content, Context, Message, Name, Numbers, Value, Version};
 use crate::coherence::cells::Target;
 use crate::hot::{Filled, Item, Wanted};
 
-/// Most requests without an answer, and most leases. Further keys are read from their servers.
+/// Maximum number of requests without an answer. Further keys are read from their servers.
 const MAX_REQUESTS: usize = 1 << 12;
-const MAX_LEASES: usize = 1 << 15;
-/// Most bytes of values that are kept for other readers of the zone. These fetch further values themselves.
-pub(super) const MAX_RELAYED_BYTES: usize = 64 << 20;
+/// Maximum number of keys with a request or a lease.
+const MAX_KEYS: usize = 1 << 15;
 
 /// A request without an answer.
 #[derive(Debug)]
@@ -24,6 +23,15 @@ struct Request {
     bucket: u32,
     home: NodeId,
     sent: Nanos,
+}
+
+/// The latest request for a key.
+#[derive(Debug)]
+struct Interest {
+    wanted: Wanted,
+    number: u64,
+    /// The time by which a lease for this request has ended.
+    ends: Nanos,
 }
 
 /// A fetch whose result a home waits for.
@@ -45,15 +53,14 @@ pub(super) struct Reader {
     leases: BTreeMap<u32, BTreeMap<NodeId, Nanos>>,
     /// By the id of the key.
     orders: BTreeMap<u64, Order>,
-    /// Values for other readers of the zone, by home and ticket, each with the time until which it is kept.
-    relayed: BTreeMap<(NodeId, u64), (Value, Nanos)>,
-    relayed_bytes: usize,
+    /// The keys that are requested again after a write, by bucket and id.
+    interests: BTreeMap<(u32, u64), Interest>,
 }
 
 impl Reader {
     pub(super) fn new(numbers: Numbers, host: u64) -> Self {
-        let (requests, leases, orders, relayed, relayed_bytes) = Default::default();
-        Self { numbers, host, requests, leases, orders, relayed, relayed_bytes }
+        let (requests, leases, orders, interests) = Default::default();
+        Self { numbers, host, requests, leases, orders, interests }
     }
 
     /// Returns the buckets that this node may cache, each with the end of a lease.
@@ -66,30 +73,46 @@ impl Reader {
         Name { key: Box::new(wanted.key.clone()), source: wanted.source.id ^ host }
     }
 
-    /// Asks for the keys that threads want, and sends the values that they have fetched.
+    /// Asks for the keys that threads want.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
         let (now, timeout) = (cx.now, cx.timeout());
-        while let Some((id, filled)) = cx.leases().filled.pop() {
-            if let Some(order) = self.orders.remove(&id) {
-                self.report(&order, filled, cx);
-            }
+        for (_, request) in self.requests.extract_if(.., |_, request| now.since(request.sent) >= timeout) {
+            cx.probes.suspect(request.home);
         }
-        self.requests.retain(|_, request| now.since(request.sent) < timeout);
         self.orders.retain(|_, order| now.since(order.arrived) < timeout);
         while let Some(wanted) = cx.leases().wanted.pop() {
-            let bucket = cx.bucket_of(&wanted.key);
-            let has_room = self.leases.len() < MAX_LEASES || self.leases.contains_key(&bucket);
-            let is_possible = cx.may_lease && has_room && self.requests.len() < MAX_REQUESTS;
-            let Some(home) = cx.members.home_of(bucket).filter(|_| is_possible) else { continue };
-            let number = self.numbers.take();
-            cx.tracking.cache.defer_fill(&wanted, now + timeout);
-            cx.send(home, Message::Request { number, name: self.name_of(&wanted) });
-            self.requests.insert(number, Request { wanted, bucket, home, sent: now });
+            self.request(wanted, cx);
         }
     }
 
-    /// Sends a home the outcome of a fetch.
-    fn report(&self, order: &Order, filled: Filled, cx: &mut Context<'_>) {
+    /// Asks the home for a key, unless a request for it is open.
+    fn request(&mut self, wanted: Wanted, cx: &mut Context<'_>) {
+        let bucket = cx.bucket_of(&wanted.key);
+        let is_possible = match self.interests.get(&(bucket, wanted.id())) {
+            Some(interest) => !self.requests.contains_key(&interest.number),
+            None => self.interests.len() < MAX_KEYS,
+        };
+        if !is_possible || !cx.may_lease || self.requests.len() >= MAX_REQUESTS {
+            return;
+        }
+        let Some(home) = cx.members.home_of(bucket) else { return };
+        let (number, ends) = (self.numbers.take(), cx.now + cx.lease());
+        cx.tracking.cache.defer_fill(&wanted, cx.now + cx.timeout());
+        cx.send(home, Message::Request { number, name: self.name_of(&wanted) });
+        self.interests.insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, ends });
+        self.requests.insert(number, Request { wanted, bucket, home, sent: cx.now });
+    }
+
+    /// Sends homes the values that threads have fetched for them.
+    pub(super) fn react(&mut self, cx: &mut Context<'_>) {
+        while let Some((id, filled)) = cx.leases().filled.pop() {
+            self.report(id, filled, cx);
+        }
+    }
+
+    /// Sends a home the outcome of a fetch. If that fetch is outdated, the order stays for the next one.
+    fn report(&mut self, id: u64, filled: Filled, cx: &mut Context<'_>) {
+        let Some(order) = self.orders.get(&id) else { return };
         let value = match filled {
             Filled::Overtaken => return,
             Filled::Missed | Filled::Unfit => None,
@@ -108,23 +131,18 @@ impl Reader {
             order.home,
             Message::Fetched { ticket: order.ticket, name: self.name_of(&order.wanted), value },
         );
+        self.orders.remove(&id);
     }
 
     /// Notes a `Lease`. It counts only if its request is still open: a revocation may have overtaken it.
     pub(super) fn lease(
         &mut self,
-        from: NodeId,
-        (number, lease): (u64, Duration),
+        number: u64,
+        lease: Duration,
         content: Content,
         writer: &Writer,
         cx: &mut Context<'_>,
     ) {
-        if let Content::Value { version, value, relays: true } = &content
-            && self.relayed_bytes < MAX_RELAYED_BYTES
-        {
-            self.relayed_bytes += value.bytes.len();
-            self.relayed.insert((from, version.ticket), (value.clone(), cx.now + cx.lease()));
-        }
         let Some(request) = self.requests.remove(&number) else { return };
         let Request { bucket, home, sent, .. } = request;
         let until = sent + lease;
@@ -133,7 +151,7 @@ impl Reader {
         cx.leases().hold(bucket, *end);
         let ticket = match content {
             Content::Missing => return cx.tracking.cache.defer_fill(&request.wanted, until),
-            Content::Value { version, value, .. } if install(&request, version, &value, writer, cx) => return,
+            Content::Value { version, value } if install(&request, version, &value, writer, cx) => return,
             Content::Value { .. } => None,
             Content::Fetch { ticket } => ticket,
         };
@@ -146,21 +164,33 @@ impl Reader {
         cx.wakes_threads = true;
     }
 
-    /// Returns the content of a lease that `home` sends by way of this node.
-    pub(super) fn relay(&self, home: NodeId, version: Version) -> Content {
-        match self.relayed.get(&(home, version.ticket)) {
-            Some((value, _)) => Content::Value { version, value: value.clone(), relays: false },
-            None => Content::Fetch { ticket: None },
+    /// Drops a bucket that is about to be written. If its hits pay for that, its keys are requested again at once, so that the new
+    /// values arrive before the next get.
+    pub(super) fn give_up_bucket(&mut self, bucket: u32, writer: &mut Writer, cx: &mut Context<'_>) {
+        let payoff = &cx.leases().payoff;
+        if self.leases.remove(&bucket).is_some() {
+            cx.leases().hold(bucket, Nanos(0));
+            payoff.add_revocation(bucket as usize);
+        }
+        cx.coherence().epochs.bump(Target::bucket(bucket as usize));
+        writer.note_revocation(bucket);
+        let interests = self.interests.extract_if((bucket, 0)..=(bucket, u64::MAX), |_, _| true);
+        for (_, Interest { wanted, number, ends }) in Vec::from_iter(interests) {
+            self.requests.remove(&number);
+            cx.tracking.cache.defer_fill(&wanted, cx.now);
+            if cx.now < ends && !payoff.is_suspended(bucket as usize) {
+                self.request(wanted, cx);
+            }
         }
     }
 
-    /// Drops a target from the cache.
-    pub(super) fn give_up(&mut self, target: Target, cx: &Context<'_>) {
-        self.cancel_requests(|request| target.buckets().contains(&request.bucket), cx);
-        for (bucket, _) in self.leases.extract_if(target.buckets(), |_, _| true) {
+    /// Empties the cache.
+    pub(super) fn give_up_all(&mut self, cx: &Context<'_>) {
+        self.cancel_requests(|_| true, cx);
+        for bucket in std::mem::take(&mut self.leases).into_keys() {
             cx.leases().hold(bucket, Nanos(0));
         }
-        cx.coherence().epochs.bump(target);
+        cx.coherence().epochs.bump(Target::GATE);
     }
 
     /// Drops all buckets of one home.
@@ -183,14 +213,15 @@ impl Reader {
         }
     }
 
-    /// Forgets the leases and values that have ended.
+    /// Forgets the leases that have ended.
     pub(super) fn clean(&mut self, now: Nanos) {
         self.leases.retain(|_, homes| {
             homes.retain(|_, until| *until > now);
             !homes.is_empty()
         });
-        self.relayed.retain(|_, (_, until)| *until > now);
-        self.relayed_bytes = self.relayed.values().map(|(value, _)| value.bytes.len()).sum();
+        // A revocation finds the open requests of its bucket by their interests.
+        self.interests
+            .retain(|_, interest| interest.ends > now || self.requests.contains_key(&interest.number));
     }
 }
 

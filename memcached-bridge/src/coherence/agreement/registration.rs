@@ -54,6 +54,10 @@ impl Registration {
         now < self.current_until
     }
 
+    pub(super) fn has_lapsed(&self, now: Nanos) -> bool {
+        self.until.is_some_and(|until| now >= until)
+    }
+
     pub(super) fn is_joining(&self) -> bool {
         self.joining_until.is_some()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use naming::NodeId;
 
-use super::{Message, Outbox};
+use super::{Message, Obstacle, Outbox};
 use world::{Fault, Plan, Tally, Violation, World, millis};
 
 const LEASE: Duration = Duration::from_secs(1);
@@ -65,7 +65,8 @@ impl Broken {
 /// Runs four nodes through twelve faults. Odd seeds are strict, so their faults may overlap, and cuts may outlast a registration.
 fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
     let (is_strict, lease) = (seed % 2 == 1, millis([400, 1000, 3000][seed as usize % 3]));
-    let (read_pause, write_pause) = (lease / 25, Some(2 * lease));
+    let (read_pause, write_pause) =
+        if seed % 4 < 2 { (lease / 25, Some(2 * lease)) } else { (lease / 80, Some(lease / 2)) };
     let (nodes, zones, keys, value_bytes, is_rough) = (4, 2, 3, 8 << 10, true);
     let plan =
         Plan { nodes, zones, keys, value_bytes, lease, is_strict, read_pause, write_pause, is_rough, broken };
@@ -76,10 +77,12 @@ fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
         let (host, rest) = (random.below(nodes as u64) as usize, lease.mul_f64(3.0 * random.unit()));
         let short = lease.min(LEASE).mul_f64(2.0 * random.unit().powi(3));
         let length = if random.chance(15) { millis(7000 + random.below(9000)) } else { short };
-        let fault = match random.below(5) {
+        let fault = match random.below(7) {
             0 => Fault::Pause(length),
             1 => Fault::Cut(if is_strict { length } else { short }),
             2 => Fault::Stop(length),
+            3 => Fault::CutFromDirectory(length),
+            4 => Fault::CutLink(random.below(nodes as u64) as usize, length),
             _ => Fault::Kill(length),
         };
         let overlaps = is_strict && random.chance(50);
@@ -158,12 +161,91 @@ fn long_a_hot_key_costs_the_same_with_a_thousand_nodes() {
 }
 
 #[test]
-fn a_large_value_enters_each_zone_once() {
+fn each_zone_fetches_a_value_once_and_sends_it_to_no_other() {
     let mut world = warm(Plan { nodes: 30, zones: 3, value_bytes: 8 << 10, ..CALM });
     world.run(6 * LEASE).unwrap();
     let Tally { fills, misses, values_between_zones, .. } = world.tally;
-    // Into two other zones, and perhaps from the node that has fetched it.
-    assert!(misses == 0 && fills <= 9 && values_between_zones <= 3 * (fills + 1), "{:?}", world.tally);
+    assert!(misses == 0 && fills <= 3 * 9 && values_between_zones == 0, "{:?}", world.tally);
+}
+
+/// Lets the first three nodes write the key in turn, 200 times in all.
+fn write_in_turn(world: &mut World, pause: Duration) -> Tally {
+    for host in (0..3).cycle().take(200) {
+        world.try_write(host, 0);
+        world.run(pause).unwrap();
+    }
+    println!("{:?}", world.tally);
+    std::mem::take(&mut world.tally)
+}
+
+#[test]
+fn a_hot_key_is_cached_again_as_soon_as_its_write_has_ended() {
+    let mut world = warm(Plan { nodes: 4, read_pause: millis(2), ..CALM });
+    let Tally { hits, misses, fills, writes, messages, .. } = write_in_turn(&mut world, millis(25));
+    assert_eq!(writes, 200);
+    assert!(hits > 2 * misses && fills <= writes + 10 && messages < 17 * writes);
+}
+
+#[test]
+fn a_distant_node_without_clients_delays_no_write_and_few_leases() {
+    let mut world = World::new(Plan { nodes: 4, keys: 1, read_pause: millis(2), ..CALM }, 1);
+    world.move_away(3, millis(30));
+    world.run(2 * LEASE).unwrap();
+    world.tally = Tally::default();
+    let Tally { hits, misses, waits, writes, .. } = write_in_turn(&mut world, millis(50));
+    assert!(hits > 3 * misses && waits < 2 * writes);
+}
+
+#[test]
+fn a_key_whose_hits_do_not_pay_is_not_leased_until_its_writes_end() {
+    let mut world = warm(Plan { nodes: 4, ..CALM });
+    write_in_turn(&mut world, millis(25));
+    let Tally { writes, messages, .. } = write_in_turn(&mut world, millis(25));
+    assert!(messages < 2 * writes);
+    world.run(130 * CALM.read_pause + LEASE).unwrap();
+    assert!((0..4).all(|host| world.is_cached(host, 0)));
+}
+
+#[test]
+fn a_member_that_the_directory_has_given_up_is_asked_while_it_answers() {
+    let mut world = warm(Plan { nodes: 4, write_pause: Some(LEASE), ..CALM });
+    world.inject(0, Fault::CutFromDirectory(millis(60_000)));
+    world.run(millis(30_000)).unwrap();
+    assert!(world.tally.hits > 5 * world.tally.misses, "{:?}", world.tally);
+    // A restarted node learns of the member only from its messages.
+    world.plan.write_pause = None;
+    world.run(LEASE).unwrap();
+    world.inject(1, Fault::Kill(millis(100)));
+    world.run(2 * LEASE).unwrap();
+    world.tally = Tally::default();
+    assert!(write_in_turn(&mut world, millis(120)).hits > 1000);
+    world.inject(0, Fault::Kill(millis(60_000)));
+    world.run(millis(6000)).unwrap();
+    assert!((1..4).all(|host| world.is_cached(host, 0)), "the others go on without it");
+}
+
+/// This is why a crash costs hits until the registration ends: the others cannot tell it from this cut.
+#[test]
+fn a_node_that_is_cut_off_for_six_seconds_goes_on_writing_and_nobody_reads_an_old_value() {
+    let mut world = warm(CALM);
+    world.inject(0, Fault::Cut(millis(6000)));
+    assert_eq!(write_in_turn(&mut world, millis(30)).writes, 200);
+}
+
+#[test]
+fn a_member_that_gives_no_promises_is_reported_until_it_does() {
+    let lasting = millis(15_000);
+    for (fault, obstacle) in
+        [(Fault::CutLink(0, lasting), Obstacle::Silent), (Fault::Delay(millis(300)), Obstacle::Slow)]
+    {
+        let mut world = warm(Plan { nodes: 2, ..CALM });
+        world.inject(1, fault);
+        world.run(lasting).unwrap();
+        assert_eq!(world.obstacles(0), [(1, obstacle)]);
+        world.inject(1, Fault::Delay(Duration::ZERO));
+        world.run(2 * LEASE).unwrap();
+        assert_eq!(world.obstacles(0), []);
+    }
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! A node as a writer: it promises homes not to write a bucket, and recalls the promise before it does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use naming::NodeId;
 
-use super::{Context, Message, Numbers, list_of, with_drift};
+use super::{Context, Message, Numbers, list_of, poll_interval, timeout, with_drift};
 use crate::coherence::Stamp;
 use crate::coherence::cells::Target;
 
@@ -23,6 +23,16 @@ pub(super) struct Promise {
     pub(super) stamp: Stamp,
 }
 
+/// The terms of an `Ask`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ask {
+    pub(super) from: NodeId,
+    pub(super) round: u64,
+    pub(super) lease: Duration,
+    pub(super) is_home: bool,
+    pub(super) arrived: Nanos,
+}
+
 /// The recall of promises before a write.
 #[derive(Debug)]
 struct Recall {
@@ -31,7 +41,7 @@ struct Recall {
     waiting: BTreeMap<NodeId, bool>,
     /// The end of the last promise.
     ends: Nanos,
-    /// End of a short time without new promises, so that the write can begin. `None` until all nodes have confirmed.
+    /// End of a short time without new promises, in which a write without a reservation can begin. `None` until all nodes have confirmed.
     reserved_until: Option<Nanos>,
 }
 
@@ -44,12 +54,16 @@ pub(super) struct Writer {
     /// Nodes that held buckets when this node joined, each with the end of its last lease.
     adopted: BTreeMap<NodeId, Nanos>,
     recalls: BTreeMap<Target, Recall>,
+    /// The target of each recall that is not finished, by its number.
+    targets: BTreeMap<u64, Target>,
+    /// The asks that wait for the end of a write, by bucket and home.
+    deferred: BTreeMap<(u32, NodeId), Ask>,
 }
 
 impl Writer {
     pub(super) fn new(numbers: Numbers, grants_from: Nanos) -> Self {
-        let (promises, adopted, recalls) = Default::default();
-        Self { numbers, grants_from, promises, adopted, recalls }
+        let (promises, adopted, recalls, targets, deferred) = Default::default();
+        Self { numbers, grants_from, promises, adopted, recalls, targets, deferred }
     }
 
     /// Returns this node's promise in a round of `home`, if it is the latest one.
@@ -57,15 +71,38 @@ impl Writer {
         self.promises.get(&bucket)?.get(&home).filter(|promise| promise.round == round).copied()
     }
 
-    /// Promises `to` the buckets that this node does not write, and returns them.
-    pub(super) fn grant(
-        &mut self,
-        (to, is_home): (NodeId, bool),
-        round: u64,
-        lease: Duration,
-        mut buckets: Vec<u32>,
-        cx: &Context<'_>,
-    ) -> Vec<u32> {
+    /// Notes that a revocation has raised the epoch of a bucket. Only other causes invalidate the values that a home sends from now on.
+    pub(super) fn note_revocation(&mut self, bucket: u32) {
+        for promise in self.promises.get_mut(&bucket).into_iter().flat_map(BTreeMap::values_mut) {
+            promise.stamp.bucket_epoch += 1;
+        }
+    }
+
+    /// Answers an `Ask`. If its only bucket is being written, the answer waits for the end of that write.
+    pub(super) fn answer(&mut self, ask: Ask, buckets: Vec<u32>, cx: &mut Context<'_>) {
+        let single = <[u32; 1]>::try_from(&buckets[..]).ok();
+        let buckets = self.grant(ask, buckets, cx);
+        match single {
+            Some([bucket]) if buckets.is_empty() && self.defers(bucket, ask, cx) => {
+                self.deferred.insert((bucket, ask.from), ask);
+                // A longer write is left to the next poll. Otherwise all other writes would wake this task meanwhile.
+                cx.leases().watches_writes_until.set(cx.now + poll_interval(cx.lease()));
+            }
+            _ => cx.send(ask.from, Message::Grant { number: ask.round, buckets }),
+        }
+    }
+
+    /// Returns whether the bucket is being written, and a later answer would still be in time for the home's round.
+    fn defers(&self, bucket: u32, ask: Ask, cx: &Context<'_>) -> bool {
+        let is_written =
+            |target| self.recalls.contains_key(&target) || cx.coherence().epochs.word(target).is_written();
+        cx.now.since(ask.arrived) < timeout(ask.lease) / 2
+            && cx.coherence().target(bucket).is_some_and(is_written)
+    }
+
+    /// Promises the buckets that this node does not write, and returns them.
+    fn grant(&mut self, ask: Ask, mut buckets: Vec<u32>, cx: &Context<'_>) -> Vec<u32> {
+        let Ask { from: to, round, lease, is_home, .. } = ask;
         let (coherence, now) = (cx.coherence(), cx.now);
         let view = coherence.snapshot(now);
         // A delayed `flush_all` is a write to all keys, too.
@@ -108,10 +145,8 @@ impl Writer {
 
     /// Notes a `Return`.
     pub(super) fn confirm(&mut self, from: NodeId, number: u64, is_home: bool, cx: &mut Context<'_>) {
-        let Some((&target, recall)) = self.recalls.iter_mut().find(|(_, recall)| recall.number == number)
-        else {
-            return;
-        };
+        let Some(&target) = self.targets.get(&number) else { return };
+        let Some(recall) = self.recalls.get_mut(&target) else { return };
         if recall.waiting.get(&from).is_some_and(|has_readers| is_home || !has_readers) {
             recall.waiting.remove(&from);
             if recall.waiting.is_empty() {
@@ -120,18 +155,32 @@ impl Writer {
         }
     }
 
-    /// Recalls the buckets that threads want to write, and ends the recalls whose promises have run out.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
-        let now = cx.now;
+    /// Recalls the buckets that threads want to write, and promises those whose writes have ended.
+    pub(super) fn react(&mut self, cx: &mut Context<'_>) {
         while let Some(target) = cx.leases().recalls.pop() {
-            if !self.recalls.contains_key(&target) {
+            if !cx.leases().is_granted(target, cx.now) {
+                cx.wakes_threads = true;
+            } else if !self.recalls.contains_key(&target) {
                 self.recall(target, cx);
             }
         }
+        let due = self.deferred.iter().filter(|((bucket, _), ask)| !self.defers(*bucket, **ask, cx));
+        for (bucket, ask) in Vec::from_iter(due.map(|((bucket, _), ask)| (*bucket, *ask))) {
+            self.deferred.remove(&(bucket, ask.from));
+            self.answer(ask, vec![bucket], cx);
+        }
+        if self.deferred.is_empty() {
+            cx.leases().watches_writes_until.set(Nanos(0));
+        }
+    }
+
+    /// Ends the recalls whose promises have run out.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now;
         self.recalls.retain(|_, recall| recall.reserved_until.is_none_or(|until| until > now));
         let has_ended = |recall: &Recall| recall.reserved_until.is_none() && recall.ends <= now;
         let ended = self.recalls.iter().filter(|(_, recall)| has_ended(recall)).map(|(target, _)| *target);
-        for target in ended.collect::<BTreeSet<_>>() {
+        for target in Vec::from_iter(ended) {
             self.finish(target, cx);
         }
     }
@@ -158,14 +207,24 @@ impl Writer {
         for node in recall.waiting.keys() {
             cx.send(*node, Message::Recall { number, buckets: list_of(target) });
         }
+        let is_finished = recall.waiting.is_empty();
         self.recalls.insert(target, recall);
+        self.targets.insert(number, target);
+        if is_finished {
+            self.finish(target, cx);
+        }
     }
 
     /// Allows the writes of a target.
     fn finish(&mut self, target: Target, cx: &mut Context<'_>) {
         let Some(recall) = self.recalls.get_mut(&target) else { return };
-        recall.waiting.clear();
-        recall.reserved_until = Some(cx.now + cx.lease() / 32);
+        self.targets.remove(&recall.number);
+        if cx.coherence().epochs.word(target).is_written() {
+            // The write's own reservation keeps new promises away.
+            self.recalls.remove(&target);
+        } else {
+            recall.reserved_until = Some(cx.now + cx.lease() / 32);
+        }
         for (bucket, _) in self.promises.extract_if(target.buckets(), |_, _| true) {
             cx.leases().end_granted(Target::bucket(bucket as usize));
         }

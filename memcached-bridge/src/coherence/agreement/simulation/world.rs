@@ -1,15 +1,16 @@
 //! Nodes with caches and clients, a directory and a server, in one thread and by one seed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::task::Waker;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use naming::NodeId;
 
 use super::Broken;
-use crate::coherence::agreement::{Agreement, MARGIN, Message, Outbox, Peer, Settings, View};
-use crate::coherence::{CoherenceLimits, Tracking};
+use crate::coherence::agreement::{Agreement, MARGIN, Message, Obstacle, Outbox, Peer, Settings, View};
+use crate::coherence::{CoherenceLimits, Reservation, Tracking};
 use crate::hot::{Fill, HotTable, Source, Wanted, refresh_window};
 use crate::protocol::reply::parse_meta_get_reply;
 use crate::random::Random;
@@ -44,6 +45,12 @@ pub(super) enum Fault {
     Pause(Duration),
     /// The node reaches only the server for so long.
     Cut(Duration),
+    /// The node reaches all but the directory for so long.
+    CutFromDirectory(Duration),
+    /// The node's messages to this other node are lost for so long.
+    CutLink(usize, Duration),
+    /// The node's messages take so much longer from now on.
+    Delay(Duration),
     /// The node starts again after so long.
     Kill(Duration),
     Stop(Duration),
@@ -86,6 +93,8 @@ struct Node {
     follows_stop: bool,
     /// The time that the node stays away, once it has left.
     leaves_for: Option<Duration>,
+    /// The keys of the writes that wait.
+    waiting: Vec<(usize, Option<Reservation>)>,
 }
 
 struct Host {
@@ -96,6 +105,13 @@ struct Host {
     rate: u64,
     paused_until: Nanos,
     cut_until: Nanos,
+    /// Time from which it reaches the directory again.
+    directory_from: Nanos,
+    /// By receiver, the time until which its messages are lost.
+    cut_links: BTreeMap<usize, Nanos>,
+    delay: Duration,
+    zone: usize,
+    has_clients: bool,
     news_from: Nanos,
     /// The directory's entry.
     epoch: u64,
@@ -114,7 +130,10 @@ enum Event {
     /// The directory looks whether the node's registration has lapsed.
     Expire,
     Receive(usize, Message),
-    TryWrite(usize),
+    /// The agreement has woken the threads.
+    Wake,
+    /// A thread has woken the agreement.
+    React,
     /// A request reaches the server.
     Serve(Box<Request>),
     /// Its reply, with the version of the key.
@@ -136,7 +155,7 @@ pub(super) struct World {
     pub(super) random: Random,
     pub(super) tally: Tally,
     pub(super) now: Nanos,
-    plan: Plan,
+    pub(super) plan: Plan,
     /// By time and number: the host, its run, and the event.
     events: BTreeMap<(Nanos, u64), (usize, u32, Event)>,
     number: u64,
@@ -156,12 +175,17 @@ impl World {
     pub(super) fn new(plan: Plan, seed: u64) -> Self {
         let mut random = Random(seed);
         let joined = Nanos(0) + plan.lease * 5 / 4;
-        let host = |_| Host {
+        let host = |host| Host {
+            zone: host % plan.zones,
+            has_clients: true,
             node: None,
             run: 0,
             rate: if plan.is_rough { 976 + random.below(49) } else { 1000 },
             paused_until: Nanos(0),
             cut_until: Nanos(0),
+            directory_from: Nanos(0),
+            cut_links: BTreeMap::new(),
+            delay: Duration::ZERO,
             news_from: Nanos(0),
             epoch: 1,
             expires: joined + REGISTRATION,
@@ -195,7 +219,10 @@ impl World {
         match fault {
             _ if at.node.is_none() => {}
             Fault::Pause(length) => at.paused_until = at.paused_until.max(self.now + length),
-            Fault::Cut(length) => at.cut_until = self.now + length,
+            Fault::Cut(length) => (at.cut_until, at.directory_from) = (self.now + length, self.now + length),
+            Fault::CutFromDirectory(length) => at.directory_from = self.now + length,
+            Fault::CutLink(to, length) => _ = at.cut_links.insert(to, self.now + length),
+            Fault::Delay(delay) => at.delay = delay,
             Fault::LateNews(length) => at.news_from = self.now + length,
             Fault::Kill(length) => {
                 (at.node, at.run, at.paused_until) = (None, at.run + 1, Nanos(0));
@@ -204,9 +231,18 @@ impl World {
             Fault::Stop(_) if self.now < at.paused_until => {}
             Fault::Stop(length) => {
                 self.node(host).leaves_for = Some(length);
-                self.act(host, |agreement, time, out| agreement.leave(time, out));
+                self.act(host, |agreement, time, out| {
+                    agreement.leave(time, out);
+                    true
+                });
             }
         }
+    }
+
+    /// Puts a node into a distant zone of its own, without clients.
+    pub(super) fn move_away(&mut self, host: usize, delay: Duration) {
+        let at = &mut self.hosts[host];
+        (at.zone, at.delay, at.has_clients) = (self.plan.zones, delay, false);
     }
 
     fn start(&mut self, host: usize, registers_after: Duration) {
@@ -225,6 +261,7 @@ impl World {
             session: 0,
             follows_stop: false,
             leaves_for: None,
+            waiting: Vec::new(),
         });
         self.after(registers_after, host, Event::Renew);
         for event in [Event::Read, Event::Write, Event::Tick] {
@@ -279,6 +316,7 @@ impl World {
             {
                 self.schedule(at.news_from, (host, run, event));
             }
+            Event::Read | Event::Write if !at.has_clients => {}
             Event::Read => return self.read(host),
             Event::Write => {
                 if let Some(pause) = self.plan.write_pause {
@@ -289,7 +327,7 @@ impl World {
             }
             Event::Tick => self.tick(host),
             Event::Renew => self.renew(host),
-            Event::Watch if self.now < at.cut_until => self.within(millis(300), host, Event::Watch),
+            Event::Watch if self.now < at.directory_from => self.within(millis(300), host, Event::Watch),
             Event::Watch if self.time(host) + MARGIN < self.node(host).registered_until => {
                 self.set_view(host)
             }
@@ -297,12 +335,12 @@ impl World {
             Event::Receive(from, message) => {
                 let broken = self.plan.broken;
                 self.act(host, |agreement, time, out| {
-                    if let Some(message) = broken.intercept(id_of(from), message, out) {
-                        agreement.receive(id_of(from), message, time, out);
-                    }
+                    let message = broken.intercept(id_of(from), message, out);
+                    message.is_some_and(|message| agreement.receive(id_of(from), message, time, out))
                 });
             }
-            Event::TryWrite(key) => self.try_write(host, key),
+            Event::Wake => self.wake(host),
+            Event::React => self.act(host, Agreement::react),
             Event::Reply(request, version) => return self.reply(host, *request, version),
         }
         Ok(())
@@ -313,15 +351,34 @@ impl World {
         if self.plan.is_rough { self.plan.lease.as_nanos() as u64 / 20 } else { 1_000_000 }
     }
 
-    fn tick(&mut self, host: usize) {
-        self.within(millis(20), host, Event::Tick);
+    fn wake_latency(&self) -> Duration {
+        Duration::from_nanos(self.latency() / 10)
+    }
+
+    /// Sends the fills that homes have ordered, and tries the writes that wait.
+    fn wake(&mut self, host: usize) {
         let (time, lease) = (self.time(host), self.plan.lease);
-        self.node(host).tracking.coherence.sweep(time, 8);
-        self.act(host, |agreement, time, out| _ = agreement.poll(time, out));
         while let Some(fill) = self.node(host).tracking.next_fill(false, lease, time) {
             self.send_fill(host, fill);
         }
-        let is_connected = self.now >= self.hosts[host].cut_until;
+        for (key, _reservation) in std::mem::take(&mut self.node(host).waiting) {
+            self.try_write(host, key);
+        }
+    }
+
+    fn wake_agreement(&mut self, host: usize) {
+        if self.node(host).agreement.is_wanted(Waker::noop()) {
+            self.within(self.wake_latency(), host, Event::React);
+        }
+    }
+
+    fn tick(&mut self, host: usize) {
+        self.within(millis(20), host, Event::Tick);
+        let time = self.time(host);
+        self.node(host).tracking.coherence.sweep(time, 8);
+        self.act(host, Agreement::poll);
+        self.wake(host);
+        let is_connected = self.now >= self.hosts[host].directory_from;
         let node = self.node(host);
         if let Some(length) = node.leaves_for.filter(|_| node.agreement.has_left(time)) {
             if is_connected && node.session > 0 {
@@ -334,7 +391,7 @@ impl World {
 
     /// Registers a node or renews its registration.
     fn renew(&mut self, host: usize) {
-        if self.now < self.hosts[host].cut_until {
+        if self.now < self.hosts[host].directory_from {
             return self.within(millis(300), host, Event::Renew);
         }
         self.after(REGISTRATION / 3, host, Event::Renew);
@@ -363,30 +420,34 @@ impl World {
     fn set_view(&mut self, host: usize) {
         let hosts = self.hosts.iter().enumerate();
         let live = hosts.clone().filter(|(_, at)| at.expires > self.now && !at.has_stopped);
-        let peer = |host: usize| Peer { is_home: true, zone: (host % self.plan.zones) as u64 };
+        let peer = |host: usize| Peer { is_home: true, zone: self.hosts[host].zone as u64 };
         let peers = live.map(|(host, _)| (id_of(host), peer(host))).collect();
         let stopped =
             hosts.filter(|(_, at)| at.has_stopped).map(|(host, at)| (id_of(host), at.epoch)).collect();
         let &mut Node { session, epoch, follows_stop, registered_until, .. } = self.node(host);
-        let view = View { session, epoch: epoch.unwrap(), peers, stopped, follows_stop };
-        self.act(host, |agreement, time, out| _ = agreement.set_view(view, registered_until, time, out));
+        let view =
+            View { session, epoch: epoch.unwrap(), peers, outsiders: BTreeSet::new(), stopped, follows_stop };
+        self.act(host, |agreement, time, out| agreement.set_view(view, registered_until, time, out));
     }
 
     /// Calls a node's agreement, and sends its messages.
-    fn act(&mut self, from: usize, act: impl FnOnce(&mut Agreement, Nanos, &mut Outbox)) {
+    fn act(&mut self, from: usize, act: impl FnOnce(&mut Agreement, Nanos, &mut Outbox) -> bool) {
         let (time, mut out) = (self.time(from), Outbox::new());
-        act(&mut self.node(from).agreement, time, &mut out);
+        if act(&mut self.node(from).agreement, time, &mut out) {
+            self.within(self.wake_latency(), from, Event::Wake);
+        }
         for (to, message) in out {
             let to = to.get() as usize - 1;
-            let is_far = to % self.plan.zones != from % self.plan.zones;
+            let is_far = self.hosts[to].zone != self.hosts[from].zone;
             self.tally.messages += 1;
             self.tally.values_between_zones += u64::from(is_far && message.has_value());
-            let is_cut = [from, to].iter().any(|host| self.now < self.hosts[*host].cut_until);
+            let is_cut = [from, to].iter().any(|host| self.now < self.hosts[*host].cut_until)
+                || self.hosts[from].cut_links.get(&to).is_some_and(|until| self.now < *until);
             let event = Event::Receive(from, message);
             match self.random.below(100) {
                 _ if is_cut => {}
                 // In order, as on one connection.
-                _ if !self.plan.is_rough => self.after(millis(1), to, event),
+                _ if !self.plan.is_rough => self.after(millis(1) + self.hosts[from].delay, to, event),
                 0 => {}
                 1..4 => self.within(self.plan.lease / 3, to, event),
                 _ => self.within(self.plan.lease / 100, to, event),
@@ -416,6 +477,7 @@ impl World {
         };
         let found =
             find(table).or_else(|| tracking.adopt(&wanted, time, table, time).then(|| find(table))?);
+        tracking.coherence.add_hits(wanted.hash, found.is_some().into());
         let due = time + refresh_window(lease);
         if found.is_none_or(|(_, expires, _)| expires <= due)
             && !tracking.adopt(&wanted, due, table, time)
@@ -444,12 +506,17 @@ impl World {
 
     pub(super) fn try_write(&mut self, host: usize, key: usize) {
         let (time, hash, broken) = (self.time(host), self.wanted(host, key).hash, self.plan.broken);
-        let (number, coherence) = (self.number, &self.node(host).tracking.coherence);
+        // Some writes of the proxy have no reservation.
+        let reserves = !self.plan.is_rough || self.random.chance(70);
+        let (number, Node { tracking, waiting, leaves_for, .. }) = (self.number, self.node(host));
+        let coherence = &tracking.coherence;
         let waits = broken != Broken::WritesDoNotWait;
         if waits && coherence.announce(Some(hash), time).is_err() {
-            if !coherence.refuses_writes(time) {
+            if !coherence.refuses_writes(time) && leaves_for.is_none() {
+                waiting.push((key, reserves.then(|| coherence.reserve(Some(hash), time)).flatten()));
+                coherence.hurry();
                 self.tally.waits += 1;
-                self.within(self.plan.lease / 25, host, Event::TryWrite(key));
+                self.wake_agreement(host);
             }
             return;
         }
@@ -477,18 +544,25 @@ impl World {
             Kind::Set { number } => {
                 let coherence = &tracking.coherence;
                 _ = coherence.end_write(coherence.write_id(IpAddr::from([0; 4]), 0, number, 0));
+                coherence.hurry_after_write(time);
                 if coherence.may_acknowledge(time) {
                     self.seen[key] = self.seen[key].max(version);
                     self.tally.writes += 1;
                 }
             }
         }
+        self.wake_agreement(host);
         Ok(())
     }
 
     fn returned(&mut self, node: usize, key: usize, version: u64, floor: u64) -> Result<(), Violation> {
         self.seen[key] = self.seen[key].max(version);
         if version < floor { Err(Violation { at: self.now, node, key, version, floor }) } else { Ok(()) }
+    }
+
+    /// Returns the hosts that a node reports.
+    pub(super) fn obstacles(&mut self, host: usize) -> Vec<(usize, Obstacle)> {
+        self.node(host).agreement.obstacles().map(|(node, why)| (node.get() as usize - 1, why)).collect()
     }
 
     /// Lets a node see that the server has restarted.
