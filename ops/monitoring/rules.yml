@@ -125,7 +125,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.member }} keeps the other nodes from caching the hot keys of pool {{ $labels.pool }}."
+          summary: "Hot keys of pool {{ $labels.pool }} are not cached, because of node {{ $labels.member }}."
           action: "`smartswitch status --all` says whether it is unreachable, too distant, or configured differently."
 
       - alert: SmartSwitchKafkaBrokerDown

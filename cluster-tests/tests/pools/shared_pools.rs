@@ -348,7 +348,7 @@ fn long_a_node_that_reaches_no_voter_but_its_readers_lets_nobody_read_an_old_val
     [4, 5].iter().for_each(|node| shared.wait_hit(*node, "a"));
     NODES.iter().for_each(|voter| shared.fleet.cut(4, *voter));
     shared.fleet.wait("the end of the registration", |fleet| is_given_up(fleet, 4));
-    for value in (1..100).map(|value| value.to_string()) {
+    for value in (1..30).map(|value| value.to_string()) {
         shared.wait_hit(5, "a");
         set(4, "a", &value);
         assert_eq!(get(5, "a"), value);

@@ -26,7 +26,7 @@ pub(super) struct Postponed<P> {
     payload: Vec<u8>,
     packets: Vec<P>,
     since: Nanos,
-    _reservations: Vec<Reservation>,
+    reservations: Vec<Reservation>,
 }
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
@@ -71,9 +71,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
         self.counters.postponed += 1;
         let (commands, coherence) = (read_all(payload).unwrap_or_default(), &self.state.tracking().coherence);
-        let _reservations = self.written(&commands).filter_map(|hash| coherence.reserve(hash, now)).collect();
+        let reservations = self.written(&commands).filter_map(|hash| coherence.reserve(hash, now)).collect();
         let (payload, packets) = (payload.to_vec(), self.packets.drain(..).collect());
-        self.postponed.push_back(Postponed { client, payload, packets, since: now, _reservations });
+        self.postponed.push_back(Postponed { client, payload, packets, since: now, reservations });
     }
 
     /// Goes on with the requests that need not wait any longer.
@@ -87,6 +87,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.packets.append(&mut postponed.packets);
             match self.route(&postponed.client, &postponed.payload, view, context) {
                 Route::Later => {
+                    postponed.reservations.retain(|reservation| reservation.is_useful(context.now()));
                     postponed.packets.append(&mut self.packets);
                     self.postponed.push_back(postponed);
                 }

@@ -25,7 +25,7 @@
 //! ```
 //!
 //! A recall ends only the writer's promise. Readers send a new `Request` with their `Revoked`, the home sends the writer a new `Ask` with its
-//! `Return`, and the writer grants it when the write has ended. So a key is cached again without any timer. A reader whose hits do not pay for
+//! `Return`, and the writer grants it when the write has ended. So a key is cached again right after its write. A reader whose hits do not pay for
 //! these messages stops requesting the key.
 //!
 //! A node of a release without homes is a member that asks for itself, like a home without readers.
@@ -35,7 +35,7 @@
 //! | this happens | then |
 //! |---|---|
 //! | a member does not answer | nobody gets leases, until the directory says that the node is down: hot keys are read from the servers |
-//! | the directory says that a member is down, but it still answers | it stays a member, because it may still write |
+//! | the directory says that a member is down, but it still answers | it caches nothing. Without the strict setting it may still write, so homes go on asking it |
 //! | a home or a reader does not answer a recall | the write waits until the promise has ended |
 //! | a node starts | it has forgotten its promises. It takes over the leases that each `Welcome` lists, so nobody drops a cache |
 //! | a home restarts | it has forgotten its readers. Its `Hello` makes them drop its leases, and it confirms nothing until all have answered |
@@ -53,8 +53,8 @@
 //!   miss it for one more lease.
 //! - Without the strict setting: a new node writes after about two leases, even if a member has not answered. If that member runs for more
 //!   than a second without hearing from the new node or from the directory, its readers may miss those writes until it does.
-//! - Without the strict setting: a node that starts while the directory has given up another member knows of it only from its next message.
-//!   The two may miss each other's writes until one lease after that.
+//! - Without the strict setting: a node that starts while the directory has given up another member does not know that member. Its
+//!   readers may miss the member's writes until the member probes it, or registers again. The member probes only nodes that it knew before.
 //! - A machine whose monotonic clock stands still while it is suspended.
 //! - Those of [`coherence`](super).
 
@@ -205,8 +205,14 @@ impl Agreement {
     }
 
     /// Returns the members that keep this node from caching the pool, each with the reason.
-    pub fn obstacles(&self) -> impl Iterator<Item = (NodeId, Obstacle)> {
-        self.probes.obstacles().filter(|(node, _)| self.members.contains(*node))
+    pub fn obstacles(&self, now: Nanos) -> Vec<(NodeId, Obstacle)> {
+        let obstacles =
+            Vec::from_iter(self.probes.obstacles().filter(|(node, _)| self.members.contains(*node)));
+        if self.registration.has_lapsed(now) && !obstacles.is_empty() {
+            // Its list of members is outdated, and the others are right to refuse it.
+            return vec![(self.members.this, Obstacle::NotRegistered)];
+        }
+        obstacles
     }
 
     /// Returns whether a thread waits for [`react`](Self::react). If not, `waker` is woken when one does, always the one of the first call.
@@ -232,7 +238,7 @@ impl Agreement {
         let leases = leases_of(&self.tracking);
         let session = self.members.view.as_ref().map(|view| view.session);
         let (is_new_session, follows_stop) = (session != Some(view.session), view.follows_stop);
-        let changes = self.members.set_view(view, &self.probes, now);
+        let changes = self.members.set_view(view, may_write(&self.registration, &self.probes), now);
         self.registration.until = Some(registered_until);
         if is_new_session {
             // The others may have missed writes of this node. Then their leases cannot be taken over.
@@ -270,7 +276,10 @@ impl Agreement {
     /// Takes a message.
     pub fn receive(&mut self, from: NodeId, message: Message, now: Nanos, out: &mut Outbox) -> bool {
         self.probes.receive(from, &message, now);
-        if matches!(message, Message::Ask { .. }) && self.members.note_ask(from) {
+        if matches!(message, Message::Ask { .. })
+            && !self.registration.is_strict
+            && self.members.note_ask(from)
+        {
             self.home.restart_rounds();
         }
         match message {
@@ -304,7 +313,7 @@ impl Agreement {
     pub fn poll(&mut self, now: Nanos, out: &mut Outbox) -> bool {
         if now >= self.next_cleaning {
             self.next_cleaning = now + CLEANING_PAUSE.min(leases_of(&self.tracking).lease());
-            let changes = self.members.forget(&self.probes, now);
+            let changes = self.members.forget(may_write(&self.registration, &self.probes), now);
             self.follow_members(changes, now, out);
             self.writer.clean(now);
             self.home.clean(now);
@@ -504,6 +513,11 @@ impl Numbers {
         self.0 = self.0.wrapping_add(1);
         self.0
     }
+}
+
+/// Returns a test for whether a member that the directory has given up may still write. In a strict pool, it refuses writes.
+fn may_write(registration: &Registration, probes: &Probes) -> impl Fn(NodeId) -> bool {
+    |node| !registration.is_strict && !probes.is_silent(node)
 }
 
 fn leases_of(tracking: &Tracking) -> &Leases {

@@ -129,7 +129,7 @@ impl Leases {
     pub(super) fn may_write(&self, target: Target, now: Nanos) -> Result<(), NotYet> {
         // Pairs with the fences in `grant` and `stop_writes`: one of the two sees what the other has done.
         fence(Ordering::SeqCst);
-        if now >= self.writes_until.get() || now < self.writes_from.get() {
+        if !self.allows_writes(now) {
             return Err(NotYet);
         }
         if !self.is_granted(target, now) {
@@ -137,6 +137,10 @@ impl Leases {
         }
         _ = self.recalls.push(target);
         Err(NotYet)
+    }
+
+    pub(super) fn allows_writes(&self, now: Nanos) -> bool {
+        now < self.writes_until.get() && now >= self.writes_from.get()
     }
 
     /// Lets no further write begin. After this call, each write that has begun shows in the epochs.

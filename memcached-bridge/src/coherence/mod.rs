@@ -453,9 +453,11 @@ impl Coherence {
         !self.leases.as_ref().is_none_or(may_write)
     }
 
-    /// Has other nodes drop a key that was not [announced](Self::announce), and does not wait for it.
+    /// Has other nodes drop a key that was not [announced](Self::announce), and does not wait for it. May take a lock for a moment.
     pub fn recall(&self, key_hash: u64, now: Nanos) {
-        self.is_leased_out(key_hash, now);
+        if self.is_leased_out(key_hash, now) {
+            self.hurry();
+        }
     }
 
     /// Has other nodes asked at once for what [`announce`](Self::announce) wants back, and not only at the next

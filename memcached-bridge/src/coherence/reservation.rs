@@ -32,6 +32,13 @@ impl Coherence {
     }
 }
 
+impl Reservation {
+    /// Returns `false` while the node holds back all writes. A node that stops waits for its reservations, so they should be dropped then.
+    pub fn is_useful(&self, now: Nanos) -> bool {
+        self.coherence.leases.as_ref().is_some_and(|leases| leases.allows_writes(now))
+    }
+}
+
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.coherence.epochs.lower(self.target);

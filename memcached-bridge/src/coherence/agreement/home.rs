@@ -140,7 +140,7 @@ impl Home {
     pub(super) fn request(&mut self, from: NodeId, number: u64, name: Name, cx: &mut Context<'_>) {
         let bucket = cx.bucket_of(&name.key);
         let request = Request { from, number, name, arrived: cx.now };
-        if cx.members.contains(from) && !self.answer(bucket, &request, cx) && self.queued < MAX_REQUESTS {
+        if cx.members.may_cache(from) && !self.answer(bucket, &request, cx) && self.queued < MAX_REQUESTS {
             let requests = &mut self.queues.entry(bucket).or_default().requests;
             // The reader has cancelled an earlier request. If that one got the order to fetch, all others would wait in vain.
             match requests.iter_mut().find(|earlier| earlier.from == from && earlier.name == request.name) {

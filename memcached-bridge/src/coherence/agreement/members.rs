@@ -1,5 +1,5 @@
 //! The members of a pool: the nodes that the directory lists, those that have just said `Hello`, and those that the
-//! directory has given up but that still answer. The last ones may still write.
+//! directory has given up but that still answer. The last ones may still write, so homes ask for their promises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use naming::NodeId;
 
-use super::probes::Probes;
 use super::{Message, Outbox};
 use crate::random::Random;
 
@@ -98,9 +97,14 @@ impl Members {
         node == self.this || self.others.contains(&node)
     }
 
-    /// Whether `node` is a member that has answered a `Hello`. So it puts keys into the same buckets.
-    pub(super) fn has_answered(&self, node: NodeId) -> bool {
-        self.view.is_some() && self.contains(node) && !self.silent.contains(&node)
+    /// Returns whether a member may get leases. One that the directory has given up may not, because a node that joins would not know it.
+    pub(super) fn may_cache(&self, node: NodeId) -> bool {
+        node == self.this || self.is_listed(node) || self.newcomers.contains_key(&node)
+    }
+
+    /// Returns whether a member may get promises. It must have answered a `Hello`, which shows that it puts keys into the same buckets.
+    pub(super) fn may_be_promised(&self, node: NodeId) -> bool {
+        self.view.is_some() && self.may_cache(node) && !self.silent.contains(&node)
     }
 
     pub(super) fn have_all_answered(&self) -> bool {
@@ -128,14 +132,14 @@ impl Members {
     }
 
     /// Applies a view of the directory. New members are greeted by the next [`poll`](Self::poll).
-    pub(super) fn set_view(&mut self, view: View, probes: &Probes, now: Nanos) -> Changes {
+    pub(super) fn set_view(&mut self, view: View, keeps: impl Fn(NodeId) -> bool, now: Nanos) -> Changes {
         let mut is_larger = false;
         for node in view.peers.keys() {
             is_larger |= self.admit(*node);
         }
         self.newcomers.retain(|node, (_, epoch)| view.stopped.get(node) != Some(epoch));
         self.view = Some(view);
-        let changes = self.forget(probes, now);
+        let changes = self.forget(keeps, now);
         Changes { any: changes.any || is_larger, ..changes }
     }
 
@@ -166,12 +170,12 @@ impl Members {
         is_new
     }
 
-    /// Forgets the members that are gone.
-    pub(super) fn forget(&mut self, probes: &Probes, now: Nanos) -> Changes {
+    /// Forgets the members that are gone. `keeps` decides about those that the directory has given up.
+    pub(super) fn forget(&mut self, keeps: impl Fn(NodeId) -> bool, now: Nanos) -> Changes {
         let (Some(view), mut changes) = (&self.view, Changes::default()) else { return Changes::default() };
         self.newcomers.retain(|_, (came, _)| now.since(*came) < NEWCOMER);
         self.others.retain(|node| {
-            let may_write = !view.rules_out(*node) && !probes.is_silent(*node);
+            let may_write = !view.rules_out(*node) && keeps(*node);
             let stays = view.peers.contains_key(node) || self.newcomers.contains_key(node) || may_write;
             if !stays {
                 self.silent.remove(node);

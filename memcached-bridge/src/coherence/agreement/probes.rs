@@ -1,6 +1,6 @@
 //! Watches the members that may be in trouble. It tells which of them still answer, and which keep the pool from being cached.
 //!
-//! A probe is an ordinary `Ask`, so nodes of all releases answer it. A healthy pool sends none.
+//! A probe is an ordinary `Ask`, so nodes of all releases answer it. A member that is registered and grants its rounds gets none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use naming::NodeId;
 use super::members::Members;
 use super::{Message, Outbox};
 
-/// Time between two probes of a member. They are counted instead of timed, so that a pause of this node blames no other.
+/// Time between two probes of a member.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// A member is silent if so many probes were sent since its last message.
+/// A member is silent if so many probes were sent since its last message. Unlike a timeout, a count ignores pauses of this node.
 const SILENT_PROBES: u32 = 5;
-/// A member is reported if so many probes in a row got no promise in time. By then the directory has dropped a node that crashed.
-const REPORTED_PROBES: u32 = 24;
+/// A member is reported if it has failed all probes for this time and one lease. By then the directory has dropped a node that crashed,
+/// and a node that started has begun to give promises.
+const REPORT_AFTER: Duration = Duration::from_secs(11);
 
-/// The reason why a member gives no promises.
+/// The reason why a member keeps a pool from being cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// No message arrives from it.
@@ -27,6 +28,8 @@ pub enum Obstacle {
     Slow,
     /// It answers, but promises nothing.
     Refuses,
+    /// It is the reporting node itself, whose registration has lapsed.
+    NotRegistered,
 }
 
 #[derive(Debug, Default)]
@@ -70,7 +73,10 @@ impl Probes {
 
     /// Returns the members that have given no promise for a long time.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = (NodeId, Obstacle)> {
-        let lasting = self.suspects.iter().filter(|(_, suspect)| suspect.probes >= REPORTED_PROBES);
+        let lasting = self
+            .suspects
+            .iter()
+            .filter(|(_, suspect)| PROBE_INTERVAL * suspect.probes >= REPORT_AFTER + self.lease);
         lasting.map(|(&node, suspect)| match (self.is_silent(node), suspect.has_refused) {
             (true, _) => (node, Obstacle::Silent),
             (false, true) => (node, Obstacle::Refuses),

@@ -30,7 +30,7 @@ struct Request {
 struct Interest {
     wanted: Wanted,
     number: u64,
-    /// The time by which a lease for this request has ended.
+    /// The time after which a write no longer repeats the request.
     ends: Nanos,
 }
 
@@ -81,12 +81,12 @@ impl Reader {
         }
         self.orders.retain(|_, order| now.since(order.arrived) < timeout);
         while let Some(wanted) = cx.leases().wanted.pop() {
-            self.request(wanted, cx);
+            self.request(wanted, now + cx.lease(), cx);
         }
     }
 
     /// Asks the home for a key, unless a request for it is open.
-    fn request(&mut self, wanted: Wanted, cx: &mut Context<'_>) {
+    fn request(&mut self, wanted: Wanted, ends: Nanos, cx: &mut Context<'_>) {
         let bucket = cx.bucket_of(&wanted.key);
         let is_possible = match self.interests.get(&(bucket, wanted.id())) {
             Some(interest) => !self.requests.contains_key(&interest.number),
@@ -96,7 +96,7 @@ impl Reader {
             return;
         }
         let Some(home) = cx.members.home_of(bucket) else { return };
-        let (number, ends) = (self.numbers.take(), cx.now + cx.lease());
+        let number = self.numbers.take();
         cx.tracking.cache.defer_fill(&wanted, cx.now + cx.timeout());
         cx.send(home, Message::Request { number, name: self.name_of(&wanted) });
         self.interests.insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, ends });
@@ -168,7 +168,8 @@ impl Reader {
     /// values arrive before the next get.
     pub(super) fn give_up_bucket(&mut self, bucket: u32, writer: &mut Writer, cx: &mut Context<'_>) {
         let payoff = &cx.leases().payoff;
-        if self.leases.remove(&bucket).is_some() {
+        let had_lease = self.leases.remove(&bucket).is_some();
+        if had_lease {
             cx.leases().hold(bucket, Nanos(0));
             payoff.add_revocation(bucket as usize);
         }
@@ -179,7 +180,8 @@ impl Reader {
             self.requests.remove(&number);
             cx.tracking.cache.defer_fill(&wanted, cx.now);
             if cx.now < ends && !payoff.is_suspended(bucket as usize) {
-                self.request(wanted, cx);
+                // Requests that get no lease are not charged, so only their time limit stops them.
+                self.request(wanted, if had_lease { cx.now + cx.lease() } else { ends }, cx);
             }
         }
     }

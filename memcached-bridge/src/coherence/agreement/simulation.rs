@@ -211,7 +211,9 @@ fn a_member_that_the_directory_has_given_up_is_asked_while_it_answers() {
     let mut world = warm(Plan { nodes: 4, write_pause: Some(LEASE), ..CALM });
     world.inject(0, Fault::CutFromDirectory(millis(60_000)));
     world.run(millis(30_000)).unwrap();
-    assert!(world.tally.hits > 5 * world.tally.misses, "{:?}", world.tally);
+    assert!(world.tally.hits > 3 * world.tally.misses, "{:?}", world.tally);
+    assert!(!world.is_cached(0, 0));
+    assert_eq!([world.obstacles(0), world.obstacles(1)], [vec![(0, Obstacle::NotRegistered)], vec![]]);
     // A restarted node learns of the member only from its messages.
     world.plan.write_pause = None;
     world.run(LEASE).unwrap();

@@ -71,7 +71,8 @@ impl Writer {
         self.promises.get(&bucket)?.get(&home).filter(|promise| promise.round == round).copied()
     }
 
-    /// Notes that a revocation has raised the epoch of a bucket. Only other causes invalidate the values that a home sends from now on.
+    /// Moves the stamps of a bucket's promises past the epoch that a revocation has added. That is safe because the revocation has also
+    /// cancelled all requests for the old value. Any other invalidation, such as a restart of the server, still outdates them.
     pub(super) fn note_revocation(&mut self, bucket: u32) {
         for promise in self.promises.get_mut(&bucket).into_iter().flat_map(BTreeMap::values_mut) {
             promise.stamp.bucket_epoch += 1;
@@ -85,7 +86,7 @@ impl Writer {
         match single {
             Some([bucket]) if buckets.is_empty() && self.defers(bucket, ask, cx) => {
                 self.deferred.insert((bucket, ask.from), ask);
-                // A longer write is left to the next poll. Otherwise all other writes would wake this task meanwhile.
+                // The end of any write wakes the agreement meanwhile. So a write that outlasts one poll interval is left to the polls.
                 cx.leases().watches_writes_until.set(cx.now + poll_interval(cx.lease()));
             }
             _ => cx.send(ask.from, Message::Grant { number: ask.round, buckets }),
@@ -107,7 +108,7 @@ impl Writer {
         let view = coherence.snapshot(now);
         // A delayed `flush_all` is a write to all keys, too.
         let is_flushed = self.recalls.contains_key(&Target::GATE) || !view.is_open();
-        if !cx.members.has_answered(to) || now < self.grants_from || is_flushed {
+        if !cx.members.may_be_promised(to) || now < self.grants_from || is_flushed {
             return Vec::new();
         }
         let until = now + lease;

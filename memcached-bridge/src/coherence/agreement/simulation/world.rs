@@ -562,7 +562,13 @@ impl World {
 
     /// Returns the hosts that a node reports.
     pub(super) fn obstacles(&mut self, host: usize) -> Vec<(usize, Obstacle)> {
-        self.node(host).agreement.obstacles().map(|(node, why)| (node.get() as usize - 1, why)).collect()
+        let time = self.time(host);
+        self.node(host)
+            .agreement
+            .obstacles(time)
+            .into_iter()
+            .map(|(node, why)| (node.get() as usize - 1, why))
+            .collect()
     }
 
     /// Lets a node see that the server has restarted.
