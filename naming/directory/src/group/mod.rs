@@ -25,6 +25,9 @@
 //! wait as well. Otherwise a single voter could forget the term in a crash and reuse it for other entries.
 //! Entries are applied only when they are committed *and* durable on this member.
 //!
+//! A heartbeat response promises no entries either, so a follower sends it while its disk writes. Otherwise a
+//! slow sync on the followers would make the leader step down for lack of a quorum.
+//!
 //! # Deterministic
 //!
 //! A function of the [seed](Config::seed) and the term replaces the random election timeouts of raft-rs. So a
@@ -85,6 +88,8 @@ pub struct Group {
     ready: u64,
     promised: u64,
     durable: u64,
+    /// The number of ticks that the current write to the disk has taken.
+    write_ticks: u32,
     /// The last written hard state.
     written: HardState,
     /// The leader and the term of the open reads.
@@ -128,6 +133,7 @@ impl Group {
             ready: 0,
             promised: 0,
             durable: 0,
+            write_ticks: 0,
             written: hard_state,
             leader: (0, 0),
             installing: 0,
@@ -143,6 +149,9 @@ impl Group {
     /// Advances the time by a tick.
     pub fn tick(&mut self) {
         self.reads.tick();
+        if self.durable < self.ready {
+            self.write_ticks = self.write_ticks.saturating_add(1);
+        }
         if self.leads() || self.may_campaign() {
             self.raw.tick();
         }
@@ -332,7 +341,7 @@ impl Group {
 
     /// Whether a leader was heard within an election timeout. Leaders only send messages to members,
     /// including members that do not know yet that they are.
-    fn hears_leader(&self) -> bool {
+    pub fn hears_leader(&self) -> bool {
         let raft = &self.raw.raft;
         self.leader().is_some() && raft.election_elapsed < raft.randomized_election_timeout()
     }

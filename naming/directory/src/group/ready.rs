@@ -1,6 +1,6 @@
 //! The actions of a member and their order.
 
-use raft::eraftpb;
+use raft::eraftpb::{self, MessageType};
 
 use super::Group;
 use super::message::{Outgoing, decode_change};
@@ -8,6 +8,10 @@ use super::reads::ReadId;
 use super::store::{Snapshot, entry_from, members_of};
 use crate::Position;
 use crate::log::{Base, Entry, EntryKind, HardState, Record};
+
+/// The number of election timeouts after which a write counts as hung. The follower then stops answering
+/// heartbeats, so that the leader sends no more entries, which would pile up in memory.
+pub(super) const HUNG_WRITE_TIMEOUTS: u32 = 50;
 
 /// The next actions. They may be done in any order, and at the same time.
 #[derive(Debug, Default)]
@@ -98,6 +102,7 @@ impl Group {
         self.tell_commits_unless_more_than(unsynced.records.iter().rev().find_map(entry).unwrap_or(u64::MAX));
         self.raw.on_persist_ready(unsynced.number);
         self.durable = self.durable.max(unsynced.number);
+        self.write_ticks = 0;
         self.settle();
         Persisted { send: unsynced.promised, install: unsynced.installed }
     }
@@ -112,7 +117,7 @@ impl Group {
     fn collect(&mut self, actions: &mut Actions) {
         let mut ready = self.raw.ready();
         let number = ready.number();
-        let (early, promised) = (ready.take_messages(), ready.take_persisted_messages());
+        let (early, promised) = self.take_messages(&mut ready);
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx, state.index);
         }
@@ -141,6 +146,18 @@ impl Group {
             actions.persist = Some(Unsynced { number, records, promised, installed, must_sync });
         }
         actions.committed = self.hand_out(&committed);
+    }
+
+    /// Returns the messages that need only a durable term and vote, and those that need all records to be durable.
+    fn take_messages(&self, ready: &mut raft::Ready) -> (Vec<eraftpb::Message>, Vec<eraftpb::Message>) {
+        let (mut early, mut promised) = (ready.take_messages(), ready.take_persisted_messages());
+        // raft-rs holds back all messages of a follower.
+        if self.write_ticks / HUNG_WRITE_TIMEOUTS < self.config.election_ticks {
+            early.extend(
+                promised.extract_if(.., |message| message.msg_type() == MessageType::MsgHeartbeatResponse),
+            );
+        }
+        (early, promised)
     }
 
     /// The records to write.

@@ -38,6 +38,8 @@ fn kind(message: &Outgoing) -> MessageType {
 struct Cluster {
     groups: BTreeMap<NodeId, Group>,
     cut: Vec<NodeId>,
+    /// While this is set, no disk finishes a write, and the writes collect here.
+    stalled: Option<Vec<(NodeId, Unsynced)>>,
     applied: BTreeMap<NodeId, Vec<Entry>>,
     reads: Vec<(NodeId, ReadId)>,
     failed: Vec<(NodeId, ReadId)>,
@@ -82,7 +84,9 @@ impl Cluster {
                         break;
                     }
                     messages.extend(actions.send);
-                    if let Some(unsynced) = actions.persist {
+                    if let Some(stalled) = &mut self.stalled {
+                        stalled.extend(actions.persist.map(|unsynced| (*node, unsynced)));
+                    } else if let Some(unsynced) = actions.persist {
                         let persisted = group.persisted(unsynced);
                         messages.extend(persisted.send);
                         persisted.install.into_iter().for_each(|position| group.applied(position.index));
@@ -219,6 +223,44 @@ fn promises_wait_for_the_disk() {
     assert!(leading.ready().committed.is_empty());
     let _ = leading.persisted(actions.persist.take().unwrap());
     assert!(leading.ready().committed.iter().any(|entry| entry.data == command("a")));
+}
+
+#[test]
+fn slow_disks_delay_commands_but_cause_no_election() {
+    let (mut cluster, leader, _) = three();
+    let (term, timeout) = (cluster.lead().term(), cluster.lead().config.election_ticks);
+    for round in 0..2 {
+        cluster.stalled = Some(Vec::new());
+        let position = cluster.lead().propose(&command("a")).unwrap();
+        for _ in 0..(ready::HUNG_WRITE_TIMEOUTS - 1) * timeout {
+            cluster.tick();
+            assert_eq!(cluster.groups[&leader].term_led(), Some(term));
+        }
+        assert!(cluster.lead().status().progress.iter().all(|progress| progress.matched < position.index));
+        for (node, unsynced) in cluster.stalled.take().unwrap() {
+            drop(cluster.groups.get_mut(&node).unwrap().persisted(unsynced));
+        }
+        cluster.until(|cluster| cluster.commands(leader.get()).len() > round);
+    }
+}
+
+#[test]
+fn followers_with_hung_disks_fall_silent() {
+    let (mut cluster, ..) = three();
+    cluster.stalled = Some(Vec::new());
+    cluster.lead().propose(&command("a")).unwrap();
+    cluster.until(|cluster| cluster.leader().is_none());
+}
+
+#[test]
+fn a_heartbeat_of_a_new_term_is_answered_once_the_term_is_durable() {
+    let mut group = open(1, &[1, 2, 3], |_| {});
+    let msg_type = MessageType::MsgHeartbeat.into();
+    let heartbeat = eraftpb::Message { msg_type, from: 2, to: 1, term: 9, ..Default::default() };
+    group.step(Incoming::decode(&heartbeat.encode_to_vec()).unwrap()).unwrap();
+    let actions = group.ready();
+    assert!(actions.send.is_empty());
+    assert_eq!(kind(&group.persisted(actions.persist.unwrap()).send[0]), MessageType::MsgHeartbeatResponse);
 }
 
 #[test]
