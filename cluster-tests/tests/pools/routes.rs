@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use cluster_tests::linearizability::Workload;
-use cluster_tests::loopback::Service;
+use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, TcpClient};
-use cluster_tests::proxied::Proxied;
+use cluster_tests::proxied::{Proxied, pool};
 use cluster_tests::wait;
 
 use crate::failures::Stop;
@@ -82,6 +82,35 @@ fn no_request_fails_while_copies_die_one_after_another() {
     let held: Vec<u64> = routed.servers.iter().map(items).collect();
     assert_eq!(held, [(CLIENTS * KEYS) as u64; 3], "all copies have all keys");
     assert!(counter(&routed, "copies_missing") > 0.0 && counter(&routed, "failed_over") > 0.0);
+}
+
+#[test]
+fn nodes_that_read_different_replicas_use_the_same_deciding_replica() {
+    let (route, keys) = ("pool = \"near\"\nreplicas = [\"far\"]", "cache = 0\nreply_timeout_ms = 20000");
+    let first = Proxied::routed("decider", &[("near", 1, keys), ("far", 1, keys)], route).unwrap();
+    let replica = |name, server: usize| pool(name, keys, name, [first.servers[server].address()].into_iter());
+    let (listen, admin) = (free_address().unwrap(), free_address().unwrap());
+    let config = format!(
+        "[admin]\nlisten = \"{admin}\"\n{}{}[[route]]\nname = \"front\"\nlisten = \"{listen}\"\n{route}\n",
+        replica("near", 1),
+        replica("far", 0)
+    );
+    let second = Service::node("second", first.directory(), listen, &config).unwrap();
+    let mut clients = [first.address(), second.address()].map(client);
+    let mut both = |request: &str, end| clients.each_mut().map(|client| ask(client, request, end));
+    // The replicas differ, so a reply shows which one it came from.
+    for (server, value) in first.servers.iter().zip([10, 20]) {
+        ask(&mut client(server.address()), &format!("set k 0 0 2\r\n{value}\r\n"), "\r\n");
+    }
+    assert_eq!(
+        both("get k\r\n", "END\r\n"),
+        [10, 20].map(|value| format!("VALUE k 0 2\r\n{value}\r\nEND\r\n"))
+    );
+    let [one, other] = both("gets k\r\n", "END\r\n");
+    assert_eq!(one, other);
+    let status = first.admin().status().unwrap();
+    let decided = if status["routes"][0]["leads"][0]["deciding_order"][0] == "near" { 10 } else { 20 };
+    assert_eq!(both("incr k 1\r\n", "\r\n"), [1, 2].map(|step| format!("{}\r\n", decided + step)));
 }
 
 #[test]

@@ -174,7 +174,8 @@ impl Part for Memcached {
     }
 
     fn details(&self) -> Vec<String> {
-        self.embedded.iter().filter_map(|embedded| embedded.disk_detail()).collect()
+        let disk = self.embedded.iter().filter_map(|embedded| embedded.disk_detail());
+        disk.chain(self.proxies.iter().flat_map(|proxies| proxies.deciding_replicas())).collect()
     }
 
     fn status(&self, status: &mut Status) {

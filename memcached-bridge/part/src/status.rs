@@ -80,6 +80,9 @@ pub struct LeadStatus {
     /// Pools with copies of the keys.
     #[serde(default)]
     pub replicas: Vec<String>,
+    /// `pool` and `replicas`, in the order in which they decide conditional writes. Empty without replicas.
+    #[serde(default)]
+    pub deciding_order: Vec<String>,
     /// Older pool from which missing keys are copied (`warm_from`).
     #[serde(default)]
     pub warm_from: Option<String>,

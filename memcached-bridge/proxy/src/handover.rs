@@ -49,7 +49,8 @@ impl Proxy {
     pub fn hand_over(&mut self, id: ClientId, now: Nanos) -> Option<Handover> {
         self.set_time(now);
         let client = self.clients.get_mut(id).filter(|client| client.may_leave())?;
-        let input = std::mem::take(&mut client.input);
+        let mut input = std::mem::take(&mut client.input);
+        input.drain(..client.input_start);
         let sasl = std::mem::take(&mut client.sasl);
         let frontend = client.route.map_or(FrontendId::Pool(client.pool), FrontendId::Route);
         let (protocol, bucket) = (client.protocol, client.bucket.take());

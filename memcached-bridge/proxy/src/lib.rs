@@ -31,7 +31,7 @@
 //! | the shell | calls |
 //! |---|---|
 //! | accepted a client | [`client_opened`](Proxy::client_opened) |
-//! | may read from a client | [`client_wants`](Proxy::client_wants) bytes at most, then [`client_received`](Proxy::client_received); at the end of the stream [`client_ended`](Proxy::client_ended) |
+//! | may read from a client | [`client_wants`](Proxy::client_wants) bytes at most, then [`client_received`](Proxy::client_received); at the end of the stream [`postpone_end`](Proxy::postpone_end), and if that declines [`client_ended`](Proxy::client_ended) |
 //! | lost a client | [`client_closed`](Proxy::client_closed) |
 //! | connected to a server, or did not | [`backend_connected`](Proxy::backend_connected), [`backend_closed`](Proxy::backend_closed) |
 //! | may read from a server | if [`backend_wants`](Proxy::backend_wants): [`backend_received`](Proxy::backend_received), [`backend_closed`](Proxy::backend_closed) |
@@ -60,8 +60,9 @@
 //! | bytes that wait for all clients of a thread | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
 //! | connections that are set apart, by server | 128 | the client that has stood still for longest is closed, after a second: `cut_slow` |
 //! | bytes on their way to a server on a connection | [`MAX_ON_THE_WAY`] | clients that want it are not read |
-//! | a value that is held until it has arrived | [`MAX_HELD_VALUE`] | a larger one is streamed over a connection of its own |
+//! | a value that is held until it has arrived | [`MAX_HELD_VALUE`]; 1 MiB for a conditional write to replicas | a larger one is streamed over a connection of its own |
 //! | a line of gets that is held until it has arrived | [`MAX_HELD_LINE`] | the keys of a longer one are asked for part by part |
+//! | requests behind a write that waits for other nodes | 1,024 reserved keys; 1 MiB for 64 clients, 16 KiB for others | later keys are recalled when the next write waits |
 //! | connections with a value under way, by server | [`MAX_UPLOADS`] | clients with one more are not read |
 //! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | others are missed |
 //! | keys fetched from one replica to refill another | 256, of up to 1 MiB | others wait for as long as a reply may take, and are then missed |
@@ -255,8 +256,11 @@ impl Proxy {
     /// How many bytes to read from the client at most; 0 if none before [`Action::ReadClient`].
     pub fn client_wants(&self, id: ClientId) -> usize {
         match self.clients.get(id) {
-            Some(client) if client.wait != Wait::No || client.ending => 0,
-            Some(client) if self.clients.leaves_requests(client.reading) => 0,
+            Some(client) if client.ending || self.clients.leaves_requests(client.reading) => 0,
+            Some(Client { wait: Wait::Leases, lookahead: Some(ahead), input, input_start, .. }) => {
+                ahead.wants(input.len() - input_start).min(READ_VALUE_BYTES)
+            }
+            Some(client) if client.wait != Wait::No => 0,
             Some(client) => match client.reading {
                 Reading::Requests if client.awaited == 0 => READ_BYTES,
                 _ => READ_VALUE_BYTES,

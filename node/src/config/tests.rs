@@ -671,6 +671,52 @@ fn replicas_are_read_and_checked() {
     }
 }
 
+/// Returns a route with further `keys` over the replicas `near` and `far`. Each is given as an address, or as a URL for service discovery.
+fn replicated(near: &str, far: &str, keys: &str) -> String {
+    let pool = |name: &str, place: &str| match place.contains("://") {
+        true => format!("[[pool]]\nname = \"{name}\"\nservers = \"{place}\"\n"),
+        false => format!("[[pool]]\nname = \"{name}\"\nserver = [{{ name = \"{place}\" }}]\n"),
+    };
+    let route = "[[route]]\nname = \"front\"\nlisten = \"127.0.0.1:11311\"\npool = \"near\"";
+    format!("{route}\nreplicas = [\"far\"]\n{keys}\n{}{}", pool("near", near), pool("far", far))
+}
+
+#[test]
+fn nodes_derive_the_same_deciding_order_from_different_names() {
+    let order = |near, far, keys| {
+        let mut config = good(&replicated(near, far, keys));
+        config.memcached.routes.remove(0).default.deciding_order
+    };
+    for (first, second) in [
+        ("10.0.0.1:11211", "10.0.0.2:11211"),
+        ("a.example:11211", "B.example:11211"),
+        ("localhost:1", "127.0.0.1:2"),
+        ("dns://a.example", "dns://b.example"),
+        ("10.0.0.1:11211", "srv://_memcached._tcp.example"),
+    ] {
+        assert_eq!(order(first, second, ""), ["near", "far"]);
+        assert_eq!(order(second, first, ""), ["far", "near"]);
+        for keys in ["deciding_order = [\"near\"]", "failover_on_miss = true", "reads = \"fastest\""] {
+            assert_eq!(order(second, first, keys), ["near", "far"], "{keys}");
+        }
+    }
+}
+
+#[test]
+fn a_wrong_or_ambiguous_deciding_order_is_reported() {
+    let found = |keys| problems(&replicated("localhost:11211", "10.0.0.2:11211", keys)).concat();
+    assert_eq!(found("deciding_order = [\"far\"]"), "");
+    for (keys, expected) in [
+        ("", "warning: a replica has a local address"),
+        ("deciding_order = [\"other\"]", "error: pool `other` is no replica"),
+        ("deciding_order = [\"far\", \"far\"]", "error: `deciding_order` names pool `far` twice"),
+        ("deciding_order = [\"far\"]\nreads = \"fastest\"", "error: `deciding_order` goes with neither"),
+    ] {
+        assert!(found(keys).contains(expected), "{keys}: {}", found(keys));
+    }
+    assert!(problems(&with_prefix("deciding_order = [\"users\"]"))[0].contains("without `replicas`"));
+}
+
 #[test]
 fn a_pool_to_warm_up_from_is_read_and_checked() {
     let warm = with_prefix("warm_from = \"web\"");

@@ -139,10 +139,11 @@ fn route_lines(route: &RouteStatus) -> Vec<String> {
         let prefix = if lead.prefix.is_empty() { "(other keys)" } else { &lead.prefix };
         let failover = lead.failover.iter().map(|pool| format!(", else {pool}")).collect::<String>();
         let replicas = lead.replicas.iter().map(|pool| format!(" + {pool}")).collect::<String>();
+        let decides = lead.deciding_order.first().map(|pool| format!(", {pool} decides")).unwrap_or_default();
         let warm = lead.warm_from.iter().map(|pool| format!(", filled from {pool}")).collect::<String>();
         let share = 100.0 * lead.shadow_share;
         let shadow = lead.shadow.iter().map(|pool| format!(", {share} % to {pool}, too")).collect::<String>();
-        format!("  {prefix:<24} {}{replicas}{failover}{warm}{shadow}", lead.pool)
+        format!("  {prefix:<24} {}{replicas}{decides}{failover}{warm}{shadow}", lead.pool)
     };
     std::iter::once(headline).chain(route.leads.iter().map(lead)).collect()
 }

@@ -12,7 +12,7 @@ use super::listener::unix_socket;
 use super::pool::PoolPlaces;
 use super::routes::{DestinationPlaces, RoutePlaces};
 use super::types::{Config, Destination, Pool, Route};
-use super::{Places, embedded_pool, intercept, routes};
+use super::{Places, deciding_order, embedded_pool, intercept, routes};
 
 /// A longer lease holds writes back for longer than clients wait.
 const LONG_LEASE: Duration = Duration::from_secs(5);
@@ -202,6 +202,7 @@ fn destination(config: &Config, to: &Destination, places: &DestinationPlaces, do
     }
     routes::same_servers(config, to, places, document);
     routes::tracked_copies(config, to, places, document);
+    deciding_order::warn_if_ambiguous(config, to, &places.pool, document);
     let has_no_cache = |pool: &&Pool| pool.name == to.pool && pool.cache.is_none();
     if let (Some(_), Some(pool)) = (&to.warm_from, config.pools.iter().find(has_no_cache)) {
         let message = format!("pool `{}` has `cache = 0` and is to be warmed up", pool.name);

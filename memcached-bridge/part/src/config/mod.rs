@@ -9,11 +9,13 @@
 //! | `embedded_pool` | `[[pool]]` with `store = "embedded"` |
 //! | `intercept` | `[[pool]]` with `intercept` |
 //! | `routes` | `[[route]]` |
+//! | `deciding_order` | the order in which a route's replicas decide conditional writes |
 //! | `listener` | addresses for clients: limits, passwords, TLS |
 //! | `check` | what shows only when several sections are compared |
 //! | `reload` | the changes that a reload applies |
 
 mod check;
+mod deciding_order;
 mod embedded_pool;
 mod intercept;
 mod listener;
@@ -101,6 +103,7 @@ impl Config {
         if is_good {
             check::check(&config, switch, &places, document);
         }
+        deciding_order::complete(&mut config);
         config.pools = config.pools.into_iter().flat_map(Pool::by_server).collect();
         config
     }

@@ -7,8 +7,8 @@ use memcached_proxy::route::{Reads, canonical_address};
 use node_part::config::values::{loopback, name, networks};
 use node_part::config::{Document, Located, Reader, Span};
 
-use super::listener;
 use super::types::{Config, Destination, Pool, Route, Server};
+use super::{deciding_order, listener};
 
 /// The longest prefix: a key has no more bytes.
 const MAX_PREFIX: usize = 250;
@@ -87,6 +87,7 @@ fn destination(
     let pool = table.text("pool");
     let pool = table.required("pool", "\"web\"", pool);
     let replicas = pools(table, "replicas");
+    let order = pools(table, "deciding_order");
     let reads = table.word("reads", &[("nearest", Reads::Nearest), ("fastest", Reads::Fastest)]);
     if let (Some(reads), true) = (&reads, replicas.is_empty()) {
         let remedy = "add `replicas = [\"copy\"]`, or remove `reads`";
@@ -129,9 +130,10 @@ fn destination(
     let pool = pool?;
     let spans = others().map(span).collect();
     let names = |pools: Vec<Located<String>>| pools.into_iter().map(|name| name.value).collect();
-    let destination = Destination {
+    let mut destination = Destination {
         pool: pool.value,
         replicas: names(replicas),
+        deciding_order: Vec::new(),
         require_all_copies: all.is_some_and(|all| all.value),
         reads: reads.map(|reads| reads.value).unwrap_or_default(),
         failover: names(failover),
@@ -140,6 +142,7 @@ fn destination(
         failover_ttl: Some(MaxTtl { seconds }).filter(|ttl| ttl.seconds > 0),
         failover_on_miss: on_miss.is_some_and(|value| value.value),
     };
+    destination.deciding_order = deciding_order::checked(table, order, &destination);
     Some((destination, DestinationPlaces { pool: pool.span, others: spans }))
 }
 

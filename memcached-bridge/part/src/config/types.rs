@@ -304,6 +304,8 @@ pub struct Destination {
     pub pool: String,
     /// Pools that have copies of them, the next nearest first.
     pub replicas: Vec<String>,
+    /// `pool` and all `replicas`, in the order in which they decide conditional writes. Empty without replicas.
+    pub deciding_order: Vec<String>,
     /// Whether a write is refused while one of the copies is down.
     pub require_all_copies: bool,
     /// Which copy answers reads.

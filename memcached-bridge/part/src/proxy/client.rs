@@ -186,8 +186,12 @@ fn poll(
         let mut bytes = ReadBuf::new(&mut input[..wants]);
         let mut sockets = shell.sockets.borrow_mut();
         let Some(socket) = sockets.client(id) else { return Poll::Ready(Ok(None)) };
-        ready!(socket.poll_read(context, &mut bytes))?;
+        let read = ready!(socket.poll_read(context, &mut bytes));
         let mut proxy = shell.proxy.borrow_mut();
+        if bytes.filled().is_empty() && proxy.postpone_end(id) {
+            return Poll::Pending;
+        }
+        read?;
         if bytes.filled().is_empty() {
             *ended = true;
             proxy.client_ended(id, shell.now());

@@ -184,6 +184,7 @@ fn open_route(
     let destination = |to: &config::Destination| Destination {
         pool: index(&to.pool),
         replicas: to.replicas.iter().map(index).collect(),
+        deciding_order: to.deciding_order.iter().map(index).collect(),
         require_all_copies: to.require_all_copies,
         reads: to.reads,
         warm_from: to.warm_from.as_ref().map(index),

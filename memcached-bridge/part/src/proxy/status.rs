@@ -44,6 +44,20 @@ impl Proxies {
         routes.map(|(index, route)| describe_route(route, frontend(index))).collect()
     }
 
+    /// Returns a line for each route and prefix with replicas, which names the deciding replica.
+    pub(crate) fn deciding_replicas(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for route in self.routes() {
+            for lead in route.leads.iter().filter(|lead| !lead.deciding_order.is_empty()) {
+                let prefix =
+                    if lead.prefix.is_empty() { String::new() } else { format!(", prefix {}", lead.prefix) };
+                let order = lead.deciding_order.join(", else ");
+                lines.push(format!("route {}{prefix}: the deciding replica is {order}", route.name));
+            }
+        }
+        lines
+    }
+
     /// Returns the server that has `key` now.
     pub(crate) fn server_of(&self, pool: &str, key: &[u8]) -> Option<ServerStatus> {
         let serving = self.served.now();
@@ -81,6 +95,7 @@ fn describe_route(route: &OpenRoute, frontend: Option<&OpenFrontend>) -> RouteSt
         prefix: prefix.to_owned(),
         pool: to.pool.clone(),
         replicas: to.replicas.clone(),
+        deciding_order: to.deciding_order.clone(),
         warm_from: to.warm_from.clone(),
         shadow: to.shadow.as_ref().map(|(pool, _)| pool.clone()),
         shadow_share: to.shadow.as_ref().map_or(0.0, |(_, share)| *share),

@@ -1,6 +1,6 @@
 //! A client: what it has sent and is not read yet, the replies it waits for, and the bytes on their way to it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
@@ -10,6 +10,7 @@ use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
 use super::long_get::LongGet;
+use super::lookahead::Lookahead;
 use super::queue::Queue;
 use crate::buffer::{Buffer, Spares};
 use crate::frontend::Frontend;
@@ -113,7 +114,13 @@ pub(crate) struct Client {
     /// What is not read yet. Holds no whole request before it is `awaited` bytes long.
     pub(crate) input: Vec<u8>,
     pub(crate) awaited: usize,
+    /// The number of bytes at the front of `input` that have been executed. It is never all of them.
+    pub(crate) input_start: usize,
+    /// The reservations of its writes, if one of them has had to wait for other nodes.
+    pub(crate) lookahead: Option<Box<Lookahead>>,
     queue: Queue<Reply>,
+    /// The place of its last conditional write to replicas, by the hash of the key. Empty while `queue` is empty.
+    pub(crate) conditional_writes: BTreeMap<u64, Place>,
     /// Keys of all replies in the queue.
     keys: u32,
     /// As many keys it may wait for: few until it has taken some replies.
@@ -152,6 +159,8 @@ pub(crate) struct Commons {
     pub(crate) resumable: VecDeque<ClientId>,
     /// Clients whose next request waits for other nodes.
     pub(crate) announcing: Vec<ClientId>,
+    /// Counts the clients with a long read-ahead: see [`Lookahead::request_permit`].
+    pub(crate) read_ahead_permits: Arc<()>,
     /// Connections that may be read again.
     pub(crate) released: Vec<BackendId>,
     /// Bytes of replies that are held for clients.
@@ -183,7 +192,10 @@ impl Client {
             announced: false,
             input: Vec::new(),
             awaited: 0,
+            input_start: 0,
+            lookahead: None,
             queue: Queue::default(),
+            conditional_writes: BTreeMap::new(),
             keys: 0,
             window: FIRST_KEYS,
             front: Place::default(),
@@ -225,6 +237,11 @@ impl Client {
     /// Replies that are not all passed on.
     pub(crate) fn waiting(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Whether the reply at `place` is still in the queue.
+    pub(crate) fn awaits(&self, place: Place) -> bool {
+        place.behind(self.front) < self.queue.len()
     }
 
     /// It has as many requests without a reply as it may, or as many bytes to take.
@@ -439,6 +456,9 @@ impl Client {
             if held.capacity() > 0 {
                 self.out.push_whole(held, &mut commons.spares);
             }
+        }
+        if !self.conditional_writes.is_empty() && self.queue.is_empty() {
+            self.conditional_writes.clear();
         }
         self.announce(id, commons);
         self.may_go_on(id, commons);

@@ -5,6 +5,7 @@
 pub(crate) mod client;
 pub(crate) mod gather;
 pub(crate) mod long_get;
+pub(crate) mod lookahead;
 pub(crate) mod misses;
 mod queue;
 pub(crate) mod sasl;
@@ -305,13 +306,16 @@ impl Clients {
         self.close_finished();
     }
 
-    /// Closes clients that stand still for too long.
+    /// Closes clients that stand still for too long, and releases expired reservations.
     pub(crate) fn cut_stalled(&mut self) {
         if self.now < self.next_stall_check {
             return;
         }
         self.next_stall_check = self.now + STALL_CHECK;
         let now = self.now;
+        for client in self.table.values_mut().filter(|client| client.wait != Wait::Leases) {
+            client.lookahead.iter_mut().for_each(|ahead| ahead.expire(now));
+        }
         let stalled = |client: &Client| {
             let owes = client.reading != Reading::Requests || !client.input.is_empty();
             let waits_for_it = !client.unsent().is_empty() || owes && client.wait == Wait::No;

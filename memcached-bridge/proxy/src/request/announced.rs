@@ -1,11 +1,12 @@
 //! Writes to pools that other nodes serve, too. These nodes drop the key from their caches before the write goes to its server.
 
-use memcached_bridge::protocol::Class;
+use memcached_bridge::protocol::{Class, Request};
 
 use crate::asked::Asked;
 use crate::clients::Clients;
-use crate::clients::client::Wait;
+use crate::clients::client::{Client, Wait};
 use crate::failure::Failure;
+use crate::pool::SharedPool;
 use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::server::PoolPart;
@@ -23,7 +24,7 @@ struct Announced {
 /// Why a write does not leave now.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Held {
-    /// Its client waits for other nodes.
+    /// Its client waits for other nodes. The caller is to [reserve](super::lookahead) its keys.
     Waits,
     /// The caller is to refuse it.
     Refused(Failure),
@@ -54,26 +55,18 @@ impl Announcements {
             return Ok(());
         }
         let client = &clients[asked.client];
-        let pools = match client.route {
-            None => std::slice::from_ref(&client.pool),
-            Some(route) => routes.table[usize::from(route)].shared.all(),
-        };
         let followers = asked
             .request
             .key()
             .map_or_else(Vec::new, |key| routes.followers(servers, client, &asked.request, &key));
         let mut announced = Vec::new();
-        for pool in pools.iter().copied().filter(|pool| servers.pools[usize::from(*pool)].is_shared()) {
-            let shared = &servers.pools[usize::from(pool)].shared;
+        for (pool, shared) in shared_pools(routes, servers, client) {
             let follows = followers.contains(&pool);
-            match asked.request.class() {
-                Class::WriteAll => announced.push(Announced { pool, hash: None, follows }),
-                _ => announced.extend(asked.request.keys().map(|key| Announced {
-                    pool,
-                    hash: Some(shared.hash(&key)),
-                    follows,
-                })),
-            }
+            announced.extend(written_hashes(&asked.request, shared).map(|hash| Announced {
+                pool,
+                hash,
+                follows,
+            }));
         }
         // All of them, so that all are recalled at once.
         let mut result = Ok(());
@@ -85,10 +78,7 @@ impl Announcements {
                     self.retract(servers, false);
                     return Err(Held::Refused(Failure::CutOff));
                 }
-                Err(_) => {
-                    coherence.hurry();
-                    result = Err(Held::Waits);
-                }
+                Err(_) => result = Err(Held::Waits),
             }
         }
         if result.is_err() {
@@ -112,4 +102,27 @@ impl Announcements {
             }
         }
     }
+}
+
+/// Returns the pools that a client's writes may reach and that other nodes serve too, each with its index.
+pub(super) fn shared_pools<'a>(
+    routes: &'a Routes,
+    servers: &'a Servers,
+    client: &'a Client,
+) -> impl Iterator<Item = (u16, &'a SharedPool)> {
+    let pools = match client.route {
+        None => std::slice::from_ref(&client.pool),
+        Some(route) => routes.table[usize::from(route)].shared.all(),
+    };
+    let pools = pools.iter().map(|pool| (*pool, &*servers.pools[usize::from(*pool)].shared));
+    pools.filter(|(_, shared)| shared.coherence().is_shared())
+}
+
+/// Returns the hashes of a write's keys. `None` stands for all keys.
+pub(super) fn written_hashes<'a>(
+    request: &Request<'a>,
+    pool: &'a SharedPool,
+) -> impl Iterator<Item = Option<u64>> {
+    let all = (request.class() == Class::WriteAll).then_some(None);
+    all.into_iter().chain(request.keys().map(|key| Some(pool.hash(&key))))
 }

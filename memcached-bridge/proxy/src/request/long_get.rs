@@ -112,7 +112,11 @@ impl Proxy {
         let asked = Asked { client: id, request, head: &[], block: &[] };
         match self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &asked) {
             Ok(()) => {}
-            Err(super::announced::Held::Waits) => return false,
+            Err(super::announced::Held::Waits) => {
+                // The end of the line is not known, so no search begins there.
+                self.reserve_waiting(&asked, 0);
+                return false;
+            }
             Err(super::announced::Held::Refused(failure)) => {
                 self.clients[id].long_get.iter_mut().for_each(|long| long.refuse(failure.line()));
                 return true;

@@ -4,6 +4,7 @@ pub(crate) mod announced;
 mod broadcast;
 mod local;
 pub(crate) mod long_get;
+pub(crate) mod lookahead;
 pub(crate) mod retrieval;
 mod spelling;
 mod stats;
@@ -29,6 +30,13 @@ use stats::dump_request;
 impl Proxy {
     /// Reads what the client has sent from `input`. Returns how many of its bytes are done with.
     pub(crate) fn read_requests(&mut self, id: ClientId, input: &[u8], sink: &mut dyn Transmit) -> usize {
+        let done = self.execute_requests(id, input, sink);
+        self.look_ahead(id, &input[done..]);
+        done
+    }
+
+    /// Executes requests until one has to wait or is incomplete. Returns their length.
+    fn execute_requests(&mut self, id: ClientId, input: &[u8], sink: &mut dyn Transmit) -> usize {
         let mut at = 0;
         loop {
             let Some(client) = self.clients.get_mut(id) else { return input.len() };
@@ -65,6 +73,9 @@ impl Proxy {
                 return at;
             }
             at += done;
+            if let Some(ahead) = self.clients.get_mut(id).and_then(|client| client.lookahead.as_mut()) {
+                ahead.advance(done);
+            }
         }
     }
 
@@ -72,11 +83,17 @@ impl Proxy {
     pub(crate) fn read_kept(&mut self, id: ClientId, sink: &mut dyn Transmit) {
         let Some(client) = self.clients.table.get_mut(id) else { return };
         let mut input = std::mem::take(&mut client.input);
-        let done = self.read_requests(id, &input, sink);
+        let start = std::mem::take(&mut client.input_start);
+        let done = start + self.read_requests(id, &input[start..], sink);
         let Some(client) = self.clients.table.get_mut(id) else {
             return self.clients.commons.spares.put(input);
         };
-        input.drain(..done);
+        // Moving a long remainder after each request would take quadratic time.
+        if done >= input.len() / 2 {
+            input.drain(..done);
+        } else {
+            client.input_start = done;
+        }
         self.clients.commons.spares.collect(&mut input);
         client.input = input;
     }
@@ -88,7 +105,7 @@ impl Proxy {
         }
         self.read_kept(id, sink);
         let Some(client) = self.clients.get_mut(id) else { return };
-        if client.wait == Wait::No && !client.ending {
+        if matches!(client.wait, Wait::No | Wait::Leases) && !client.ending {
             self.clients.commons.actions.push_back(Action::ReadClient(id));
         }
     }
@@ -147,13 +164,18 @@ impl Proxy {
             Some(_) => return self.clients.refuse_value(&asked, value, Failure::TooManyFlags, sink),
         };
         let is_whole = asked.block.len() >= value;
-        if !is_whole && value <= MAX_HELD_VALUE {
+        let is_followed =
+            || self.routes.holds_for_followers(&self.servers, &self.clients[id], &request, value);
+        if !is_whole && (value <= MAX_HELD_VALUE || is_followed()) {
             self.clients[id].awaited = head + value;
             return 0;
         }
         match self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &asked) {
             Ok(()) => {}
-            Err(announced::Held::Waits) => return 0,
+            Err(announced::Held::Waits) => {
+                self.reserve_waiting(&asked, head + value);
+                return 0;
+            }
             Err(announced::Held::Refused(failure)) => {
                 self.clients[id].awaited = 0;
                 self.clients.refuse_value(&asked, value, failure, sink);
@@ -175,7 +197,8 @@ impl Proxy {
     }
 
     fn carry_out(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        if self.router(sink).must_wait_for_copies(&asked) {
+        let mut router = self.router(sink);
+        if router.must_wait_for_copies(&asked) || router.must_wait_for_followers(&asked) {
             return Taken::NotYet;
         }
         match asked.request.verb {
@@ -236,7 +259,12 @@ impl Proxy {
         match (keys.next(), keys.next()) {
             (Some(_), None) if is_plain => self.ask_one(asked, sink),
             (Some(first), _) => {
-                let home = match self.routes.lead_of(&self.servers, &self.clients[asked.client], &first) {
+                let home = match self.routes.lead_for(
+                    &self.servers,
+                    &self.clients[asked.client],
+                    &asked.request,
+                    &first,
+                ) {
                     Lead::One(home) => home,
                     Lead::Several(destination) => {
                         self.routes.home_up(&self.servers, &self.clients[asked.client], destination, &first)
@@ -256,10 +284,11 @@ impl Proxy {
 
     fn ask_one(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
         let Some(key) = asked.request.key() else { return Taken::Yes };
-        let home = match self.routes.lead_of(&self.servers, &self.clients[asked.client], &key) {
-            Lead::One(home) => home,
-            Lead::Several(destination) => return self.router(sink).ask_several(asked, &key, destination),
-        };
+        let home =
+            match self.routes.lead_for(&self.servers, &self.clients[asked.client], &asked.request, &key) {
+                Lead::One(home) => home,
+                Lead::Several(destination) => return self.router(sink).ask_several(asked, &key, destination),
+            };
         let pool = home.index();
         let missed = match self.caches.look(&mut self.servers, &asked, home, &key) {
             Looked::Hit(reply) => {

@@ -104,9 +104,10 @@ impl Proxy {
     ) {
         let request = &asked.request;
         let writes = request.class() == Class::Write;
-        let lead = to
-            .home
-            .map_or_else(|| self.routes.lead_of(&self.servers, &self.clients[asked.client], key), Lead::One);
+        let lead = to.home.map_or_else(
+            || self.routes.lead_for(&self.servers, &self.clients[asked.client], request, key),
+            Lead::One,
+        );
         let (home, several) = match lead {
             Lead::One(home) => (home, None),
             Lead::Several(id) => {

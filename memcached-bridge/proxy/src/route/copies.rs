@@ -1,7 +1,7 @@
 //! Writes to all copies of a key.
 //!
 //! What does the same whatever a copy has (`set`, `delete`) goes to all at once. Everything else is decided by one copy, the
-//! first that is up, which is also the one that reads are answered by: only there does a CAS unique mean what its client
+//! first that is up in the [deciding order](super::decider): only there does a CAS unique mean what its client
 //! saw. If it was done there, the others get it without its condition. So copies agree again however they differed.
 
 use memcached_bridge::protocol::delimit::Shape;

@@ -13,7 +13,7 @@
 //! goes to all pools of the destination while these are up. A pool that was down returns with the values it had.
 //!
 //! A destination may name replicas. Reads are answered by the nearest copy that is up, or by the [fastest](Reads::Fastest). A write goes to all copies that are up,
-//! and its client is told when all of them have answered or failed; `copies` says which copy decides what. One acknowledgement is
+//! and its client is told when all of them have answered or failed; `copies` and `decider` say which copy decides what. One acknowledgement is
 //! enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Copies differ after one was down, and when two
 //! clients write a key at the same time. While all copies are up no read returns a value from before an acknowledged write.
 //! With `failover_on_miss`, a replica that lacks a key is refilled from the others; see `refill`.
@@ -29,6 +29,7 @@
 //! | `several` | a request whose key several pools may have |
 //! | `attempt` | a request that is asked of several pools in turn |
 //! | `copies`, `form` | writes to several copies, and what those get that follow |
+//! | `decider` | the deciding replica, and the reads that may use a nearer one |
 //! | `split` | lines of gets whose server failed |
 //! | `uploads` | large values to several copies |
 //! | `balance` | reads for the copy that answers fastest |
@@ -45,6 +46,7 @@ mod attempt;
 mod balance;
 mod copies;
 mod counters;
+mod decider;
 mod form;
 mod overlap;
 mod prefixes;
@@ -106,6 +108,9 @@ pub struct Destination {
     pub pool: u16,
     /// Pools that have copies of it, the next nearest first.
     pub replicas: Vec<u16>,
+    /// `pool` and all `replicas`, in the order in which they decide conditional writes. They decide as they are listed if this is empty,
+    /// and with [`Reads::Fastest`] or `failover_on_miss`.
+    pub deciding_order: Vec<u16>,
     /// Whether a write is refused while a copy is down, and fails if one does not acknowledge it.
     pub require_all_copies: bool,
     /// Which copy answers reads.
@@ -138,6 +143,7 @@ impl Destination {
         Self {
             pool,
             replicas: Vec::new(),
+            deciding_order: Vec::new(),
             require_all_copies: false,
             reads: Reads::Nearest,
             warm_from: None,
@@ -153,7 +159,7 @@ impl Destination {
         self.chain().chain(self.warm_from)
     }
 
-    /// The pools that have copies of its keys, the nearest first.
+    /// The pools that have copies of its keys, in the order in which they are asked.
     fn copies(&self) -> impl Iterator<Item = u16> + '_ {
         std::iter::once(self.pool).chain(self.replicas.iter().copied())
     }
@@ -192,8 +198,10 @@ impl Destination {
 pub struct SharedRoute {
     name: String,
     prefixes: Prefixes,
-    /// In the order of the prefixes; the last is the default.
+    /// In the order of the prefixes, then the default, then those that only serve reads: see `decider`.
     destinations: Vec<Destination>,
+    /// The index of the destination that serves reads, for each prefix and then for the default.
+    for_reads: Vec<u16>,
     /// The pools that it leads to, none twice.
     pools: Vec<u16>,
     /// The same with shadows.
@@ -215,6 +223,7 @@ impl SharedRoute {
         let Route { name, default, prefixes, limits, credentials } = route;
         let (prefixes, mut destinations): (Vec<Vec<u8>>, Vec<Destination>) = prefixes.into_iter().unzip();
         destinations.push(default);
+        let for_reads = decider::separate_reads(&mut destinations);
         let shadows = destinations.iter().filter_map(|to| Some(to.shadow?.pool));
         let shadows: Vec<u16> = shadows.collect();
         let mut pools: Vec<u16> = destinations.iter().flat_map(Destination::pools).collect();
@@ -237,6 +246,7 @@ impl SharedRoute {
             name,
             prefixes,
             destinations,
+            for_reads,
             pools,
             all,
             tracked,
@@ -268,7 +278,7 @@ impl SharedRoute {
 
     /// The pool of keys of no prefix.
     pub(crate) fn default_pool(&self) -> u16 {
-        self.destinations[self.destinations.len() - 1].pool
+        self.destinations[usize::from(self.for_reads[self.for_reads.len() - 1])].pool
     }
 
     /// Whether one of its destinations is tracked.
@@ -277,7 +287,7 @@ impl SharedRoute {
     }
 
     fn destination_of(&self, key: &[u8]) -> usize {
-        self.prefixes.longest_of(key).unwrap_or(self.destinations.len() - 1)
+        self.prefixes.longest_of(key).unwrap_or(self.for_reads.len() - 1)
     }
 }
 
@@ -350,7 +360,7 @@ pub(crate) struct Router<'a> {
 }
 
 impl Routes {
-    /// Where a client's `key` goes.
+    /// Where a client's `key` goes. Replicas are in the deciding order.
     #[inline]
     pub(crate) fn lead_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Lead {
         match client.route {
@@ -367,6 +377,11 @@ impl Routes {
             return Lead::One(servers.home_in(destination.pool, lane));
         }
         Lead::Several(DestinationId { route, index: index as u16 })
+    }
+
+    /// Whether a client's `key` is fetched from an older pool after a miss.
+    pub(crate) fn is_warmed(&self, servers: &Servers, client: &Client, key: &[u8]) -> bool {
+        matches!(self.lead_of(servers, client, key), Lead::Several(id) if self.destination(id).warm_from.is_some())
     }
 
     /// All pools that a client may ask.

@@ -52,6 +52,9 @@ impl Router<'_> {
         client.fetches(u32::from(asked.request.verb.fetches()));
         let may_repeat = elsewhere.is_some() || self.routes.destination(destination).refills();
         self.note_outstanding(asked.client, place, destination, key, may_repeat);
+        if effect == Effect::Decides {
+            self.note_conditional_write(&asked, place, destination, key);
+        }
         let to = Owner::Client { client: asked.client, place };
         let attempt = self.attempt(&asked, destination, to);
         if let Some(attempt) = self.routes.attempts.get_mut(attempt) {
@@ -88,7 +91,7 @@ impl Router<'_> {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.to = to;
         let like = InFlight { owner: to, ..attempt.like };
-        let destination = attempt.destination;
+        let (destination, decides) = (attempt.destination, attempt.decides);
         if let Some(copy) = attempt.elsewhere {
             if self.routes.ask_from(self.servers, id, Some(copy.at)).is_ok() {
                 self.routes.counters(destination).read_elsewhere += 1;
@@ -102,7 +105,9 @@ impl Router<'_> {
             Ok(at) => {
                 self.routes.counters(destination).failed_over += u64::from(at > 0);
                 match like.verb {
-                    Verb::Delete | Verb::MetaDelete => self.routes.spread(self.servers, id, Effect::Sets),
+                    Verb::Delete | Verb::MetaDelete if !decides => {
+                        self.routes.spread(self.servers, id, Effect::Sets)
+                    }
                     Verb::Gat | Verb::Gats => self.routes.spread(self.servers, id, Effect::Touches),
                     Verb::MetaGet if !like.repeatable => {
                         self.routes.spread(self.servers, id, Effect::Touches)

@@ -47,7 +47,7 @@ impl Router<'_> {
     /// Asks for one key in the pool behind `failed`, if there is one.
     fn ask_next(&mut self, asked: &Asked<'_>, key: &[u8], failed: u16, to: Owner, failure: Failure) {
         let Some(client) = self.clients.get(asked.client) else { return };
-        let Lead::Several(id) = self.routes.lead_of(self.servers, client, key) else {
+        let Lead::Several(id) = self.routes.lead_for(self.servers, client, &asked.request, key) else {
             let like = InFlight::new(to, asked.request.verb, Shape::Items, self.servers.now);
             return self.clients.tell_failure(&like, &[], failure, self.sink);
         };

@@ -233,9 +233,9 @@ fn a_large_value_is_streamed_to_all_copies() {
 fn a_large_value_that_one_copy_decides_is_dropped_by_the_others() {
     let (mut rig, client) = copied(2);
     assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    let value = "v".repeat(100_000);
+    let value = "v".repeat(1_100_000);
     assert_eq!(rig.ask(client, format!("replace a 0 0 {}\r\n{value}\r\n", value.len())), "STORED\r\n");
-    assert_eq!(each(&mut rig, "mg a s\r\n"), ["HD s100000\r\n", "EN\r\n"]);
+    assert_eq!(each(&mut rig, "mg a s\r\n"), ["HD s1100000\r\n", "EN\r\n"]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod cached;
 mod copies;
+mod decider;
 mod dump;
 mod emptying;
 mod failing;
@@ -10,6 +11,7 @@ mod fastest;
 mod flow;
 mod handover;
 mod limits;
+mod lookahead;
 mod many_keys;
 mod misses;
 mod newer;

@@ -102,6 +102,7 @@ fn destination(random: &mut Random) -> Destination {
     match random.below(3) {
         0 => Destination {
             replicas: vec![1, 2],
+            deciding_order: if random.chance(50) { vec![2, 0, 1] } else { Vec::new() },
             require_all_copies: random.chance(50),
             failover_on_miss: random.chance(50),
             ..to

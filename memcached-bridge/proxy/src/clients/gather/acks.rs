@@ -15,7 +15,7 @@ pub(crate) struct Acknowledged {
     acks: usize,
     /// What the copy said that decided.
     decided: Option<Vec<u8>>,
-    /// By copy, the nearest first.
+    /// By copy, in the deciding order.
     replies: Vec<Vec<u8>>,
     done: Vec<bool>,
     quiet: Quiet,
