@@ -136,17 +136,23 @@ impl Linked {
     /// As [`serve`](Self::serve).
     pub fn node(&self, port: u16, sections: &str) -> Result<Process, RackError> {
         let (program, file) = (smartswitch_binary()?.display().to_string(), self.configure(port, sections)?);
+        let data = format!("STATE_DIRECTORY={}", self.data(port).display());
         let only = "--bounding-set=-all,+net_admin,+bpf,+perfmon";
         let mut node = self.serve(
             &self.nodes,
             port,
             "setpriv",
-            &[only, "--inh-caps=-all", &program, "run", "--config", &file],
+            &[only, "--inh-caps=-all", "env", &data, &program, "run", "--config", &file],
         )?;
         node.wait_ready("its status", START_DEADLINE, |_| {
             self.kernel_path(port).is_ok_and(|status| status.is_object())
         })?;
         Ok(node)
+    }
+
+    /// Returns the default data folder of the node that listens at `port`.
+    pub fn data(&self, port: u16) -> PathBuf {
+        self.path(&format!("data-{port}"))
     }
 
     /// Returns the admin server of the node that listens at `port`.

@@ -1,6 +1,7 @@
 //! Hot keys that the kernel answers, with Linux's own TCP at both ends. `SEEDS=100` runs more seeds.
 
 mod network_changes;
+mod outages;
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddrV4, TcpStream};

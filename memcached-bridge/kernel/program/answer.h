@@ -13,7 +13,7 @@ static __always_inline bool is_next_request(struct connection *c, struct get *ge
 {
 	if (!len || len > MAX_REQUEST || !is_plain(h))
 		return false;
-	if ((c->state & (READY | PENDING | UNSURE | CLIENT_CLOSED | SERVER_CLOSED | RESET)) != READY || !c->window)
+	if ((c->state & (READY | PENDING | UNSURE | CLIENT_CLOSED | SERVER_CLOSED | CLIENT_RESET | SERVER_RESET)) != READY || !c->window)
 		return false;
 	if (bpf_ntohl(h->tcp.seq) - c->more_in != c->received || bpf_ntohl(h->tcp.ack) - c->more_out != c->sent)
 		return false;

@@ -76,13 +76,15 @@ enum state {
 	UNSURE = 1 << 6,
 	CLIENT_CLOSED = 1 << 7,
 	SERVER_CLOSED = 1 << 8,
-	RESET = 1 << 9,
+	CLIENT_RESET = 1 << 9,
 	// The addresses belong to a newer connection.
 	GONE = 1 << 10,
 	// The client has echoed a time stamp from after the jump.
 	CLIENT_JUMPED = 1 << 11,
 	// The last repetition of the request went to the socket as a keep-alive.
 	PROBED = 1 << 12,
+	// The socket has sent a reset, which may get lost.
+	SERVER_RESET = 1 << 13,
 };
 
 // "Socket's numbers" are the sequence numbers that the kernel's TCP knows. "Client's numbers" are those on the wire.

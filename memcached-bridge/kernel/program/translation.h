@@ -105,7 +105,7 @@ __noinline int follow_client(struct connection *c, struct headers *h, __u32 len,
 			to->seq = c->received;
 	}
 	if (h->tcp.flags & RST && to->seq == c->received)
-		c->state |= RESET;
+		c->state |= CLIENT_RESET;
 	if (h->tcp.flags & FIN)
 		c->state |= CLIENT_CLOSED;
 	if (h->ip.frag_off & MORE_FRAGMENTS)
@@ -187,7 +187,7 @@ static __always_inline enum verdict follow_socket(struct connection *c, struct h
 	if (h->tcp.flags & FIN)
 		c->state |= SERVER_CLOSED, len++;
 	if (h->tcp.flags & RST)
-		c->state |= RESET;
+		c->state |= SERVER_RESET;
 	else
 		note_sent(c, h, len);
 	__u32 seq = bpf_ntohl(h->tcp.seq);

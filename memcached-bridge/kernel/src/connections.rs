@@ -11,14 +11,14 @@ use fabric_dataplane::time::Nanos;
 use socket2::Socket;
 
 use crate::bypass::{Detector, Segments};
+use crate::journal::Record;
+use crate::prober::Prober;
 use crate::program::CONNECTIONS;
 use crate::socket::{Facts, SocketId};
 use crate::table::{ENTRY, Flow, Table};
 
 /// How long a client may take to read its last bytes after the node has closed its connection.
 const LINGER: Duration = Duration::from_secs(120);
-/// How long the node tries to tell a client of a reset.
-const PROBING: Duration = Duration::from_secs(30);
 
 // Places in `struct connection`.
 pub(crate) const STATE: usize = 6;
@@ -29,7 +29,8 @@ const ACKNOWLEDGED: usize = 11;
 pub(crate) const TRANSLATED: u32 = 1 << 4;
 const CLIENT_CLOSED: u32 = 1 << 7;
 const SERVER_CLOSED: u32 = 1 << 8;
-const RESET_OR_GONE: u32 = 1 << 9 | 1 << 10;
+const CLIENT_RESET_OR_GONE: u32 = 1 << 9 | 1 << 10;
+const SERVER_RESET: u32 = 1 << 13;
 
 pub(crate) struct Connections {
     /// The connections by their addresses. A newer one with the same addresses replaces the entry.
@@ -38,12 +39,14 @@ pub(crate) struct Connections {
     /// The connections by their seats.
     tracked: HashMap<usize, Connection>,
     resets: u64,
+    prober: Prober,
 }
 
 struct Connection {
     id: SocketId,
     interface: u32,
     socket: Socket,
+    record: Record,
     phase: Phase,
     detector: Detector,
     /// It cannot go on. It is reset when the node has closed it.
@@ -57,10 +60,6 @@ enum Phase {
     Closed {
         until: Nanos,
     },
-    /// It was reset. Its socket is now a [probe](SocketId::probe).
-    Probing {
-        until: Nanos,
-    },
 }
 
 /// How far a connection has come after the node has closed it.
@@ -70,6 +69,8 @@ pub(crate) enum Closing {
     Sending,
     /// The client has not closed its side.
     Waiting,
+    /// The socket has sent a reset by itself, which the client may have missed.
+    Reset,
     Done,
 }
 
@@ -97,8 +98,8 @@ pub(crate) fn entry(seat: usize, interface: u32, Facts { cookie, mss, window_sca
 }
 
 impl Connections {
-    pub(crate) fn new(table: Table) -> Self {
-        Self { table, free: (0..CONNECTIONS).rev().collect(), tracked: HashMap::new(), resets: 0 }
+    pub(crate) fn new(table: Table, prober: Prober) -> Self {
+        Self { table, free: (0..CONNECTIONS).rev().collect(), tracked: HashMap::new(), resets: 0, prober }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -127,8 +128,10 @@ impl Connections {
         self.free.pop();
         // Closing the last file descriptor now resets the connection, also in a crash.
         _ = socket.set_linger(Some(Duration::ZERO));
+        let record = self.prober.journal().add(id.client, id.server);
         let (phase, detector) = (Phase::Open, Detector::default());
-        self.tracked.insert(seat, Connection { id, interface, socket, phase, detector, is_aborted: false });
+        self.tracked
+            .insert(seat, Connection { id, interface, socket, record, phase, detector, is_aborted: false });
         Some(seat)
     }
 
@@ -166,32 +169,24 @@ impl Connections {
     /// Removes or resets a closed connection when its time has come. Returns whether its client still lacks bytes.
     pub(crate) fn sweep(&mut self, seat: usize, now: Nanos) -> bool {
         let Some(connection) = self.tracked.get(&seat) else { return false };
-        match connection.phase {
-            Phase::Open => {}
-            Phase::Closed { until } => match connection.closing(seat, &self.table) {
-                Closing::Done => self.release(seat),
-                _ if connection.is_aborted => self.reset(seat, now),
-                Closing::Sending if now < until => return true,
-                Closing::Sending => self.reset(seat, now),
-                Closing::Waiting if now < until => {}
-                Closing::Waiting => self.release(seat),
-            },
-            Phase::Probing { until } => {
-                // The probe is connected if the client has opened a new connection from the same port.
-                let socket = &connection.socket;
-                if now >= until || !matches!(socket.take_error(), Ok(None)) || socket.peer_addr().is_ok() {
-                    self.release(seat);
-                }
-            }
+        let Phase::Closed { until } = connection.phase else { return false };
+        match connection.closing(seat, &self.table) {
+            Closing::Done => self.release(seat),
+            Closing::Reset => self.hand_to_prober(seat),
+            _ if connection.is_aborted => self.reset(seat),
+            Closing::Sending if now < until => return true,
+            Closing::Sending => self.reset(seat),
+            Closing::Waiting if now < until => {}
+            Closing::Waiting => self.release(seat),
         }
         false
     }
 
     /// Ends all connections, because the programs are about to be detached. Clients that lack bytes get a reset.
-    pub(crate) fn end(mut self, now: Nanos) {
+    pub(crate) fn end(mut self) {
         for (seat, _) in self.list() {
             match self.tracked[&seat].closing(seat, &self.table) {
-                Closing::Sending => self.reset(seat, now),
+                Closing::Sending | Closing::Reset => self.hand_to_prober(seat),
                 Closing::Waiting | Closing::Done => self.release(seat),
             }
         }
@@ -202,25 +197,21 @@ impl Connections {
         let Some(connection) = self.tracked.remove(&seat) else { return };
         _ = connection.socket.set_linger(None);
         self.remove_entry(seat, connection.id);
-        self.free.push(seat);
+        self.prober.journal().remove(&connection.record);
     }
 
-    fn reset(&mut self, seat: usize, now: Nanos) {
-        let Some(connection) = self.tracked.remove(&seat) else { return };
+    fn reset(&mut self, seat: usize) {
         self.resets += 1;
+        self.hand_to_prober(seat);
+    }
+
+    /// Closes the socket with a reset, and has the prober repeat that.
+    fn hand_to_prober(&mut self, seat: usize) {
+        let Some(connection) = self.tracked.remove(&seat) else { return };
         // The socket's own reset needs the translation, and the probe must not get it.
         drop(connection.socket);
         self.remove_entry(seat, connection.id);
-        match connection.id.probe() {
-            Ok(socket) => {
-                let phase = Phase::Probing { until: now + PROBING };
-                self.tracked.insert(seat, Connection { socket, phase, ..connection });
-            }
-            Err(error) => {
-                tracing::debug!(client = %connection.id.client, %error, "a client may not learn of its reset");
-                self.free.push(seat);
-            }
-        }
+        self.prober.notify(connection.record);
     }
 
     fn remove_entry(&mut self, seat: usize, id: SocketId) {
@@ -228,6 +219,7 @@ impl Connections {
         if self.table.seat(&flow) == Some(seat) {
             _ = self.table.remove(&flow);
         }
+        self.free.push(seat);
     }
 }
 
@@ -248,8 +240,10 @@ impl Connection {
     fn closing(&self, seat: usize, table: &Table) -> Closing {
         let Some(entry) = self.entry(seat, table) else { return Closing::Done };
         let has = |bits| entry[STATE] & bits != 0;
-        if !has(TRANSLATED) || has(RESET_OR_GONE) {
+        if !has(TRANSLATED) || has(CLIENT_RESET_OR_GONE) {
             Closing::Done
+        } else if has(SERVER_RESET) {
+            Closing::Reset
         } else if !has(SERVER_CLOSED) || entry[SENT] != entry[ACKNOWLEDGED] {
             Closing::Sending
         } else if !has(CLIENT_CLOSED) {

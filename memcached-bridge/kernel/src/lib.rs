@@ -13,6 +13,7 @@
 //! | `program` | the loaded programs and their memory |
 //! | `hooks` | attaches the programs to an interface |
 //! | `crash` | keeps them attached until the sockets of a crashed process are reset |
+//! | `prober`, `journal` | repeat each reset until its client confirms it, also after a restart |
 //! | `machine` | interfaces, and what the process may do |
 //! | `conntrack` | finds bridges on which a firewall would drop translated segments |
 //! | `socket` | asks the kernel about a socket, and tells a client that its socket is gone |
@@ -22,8 +23,10 @@ mod connections;
 mod conntrack;
 mod crash;
 mod hooks;
+mod journal;
 mod machine;
 mod path;
+mod prober;
 mod program;
 mod settings;
 mod shortcut;

@@ -4,6 +4,7 @@ mod keeper;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -13,6 +14,8 @@ use serde::Serialize;
 use socket2::Socket;
 
 use crate::connections::Connections;
+use crate::journal::Journal;
+use crate::prober::Prober;
 use crate::program::{EVENTS, Memory};
 use crate::socket::{Diagnostics, SocketId};
 use crate::{Error, Mode, Settings, machine};
@@ -46,7 +49,7 @@ pub struct InterfaceStatus {
     index: u32,
 }
 
-/// The kernel's part in serving TCP clients. Its thread runs until [`stop`](Self::stop).
+/// The kernel's part in serving TCP clients. Its threads run until [`stop`](Self::stop).
 pub struct KernelPath {
     state: Mutex<State>,
     memory: OnceLock<Memory>,
@@ -62,6 +65,8 @@ struct State {
     connections: Option<Connections>,
     /// The thread, which takes the addresses at which clients ask for hot keys.
     keeper: Option<(Sender<Ipv4Addr>, JoinHandle<()>)>,
+    /// The thread that repeats resets.
+    prober: Option<(Prober, JoinHandle<()>)>,
 }
 
 /// Why a connection is not tracked.
@@ -76,8 +81,8 @@ impl KernelPath {
         Arc::new(Self { state: Mutex::default(), memory: OnceLock::new(), first_refusal: Once::new() })
     }
 
-    /// Starts the thread. If the kernel cannot answer, log and status say why.
-    pub fn start(self: &Arc<Self>, settings: Settings) {
+    /// Starts the threads. `data` is the node's data folder. If the kernel cannot answer, log and status say why.
+    pub fn start(self: &Arc<Self>, settings: Settings, data: Option<&Path>) {
         let heard = settings.interfaces();
         let names = heard.iter().map(|interface| interface.name.as_str()).collect::<Vec<_>>().join(", ");
         let at_once = heard
@@ -86,12 +91,16 @@ impl KernelPath {
             .map(|interface| interface.addresses[0])
             .collect();
         let spawn = || -> Result<_, Error> {
-            settings.check_kernel()?;
-            machine::check_capabilities()?;
+            if let Err(reason) = settings.check_kernel().and_then(|()| machine::check_capabilities()) {
+                self.finish_earlier_resets(data)?;
+                return Err(reason);
+            }
+            let (journal, inherited) = Journal::open(data);
+            let prober = self.state().prober.insert(Prober::start(journal, inherited)?).0.clone();
             let (sender, wanted) = mpsc::channel();
             let path = Arc::clone(self);
             let run = move || {
-                if let Err(reason) = Keeper::run(&path, settings, at_once, &wanted) {
+                if let Err(reason) = Keeper::run(&path, settings, prober, at_once, &wanted) {
                     tracing::warn!(%reason, "the kernel does not answer hot keys over TCP");
                     path.state().status.off = Some(reason.to_string());
                 }
@@ -113,12 +122,31 @@ impl KernelPath {
         }
     }
 
-    /// Detaches the programs. To be called when all connections are closed. Waits up to a second until their clients have the last bytes.
+    /// Probes the clients that an earlier process has left, although this one does not use the programs.
+    fn finish_earlier_resets(&self, data: Option<&Path>) -> Result<(), Error> {
+        if data.is_some_and(Journal::exists) {
+            let (journal, inherited) = Journal::open(data);
+            if !inherited.is_empty() {
+                self.state().prober = Some(Prober::start(journal, inherited)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Detaches the programs. To be called when all connections are closed. Waits up to 2.5 seconds until their clients have the last bytes,
+    /// or have confirmed a reset.
     pub fn stop(&self) {
-        let Some((sender, thread)) = self.state().keeper.take() else { return };
-        drop(sender);
-        // A panic of the thread is in the log already.
-        _ = thread.join();
+        let keeper = self.state().keeper.take();
+        join(keeper);
+        // After a panic of the keeper, the connections still hold a handle of the prober.
+        self.state().connections = None;
+        let prober = self.state().prober.take();
+        join(prober);
+    }
+
+    /// Describes why resets would not outlast a restart, and the remedy.
+    pub fn fault(&self) -> Option<String> {
+        self.state().prober.as_ref()?.0.journal().fault()
     }
 
     /// Ends the answers for pools and routes of earlier generations. To be called before the new generation serves.
@@ -202,4 +230,12 @@ impl KernelPath {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Drops the handle that keeps a thread running, and waits for the thread.
+fn join<T>(running: Option<(T, JoinHandle<()>)>) {
+    let Some((handle, thread)) = running else { return };
+    drop(handle);
+    // A panic of the thread is in the log already.
+    _ = thread.join();
 }

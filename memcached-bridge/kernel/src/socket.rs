@@ -59,23 +59,23 @@ impl SocketId {
         let is_remote = client.ip() != server.ip() && !client.ip().is_loopback();
         is_remote.then_some(Self { client, server, cookie: socket.cookie().ok()? })
     }
+}
 
-    /// Sends a SYN with the addresses of a socket that is gone, and repeats it while the returned socket is open.
-    ///
-    /// A client that still has the connection answers with an acknowledgement. That gets a reset with the client's own sequence number,
-    /// so no translation is needed (RFC 9293, section 3.5.1).
-    pub(crate) fn probe(&self) -> io::Result<Socket> {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
-        // Only a socket in repair mode can bind to a listener's port.
-        setsockopt(&socket, sockopt::TcpRepair, &1)?;
-        socket.bind(&self.server.into())?;
-        setsockopt(&socket, sockopt::TcpRepair, &0)?;
-        // A new listener must be able to take the port.
-        socket.set_reuse_address(true)?;
-        match socket.connect(&self.client.into()) {
-            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
-            _ => Ok(socket),
-        }
+/// Sends a SYN with the addresses of a socket that is gone, and repeats it while the returned socket is open.
+///
+/// A client that still has the connection answers with an acknowledgement. That gets a reset with the client's own sequence number,
+/// so no translation is needed (RFC 9293, section 3.5.1).
+pub(crate) fn probe(client: SocketAddrV4, server: SocketAddrV4) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
+    // Only a socket in repair mode can bind to a listener's port.
+    setsockopt(&socket, sockopt::TcpRepair, &1)?;
+    socket.bind(&server.into())?;
+    setsockopt(&socket, sockopt::TcpRepair, &0)?;
+    // A new listener must be able to take the port.
+    socket.set_reuse_address(true)?;
+    match socket.connect(&client.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(socket),
     }
 }
 

@@ -79,7 +79,7 @@ impl Kind for Memcached {
                 (config, store, None)
             }
         };
-        let switch = (wiring.node.id, clock(wiring), &interceptor(wiring), &wiring.budget);
+        let switch = (&wiring.node.clone(), clock(wiring), &interceptor(wiring), &wiring.budget);
         let sampling = wiring.sampling;
         let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys));
         let opening =

@@ -43,11 +43,12 @@ use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use memcached_kernel::KernelPath;
-use naming::{Name, NodeId};
+use naming::Name;
 use naming_directory_part::Directory;
 use node_budget::Budget;
 use node_part::config::Document;
 use node_part::metrics::Metrics;
+use node_part::node::Node;
 use node_part::report::Report;
 use node_part::sampling::Sampling;
 use node_part::status::Status;
@@ -88,13 +89,13 @@ impl Memcached {
         config: Config,
         embedded: Option<Backing>,
         path: Option<Arc<PathPools>>,
-        (node, clock, interceptor, budget): (NodeId, Clock, &Interceptor, &Budget),
+        (node, clock, interceptor, budget): (&Node, Clock, &Interceptor, &Budget),
         spans: Option<&Spans>,
         sampling: Sampling,
         draining: &Draining,
     ) -> Result<Self, BoxError> {
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
-        let neighbours = Arc::new(Neighbours::new(node, clock));
+        let neighbours = Arc::new(Neighbours::new(node.id, clock));
         let kernel = KernelPath::new();
         let shared = Shared {
             clock,
@@ -115,7 +116,7 @@ impl Memcached {
         let embedded = opened.as_ref().map(Opened::shared);
         let discovery = Discovery::new();
         discovery.follow(&config);
-        kernel.start(config.kernel_settings());
+        kernel.start(config.kernel_settings(), node.data().as_deref());
         let (config, opened) = (Mutex::new(config), Mutex::new(opened));
         Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery, kernel, clock })
     }
@@ -171,6 +172,10 @@ impl Part for Memcached {
 
     fn faults(&self) -> Vec<String> {
         self.embedded.iter().filter_map(|embedded| embedded.disk_fault()).chain(self.neighbours.faults()).collect()
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.kernel.fault().into_iter().collect()
     }
 
     fn details(&self) -> Vec<String> {

@@ -12,7 +12,7 @@ use super::{Client, DEADLINE, EMBEDDED, GET, POOL, Setup, VALUE};
 
 const SET: &str = "set b 0 0 1\r\n2\r\n";
 
-fn shell(host: &Host, script: &str) -> String {
+pub(super) fn shell(host: &Host, script: &str) -> String {
     host.exec("sh", &["-ec", script]).unwrap()
 }
 
@@ -35,7 +35,7 @@ fn reroute_requests(setup: &Setup) {
 }
 
 /// Reads until the connection ends, with a reset or without.
-fn assert_ends(mut client: Client) {
+pub(super) fn assert_ends(mut client: Client) {
     let end = client.0.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
     assert!(matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset)), "{end:?}");
 }

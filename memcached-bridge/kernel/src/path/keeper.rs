@@ -14,6 +14,7 @@ use super::{InterfaceStatus, KernelPath};
 use crate::connections::Connections;
 use crate::hooks::{Hooks, attach_xdp};
 use crate::machine::{self, Interface};
+use crate::prober::Prober;
 use crate::program::Programs;
 use crate::socket::Diagnostics;
 use crate::{Error, Mode, Settings, crash};
@@ -27,6 +28,7 @@ const FAREWELL: Duration = Duration::from_millis(900);
 pub(super) struct Keeper<'a> {
     path: &'a KernelPath,
     settings: Settings,
+    prober: Prober,
     /// The programs are dropped before the hooks, which hold the number of their filters.
     loaded: Option<(Programs, Hooks)>,
     /// The socket that keeps the links to the TC hooks open during a [`crash`].
@@ -37,10 +39,11 @@ impl<'a> Keeper<'a> {
     pub(super) fn run(
         path: &'a KernelPath,
         settings: Settings,
+        prober: Prober,
         mut addresses: HashSet<Ipv4Addr>,
         wanted: &Receiver<Ipv4Addr>,
     ) -> Result<(), Error> {
-        let mut keeper = Self { path, settings, loaded: None, _links: None };
+        let mut keeper = Self { path, settings, prober, loaded: None, _links: None };
         // Removes the filters that a crash has left.
         drop(Hooks::of_this_kernel());
         let mut diagnostics = Diagnostics::open()?;
@@ -65,7 +68,7 @@ impl<'a> Keeper<'a> {
             thread::sleep(Duration::from_millis(10));
         }
         if let Some(connections) = path.state().connections.take() {
-            connections.end(machine::now());
+            connections.end();
         }
         Ok(())
     }
@@ -147,7 +150,7 @@ impl<'a> Keeper<'a> {
         let hooks = Hooks::of_this_kernel()?;
         let (programs, memory, table) = Programs::load()?;
         let mut state = self.path.state();
-        state.connections = Some(Connections::new(table));
+        state.connections = Some(Connections::new(table, self.prober.clone()));
         memory.offers.begin_generation(state.generation);
         self.path.memory.get_or_init(|| memory);
         Ok((programs, hooks))
