@@ -27,7 +27,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package quick test-without-root test test-one test-all test-pci test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package hdfs-jar quick test-without-root test test-one test-all test-pci test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -51,6 +51,10 @@ install: setup-build ## Build the program for production and install it to PREFI
 package: setup-build ## Build smartswitch.deb for Debian 12: the program as a service.
 	cargo build --release -p smartswitch
 	ops/package/build $(RELEASE)/smartswitch smartswitch.deb
+
+hdfs-jar: ## Build smartswitch-hdfs.jar, with which HDFS clients return to their node after a failure. Needs no Rust.
+	@ops/setup jar
+	ops/hdfs-jar smartswitch-hdfs.jar
 
 quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 	@ops/setup quick

@@ -66,7 +66,7 @@ pub fn client_settings(namenodes: &[SocketAddr]) -> Vec<(String, String)> {
     settings
 }
 
-/// Settings for clients that take the node for an observer, as `docs/hdfs.md` recommends, with shorter periods.
+/// Settings for stock clients that take the node for an observer, and probe for it often.
 pub fn returning_settings(namenodes: &[SocketAddr]) -> Vec<(String, String)> {
     let provider = "org.apache.hadoop.hdfs.server.namenode.ha.ObserverReadProxyProvider";
     let settings = [
@@ -75,6 +75,12 @@ pub fn returning_settings(namenodes: &[SocketAddr]) -> Vec<(String, String)> {
         ("dfs.client.refresh.read-block-locations.ms", "1000"),
     ];
     with(client_settings(namenodes), &settings)
+}
+
+/// Like [`returning_settings`] for one NameNode and then the node, but with the provider of [`Hadoop::build_jar`].
+pub fn jar_settings(addresses: &[SocketAddr; 2]) -> Vec<(String, String)> {
+    let provider = ("dfs.client.failover.proxy.provider.cluster", "smartswitch.hdfs.RackProxyProvider");
+    with(returning_settings(addresses), &[provider, ("smartswitch.node.ids", "n1")])
 }
 
 /// JVMs with their configurations, in a folder. They end with this.
@@ -171,6 +177,12 @@ impl Hadoop {
         run(&mut command, "").unwrap();
     }
 
+    /// Builds the jar for clients, so that JVMs find its proxy provider.
+    pub fn build_jar(&self) {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/hdfs-jar");
+        run(Command::new(script).arg(self.folder.join("web/smartswitch-hdfs.jar")), "").unwrap();
+    }
+
     /// Runs a JVM to its end, with an answer to its questions, and returns what it prints.
     pub fn run(&self, name: &str, configuration: &str, arguments: &[&str]) -> String {
         self.run_in(None, name, configuration, arguments)
@@ -233,7 +245,7 @@ impl Hadoop {
         // Killed JVMs leave files there.
         command.arg(format!("-Djava.io.tmpdir={}", self.folder.display()));
         command.args(&self.flags).arg(format!("-Dserver={name}")).arg("-cp");
-        command.arg(format!("{configuration}:{web}:{}/*", jars.display())).args(arguments);
+        command.arg(format!("{configuration}:{web}:{web}/*:{}/*", jars.display())).args(arguments);
         command
     }
 }
@@ -245,6 +257,11 @@ pub struct Shell {
 }
 
 impl Shell {
+    /// Makes each later command panic if it takes longer than `timeout`.
+    pub fn set_timeout(&self, timeout: Duration) {
+        self.stream.get_ref().set_read_timeout(Some(timeout)).unwrap();
+    }
+
     /// Runs a command of `hdfs dfs`, such as `-ls /`, or of `hadoop/Shell.java`, and returns its output.
     pub fn run(&mut self, command: &str) -> String {
         let (code, output) = self.attempt(command);

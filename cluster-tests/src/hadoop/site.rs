@@ -136,6 +136,10 @@ impl Site {
         self.hadoop.shell(&name, configuration, None, at)
     }
 
+    pub fn node(&mut self) -> &mut Process {
+        self.node.as_mut().unwrap()
+    }
+
     /// Returns the process id of the node.
     pub fn node_id(&self) -> u32 {
         self.node.as_ref().unwrap().id()

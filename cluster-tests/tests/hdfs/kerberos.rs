@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use cluster_tests::hadoop::{
-    BRIDGE, PATIENCE, SERVERS, STANDBY, Site, client_settings, returning_settings, with,
+    BRIDGE, PATIENCE, SERVERS, STANDBY, Site, client_settings, jar_settings, returning_settings, with,
 };
 
 use crate::{MEMORY, content};
@@ -107,7 +107,8 @@ fn long_clients_log_in_with_kerberos() {
 /// A task with a delegation token works with the settings of `docs/hdfs.md`, whether or not its host resolves the node's name.
 fn check_delegation_token(site: &mut Site, security: &[(String, String)]) {
     let namenodes = [SERVERS, BRIDGE].map(|address| SocketAddr::from((address, 8020)));
-    let settings = [returning_settings(&namenodes), security.to_vec()].concat();
+    site.hadoop.build_jar();
+    let settings = [jar_settings(&namenodes), security.to_vec()].concat();
     let token = site.hadoop.folder().join("token").display().to_string();
     site.hadoop.configure("task", "cluster", &settings);
     site.hadoop.run("fetch", "task", &["org.apache.hadoop.hdfs.tools.DelegationTokenFetcher", &token]);

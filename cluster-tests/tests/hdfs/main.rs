@@ -6,6 +6,7 @@ mod faults;
 mod jobs;
 mod kerberos;
 mod locality;
+mod silence;
 mod web;
 
 use std::net::SocketAddr;

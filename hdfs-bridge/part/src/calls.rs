@@ -11,13 +11,16 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use hdfs_bridge::bypass::Bypass;
 use hdfs_bridge::locations::{Bridge, Outcome, Served, without_bridge};
 use hdfs_bridge::message::Malformed;
 use hdfs_bridge::placement::{self, Placement};
 use hdfs_bridge::rpc::{self, Call, Method};
 use node_part::Draining;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Interest, copy_bidirectional,
+};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
@@ -126,6 +129,10 @@ impl Connection {
         while let Some(mut frame) = Frame::begin(from).await? {
             if *draining.borrow() {
                 return std::future::pending().await;
+            }
+            // A client that gave up on a frozen node has repeated its call elsewhere. A late copy could undo its newer writes.
+            if has_closed(from.get_ref()) {
+                break;
             }
             if let Some(call) = rpc::call(frame.content()) {
                 self.is_plain.store(true, Ordering::Relaxed);
@@ -263,6 +270,11 @@ impl Connection {
     fn calls(&self) -> MutexGuard<'_, HashMap<u32, Call>> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether the client has closed its connection, even if some of its bytes are still unread. Makes no system call.
+fn has_closed(client: &OwnedReadHalf) -> bool {
+    matches!(client.ready(Interest::READABLE).now_or_never(), Some(Ok(ready)) if ready.is_read_closed())
 }
 
 /// A frame of which the beginning is read.
