@@ -1,6 +1,6 @@
 //! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch with
 //! and without its cache, in front of two memcached servers; and no middle box at all. Besides: the node's own store beside
-//! memcached's, when there is more data than memory; a pool that three racks share; reads of keys with copies of different
+//! memcached's, when there is more data than memory; a pool that four racks share; reads of keys with copies of different
 //! strength; hot keys that the kernel answers; and the hit ratio with a million keys.
 //!
 //! Load comes over the loopback interface. Middle boxes share one core, everything else the others. Rounds run through
@@ -14,6 +14,7 @@ mod disk;
 mod ground;
 mod hot_tcp;
 mod measure;
+mod paced;
 mod point;
 mod racks;
 mod results;
@@ -65,7 +66,7 @@ enum Part {
     Proxy,
     /// More data than memory, beside extstore.
     Disk,
-    /// A pool that three racks share.
+    /// A million keys by Zipf's law, with sets, through one and four nodes or twemproxies.
     Racks,
     /// Keys with three copies, one of them slow.
     Copies,
@@ -128,6 +129,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let name = match arguments.part {
         Some(Part::HotTcp) => "memcached-hot-tcp",
+        Some(Part::Racks) => "memcached-racks",
         Some(Part::Zipf) => "memcached-zipf",
         _ if arguments.full => "memcached-full",
         _ => "memcached",

@@ -1,163 +1,131 @@
-//! One pool for three racks with a slow spine. The servers are in the first rack. Each rack has a middle box of its own: twemproxy, or a
-//! node.
+//! One pool behind one or four proxies, as if each rack had its own: twemproxies, or nodes that keep their caches coherent.
+//!
+//! The total load is the same in all rows. All processes share the machine's cores, and the links between them have no delay.
 
 use std::error::Error;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use cluster_tests::bench::comparison::{Comparison, Sheet};
-use cluster_tests::bench::twemproxy;
-use cluster_tests::fleet::{Fleet, address};
-use cluster_tests::load::{Closed, Keys, Measured, Order, Target, Transport, prefill};
-use cluster_tests::memcached::TcpClient;
-use cluster_tests::rack::{Host, Process, find_program};
+use cluster_tests::bench::{cpu_time, twemproxy};
+use cluster_tests::fleet::{Fleet, PATIENCE, id};
+use cluster_tests::load::prefill;
+use cluster_tests::loopback::{Service, free_address};
+use cluster_tests::proxied;
+use cluster_tests::rack::find_program;
 
 use crate::Plan;
+use crate::paced::{Clients, KEYS};
 
-/// One node in each rack.
-const NODES: [u64; 3] = [1, 3, 5];
-/// Beside the first node.
-const SERVER: u64 = 2;
-const PORT: u16 = 11_211;
-const KEYS: Keys = Keys { count: 100, value_bytes: 1024 };
-/// Connections of the clients of each rack, with one request each.
-const CONNECTIONS: usize = 8;
-const WRITES: usize = 200;
+const SETS_PERCENT: usize = 5;
+/// Maximum number of nodes with a replica of the directory.
+const VOTERS: u64 = 3;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 enum Kind {
     Twemproxy,
-    SmartSwitch,
+    Node,
 }
 
-const KINDS: [(&str, Kind); 2] = [("three twemproxies", Kind::Twemproxy), ("three nodes", Kind::SmartSwitch)];
-/// Writes come from a rack without the servers. All racks read the hot key, and nobody reads the cold one.
-const SHEET: Sheet<5> = Sheet {
-    title: "One pool for three racks, 100 keys of 1 KB (median, least..greatest)",
-    arm: ("kind", "middle boxes"),
+/// The Zipf exponent, the number of proxies, and their kind.
+type Row = (f64, u64, Kind);
+
+const ROWS: [(&str, Row); 8] = [
+    ("Zipf 1.0, 1 twemproxy", (1.0, 1, Kind::Twemproxy)),
+    ("Zipf 1.0, 1 node", (1.0, 1, Kind::Node)),
+    ("Zipf 1.0, 4 twemproxies", (1.0, 4, Kind::Twemproxy)),
+    ("Zipf 1.0, 4 nodes", (1.0, 4, Kind::Node)),
+    ("Zipf 1.2, 1 twemproxy", (1.2, 1, Kind::Twemproxy)),
+    ("Zipf 1.2, 1 node", (1.2, 1, Kind::Node)),
+    ("Zipf 1.2, 4 twemproxies", (1.2, 4, Kind::Twemproxy)),
+    ("Zipf 1.2, 4 nodes", (1.2, 4, Kind::Node)),
+];
+const SHEET: Sheet<4> = Sheet {
+    title: "One pool for one and four racks: a million keys of 100 bytes, 5 % sets, 50,000 requests a second in all \
+            (median, least..greatest)",
+    arm: ("kind", "load and proxies"),
     figures: [
-        ("reads_per_s", "reads/s", 0),
-        ("p50_us", "p50 in other racks, us", 0),
-        ("spine_bytes_per_read", "spine bytes a read", 1),
-        ("hot_write_us", "write of a hot key, us", 0),
-        ("cold_write_us", "of a cold key, us", 0),
+        ("requests_per_s", "requests/s", 0),
+        ("hit_percent", "hits, % of gets", 1),
+        ("server_gets_percent", "gets at the server, % of gets", 1),
+        ("cpu_us_per_request", "CPU us/request, all proxies", 2),
     ],
 };
 
 pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
-    SHEET.measure(plan.rounds, &KINDS, |kind, _| {
-        // A thread of its own, because the racks move it to another network.
+    SHEET.measure(plan.rounds, &ROWS, |row, round| {
+        // The fleet moves its thread to another network namespace.
         let sample = std::thread::scope(|scope| {
-            scope.spawn(|| sample(kind, plan).map_err(|error| error.to_string())).join()
+            scope.spawn(|| sample(row, round, plan).map_err(|error| error.to_string())).join()
         });
         Ok(sample.map_err(|_| "the measurement panicked")??)
     })
 }
 
-fn start(
-    host: &Host,
-    folder: &std::path::Path,
-    name: &str,
-    program: &str,
-    arguments: &[&str],
-) -> Result<Process, Box<dyn Error>> {
-    let mut command = host.command("setpriv")?;
-    command.args(["--pdeathsig", "KILL", "--"]).arg(find_program(program)?).args(arguments);
-    Ok(Process::start(name, folder, &mut command)?)
-}
-
-fn sample(kind: Kind, plan: &Plan) -> Result<[f64; 5], Box<dyn Error>> {
-    let mut fleet = Fleet::prepare_racks("bench-racks", true)?;
-    let folder = fleet.path("servers");
-    std::fs::create_dir(&folder)?;
-    let server = SocketAddrV4::new(address(SERVER), PORT);
-    let listen = server.ip().to_string();
-    let _server = start(
-        fleet.host(SERVER),
-        &folder,
-        "mc",
-        "memcached",
-        &["-u", "root", "-l", &listen, "-t", "1", "-m", "256"],
-    )?;
-    let at = |node| SocketAddrV4::new(address(node), PORT);
-    let mut boxes = Vec::new();
-    for node in NODES {
-        if kind == Kind::SmartSwitch {
-            fleet.add_sections(
-                node,
-                &format!(
-                    "[proxy]\nthreads = 1\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nhot_threshold = 2\n\
-                     [[pool.server]]\nname = \"mc1\"\naddress = \"{server}\"\n",
-                    at(node)
-                ),
-            );
-            fleet.start(node);
-        } else {
-            let file = folder.join(format!("twemproxy-{node}.yml"));
-            std::fs::write(&file, twemproxy::config(at(node), std::iter::once(server)))?;
-            let (file, name) = (file.display().to_string(), format!("twemproxy-{node}"));
-            boxes.push(start(fleet.host(node), &folder, &name, "nutcracker", &["-c", &file])?);
+fn sample((exponent, count, kind): Row, round: usize, plan: &Plan) -> Result<[f64; 4], Box<dyn Error>> {
+    let founders: Vec<u64> = (1..=count.min(VOTERS)).collect();
+    let mut fleet = Fleet::prepare("bench-racks", &founders);
+    let server = Service::memcached("mc", &fleet.path(""))?;
+    prefill(server.address(), KEYS)?;
+    let addresses = (0..count).map(|_| free_address()).collect::<Result<Vec<_>, _>>()?;
+    let mut twemproxies = Vec::new();
+    for (number, &listen) in (1..).zip(&addresses) {
+        match kind {
+            Kind::Twemproxy => twemproxies.push(start_twemproxy(&fleet, number, listen, &server)?),
+            Kind::Node => start_node(&mut fleet, number, &founders, listen, &server),
         }
     }
-    let fleet = &fleet;
-    fleet.wait("the server and the middle boxes", |_| {
-        let all = NODES.iter().chain([&SERVER]);
-        all.into_iter().all(|node| TcpClient::connect(at(*node)).is_ok()).then_some(())
-    });
-    prefill(server, KEYS)?;
+    let nodes = fleet.running();
+    let of_nodes = nodes.iter().map(|node| fleet.process_id(*node));
+    let processes: Vec<u32> = of_nodes.chain(twemproxies.iter().map(Service::process_id)).collect();
 
-    let read = |length: Duration| -> Result<Vec<Measured>, Box<dyn Error>> {
-        std::thread::scope(|scope| {
-            let clients =
-                NODES.map(|node| scope.spawn(move || fleet.host(node).run(|| load(at(node), length))));
-            let joined = clients.into_iter().map(|client| client.join().map_err(|_| "a client panicked"));
-            joined.map(|measured| Ok(measured??)).collect()
-        })
-    };
-    // Until all nodes know one another, and the keys are hot.
-    read(2 * plan.measure + Duration::from_secs(1))?;
-    let before = fleet.uplinks();
-    let measured = read(3 * plan.measure)?;
-    let spine: u64 =
-        fleet.uplinks().iter().zip(before).map(|(after, before)| after.received - before.received).sum();
-    let replies: u64 = measured.iter().map(|measured| measured.replies).sum();
-    let rate: f64 = measured.iter().map(Measured::rate).sum();
-
-    let (hot_write_us, cold_write_us) = std::thread::scope(|scope| {
-        let readers = scope.spawn(|| read(3 * plan.measure).map(drop).map_err(|error| error.to_string()));
-        let write = |key: &'static str| fleet.host(3).run(|| write(at(3), key));
-        let writes = (write("hot")?, write("cold")?);
-        readers.join().map_err(|_| "a reader panicked")??;
-        Ok::<_, Box<dyn Error>>(writes)
-    })?;
-    let p50_us = f64::midpoint(measured[1].latency_us(0.5), measured[2].latency_us(0.5));
-    Ok([rate, p50_us, spine as f64 / replies as f64, hot_write_us, cold_write_us])
-}
-
-fn load(at: SocketAddrV4, length: Duration) -> std::io::Result<Measured> {
-    let order = Order::zipf(KEYS, 0.99, 1);
-    let target = Target { transport: Transport::Tcp, addresses: vec![at], sockets: CONNECTIONS };
-    let mut load = Closed::open(&target, &order, CONNECTIONS)?;
-    let measured = load.run(length)?;
-    load.finish()?;
-    Ok(measured)
-}
-
-/// The median time of a write in microseconds: of keys that are read all the time, or of others.
-fn write(at: SocketAddrV4, kind: &str) -> std::io::Result<f64> {
-    let mut client = TcpClient::connect(at)?;
-    let mut took = Vec::with_capacity(WRITES);
-    for number in 0..WRITES {
-        // The hottest keys, with the values that they have.
-        let index = number % 4;
-        let key = if kind == "hot" { KEYS.key(index) } else { format!("cold-{number}") };
-        let value = String::from_utf8_lossy(&KEYS.value(index)).into_owned();
-        let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
-        let begun = Instant::now();
-        client.ask(request.as_bytes(), |reply| reply.ends_with(b"\r\n"))?;
-        took.push(begun.elapsed());
-        std::thread::sleep(Duration::from_millis(5));
+    let mut clients = Clients::open(&addresses, exponent, SETS_PERCENT, round as u64)?;
+    // A node caches only once it knows the other members of the pool.
+    let deadline = Instant::now() + PATIENCE;
+    while let Some(node) = nodes.iter().find(|node| fleet.metric(**node, "hits") == 0.0) {
+        if Instant::now() > deadline {
+            return Err(format!("node {} caches nothing", id(*node)).into());
+        }
+        clients.run(plan.warm_up)?;
     }
-    took.sort_unstable();
-    Ok(took[took.len() / 2].as_secs_f64() * 1e6)
+    clients.run(12 * plan.warm_up)?;
+
+    let counters = || -> Result<_, Box<dyn Error>> {
+        let cpu: Option<Duration> = processes.iter().copied().map(cpu_time::of).sum();
+        let hits: f64 = nodes.iter().map(|node| fleet.metric(*node, "hits")).sum();
+        Ok([hits, server.stat("cmd_get")?.unwrap_or(0) as f64, cpu.ok_or("a proxy has ended")?.as_secs_f64()])
+    };
+    let (before, began) = (counters()?, Instant::now());
+    let (requests, gets) = clients.run(4 * plan.measure)?;
+    let (elapsed, after) = (began.elapsed(), counters()?);
+    let [hits, server_gets, cpu_s] = std::array::from_fn(|index| after[index] - before[index]);
+    let (requests, gets) = (f64::from(requests), f64::from(gets));
+    Ok([
+        requests / elapsed.as_secs_f64(),
+        100.0 * hits / gets,
+        100.0 * server_gets / gets,
+        cpu_s * 1e6 / requests,
+    ])
+}
+
+fn start_node(fleet: &mut Fleet, node: u64, founders: &[u64], listen: SocketAddrV4, server: &Service) {
+    if !founders.contains(&node) {
+        fleet.configure(node, founders, "");
+    }
+    let pool = proxied::pool("web", &format!("listen = \"{listen}\""), "mc", [server.address()].into_iter());
+    fleet.add_sections(node, &format!("[proxy]\nthreads = 1\nkernel_path = \"never\"\n{pool}"));
+    fleet.start(node);
+}
+
+fn start_twemproxy(
+    fleet: &Fleet,
+    number: u64,
+    listen: SocketAddrV4,
+    server: &Service,
+) -> Result<Service, Box<dyn Error>> {
+    let name = format!("twemproxy-{number}");
+    let file = fleet.path(&format!("{name}.yml")).display().to_string();
+    std::fs::write(&file, twemproxy::config(listen, [server.address()]))?;
+    let arguments = ["-c", &file, "--stats-port", &free_address()?.port().to_string()];
+    Ok(Service::start(&name, &fleet.path(""), listen, &find_program("nutcracker")?, &arguments)?)
 }
