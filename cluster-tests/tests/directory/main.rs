@@ -4,6 +4,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `beginning` | members with new disks: new members, and members that lost theirs |
+//! | `links` | nodes that reach a follower, but not the leader |
 //! | `load` | clients that write and read, and record what they saw |
 //! | `spread` | a directory that divides itself, and spreads over its nodes; backups of it |
 //! | `upgrade` | the data of an earlier release under this one |
@@ -12,6 +13,7 @@
 #[path = "../../../naming/directory/server/tests/cluster/archive.rs"]
 mod archive;
 mod beginning;
+mod links;
 mod load;
 mod spread;
 mod upgrade;

@@ -44,9 +44,10 @@ const RESTORE_EXAMPLES: &str = "\
 Restoring begins a new directory with one node, in a place for its data that has none yet:
   smartswitch directory restore /backup/monday --config node.toml
   smartswitch run --config node.toml
-  smartswitch directory add-node 2             and so on, with nodes whose data is empty
+  smartswitch directory add-node 2             and so on, with nodes that have no folder `directory`
 
-Members of the directory that was backed up must not go on: stop them, and empty their data.";
+Members of the directory that was backed up must not go on: stop them, and delete the folder `directory`
+in their data folders. Keep the rest: `pki` may hold the only copy of the CA's key.";
 
 /// Options of `directory`.
 #[derive(Debug, Args)]

@@ -97,7 +97,8 @@ pub enum Refused {
     Founder { node: NodeId, by: NodeId },
     #[error(
         "node {by} is about to found a directory with another store of node {node}: {REMEDY}. Only if no other machine has this \
-         id and no founder has a shard yet, empty the directory's data on all founders instead, and start them again"
+         id and no founder has a shard yet, delete only `directory` in the data folders of all founders instead, and \
+         start them again"
     )]
     Founding { node: NodeId, by: NodeId },
 }
@@ -326,8 +327,8 @@ impl Beginning {
         if !self.written.is_empty() && (self.differs || self.answers.values().any(contradicts)) {
             let changed = if self.differs { ", whatever its configuration says by now" } else { "" };
             text += &format!(
-                "; its disk says that the founders are {}{changed}: to begin with others, empty the directory's data on all of \
-                 them",
+                "; its disk says that the founders are {}{changed}: to begin with others, delete only `directory` in the \
+                 data folders of all of them",
                 list(self.written.keys().copied())
             );
         }

@@ -9,6 +9,8 @@ naming_directory_transport::atomic_counters! {
     requests_refused,
     /// Requests dropped because they had waited too long in the queue.
     requests_expired,
+    /// Commands forwarded to the leader because it did not answer their client.
+    requests_forwarded,
     /// Messages dropped because the server was overloaded.
     messages_dropped,
     /// Malformed messages.

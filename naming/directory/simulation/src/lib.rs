@@ -16,6 +16,7 @@
 //! | `invariants` | checks at every step |
 //! | [`broken`] | rules that can be broken on purpose |
 //! | [`overload`] | a run of its own: a fleet of real clients overloads a member |
+//! | [`partition`] | a run of its own: real clients reach only some of the members |
 
 mod balancer;
 pub mod broken;
@@ -27,6 +28,7 @@ mod invariants;
 mod many;
 mod network;
 pub mod overload;
+pub mod partition;
 pub mod world;
 
 pub use broken::Broken;

@@ -24,8 +24,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The lease and the timeout of a request, as in the product.
-const LEASE: Duration = Duration::from_secs(10);
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LEASE: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for the member's queue, as in the product.
 const QUEUE: usize = 1 << 14;
 /// The member's CPU time for a request, normally and while it is starved.

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`wire`] | requests and responses |
+//! | [`forward`] | the path of a command whose client cannot reach the leader |
 //! | [`quic`] | a [`Transport`] over QUIC, for nodes |
 //! | `memory` | a [`Transport`] within one process, for tests |
 //! | `stream` | [`Stream`]: carries snapshots between servers |
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use naming::NodeId;
 use prost::bytes::Bytes;
 
+pub mod forward;
 mod memory;
 pub mod quic;
 mod stream;

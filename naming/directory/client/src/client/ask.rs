@@ -32,7 +32,7 @@ pub(crate) enum Role {
 /// The result of one try.
 enum Attempt {
     Answered(response::Body),
-    /// The server did nothing, and redirected the request to this one.
+    /// The server redirected the request to this leader.
     Elsewhere(NodeId),
     /// Try again after a pause. `taken`: the server may have executed the request.
     Later {
@@ -61,6 +61,10 @@ struct Exchange<'a> {
     deadline: Instant,
     /// The number of tries that were not refused. Each of them may be executed.
     unrefused: usize,
+    /// Selects the next member. Clients on different nodes start with different members.
+    turn: usize,
+    /// The node that did not answer the latest try.
+    suspected: Option<NodeId>,
     /// The last failure.
     last: String,
 }
@@ -78,8 +82,18 @@ impl Client {
         let deadline = began + waited;
         let mut shard = self.shard(target, deadline).await?;
         let (call, tries, last) = (self.0.calls.open(), Tries::default(), "no answer".to_owned());
-        let mut exchange =
-            Exchange { client: self, shard: shard.id, call, tries, began, deadline, unrefused: 0, last };
+        let mut exchange = Exchange {
+            client: self,
+            shard: shard.id,
+            call,
+            tries,
+            began,
+            deadline,
+            unrefused: 0,
+            turn: self.0.id.get() as usize,
+            suspected: None,
+            last,
+        };
         for attempt in 0.. {
             let node = exchange.choose(&shard, whom, attempt);
             let sent = node.and_then(|node| Some((node, exchange.send(node, body())?)));
@@ -170,12 +184,13 @@ impl Client {
         let left = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
         call.expect(node);
-        self.transmit(node, &Request { id: call.id, shard: shard.0, timeout_ms, body: Some(body) })
+        let silent = call.silent.iter().map(|node| node.get()).collect();
+        self.transmit(node, &Request { id: call.id, shard: shard.0, timeout_ms, silent, body: Some(body) })
     }
 
     /// Sends a request that has no answer.
     pub(crate) fn tell(&self, node: NodeId, shard: ShardId, body: request::Body) {
-        self.transmit(node, &Request { id: 0, shard: shard.0, timeout_ms: 0, body: Some(body) });
+        self.transmit(node, &Request { shard: shard.0, body: Some(body), ..Request::default() });
     }
 
     fn transmit(&self, node: NodeId, request: &Request) -> bool {
@@ -186,15 +201,20 @@ impl Client {
 impl Exchange<'_> {
     /// Selects the node to ask: the leader if it is needed and known, this node if any replica will do, then
     /// the members in turn. Skips nodes whose answer to an earlier try may still come.
-    fn choose(&self, shard: &Shard, whom: Role, attempt: usize) -> Option<NodeId> {
+    fn choose(&mut self, shard: &Shard, whom: Role, attempt: usize) -> Option<NodeId> {
         let (own, members, now) = (self.client.0.id, &shard.members, Instant::now());
+        let suspected = self.suspected.take();
         let first = match whom {
-            Role::Leader => shard.leader,
+            // Other nodes keep naming a leader that only this node cannot reach. The followers must get their turn.
+            Role::Leader => shard.leader.filter(|leader| Some(*leader) != suspected),
             Role::Any => Some(own).filter(|_| attempt == 0 && members.contains(&own)),
         };
-        // Clients on different nodes start with different members.
-        let offset = (own.get() as usize).wrapping_add(attempt) % members.len().max(1);
-        let in_turn = members.iter().cycle().skip(offset).take(members.len()).copied();
+        // Only this rotation advances the turn, so that tries at the leader make it skip no member.
+        let in_turn = (0..members.len()).map(|_| {
+            let place = self.turn % members.len();
+            self.turn = place + 1;
+            members[place]
+        });
         first.into_iter().chain(in_turn).find(|node| self.tries.is_due(*node, now))
     }
 
@@ -218,7 +238,8 @@ impl Exchange<'_> {
                     latency.into_iter().for_each(|latency| self.client.pacing().record(node, latency));
                     return Some(Answer { shard: self.shard, node, body, repeated: self.unrefused > 1 });
                 }
-                Attempt::Elsewhere(leader) => (None, false, Some(leader)),
+                // A follower has forwarded the command if its leader was silent.
+                Attempt::Elsewhere(leader) => (None, self.call.silent.contains(&leader), Some(leader)),
                 Attempt::Later { text, taken } => (Some(text), taken, None),
             };
             self.unrefused = self.unrefused.saturating_sub(usize::from(!taken));
@@ -242,8 +263,10 @@ impl Exchange<'_> {
         Instant::now() + self.client.backoff(self.began)
     }
 
-    /// Notes that a node may be down. Another node knows the new leader.
+    /// Notes that a node may be down or cut off. Another node knows the new leader, or reaches the current one.
     fn suspect(&mut self, node: NodeId) {
+        self.suspected = Some(node);
+        self.call.silent.insert(node);
         self.last = format!("node {node}: no answer");
         self.client.shards().set_leader(self.shard, None);
         self.client.refresh_in_background();

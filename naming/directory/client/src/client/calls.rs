@@ -26,6 +26,8 @@ pub(crate) struct Calls {
 /// An open request, and the channel of its responses. Dropping the call ends the request.
 pub(crate) struct Call<'a> {
     pub(crate) id: u64,
+    /// The servers that did not answer a try in time. Further tries name them, so that followers forward a command.
+    pub(super) silent: BTreeSet<NodeId>,
     answers: mpsc::Receiver<(NodeId, Body)>,
     calls: &'a Calls,
 }
@@ -41,7 +43,7 @@ impl Calls {
     pub(crate) fn open(&self) -> Call<'_> {
         let (id, (sink, answers)) = (self.number(), mpsc::channel(STREAM_LEN));
         self.sinks().insert(id, Sink { asked: BTreeSet::new(), answers: sink });
-        Call { id, answers, calls: self }
+        Call { id, silent: BTreeSet::new(), answers, calls: self }
     }
 
     /// Takes a response. Returns whether an open request has asked this server.

@@ -128,7 +128,10 @@ pub(crate) fn proper(request: &Request) -> Option<Body> {
             let data = SnapshotWriter::new(&empty).nth(fetch.number as usize)?.into();
             Body::Chunk(wire::Chunk { data })
         }
-        request::Body::Unwatch(_) | request::Body::Release(_) => return None,
+        request::Body::Unwatch(_)
+        | request::Body::Release(_)
+        | request::Body::ForwardedCommand(_)
+        | request::Body::ForwardedReply(_) => return None,
         _ => Body::Done(wire::Done {}),
     })
 }

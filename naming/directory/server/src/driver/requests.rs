@@ -1,6 +1,6 @@
 //! Requests of clients.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
 use naming::NodeId;
@@ -9,8 +9,11 @@ use naming_directory::proto::Command;
 use naming_directory::proto::command::Action;
 use naming_directory::replica::{Replica, RequestId};
 use naming_directory::{ShardId, proto};
+use naming_directory_transport::Channel;
+use naming_directory_transport::forward::{self, Route};
 use naming_directory_transport::wire::member_change::Kind;
 use naming_directory_transport::wire::{self, Failure, FailureKind, Freshness, Request, request, response};
+use prost::Message;
 
 use super::{Driver, queries};
 use crate::counters::count;
@@ -26,23 +29,31 @@ struct Pending {
     shard: ShardId,
     /// A query that is answered once the read is confirmed.
     query: Option<request::Body>,
+    /// The last follower that forwarded the command. It passes the reply on.
+    forwarder: Option<NodeId>,
+    /// Whether the first try came from the client itself. Only then does the reply go directly to the client.
+    is_direct: bool,
 }
 
 /// All requests without an answer yet.
 #[derive(Default)]
 pub(super) struct Requests {
     all: HashMap<u64, Pending>,
-    /// The sending node and the request id of each pending request, to recognize retries.
-    open: HashSet<(NodeId, u64)>,
+    /// The keys of `all` by client and request id, to recognize retries.
+    open: HashMap<(NodeId, u64), u64>,
     next: u64,
 }
 
 impl Requests {
     fn insert(&mut self, pending: Pending) -> u64 {
         self.next += 1;
-        self.open.insert((pending.from, pending.id));
+        self.open.insert((pending.from, pending.id), self.next);
         self.all.insert(self.next, pending);
         self.next
+    }
+
+    fn find(&mut self, client: NodeId, id: u64) -> Option<&mut Pending> {
+        self.all.get_mut(self.open.get(&(client, id))?)
     }
 
     fn remove(&mut self, request: u64) -> Option<Pending> {
@@ -52,6 +63,31 @@ impl Requests {
 
 impl Driver {
     pub(super) fn request(&mut self, from: NodeId, request: Request) {
+        let group = self.replicas.get(&ShardId(request.shard)).map(Replica::group);
+        match forward::route(group, from, request) {
+            Route::Direct(request) => self.serve(from, request),
+            Route::ToLeader { leader, forwarded, request } => {
+                count(&self.shared.counters.requests_forwarded);
+                self.shared.send(leader, Channel::Request, forwarded.encode_to_vec().into());
+                self.serve(from, request);
+            }
+            Route::FromFollower { client, request } => {
+                let id = request.id;
+                let is_retry = self.requests.find(client, id).is_some();
+                self.serve(client, request);
+                if let Some(pending) = self.requests.find(client, id) {
+                    pending.forwarder = Some(from);
+                    pending.is_direct &= is_retry;
+                }
+            }
+            Route::ToClient { client, response } => {
+                self.shared.send(client, Channel::Response, response.encode_to_vec().into());
+            }
+            Route::Refused => count(&self.shared.counters.messages_refused),
+        }
+    }
+
+    fn serve(&mut self, from: NodeId, request: Request) {
         let (id, shard) = (request.id, ShardId(request.shard));
         count(&self.shared.counters.requests);
         match request.body {
@@ -74,7 +110,7 @@ impl Driver {
                 self.snapshots.submit(Job::Release(FetchId { to: from, shard, snapshot: release.snapshot }));
             }
             // This is a retry of a request that is still pending. That request's answer serves both, so nothing is proposed twice.
-            Some(_) if self.requests.open.contains(&(from, id)) => {}
+            Some(_) if self.requests.open.contains_key(&(from, id)) => {}
             Some(body) => self.request_of_shard(from, id, shard, body),
             None => {
                 let text = "unknown request: upgrade this node";
@@ -93,7 +129,7 @@ impl Driver {
             count(&self.shared.counters.requests_refused);
             return self.refuse(from, id, Failure::new(FailureKind::Busy, "too many open requests"));
         }
-        let pending = |query| Pending { from, id, shard, query };
+        let pending = |query| Pending { from, id, shard, query, forwarder: None, is_direct: true };
         self.dirty.insert(shard);
         let done = match body {
             request::Body::Command(command)
@@ -134,7 +170,9 @@ impl Driver {
             | request::Body::Unwatch(_)
             | request::Body::Retire(_)
             | request::Body::Fetch(_)
-            | request::Body::Release(_) => Ok(()),
+            | request::Body::Release(_)
+            | request::Body::ForwardedCommand(_)
+            | request::Body::ForwardedReply(_) => Ok(()),
         };
         match done {
             Ok(()) => self.shared.respond(from, id, response::Body::Done(wire::Done {})),
@@ -179,8 +217,16 @@ impl Driver {
     }
 
     pub(super) fn reply(&mut self, request: u64, reply: proto::Reply) {
-        if let Some(pending) = self.requests.remove(request) {
-            self.shared.respond(pending.from, pending.id, response::Body::Reply(reply));
+        let Some(Pending { from, id, shard, forwarder, is_direct, .. }) = self.requests.remove(request)
+        else {
+            return;
+        };
+        if let Some(forwarder) = forwarder {
+            let forwarded = forward::reply(shard, from, id, reply.clone());
+            self.shared.send(forwarder, Channel::Request, forwarded.encode_to_vec().into());
+        }
+        if is_direct {
+            self.shared.respond(from, id, response::Body::Reply(reply));
         }
     }
 

@@ -95,8 +95,8 @@ impl Driver {
         self.notify(.., |of| of == shard, false);
     }
 
-    /// Sends a message to all watchers at regular intervals, even without changes. Skips shards without a
-    /// leader.
+    /// Sends a message to all watchers at regular intervals, even without changes. Skips replicas that hear
+    /// no leader, so that their watchers move to another server.
     pub(super) fn report_progress(&mut self, now: Instant) {
         if now < self.watches.next_progress {
             return;
@@ -105,7 +105,7 @@ impl Driver {
         let led: BTreeSet<ShardId> = self
             .replicas
             .iter()
-            .filter(|(_, replica)| replica.group().leader().is_some())
+            .filter(|(_, replica)| replica.group().hears_leader())
             .map(|(shard, _)| *shard)
             .collect();
         self.notify(.., |shard| led.contains(&shard), true);

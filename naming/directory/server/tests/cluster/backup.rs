@@ -234,8 +234,10 @@ async fn a_snapshot_that_is_asked_for_again_is_the_same_one() {
     assert_eq!(begun(), 1);
     // What the client sends, many times over: tries that are served late.
     let body = request::Body::Snapshot(wire::Snapshot { name: Bytes::new(), snapshot: 9 });
-    let request =
-        |id| Request { id, shard: ShardId::FIRST.0, timeout_ms: 0, body: Some(body.clone()) }.encode_to_vec();
+    let request = |id| {
+        Request { id, shard: ShardId::FIRST.0, timeout_ms: 0, silent: Vec::new(), body: Some(body.clone()) }
+            .encode_to_vec()
+    };
     let answers: [_; 32] = raw::ask(&cluster, std::array::from_fn(|id| request(id as u64 + 1)));
     assert!(answers.iter().all(|body| matches!(body, response::Body::SnapshotBegun(_))));
     assert_eq!(begun(), 2);

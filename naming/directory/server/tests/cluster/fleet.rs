@@ -15,7 +15,8 @@ use prost::Message;
 use crate::support::{Cluster, copy, name, node, publish, until};
 
 fn send(cluster: &Cluster, from: u64, to: u64, id: u64, body: request::Body) {
-    let request = Request { id, shard: ShardId::FIRST.0, timeout_ms: 60_000, body: Some(body) };
+    let request =
+        Request { id, shard: ShardId::FIRST.0, timeout_ms: 60_000, silent: Vec::new(), body: Some(body) };
     cluster.server(to).receive(node(from), Channel::Request, request.encode_to_vec().into());
 }
 

@@ -10,6 +10,7 @@ mod cache;
 mod failures;
 mod fleet;
 mod format;
+mod forwarding;
 mod panics;
 mod releases;
 mod service;

@@ -26,9 +26,12 @@ async fn fields_that_are_not_known_are_passed_over() {
     let action = [&[0xd2, 0x01, asked.len() as u8], &asked[..]].concat();
     let command = [action, unknown(b"later")].concat();
     let body = [&[0x82, 0x01, command.len() as u8], &command[..]].concat();
-    let request =
-        [Request { id: 7, shard: 1, timeout_ms: 0, body: None }.encode_to_vec(), body, unknown(b"later")]
-            .concat();
+    let request = [
+        Request { id: 7, shard: 1, timeout_ms: 0, silent: Vec::new(), body: None }.encode_to_vec(),
+        body,
+        unknown(b"later"),
+    ]
+    .concat();
     let [answer] = raw::ask(&cluster, [request]);
     assert!(
         matches!(&answer, Body::Reply(reply) if matches!(reply.outcome, Some(Outcome::Withdrawn(_)))),
@@ -44,8 +47,10 @@ async fn a_request_or_a_command_that_is_not_known_is_refused_and_the_leader_goes
     publish(&client, "/a").await.unwrap();
     let field = unknown(b"\x08\x01");
     let command = [&[0x82, 0x01, field.len() as u8], &field[..]].concat();
-    let request =
-        |body| [Request { id: 7, shard: 1, timeout_ms: 0, body: None }.encode_to_vec(), body].concat();
+    let request = |body| {
+        [Request { id: 7, shard: 1, timeout_ms: 0, silent: Vec::new(), body: None }.encode_to_vec(), body]
+            .concat()
+    };
     for answer in raw::ask(&cluster, [request(field), request(command)]) {
         let Body::Failure(failure) = answer else { panic!("{answer:?}") };
         assert_eq!(failure.kind(), FailureKind::Unsupported);
@@ -64,7 +69,13 @@ async fn a_replica_that_is_too_old_for_its_shard_stops_and_says_so_and_others_go
     // What the first release that knows the next version proposes once all of its replicas should.
     let raise = Action::RaiseVersion(RaiseVersion { version: VERSION + 1 });
     let command = Command { action: Some(raise), ..Default::default() };
-    let request = Request { id: 7, shard: 1, timeout_ms: 0, body: Some(request::Body::Command(command)) };
+    let request = Request {
+        id: 7,
+        shard: 1,
+        timeout_ms: 0,
+        silent: Vec::new(),
+        body: Some(request::Body::Command(command)),
+    };
     let [answer] = raw::ask(&cluster, [request.encode_to_vec()]);
     // Whether it was done: other replicas may know it.
     assert!(

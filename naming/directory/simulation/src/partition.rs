@@ -1,0 +1,283 @@
+//! Partial partitions: each node reaches only some members, and must keep its registration.
+//!
+//! The nodes run the real [`Client`] on a paused clock. Three of them also have a real [`Replica`], and route requests as
+//! the product does. In each period, one follower loses its link to the leader. Every node without a replica keeps its link
+//! to only one of the two other members. Links break in one or both directions, and messages get lost, repeated and delayed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use naming::{Location, NodeId, Rack};
+use naming_directory::catalog::{Catalog, NameRange};
+use naming_directory::group::{Config, Incoming};
+use naming_directory::log::{Base, Log, Members};
+use naming_directory::replica::{Replica, RequestId};
+use naming_directory::{Bytes, Position, ShardId};
+use naming_directory_client::client::Liveness;
+use naming_directory_client::{Client, Settings};
+use naming_directory_transport::forward::{self, Route};
+use naming_directory_transport::wire::{self, Failure, FailureKind, Request, Response, request, response};
+use naming_directory_transport::{Channel, Receive, Transport};
+use prost::Message;
+use test_kit::random::Random;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::network::Network;
+use crate::overload::{LEASE, TIMEOUT};
+
+/// The number of nodes.
+const NODES: u64 = 8;
+/// The number of nodes with a replica.
+const MEMBERS: u64 = 3;
+/// The duration of a tick.
+const TICK: Duration = Duration::from_millis(50);
+/// The duration of a partition, which is two leases.
+const PERIOD_TICKS: u32 = 400;
+/// The number of periods in a run. The first one has no partition.
+const PERIODS: u32 = 5;
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+#[derive(Clone)]
+struct Packet {
+    from: NodeId,
+    to: NodeId,
+    channel: Channel,
+    message: Bytes,
+}
+
+enum Event {
+    Sent(Packet),
+    Arrived(Packet),
+    /// A node believes that its lease lasts until this time.
+    Extended(NodeId, Instant),
+}
+
+/// The transport of a node.
+struct Port(NodeId, UnboundedSender<Event>);
+
+impl Transport for Port {
+    fn send(&self, to: NodeId, channel: Channel, message: Bytes) -> bool {
+        self.1.send(Event::Sent(Packet { from: self.0, to, channel, message })).is_ok()
+    }
+}
+
+/// A server whose disk takes no time.
+struct Member {
+    port: Port,
+    replica: Replica,
+    began: Instant,
+    /// The client, the request id and the forwarder of each proposal. The index is its `RequestId`.
+    proposals: Vec<(NodeId, u64, Option<NodeId>)>,
+}
+
+impl Member {
+    fn open(port: Port, seed: u64) -> Outcome<Self> {
+        let log = Log::begin(Base { position: Position::FIRST, members: Members::of_voters(nodes(MEMBERS)) });
+        let state = Catalog::new(NameRange::all(), Position::FIRST, 0);
+        let replica = Replica::open(Config::new(port.0, seed), log, state)?;
+        Ok(Self { port, replica, began: Instant::now(), proposals: Vec::new() })
+    }
+
+    fn request(&mut self, from: NodeId, request: Request) {
+        match forward::route(Some(self.replica.group()), from, request) {
+            Route::Direct(request) => self.serve(from, request, None),
+            Route::ToLeader { leader, forwarded, request } => {
+                self.send(leader, Channel::Request, &forwarded);
+                self.serve(from, request, None);
+            }
+            Route::FromFollower { client, request } => self.serve(client, request, Some(from)),
+            Route::ToClient { client, response } => self.send(client, Channel::Response, &response),
+            Route::Refused => {}
+        }
+    }
+
+    fn serve(&mut self, client: NodeId, Request { id, body, .. }: Request, forwarder: Option<NodeId>) {
+        let leader = self.replica.group().leader().map_or(0, NodeId::get);
+        let body = if let Some(request::Body::Command(command)) = body {
+            let proposal = RequestId(self.proposals.len() as u64);
+            self.proposals.push((client, id, forwarder));
+            let Err(error) = self.replica.propose(proposal, command, self.began.elapsed()) else { return };
+            response::Body::Failure(Failure { leader, ..Failure::new(FailureKind::NotLeader, error) })
+        } else {
+            let voters = (1..=MEMBERS).collect();
+            let shards = vec![wire::Shard { shard: ShardId::FIRST.0, leader, voters, ..Default::default() }];
+            response::Body::Description(wire::Description { shards, ..Default::default() })
+        };
+        self.send(client, Channel::Response, &Response { id, body: Some(body) });
+    }
+
+    /// Polls the replica until it has no more output.
+    fn settle(&mut self) -> Outcome {
+        loop {
+            let output = self.replica.poll()?;
+            if output.is_empty() {
+                return Ok(());
+            }
+            let promised = output.persist.map(|records| self.replica.persisted(records)).unwrap_or_default();
+            for message in output.send.into_iter().chain(promised) {
+                self.port.send(message.to, Channel::Raft, message.bytes.into());
+            }
+            for (proposal, reply) in output.replies {
+                let (client, id, forwarder) = self.proposals[proposal.0 as usize];
+                if let Some(forwarder) = forwarder {
+                    self.send(
+                        forwarder,
+                        Channel::Request,
+                        &forward::reply(ShardId::FIRST, client, id, reply),
+                    );
+                } else {
+                    let body = Some(response::Body::Reply(reply));
+                    self.send(client, Channel::Response, &Response { id, body });
+                }
+            }
+        }
+    }
+
+    fn send(&self, to: NodeId, channel: Channel, message: &impl Message) {
+        self.port.send(to, channel, message.encode_to_vec().into());
+    }
+}
+
+struct World {
+    random: Random,
+    network: Network,
+    events: UnboundedSender<Event>,
+    members: BTreeMap<NodeId, Member>,
+    clients: BTreeMap<NodeId, Client>,
+    /// The end of each node's lease by its own clock.
+    leases: BTreeMap<NodeId, Instant>,
+    forwards: bool,
+}
+
+impl World {
+    fn start(&mut self, node: NodeId) -> Outcome {
+        let (seed, events) = (self.random.next(), self.events.clone());
+        if node.get() <= MEMBERS {
+            self.members.insert(node, Member::open(Port(node, events.clone()), seed)?);
+        }
+        let settings = Settings { timeout: TIMEOUT, seed, ..Settings::new(nodes(MEMBERS)) };
+        let client = Client::new(node, Arc::new(Port(node, events.clone())), settings);
+        self.clients.insert(node, client.clone());
+        let location = Location { node, rack: Rack::default(), addresses: Vec::new() };
+        let extended = move |lease: &Liveness| drop(events.send(Event::Extended(node, lease.until())));
+        tokio::spawn(async move { client.stay_registered(&location, 1, LEASE, drop, extended).await });
+        Ok(())
+    }
+
+    fn handle(&mut self, event: Event) -> Outcome {
+        match event {
+            Event::Sent(packet) => {
+                for micros in self.network.pass(packet.from, packet.to, &mut self.random) {
+                    let (events, packet) = (self.events.clone(), packet.clone());
+                    tokio::spawn(async move {
+                        sleep(Duration::from_micros(micros)).await;
+                        drop(events.send(Event::Arrived(packet)));
+                    });
+                }
+            }
+            Event::Arrived(Packet { from, to, channel: Channel::Response, message }) => {
+                self.clients[&to].receive(from, Channel::Response, message);
+            }
+            Event::Arrived(Packet { from, to, channel, message }) => {
+                let member = self.members.get_mut(&to).ok_or("a node without a replica got a request")?;
+                if channel == Channel::Raft {
+                    member.replica.step(Incoming::decode(&message)?)?;
+                } else {
+                    let mut request = Request::decode(message)?;
+                    if !self.forwards {
+                        request.silent.clear();
+                    }
+                    member.request(from, request);
+                }
+                member.settle()?;
+            }
+            Event::Extended(node, until) => _ = self.leases.insert(node, until),
+        }
+        Ok(())
+    }
+
+    fn leader(&self) -> Option<&Member> {
+        self.members.values().find(|member| member.replica.group().term_led().is_some())
+    }
+
+    /// Replaces the partition with a new one.
+    fn partition(&mut self) {
+        self.network.heal_links();
+        let Some(leader) = self.leader().map(|leader| leader.port.0) else { return };
+        let mut followers: Vec<NodeId> = nodes(MEMBERS).filter(|member| *member != leader).collect();
+        let stranded = followers.swap_remove(self.random.below(followers.len()));
+        self.cut(stranded, leader);
+        for node in nodes(NODES).skip(self.members.len()) {
+            let unreachable = if self.random.one_in(4) { followers[0] } else { leader };
+            self.cut(node, unreachable);
+            self.cut(node, stranded);
+        }
+    }
+
+    fn cut(&mut self, one: NodeId, other: NodeId) {
+        let directions = self.random.below(3);
+        if directions != 1 {
+            self.network.cut(one, other);
+        }
+        if directions != 2 {
+            self.network.cut(other, one);
+        }
+    }
+
+    /// Returns the nodes whose lease has ended by their own clock. Fails if the directory has dropped any other node.
+    fn lapsed(&self) -> Outcome<Vec<NodeId>> {
+        let holds = |node: &NodeId| self.leases.get(node).is_some_and(|until| *until > Instant::now());
+        let (holding, lapsed): (Vec<_>, Vec<_>) = nodes(NODES).partition(holds);
+        let states = self.members.values().map(|member| member.replica.state());
+        let newest = states.max_by_key(|state| state.position().index).ok_or("there is no member")?;
+        match holding.iter().find(|node| newest.live_nodes().all(|live| live.location.node != **node)) {
+            Some(node) => {
+                Err(format!("the directory dropped node {node} before the end of its lease").into())
+            }
+            None => Ok(lapsed),
+        }
+    }
+}
+
+fn nodes(count: u64) -> impl Iterator<Item = NodeId> {
+    (1..=count).filter_map(NodeId::new)
+}
+
+/// Runs the partitions of a seed, and returns the nodes that were without a lease at some time. Without `forwards`,
+/// followers only redirect.
+///
+/// # Errors
+/// If a replica fails, or if the directory ends a lease before its holder does.
+pub fn run(seed: u64, forwards: bool) -> Outcome<BTreeSet<NodeId>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    runtime.block_on(play(seed, forwards))
+}
+
+async fn play(seed: u64, forwards: bool) -> Outcome<BTreeSet<NodeId>> {
+    let (events, mut queue) = unbounded_channel();
+    let (network, members, clients, leases) = Default::default();
+    let mut world = World { random: Random::new(seed), network, events, members, clients, leases, forwards };
+    world.network.set_weather(10, 10, 10);
+    nodes(NODES).try_for_each(|node| world.start(node))?;
+    let (began, mut lapsed) = (Instant::now(), BTreeSet::new());
+    for tick in 1..PERIODS * PERIOD_TICKS {
+        while let Ok(Some(event)) = timeout_at(began + TICK * tick, queue.recv()).await {
+            world.handle(event)?;
+        }
+        for member in world.members.values_mut() {
+            member.replica.tick(member.began.elapsed());
+            member.settle()?;
+        }
+        if tick.is_multiple_of(PERIOD_TICKS) {
+            world.partition();
+        }
+        if tick >= PERIOD_TICKS {
+            lapsed.extend(world.lapsed()?);
+        }
+    }
+    Ok(lapsed)
+}
