@@ -32,7 +32,10 @@ const ATTRIBUTES: usize = 21;
 /// Bits of the attributes.
 const CODEC: i16 = 0x07;
 const APPEND_TIME: i16 = 0x08;
+const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
+/// The key of a commit marker: version 0 and type 1.
+const COMMIT: &[u8] = &[0, 0, 0, 1];
 /// Bytes of filtered batches after which no further batch is begun. A megabyte of compressed batches can hold gigabytes.
 const MAX_FILTERED: usize = 16 << 20;
 
@@ -302,6 +305,17 @@ impl<'a> Batch<'a> {
     /// Returns whether the batch marks the end of a transaction.
     pub fn is_control(self) -> bool {
         !self.is_legacy() && self.attributes() & CONTROL != 0
+    }
+
+    /// Returns whether the batch belongs to a transaction.
+    pub(crate) fn is_transactional(self) -> bool {
+        !self.is_legacy() && self.attributes() & TRANSACTIONAL != 0
+    }
+
+    /// Returns whether the batch is an intact marker that commits a transaction.
+    pub(crate) fn is_commit(self) -> bool {
+        let commits = |all: &[u8]| Some(Record::read(places(all).next()??.1, self)?.key? == COMMIT);
+        self.is_control() && self.content().is_some_and(|all| commits(&all) == Some(true))
     }
 
     /// Returns the number of records. Marks of transactions are none, and a message of an older format counts as one.

@@ -10,6 +10,8 @@
 //! | [`committed`] | offsets of views, in a form for which brokers see no lag |
 //! | [`hosts`] | Kafka's access rules for hosts |
 //! | [`ranges`] | ranges of logs in memory |
+//! | [`polls`] | which fetch requests are sent, and how long they may wait |
+//! | [`session`] | incremental fetch sessions |
 //! | [`request`] | checks of requests before they are decoded |
 //! | [`datagram`] | filters of datagrams on the packet path |
 //! | [`login`] | how a node proves to brokers who it is |
@@ -23,10 +25,12 @@ pub mod datagram;
 pub mod hosts;
 mod json;
 pub mod login;
+pub mod polls;
 pub mod predicate;
 pub mod ranges;
 pub mod request;
 pub mod schema;
+pub mod session;
 pub mod shares;
 pub mod tails;
 

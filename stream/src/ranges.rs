@@ -3,6 +3,8 @@
 //! A range is found by any offset in it. So consumers that began at different places share what was read. If there is no room, the
 //! oldest range goes that nobody has read since its last chance.
 
+mod isolation;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::AddAssign;
 use std::sync::Arc;

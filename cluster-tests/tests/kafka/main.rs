@@ -3,7 +3,9 @@
 
 mod operating;
 mod reading;
+mod tap;
 mod unattended;
+mod uplink;
 mod views;
 mod wire;
 

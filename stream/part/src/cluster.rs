@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kafka_protocol::messages::fetch_request::FetchTopic;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponse, MetadataResponsePartition, MetadataResponseTopic,
@@ -260,11 +259,6 @@ impl Cluster {
         let known = self.known();
         let is_in_sync = known.partition(topic, partition)?.1.isr_nodes.contains(&broker.into());
         known.brokers.get(&broker).filter(|_| is_in_sync).cloned()
-    }
-
-    /// Returns the topic as a read names it, without partitions.
-    pub(crate) fn topic_to_fetch(&self, topic: &str) -> Option<FetchTopic> {
-        Some(FetchTopic::default().with_topic_id(self.known().topics.get(topic)?.topic_id))
     }
 
     /// Returns the name of the topic with this id. `None` if it is gone.

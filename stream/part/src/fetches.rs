@@ -6,51 +6,48 @@
 //!                       └────► all records, and the predicate
 //! ```
 //!
-//! A read belongs to no consumer. What it returns stays in memory for others.
+//! A read belongs to no consumer. What it returns stays in memory for others. `routing` chooses its server, [`stream::polls`] plans the
+//! requests, `requests` sends them, and `ledger` wakes the consumers.
 
 mod brokers;
 mod ends;
 mod expiry;
 mod filtering;
+mod ledger;
+mod requests;
+mod routing;
 
-use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Shared};
-use kafka_protocol::messages::FetchRequest;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::fetch_response::PartitionData;
-use naming::NodeId;
+use futures_util::future::{BoxFuture, Shared, ready};
 use stream::batch::batches;
+use stream::polls::{Ask, Demand, Position, Read};
 use stream::predicate::OnError;
 use stream::ranges::{Amount, Chunk, Failures, Log, Ranges};
 use stream::shares::Shares;
 use stream::tails::Tails;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
-use self::brokers::{Advice, Role, Source};
+use self::brokers::Advice;
 pub(crate) use self::ends::Ends;
-use crate::cluster::{Cluster, lock, topic_name};
-use crate::codes::{NOT_LEADER, OUT_OF_RANGE, TOPIC_REFUSED, UNKNOWN};
+use self::ledger::Ledger;
+use self::routing::Route;
+use crate::cluster::{Cluster, lock};
+use crate::codes::{NOT_LEADER, OUT_OF_RANGE};
 use crate::counts::Counts;
-use crate::neighbours::{Found, Neighbours};
+use crate::neighbours::Neighbours;
 use crate::registry::Registry;
 use crate::view::View;
 
-/// Bytes that the node reads of a partition at a time, and of all that it asks for in one request.
-const CHUNK: i32 = 1 << 20;
-const ANSWER: i32 = 8 << 20;
 /// How long a broker or node may wait for new records.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const PATIENCE: Duration = stream::polls::MAX_WAIT;
 /// How long the end of a partition counts as current after a broker has told it.
 const FRESH: Duration = Duration::from_millis(100);
-/// Failed reads that are remembered, at most.
-const MAX_FAILED: usize = 65_536;
 
 /// What somebody wants to read.
 #[derive(Clone)]
@@ -62,39 +59,41 @@ pub(crate) struct Wanted {
     pub(crate) offset: i64,
 }
 
+impl Wanted {
+    fn no_records(&self) -> Chunk {
+        Chunk { next: self.offset, ..Chunk::default() }
+    }
+}
+
+impl Read for Wanted {
+    fn position(&self) -> Position {
+        (self.log, self.offset)
+    }
+
+    fn at(&self, offset: i64) -> Self {
+        Self { offset, ..self.clone() }
+    }
+}
+
 /// The records from the offset on: at least a batch if there is one. Or an error code of Kafka.
 pub(crate) type Outcome = Result<Chunk, i16>;
 /// The records of a source that a node has filtered, and those of them that it could not evaluate.
 pub(crate) type LookedAt = (Amount, Failures);
 pub(crate) type Fetch = Shared<BoxFuture<'static, Outcome>>;
 
-/// Reads by their logs and offsets.
+/// The reads that have begun for a consumer.
+pub(crate) struct Begun {
+    pub(crate) fetches: Vec<Fetch>,
+    /// Whether a server may hold records back until the consumer's deadline.
+    pub(crate) is_held: bool,
+}
+
+/// The reads of one consumer that have the same route.
 #[derive(Default)]
-struct Ledger {
-    /// Each belongs to a partition that a connected consumer has asked for.
-    running: HashMap<(Log, i64), Fetch>,
-    /// The answer to the consumer may have left before its read failed. The next answer waits for a new try.
-    failed: HashSet<(Log, i64)>,
-}
-
-/// Who is asked for records.
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum Place {
-    Broker(Source),
-    /// A node that filters.
-    Node(NodeId),
-    /// This node filters.
-    Here,
-}
-
-/// Ranges that are asked for in one request.
-#[derive(PartialEq, Eq, Hash)]
-struct Group {
-    place: Place,
-    committed: bool,
-    view: u64,
-    /// A request must not name a partition twice, and views of one source may be at different offsets.
-    turn: u32,
+struct Routed {
+    asks: Vec<Ask<Wanted>>,
+    /// For each ask, its index among the consumer's reads, and the records that it has to bring.
+    purposes: Vec<(usize, Wanted)>,
 }
 
 pub(crate) struct Fetches {
@@ -104,7 +103,7 @@ pub(crate) struct Fetches {
     ranges: Mutex<Ranges>,
     tails: Mutex<Tails>,
     shares: Mutex<Shares>,
-    ledger: Arc<Mutex<Ledger>>,
+    ledger: Mutex<Ledger>,
     advice: Mutex<Advice>,
     /// By the id of the topic and the partition.
     ends: Mutex<HashMap<(u128, i32), Ends>>,
@@ -113,47 +112,6 @@ pub(crate) struct Fetches {
     /// As many predicates are evaluated at a time as there are processors.
     processors: Arc<Semaphore>,
     pub(crate) counts: Arc<Counts>,
-}
-
-/// A read that has begun. Dropping it ends it for all who wait.
-struct Asked {
-    wanted: Wanted,
-    reply: Option<oneshot::Sender<Outcome>>,
-    ledger: Arc<Mutex<Ledger>>,
-    /// Whether the answer is needed at once, also without records.
-    is_urgent: bool,
-}
-
-impl Asked {
-    fn finish(mut self, outcome: Outcome) {
-        let (key, mut ledger) = ((self.wanted.log, self.wanted.offset), lock(&self.ledger));
-        // Later readers find the records in memory.
-        ledger.running.remove(&key);
-        if ledger.failed.len() >= MAX_FAILED {
-            ledger.failed.clear();
-        }
-        match outcome {
-            // A view that fails must not delay the other topics of its consumers.
-            Ok(_) | Err(UNKNOWN) => ledger.failed.remove(&key),
-            Err(_) => ledger.failed.insert(key),
-        };
-        drop(ledger);
-        _ = self.reply.take().map(|reply| reply.send(outcome));
-    }
-
-    /// Ends the read without records and without an error. Its readers ask again.
-    fn retry(self) {
-        let next = self.wanted.offset;
-        self.finish(Ok(Chunk { next, ..Chunk::default() }));
-    }
-}
-
-impl Drop for Asked {
-    fn drop(&mut self) {
-        if self.reply.is_some() {
-            lock(&self.ledger).running.remove(&(self.wanted.log, self.wanted.offset));
-        }
-    }
 }
 
 impl Fetches {
@@ -184,22 +142,29 @@ impl Fetches {
 
     /// Returns whether the partition is known to have records from the offset on.
     pub(crate) fn is_behind(&self, wanted: &Wanted) -> bool {
-        let end = |ends: Ends| if wanted.log.committed { ends.last_stable } else { ends.high_watermark };
-        self.ends(&wanted.log).is_some_and(|ends| wanted.offset < end(ends))
+        self.end(&wanted.log).is_some_and(|end| wanted.offset < end)
+    }
+
+    /// Returns the offset up to which a log can be read with its isolation level.
+    fn end(&self, log: &Log) -> Option<i64> {
+        self.ends(log).map(|ends| if log.committed { ends.last_stable } else { ends.high_watermark })
     }
 
     /// Returns whether an answer without records could mislead: the last read has failed, or the partition may have grown unseen.
-    pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
-        self.doubts(&lock(&self.ledger), wanted)
+    pub(crate) fn is_in_doubt(&self, wanted: &Wanted, demand: &Demand) -> bool {
+        let ledger = lock(&self.ledger);
+        let serving = || {
+            let (route, read) = self.route(wanted)?;
+            let (route, read) = self.substitute(&ledger, &route, &read, demand).unwrap_or((route, read));
+            ledger.polls.get(&route)?.serving(read.position(), demand)
+        };
+        // A request that waits at the server returns as soon as this consumer needs it to.
+        ledger.has_failed(wanted.position()) || self.is_stale(wanted) && serving().is_none()
     }
 
-    fn doubts(&self, ledger: &Ledger, wanted: &Wanted) -> bool {
-        let key = (wanted.log, wanted.offset);
-        // A read that waits at the broker returns as soon as there is a record.
-        let is_stale = |ends: Ends| {
-            ends.told.elapsed() > FRESH && !ledger.running.contains_key(&key) && !self.is_behind(wanted)
-        };
-        ledger.failed.contains(&key) || self.ends(&wanted.log).is_none_or(is_stale)
+    /// Returns whether the node cannot tell if the partition has records from the offset on.
+    fn is_stale(&self, wanted: &Wanted) -> bool {
+        self.ends(&wanted.log).is_none_or(|ends| ends.told.elapsed() > FRESH && !self.is_behind(wanted))
     }
 
     /// Returns a higher offset at which a view has the same records as at `offset`, if one is known.
@@ -221,132 +186,84 @@ impl Fetches {
     /// Returns records that are in memory.
     pub(crate) fn known(&self, wanted: &Wanted) -> Option<Chunk> {
         // Only the leader can say what a client has to do before the beginning of the log.
-        let ends = self.ends(&wanted.log)?;
-        (ends.log_start <= wanted.offset).then(|| lock(&self.ranges).get(wanted.log, wanted.offset))?
+        let ends = self.ends(&wanted.log).filter(|ends| ends.log_start <= wanted.offset)?;
+        let last_stable = if ends.epoch == wanted.log.epoch { ends.last_stable } else { -1 };
+        lock(&self.ranges).lookup(wanted.log, wanted.offset, last_stable)
     }
 
-    /// Begins to read ranges, or joins reads that are under way. Ranges of one leader are read together.
-    pub(crate) fn begin(self: &Arc<Self>, wanted: Vec<Wanted>) -> Vec<Fetch> {
-        let mut groups: HashMap<Group, Vec<Asked>> = HashMap::new();
-        let mut turns: HashMap<Log, u32> = HashMap::new();
+    /// Begins to read ranges for a consumer, or joins reads that are under way. Ranges of one server are read together.
+    pub(crate) fn begin(self: &Arc<Self>, wanted: &[Wanted], demand: &mut Demand) -> Begun {
+        let mut begun =
+            Begun { fetches: vec![ready(Err(NOT_LEADER)).boxed().shared(); wanted.len()], is_held: false };
+        let (mut routes, mut filtered) = (HashMap::<Route, Routed>::new(), Vec::new());
         let mut ledger = lock(&self.ledger);
-        let fetches = wanted.into_iter().map(|wanted| {
-            let key = (wanted.log, wanted.offset);
-            if let Some(fetch) = ledger.running.get(&key) {
-                return fetch.clone();
+        for (index, wanted) in wanted.iter().enumerate() {
+            let Some((route, read)) = self.route(wanted) else { continue };
+            if wanted.view.is_some() && read.view.is_none() {
+                filtered.push(index);
             }
-            let Some(place) = self.place(&wanted) else {
-                return futures_util::future::ready(Err(NOT_LEADER)).boxed().shared();
-            };
-            let (reply, outcome) = oneshot::channel();
-            let fetch = outcome.map(|outcome| outcome.unwrap_or(Err(NOT_LEADER))).boxed().shared();
-            let is_urgent = self.doubts(&ledger, &wanted);
-            ledger.running.insert(key, fetch.clone());
-            let asked = Asked { wanted, reply: Some(reply), ledger: Arc::clone(&self.ledger), is_urgent };
-            let turn = turns.entry(key.0).and_modify(|turn| *turn += 1).or_default();
-            let Log { committed, view, .. } = key.0;
-            groups.entry(Group { place, committed, view, turn: *turn }).or_default().push(asked);
-            fetch
-        });
-        let fetches = fetches.collect();
-        drop(ledger);
-        for (Group { place, .. }, asked) in groups {
-            let this = Arc::clone(self);
-            match place {
-                Place::Broker(broker) => _ = tokio::spawn(this.ask_broker(broker, asked)),
-                Place::Node(node) => _ = tokio::spawn(this.ask_node(node, asked)),
-                Place::Here => self.filter_all(asked),
+            if let Some(chunk) = self.known(&read) {
+                begun.fetches[index] = ready(Ok(chunk)).boxed().shared();
+                demand.is_split = true;
+                continue;
+            }
+            let (route, ask) = self.ask(&mut ledger, route, &read, demand);
+            let routed = routes.entry(route).or_default();
+            routed.asks.push(ask);
+            routed.purposes.push((index, read));
+        }
+        demand.is_split |= routes.len() > 1;
+        for (route, Routed { asks, purposes }) in routes {
+            let polls = ledger.polls.entry(route.clone()).or_default();
+            let plan = polls.plan(&asks, demand, Instant::now(), |read| self.is_current(&route, read));
+            begun.is_held |= plan.is_held;
+            for ((index, read), awaited) in purposes.into_iter().zip(plan.awaited) {
+                let fetch = ledger.wait(awaited);
+                begun.fetches[index] =
+                    if awaited == read.position() { fetch } else { self.known_after(fetch, read) };
+            }
+            for poll in plan.polls {
+                tokio::spawn(Arc::clone(self).send(route.clone(), poll));
             }
         }
-        fetches
-    }
-
-    fn place(&self, wanted: &Wanted) -> Option<Place> {
-        let leader = self.cluster.leader(&wanted.topic, wanted.log.partition)?;
-        let source = self.source(wanted, &leader);
-        if wanted.view.is_none() {
-            return Some(Place::Broker(source));
+        for index in filtered {
+            begun.fetches[index] = self.filter(&mut ledger, &wanted[index], begun.fetches[index].clone());
         }
-        let saves_bytes = source.role != Role::Replica && !lock(&self.shares).is_dense(wanted.log);
-        let rack = leader.broker.rack.filter(|_| saves_bytes);
-        Some(
-            rack.and_then(|rack| self.neighbours.node_in(&rack, wanted.log)).map_or(Place::Here, Place::Node),
-        )
+        begun
     }
 
-    async fn ask_node(self: Arc<Self>, node: NodeId, mut asked: Vec<Asked>) {
-        let Some(view) = asked.first().and_then(|asked| asked.wanted.view.clone()) else { return };
-        let request =
-            self.request(&mut asked, |topic| Some(FetchTopic::default().with_topic(topic_name(topic))));
-        let Some(Found { answer, amounts }) =
-            self.neighbours.ask(node, &self.cluster.id(), &view, &request).await
-        else {
-            // The next try goes to a broker.
-            return asked.into_iter().for_each(Asked::retry);
-        };
-        let ids = asked.iter().map(|asked| (Arc::clone(&asked.wanted.topic), asked.wanted.log.topic));
-        let ids: HashMap<Arc<str>, u128> = ids.collect();
-        let partitions = answer.responses.into_iter().flat_map(|topic| {
-            let id = ids.get(topic.topic.as_str()).copied().unwrap_or_default();
-            topic.partitions.into_iter().map(move |data| ((id, data.partition_index), data))
-        });
-        let partitions = partitions.zip(amounts).map(|((key, data), amount)| (key, (data, Some(amount))));
-        let len = self.learn(asked, partitions.collect()).await;
-        self.counts.node_bytes.add(len);
-    }
-
-    /// Hands the partitions of an answer to those who asked. Returns the bytes of records. If a node has filtered them, there is also
-    /// the amount that it looked at, and what it could not evaluate.
-    async fn learn(
+    /// Returns the read that a consumer waits for, and its route. That is `read` itself, unless the other isolation level has a substitute.
+    fn ask(
         &self,
-        asked: Vec<Asked>,
-        mut partitions: HashMap<(u128, i32), (PartitionData, Option<LookedAt>)>,
-    ) -> u64 {
-        let records = |(data, _): &(PartitionData, _)| data.records.as_ref().map_or(0, Bytes::len);
-        let total: usize = partitions.values().map(records).sum();
-        let outcomes = asked.into_iter().map(|asked| {
-            let outcome = match partitions.remove(&(asked.wanted.log.topic, asked.wanted.log.partition)) {
-                Some((data, amount)) if data.error_code == 0 => {
-                    Ok(self.keep(&asked.wanted, data, amount, total))
-                }
-                Some((data, _)) if [OUT_OF_RANGE, TOPIC_REFUSED].contains(&data.error_code) => {
-                    Err(data.error_code)
-                }
-                _ => Err(NOT_LEADER),
-            };
-            (asked, outcome)
-        });
-        let outcomes: Vec<(Asked, Outcome)> = outcomes.collect();
-        if outcomes.iter().any(|(_, outcome)| *outcome == Err(NOT_LEADER)) {
-            // The next question goes to the new leader.
-            _ = self.cluster.refresh().await;
+        ledger: &mut Ledger,
+        route: Route,
+        read: &Wanted,
+        demand: &mut Demand,
+    ) -> (Route, Ask<Wanted>) {
+        let has_failed = ledger.has_failed(read.position());
+        let is_urgent = has_failed || self.is_stale(read);
+        let Some((other_route, other)) =
+            self.substitute(ledger, &route, read, demand).filter(|_| !has_failed)
+        else {
+            return (route, Ask { read: read.clone(), is_urgent, is_guest: false });
+        };
+        if let Some(polls) = ledger.polls.get_mut(&route).filter(|_| !self.is_behind(read)) {
+            polls.leave(&read.log);
         }
-        outcomes.into_iter().for_each(|(asked, outcome)| asked.finish(outcome));
-        total as u64
+        // A small marker may release many bytes that are in memory.
+        demand.is_split |= other.offset != read.offset;
+        (other_route, Ask { read: other, is_urgent, is_guest: true })
     }
 
-    /// Keeps the records of a partition, which came with others: `total` bytes in all.
-    fn keep(&self, wanted: &Wanted, data: PartitionData, amount: Option<LookedAt>, total: usize) -> Chunk {
-        let Wanted { log, offset, .. } = wanted;
-        if let Some(ends) = Ends::of(&data, log.epoch) {
-            lock(&self.ends).entry((log.topic, log.partition)).or_insert(ends).advance(ends);
-        }
-        let records = data.records.unwrap_or_default();
-        let (mut len, mut count, mut next) = (0, 0, *offset);
-        for batch in batches(&records) {
-            len += batch.byte_len();
-            count += batch.records() as u64;
-            next = batch.next_offset();
-        }
-        // A part of an answer would keep all of it in memory.
-        let batches =
-            if len * 2 > total { records.slice(..len) } else { Bytes::copy_from_slice(&records[..len]) };
-        let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
-        let aborted = aborted.map(|aborted| (aborted.producer_id.0, aborted.first_offset)).collect();
-        let kept = Amount { records: count, bytes: len as u64 };
-        let (source, failures) = amount.unwrap_or((kept, Failures::default()));
-        let chunk = Chunk { batches, next, aborted, source, kept, failures };
-        self.store(wanted, chunk)
+    /// Returns the records that memory has for `read` once the read of another position has ended.
+    fn known_after(self: &Arc<Self>, other: Fetch, read: Wanted) -> Fetch {
+        let this = Arc::clone(self);
+        let known = move |outcome| match outcome {
+            // The other offset says nothing about this one.
+            Ok(_) | Err(OUT_OF_RANGE) => Ok(this.known(&read).unwrap_or_else(|| read.no_records())),
+            Err(error) => Err(error),
+        };
+        other.map(known).boxed().shared()
     }
 
     /// Keeps a chunk for others.
@@ -362,35 +279,5 @@ impl Fetches {
             }
         }
         chunk
-    }
-
-    /// Makes a request for the partitions of a [`Group`]. `topic` names a topic.
-    fn request(&self, asked: &mut [Asked], topic: impl Fn(&str) -> Option<FetchTopic>) -> FetchRequest {
-        // A broker fills its answer in order, and only the first batch may be longer than `CHUNK`. So each partition is first in turn.
-        asked.rotate_left(self.requests.fetch_add(1, Ordering::Relaxed) % asked.len().max(1));
-        let committed = asked.iter().any(|asked| asked.wanted.log.committed);
-        let wait = if asked.iter().any(|asked| asked.is_urgent) { Duration::ZERO } else { PATIENCE };
-        let mut topics: Vec<(&str, FetchTopic)> = Vec::new();
-        for Asked { wanted, .. } in &*asked {
-            let partition = FetchPartition::default()
-                .with_partition(wanted.log.partition)
-                .with_current_leader_epoch(wanted.log.epoch)
-                .with_fetch_offset(wanted.offset)
-                .with_partition_max_bytes(CHUNK);
-            match topics.iter_mut().find(|(name, _)| *name == &*wanted.topic) {
-                Some((_, topic)) => topic.partitions.push(partition),
-                None => topics.extend(
-                    topic(&wanted.topic)
-                        .map(|topic| (&*wanted.topic, topic.with_partitions(vec![partition]))),
-                ),
-            }
-        }
-        FetchRequest::default()
-            .with_max_wait_ms(wait.as_millis() as i32)
-            .with_min_bytes(1)
-            .with_max_bytes(ANSWER)
-            .with_isolation_level(committed.into())
-            .with_session_epoch(-1)
-            .with_topics(topics.into_iter().map(|(_, topic)| topic).collect())
     }
 }

@@ -2,6 +2,7 @@
 //! rack.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use stream::predicate::OnError;
 use stream::ranges::{Amount, Failures, Log};
 use stream::request::is_whole;
+use stream::session::SessionCache;
 use tokio::sync::mpsc;
 
 use crate::BoxError;
@@ -88,6 +90,23 @@ pub(crate) struct Found {
     pub(crate) amounts: Vec<(Amount, Failures)>,
 }
 
+impl Found {
+    /// Leaves out the partitions that have not changed since the last response of the session `id`.
+    fn in_session(self, id: i32, sessions: &mut SessionCache) -> Self {
+        let (mut answer, mut all, mut amounts) =
+            (self.answer.with_session_id(id), self.amounts.into_iter(), Vec::new());
+        answer.responses.retain_mut(|topic| {
+            topic.partitions.retain(|data| {
+                let is_listed = sessions.must_list(id, &topic.topic, data);
+                amounts.extend(all.next().filter(|_| is_listed));
+                is_listed
+            });
+            !topic.partitions.is_empty()
+        });
+        Self { answer, amounts }
+    }
+}
+
 /// Calls of other nodes, which must be declared before the node's endpoint listens.
 pub struct Channels(mpsc::UnboundedReceiver<mpsc::Receiver<IncomingCall>>);
 
@@ -127,7 +146,7 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
     if !is_whole(ApiKey::Fetch, VERSION, &question.fetch) {
         return Err("its request is damaged".into());
     }
-    let request = FetchRequest::decode(&mut question.fetch, VERSION)?;
+    let mut request = FetchRequest::decode(&mut question.fetch, VERSION)?;
     let predicate = without_dialect(&question.predicate, reads.fetches.neighbours.dialect)
         .ok_or("it evaluates predicates in another way")?;
     let options = Options {
@@ -135,7 +154,15 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
         tombstones: Some(question.tombstones),
         schema_context: question.schema_context,
     };
-    let (answer, amounts) = reads.find(request, predicate, options).await?;
+    let sessions = &reads.fetches.neighbours.sessions;
+    let session = lock(sessions).expand(&mut request, Instant::now());
+    let Found { answer, amounts } = match session {
+        Ok(id) => {
+            let (answer, amounts) = reads.find(request, predicate, options).await?;
+            Found { answer, amounts }.in_session(id, &mut lock(sessions))
+        }
+        Err(code) => Found { answer: FetchResponse::default().with_error_code(code), amounts: Vec::new() },
+    };
     let len = answer.compute_size(VERSION)?;
     reads.fetches.counts.given_bytes.add(len as u64);
     let amounts = amounts.into_iter().map(|(Amount { records, bytes }, failures)| LookedAt {
@@ -167,12 +194,15 @@ pub(crate) struct Neighbours {
     dialect: &'static str,
     /// Nodes that gave no answer, with the id of the view, and when.
     silent: Mutex<HashMap<(NodeId, u64), Instant>>,
+    /// The fetch sessions that other nodes have at this one.
+    sessions: Mutex<SessionCache>,
 }
 
 impl Neighbours {
     pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack, has_registry: bool) -> Self {
         let dialect = if has_registry { "schemas2:" } else { "cel2:" };
-        Self { directory, rack, dialect, silent: Mutex::default() }
+        let sessions = Mutex::new(SessionCache::new(RandomState::new().hash_one(0) as u32));
+        Self { directory, rack, dialect, silent: Mutex::default(), sessions }
     }
 
     /// Returns the node in another rack that filters a partition. `None` if it is this node's own rack, or there is no node.

@@ -21,7 +21,7 @@ pub(crate) struct KafkaStatus {
     /// Address for clients.
     pub(crate) listen: String,
     pub(crate) brokers: usize,
-    /// Brokers that do not answer, and rights that the node lacks.
+    /// Brokers that do not answer or refuse fetch sessions, and rights that the node lacks.
     #[serde(default)]
     pub(crate) problems: Vec<String>,
     /// Nodes to which clients can go if this one dies.
@@ -93,12 +93,18 @@ impl KafkaPart {
     }
 
     fn problems(&self) -> Vec<String> {
+        let refusing = self.relay.reads.fetches.brokers_without_sessions().into_iter().map(|broker| {
+            format!(
+                "broker {broker} refuses fetch sessions, so each fetch lists all partitions; \
+                 raise its `max.incremental.fetch.session.cache.slots`"
+            )
+        });
         let health = lock(&self.relay.cluster.health);
         let away = health.iter().filter_map(|(broker, reason)| {
             Some(format!("broker {broker} does not answer: {}", reason.as_ref()?))
         });
         let hidden = self.relay.rules.are_hidden().then(|| rights::HIDDEN.to_owned());
-        away.chain(hidden).chain(self.relay.reads.views.warnings()).collect()
+        away.chain(refusing).chain(hidden).chain(self.relay.reads.views.warnings()).collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use stream::Predicate;
 use stream::batch::each_record;
+use stream::polls::Demand;
 use stream::predicate::Matcher;
 use stream::schema::{Id, Schemas};
 
 use crate::BoxError;
-use crate::fetches::Wanted;
+use crate::fetches::{PATIENCE, Wanted};
 use crate::offsets::End;
 use crate::reads::Reads;
 use crate::registry::Scope;
@@ -77,7 +79,8 @@ pub(crate) async fn run(
         let range = start.max(end - each)..end;
         let mut wanted = Wanted { topic: source.into(), view: None, log, offset: range.start };
         while wanted.offset < end && empty_answers < MAX_EMPTY_ANSWERS {
-            let fetch = fetches.begin(vec![wanted.clone()]).remove(0).await;
+            let mut demand = Demand::new(1, PATIENCE, Instant::now());
+            let fetch = fetches.begin(std::slice::from_ref(&wanted), &mut demand).fetches.remove(0).await;
             let chunk =
                 fetch.map_err(|error| format!("partition {partition} gives error {error} of Kafka"))?;
             empty_answers += u32::from(chunk.next <= wanted.offset);

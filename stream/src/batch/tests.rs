@@ -48,6 +48,12 @@ pub(crate) fn mark(offset: i64) -> Bytes {
     encode(&[made(offset, 0, "", true)])
 }
 
+/// A record of a transaction, or a marker that commits or aborts it.
+pub(crate) fn transactional(offset: i64, producer_id: i64, commits: Option<bool>) -> Bytes {
+    let key = commits.map(|commits| vec![0, 0, 0, commits.into()].into());
+    encode(&[Made { transactional: true, producer_id, key, ..made(offset, 0, "", commits.is_some()) }])
+}
+
 fn values(mut data: Bytes) -> Vec<(i64, String)> {
     let sets = RecordBatchDecoder::decode_all(&mut data).unwrap();
     let records = sets.into_iter().flat_map(|set| set.records);

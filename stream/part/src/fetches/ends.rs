@@ -11,7 +11,7 @@ pub(crate) struct Ends {
     pub(crate) last_stable: i64,
     pub(crate) high_watermark: i64,
     /// The epoch of the leader at that time.
-    epoch: i32,
+    pub(super) epoch: i32,
     pub(super) told: Instant,
 }
 

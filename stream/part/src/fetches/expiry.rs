@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Fetches;
+use super::{Ends, Fetches, PATIENCE};
 use crate::cluster::lock;
 use crate::offsets::End;
 use crate::registry::Registry;
@@ -14,6 +14,7 @@ impl Fetches {
     /// Asks where the logs begin, and forgets what is before. Also forgets topics that are gone, and old records.
     pub(crate) async fn expire(&self) {
         lock(&self.advice).expire();
+        self.close_idle_sessions();
         self.registry.iter().for_each(Registry::forget_unknown);
         lock(&self.ends).retain(|(topic, _), _| self.cluster.topic_name(*topic).is_some());
         lock(&self.shares).retain(|topic| self.cluster.topic_name(topic).is_some());
@@ -34,8 +35,14 @@ impl Fetches {
 
     /// Updates the starts of logs. Without an answer, a known one stays.
     async fn learn_starts(&self) {
-        let named = |key: &(u128, i32)| Some((*key, (self.cluster.topic_name(key.0)?, key.1)));
-        let (keys, partitions): (Vec<_>, Vec<_>) = lock(&self.ends).keys().filter_map(named).unzip();
+        // Fetch responses already report the starts of the partitions that are read all the time.
+        let awaited = lock(&self.ledger).awaited_from_brokers();
+        let is_unread = |(key, ends): &(&(u128, i32), &Ends)| {
+            !awaited.contains(*key) || ends.told.elapsed() > 2 * PATIENCE
+        };
+        let named = |(key, _): (&(u128, i32), &Ends)| Some((*key, (self.cluster.topic_name(key.0)?, key.1)));
+        let (keys, partitions): (Vec<_>, Vec<_>) =
+            lock(&self.ends).iter().filter(is_unread).filter_map(named).unzip();
         let starts = self.cluster.offsets(&partitions, End::Earliest).await;
         let mut ends = lock(&self.ends);
         for (key, partition) in keys.iter().zip(&partitions) {

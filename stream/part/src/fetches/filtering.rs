@@ -3,49 +3,42 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use stream::batch::{Filtered, batches, before, gap_before};
+use stream::polls::Read as _;
 use stream::predicate::Notes;
-use stream::ranges::{Amount, Chunk, Log};
+use stream::ranges::{Amount, Chunk};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{Asked, Fetch, Fetches, Outcome, PATIENCE, Wanted};
+use super::ledger::Ledger;
+use super::{Fetch, Fetches, Outcome, PATIENCE, Wanted};
+use crate::cluster::lock;
 use crate::offsets::End;
 use crate::registry::Scope;
 use crate::view::View;
 use crate::{BoxError, codes};
 
 impl Fetches {
-    /// Reads the sources of views, and keeps the matching records.
-    pub(super) fn filter_all(self: &Arc<Self>, asked: Vec<Asked>) {
-        let source = |asked: &Asked| {
-            let log = Log { view: 0, ..asked.wanted.log };
-            Wanted { view: None, log, ..asked.wanted.clone() }
-        };
-        let (mut known, mut unknown) = (Vec::new(), Vec::new());
-        for asked in asked {
-            match self.known(&source(&asked)) {
-                Some(chunk) => known.push((asked, futures_util::future::ready(Ok(chunk)).boxed().shared())),
-                None => unknown.push(asked),
-            }
+    /// Returns the matching records of a read of the view's source. They are filtered once for all who wait.
+    pub(super) fn filter(self: &Arc<Self>, ledger: &mut Ledger, wanted: &Wanted, source: Fetch) -> Fetch {
+        if !ledger.is_awaited(wanted.position()) {
+            let (this, wanted) = (Arc::clone(self), wanted.clone());
+            tokio::spawn(async move {
+                let outcome = this.filtered(&wanted, source).await;
+                lock(&this.ledger).finish(wanted.position(), outcome);
+            });
         }
-        let fetches = self.begin(unknown.iter().map(source).collect());
-        for (asked, fetch) in known.into_iter().chain(unknown.into_iter().zip(fetches)) {
-            tokio::spawn(Arc::clone(self).filter(asked, fetch));
-        }
+        ledger.wait(wanted.position())
     }
 
-    async fn filter(self: Arc<Self>, asked: Asked, source: Fetch) {
-        let wanted = &asked.wanted;
-        let outcome = match (source.await, &wanted.view) {
+    async fn filtered(&self, wanted: &Wanted, source: Fetch) -> Outcome {
+        match (source.await, &wanted.view) {
             (Ok(chunk), Some(view)) if !chunk.batches.is_empty() => {
                 self.matching(chunk, view, wanted).await.map(|chunk| self.store(wanted, chunk))
             }
             (Err(codes::OUT_OF_RANGE), _) => self.skip_to_start(wanted).await,
             (other, _) => other,
-        };
-        asked.finish(outcome);
+        }
     }
 
     /// Leads a consumer whose offset is before the log to its start. Retention passes the last match of a rare view, at which some
