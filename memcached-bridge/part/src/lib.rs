@@ -171,7 +171,11 @@ impl Part for Memcached {
     }
 
     fn faults(&self) -> Vec<String> {
-        self.embedded.iter().filter_map(|embedded| embedded.disk_fault()).chain(self.neighbours.faults()).collect()
+        self.embedded
+            .iter()
+            .filter_map(|embedded| embedded.disk_fault())
+            .chain(self.neighbours.faults())
+            .collect()
     }
 
     fn notes(&self) -> Vec<String> {

@@ -163,6 +163,9 @@ pub const MAX_HELD_LINE: usize = 64 << 10;
 pub const MAX_UPLOADS: usize = 16;
 /// Bytes that are held for all clients of a thread.
 pub const MAX_HELD_REPLIES: usize = if cfg!(test) { 32 << 20 } else { 256 << 20 };
+/// Maximum bytes of pipelines and large values that a thread buffers for its clients, beyond the usual input of each.
+pub const MAX_HELD_REQUESTS: usize =
+    clients::lookahead::MAX_LONG_READERS * clients::lookahead::MAX_READ_AHEAD;
 /// How long a client may leave its replies, or a request that it has begun to send, where they are, unless told.
 pub const MAX_STALL: Duration = Duration::from_secs(60);
 /// Connections of a thread to a server of a pool, at most.

@@ -121,6 +121,8 @@ pub(crate) struct Client {
     queue: Queue<Reply>,
     /// The place of its last conditional write to replicas, by the hash of the key. Empty while `queue` is empty.
     pub(crate) conditional_writes: BTreeMap<u64, Place>,
+    /// The permit to hold the large value of a conditional write until all replicas have it.
+    pub(crate) value_permit: Option<Arc<()>>,
     /// Keys of all replies in the queue.
     keys: u32,
     /// As many keys it may wait for: few until it has taken some replies.
@@ -196,6 +198,7 @@ impl Client {
             lookahead: None,
             queue: Queue::default(),
             conditional_writes: BTreeMap::new(),
+            value_permit: None,
             keys: 0,
             window: FIRST_KEYS,
             front: Place::default(),
@@ -459,6 +462,10 @@ impl Client {
         }
         if !self.conditional_writes.is_empty() && self.queue.is_empty() {
             self.conditional_writes.clear();
+        }
+        if self.value_permit.is_some() && self.queue.is_empty() && self.awaited == 0 && self.wait == Wait::No
+        {
+            self.value_permit = None;
         }
         self.announce(id, commons);
         self.may_go_on(id, commons);

@@ -47,6 +47,11 @@ pub(crate) struct Lookahead {
     pub(crate) permit: Option<Arc<()>>,
 }
 
+/// Returns a permit to buffer [`MAX_READ_AHEAD`] bytes, if one is free. Each clone of `permits` is a permit in use.
+pub(crate) fn take_permit(permits: &Arc<()>) -> Option<Arc<()>> {
+    (Arc::strong_count(permits) <= MAX_LONG_READERS).then(|| Arc::clone(permits))
+}
+
 impl Lookahead {
     /// Returns how many more bytes to read from the client.
     pub(crate) fn wants(&self, buffered: usize) -> usize {
@@ -54,10 +59,10 @@ impl Lookahead {
         if self.is_at_end { 0 } else { limit.saturating_sub(buffered) }
     }
 
-    /// Takes a permit if the client needs one and one is free. Each clone of `permits` is a permit in use.
+    /// Takes a permit if the client needs one and one is free.
     pub(crate) fn request_permit(&mut self, buffered: usize, permits: &Arc<()>) {
-        if self.permit.is_none() && buffered >= READ_BYTES && Arc::strong_count(permits) <= MAX_LONG_READERS {
-            self.permit = Some(Arc::clone(permits));
+        if self.permit.is_none() && buffered >= READ_BYTES {
+            self.permit = take_permit(permits);
         }
     }
 

@@ -16,6 +16,7 @@ use memcached_bridge::protocol::{Head, Invalid, MAX_LINE_LEN, Protocol, Protocol
 use crate::asked::{Asked, Taken};
 use crate::cache::Looked;
 use crate::clients::client::{ClientId, Reading, Transmit, Wait};
+use crate::clients::lookahead::take_permit;
 use crate::clients::sasl::Checked;
 use crate::failure::Failure;
 use crate::in_flight::Owner;
@@ -164,9 +165,7 @@ impl Proxy {
             Some(_) => return self.clients.refuse_value(&asked, value, Failure::TooManyFlags, sink),
         };
         let is_whole = asked.block.len() >= value;
-        let is_followed =
-            || self.routes.holds_for_followers(&self.servers, &self.clients[id], &request, value);
-        if !is_whole && (value <= MAX_HELD_VALUE || is_followed()) {
+        if !is_whole && (value <= MAX_HELD_VALUE || self.holds_large_value(&asked, value)) {
             self.clients[id].awaited = head + value;
             return 0;
         }
@@ -194,6 +193,18 @@ impl Proxy {
         };
         self.announced.retract(&self.servers, done > 0);
         done
+    }
+
+    /// Returns whether a large value is held for further replicas. If no permit is free, it is streamed, and they get a delete.
+    fn holds_large_value(&mut self, asked: &Asked<'_>, len: usize) -> bool {
+        let id = asked.client;
+        if !self.routes.holds_for_followers(&self.servers, &self.clients[id], &asked.request, len) {
+            return false;
+        }
+        if self.clients[id].value_permit.is_none() {
+            self.clients[id].value_permit = take_permit(&self.clients.commons.read_ahead_permits);
+        }
+        self.clients[id].value_permit.is_some()
     }
 
     fn carry_out(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {

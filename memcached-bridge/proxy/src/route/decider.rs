@@ -4,19 +4,19 @@
 //! its replicas in the [deciding order](Destination::deciding_order). If the node's order for reads differs, the route has a second
 //! destination with that order. It gets the reads whose reply has no CAS value.
 //!
-//! The other replicas, the *followers*, get a conditional write one round trip after the deciding replica. A client's next request for
-//! the key waits for that if it goes to a follower. Otherwise a pipelined `get` or `delete` would overtake the `add` before it.
+//! The other replicas, the *followers*, get a conditional write one round trip after the deciding replica. Meanwhile the client's
+//! reads of the key go to the deciding replica, and its other writes wait. Otherwise a pipelined `get` or `delete` would overtake an `add`.
 
 use memcached_bridge::protocol::{Class, Dialect, Request, Verb};
 
 use super::attempt::DestinationId;
 use super::form::Effect;
 use super::{Destination, Lead, Router, Routes};
-use crate::MAX_PIPELINE;
 use crate::asked::Asked;
 use crate::clients::client::{Client, Wait};
 use crate::in_flight::Place;
 use crate::servers::Servers;
+use crate::{MAX_HELD_VALUE, MAX_PIPELINE};
 
 /// Maximum size of a conditional write's value that the node holds for the followers. It is memcached's default item size limit.
 const MAX_FOLLOWED_VALUE: usize = 1 << 20;
@@ -61,8 +61,10 @@ impl Routes {
         key: &[u8],
     ) -> Lead {
         match self.lead_of(servers, client, key) {
-            Lead::Several(id) => Lead::Several(self.read_order(servers, id, request, key).unwrap_or(id)),
-            one @ Lead::One(_) => one,
+            Lead::Several(id) if !is_undecided(servers, client, key) => {
+                Lead::Several(self.read_order(servers, id, request, key).unwrap_or(id))
+            }
+            lead => lead,
         }
     }
 
@@ -126,26 +128,26 @@ impl Router<'_> {
         if client.conditional_writes.is_empty() {
             return false;
         }
-        let is_pending = |key: &[u8]| {
-            let place = client.conditional_writes.get(&hash(self.servers, client, key));
-            place.is_some_and(|place| client.awaits(*place))
-        };
-        let reads_follower = |key: &[u8]| {
-            self.routes.lead_for(self.servers, client, request, key)
-                != self.routes.lead_of(self.servers, client, key)
-        };
         let waits = match Effect::of(request) {
             _ if request.class() == Class::WriteAll => true,
-            // Followers get conditional writes in the order of their decisions.
-            Effect::Decides => false,
-            Effect::Sets | Effect::Touches => request.keys().any(|key| is_pending(&key)),
-            Effect::Reads => request.keys().any(|key| is_pending(&key) && reads_follower(&key)),
+            // Followers get conditional writes in the order of their decisions. Large ones go one at a time, which bounds the buffers.
+            Effect::Decides => asked.block.len() > MAX_HELD_VALUE,
+            Effect::Sets | Effect::Touches => {
+                request.keys().any(|key| is_undecided(self.servers, client, &key))
+            }
+            Effect::Reads => false,
         };
         if waits {
             self.clients[asked.client].wait = Wait::Turn;
         }
         waits
     }
+}
+
+/// Whether the client has sent a conditional write of the key that the followers may not have yet.
+fn is_undecided(servers: &Servers, client: &Client, key: &[u8]) -> bool {
+    let writes = &client.conditional_writes;
+    !writes.is_empty() && writes.get(&hash(servers, client, key)).is_some_and(|place| client.awaits(*place))
 }
 
 fn hash(servers: &Servers, client: &Client, key: &[u8]) -> u64 {

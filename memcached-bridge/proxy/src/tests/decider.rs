@@ -96,10 +96,10 @@ fn no_pipelined_request_overtakes_a_conditional_write() {
 }
 
 #[test]
-fn requests_for_other_keys_do_not_wait_for_a_decision() {
+fn reads_and_requests_for_other_keys_do_not_wait_for_a_decision() {
     let (mut rig, client) = replicas();
     rig.silent = vec![2];
-    assert_eq!(rig.ask(client, "incr k 1\r\nincr k 1\r\nget k2\r\nset k3 0 0 1\r\n1\r\n"), "");
+    assert_eq!(rig.ask(client, "incr k 1\r\nincr k 1\r\nget k\r\nget k2\r\nset k3 0 0 1\r\n1\r\n"), "");
     assert_eq!(rig.ask_server(0, "mg k3\r\n"), "HD\r\n");
 }
 
@@ -109,4 +109,13 @@ fn the_nearest_replica_gets_the_large_value_of_a_conditional_write() {
     let add = format!("add k 0 0 900000\r\n{}\r\nmg k s\r\n", "v".repeat(900_000));
     assert_eq!(rig.ask(client, &add), "STORED\r\nHD s900000\r\n");
     assert_eq!(rig.ask(client, &add), "NOT_STORED\r\nHD s900000\r\n");
+}
+
+#[test]
+fn a_slow_follower_holds_up_the_next_large_conditional_write() {
+    let (mut rig, client) = replicas();
+    rig.silent = vec![0];
+    let add = |key| format!("add {key} 0 0 100000\r\n{}\r\n", "v".repeat(100_000));
+    assert_eq!(rig.ask(client, add("k1") + &add("k2")), "");
+    assert_eq!(rig.ask_server(2, "mg k1\r\nmg k2\r\n"), "HD\r\nEN\r\n");
 }
