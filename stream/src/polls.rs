@@ -92,6 +92,8 @@ struct Group {
     session: Option<Session>,
     pacing: Pacing,
     used: Instant,
+    /// [`Session::refusals`] after the last response.
+    refusals: u32,
 }
 
 struct Member<R> {
@@ -112,13 +114,12 @@ pub struct Polls<R> {
     groups: HashMap<GroupId, Group>,
     last_group: GroupId,
     in_flight: HashMap<Position, Vec<Terms>>,
-    refusals: u32,
 }
 
 impl<R> Default for Polls<R> {
     fn default() -> Self {
         let (members, groups, in_flight) = Default::default();
-        Self { members, groups, last_group: 0, in_flight, refusals: 0 }
+        Self { members, groups, last_group: 0, in_flight }
     }
 }
 
@@ -132,7 +133,8 @@ impl<R: Read> Polls<R> {
         is_current: impl Fn(&R) -> bool,
     ) -> Plan<R> {
         let id = self.merge(asks, demand, now);
-        let new = || Group { session: Some(Session::default()), pacing: Pacing::default(), used: now };
+        let new =
+            || Group { session: Some(Session::default()), pacing: Pacing::default(), used: now, refusals: 0 };
         let mut group = self.groups.remove(&id).unwrap_or_else(new);
         group.used = now;
         group.pacing.note(demand, now);
@@ -244,7 +246,7 @@ impl<R: Read> Polls<R> {
             bytes = bytes.saturating_add(complete.map_or(u64::MAX, |advance| advance.bytes));
         }
         if let (Some(session), Some(group)) = (poll.session, self.groups.get_mut(&poll.group)) {
-            self.refusals = session.refusals();
+            group.refusals = session.refusals();
             group.session = Some(session);
             group.pacing.handle_response(bytes);
         }
@@ -290,9 +292,9 @@ impl<R: Read> Polls<R> {
         self.groups.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Returns [`Session::refusals`] for the session with the latest response.
+    /// Returns the highest [`Session::refusals`] of all sessions.
     pub fn refusals(&self) -> u32 {
-        self.refusals
+        self.groups.values().map(|group| group.refusals).max().unwrap_or(0)
     }
 }
 

@@ -67,13 +67,18 @@ impl Topic {
 
 impl Session {
     /// Turns a full request, which names each topic once, into the next request of the session.
+    ///
+    /// A request for a single partition opens no session. Clients that fetch each partition separately would use up the server's slots.
     pub fn compress(&mut self, request: &mut FetchRequest) {
         let key = |topic: &FetchTopic| (topic.topic.clone(), topic.topic_id.as_u128());
         let topics = request.topics.iter().map(|topic| (key(topic), Topic::of(topic))).collect();
         let mut old = std::mem::replace(&mut self.topics, topics);
         self.sent_epoch = std::mem::replace(&mut self.epoch, OPEN);
+        if self.id == NO_SESSION && matches!(&request.topics[..], [topic] if topic.partitions.len() == 1) {
+            (self.sent_epoch, self.refusals) = (CLOSE, 0);
+        }
         (request.session_id, request.session_epoch) = (self.id, self.sent_epoch);
-        if self.sent_epoch == OPEN {
+        if matches!(self.sent_epoch, OPEN | CLOSE) {
             return;
         }
         request.topics.retain_mut(|topic| {
@@ -92,6 +97,9 @@ impl Session {
 
     /// Advances the session, and returns which partitions the response lists.
     pub fn handle_response(&mut self, response: &FetchResponse) -> Listing {
+        if self.sent_epoch == CLOSE {
+            return Listing::Full;
+        }
         let was_full = self.sent_epoch == OPEN;
         if response.error_code != 0 {
             // After other errors the session may still exist, so the next request names it in order to close it.

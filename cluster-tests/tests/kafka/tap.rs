@@ -32,6 +32,11 @@ impl Tap {
         Self(receiver)
     }
 
+    /// Returns whether a request that matches has passed since the last wait.
+    pub(crate) fn has_seen(&self, matches: impl Fn(&FetchRequest) -> bool) -> bool {
+        self.0.try_iter().any(|request| matches(&request))
+    }
+
     /// Waits for a new request that matches.
     pub(crate) fn wait(&self, what: &str, matches: impl Fn(&FetchRequest) -> bool) -> FetchRequest {
         self.0.try_iter().for_each(drop);

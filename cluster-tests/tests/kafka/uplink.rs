@@ -51,6 +51,7 @@ fn long_a_node_fetches_no_more_than_a_consumer() {
     let _node = start_node(folder, "node", &format!("[kafka]\nbrokers = [\"{BROKER}\"]\n"));
     a_session_survives_its_eviction_and_ends_with_its_consumer(folder, &tap);
     min_bytes_reaches_the_broker_and_delays_nobody_else(folder, &tap);
+    a_single_partition_has_min_bytes_but_no_session(folder, &tap);
     isolation_levels_share_new_records(folder);
     aborted_and_open_transactions_are_not_shared();
     a_broker_without_free_slots_is_read_and_named(folder);
@@ -72,9 +73,11 @@ fn a_session_survives_its_eviction_and_ends_with_its_consumer(folder: &Path, tap
 }
 
 fn min_bytes_reaches_the_broker_and_delays_nobody_else(folder: &Path, tap: &Tap) {
+    topics(&["--create", "--topic", "batched", "--partitions", "2"]);
     append("batched", 0, "first");
     let consumer = follow(folder, "batched", "fetch.min.bytes=100000");
-    tap.wait("a request with min_bytes", |request| request.min_bytes == 100_000);
+    let is_held = |request: &FetchRequest| request.session_epoch > 0 && request.min_bytes == 100_000;
+    tap.wait("a request with min_bytes", is_held);
     // One consumer can wait for that request, and the other one cannot.
     for (offset, min_bytes, wait_ms) in [(1, 100_000, 500), (2, 1, 50)] {
         let request = read_at("batched", &[offset]).with_isolation_level(1).with_min_bytes(min_bytes);
@@ -85,8 +88,23 @@ fn min_bytes_reaches_the_broker_and_delays_nobody_else(folder: &Path, tap: &Tap)
         wait::until_true("the record", PATIENCE, &mut is_delivered).unwrap();
     }
     wait_for_records(&consumer, 3);
+    // A consumer that arrives between two requests of the session needs none of its own, so this may take several tries.
+    wait::until_true("a request beside the session", PATIENCE, || {
+        tap.wait("a request with min_bytes", is_held);
+        Wire::to(NODE)
+            .fetch(&read_at("batched", &[3]).with_isolation_level(1).with_min_bytes(1).with_max_wait_ms(500));
+        tap.has_seen(|request| (request.session_id, request.session_epoch, request.min_bytes) == (0, -1, 1))
+    })
+    .unwrap();
     let _other = follow(folder, "batched", COMMITTED);
     tap.wait("a session without min_bytes", |request| request.session_epoch > 0 && request.min_bytes == 1);
+}
+
+fn a_single_partition_has_min_bytes_but_no_session(folder: &Path, tap: &Tap) {
+    append("single", 0, "first");
+    let _consumer = follow(folder, "single", "fetch.min.bytes=200000");
+    let request = tap.wait("a request with min_bytes", |request| request.min_bytes == 200_000);
+    assert_eq!((request.session_id, request.session_epoch), (0, -1));
 }
 
 fn isolation_levels_share_new_records(folder: &Path) {
@@ -139,6 +157,7 @@ fn aborted_and_open_transactions_are_not_shared() {
 }
 
 fn a_broker_without_free_slots_is_read_and_named(folder: &Path) {
+    topics(&["--create", "--topic", "crowded", "--partitions", "2"]);
     append("crowded", 0, "first");
     let (mut broker, opening) = (Wire::to(BROKER), read_at("crowded", &[0]).with_session_epoch(0));
     // The node frees the slots of earlier steps meanwhile, so all 64 are taken only after that.

@@ -86,6 +86,8 @@ pub(super) struct Pacing {
     waiting: BTreeMap<Instant, u64>,
     /// The missing bytes of the consumers that got the last response, by their deadlines.
     returning: BTreeMap<Instant, u64>,
+    /// Whether the last response had no records.
+    is_idle: bool,
     backoff_until: Option<Instant>,
 }
 
@@ -106,12 +108,17 @@ impl Pacing {
 
     /// Counts the records of a response for all consumers, because any of them may have got all.
     pub(super) fn handle_response(&mut self, bytes: u64) {
+        self.is_idle = bytes == 0;
         self.returning = std::mem::take(&mut self.waiting);
         self.returning.values_mut().for_each(|missing| *missing = missing.saturating_sub(bytes));
     }
 
     /// Returns the terms of the next request.
     pub(super) fn terms(&self, now: Instant) -> Terms {
+        // A request that holds records back ends at the next deadline, so an idle topic would cost a request for each consumer.
+        if self.is_idle && self.returning.len() > 1 {
+            return Terms::first_record(false, now);
+        }
         let mut terms = Terms {
             min_bytes: self.min_bytes.value(now).unwrap_or(1),
             deadline: now + self.max_wait.value(now).unwrap_or(MAX_WAIT).min(MAX_WAIT),

@@ -147,6 +147,26 @@ fn a_request_suits_the_consumers_that_are_about_to_ask_again() {
 }
 
 #[test]
+fn consumers_of_an_idle_topic_share_a_request_whatever_their_deadlines() {
+    let mut node = Node::new();
+    let first = node.poll(&BOTH, 1000);
+    node.now += MAX_WAIT;
+    node.answer(first, &[]);
+    let second = node.poll(&BOTH, 1000);
+    assert_eq!(second.terms.min_bytes, 1000, "a single consumer keeps its terms");
+    node.now += MAX_WAIT / 2;
+    let other = node.demand(1000);
+    assert!(node.plan(&BOTH, other).polls.is_empty());
+    node.now += MAX_WAIT / 2;
+    node.answer(second, &[]);
+    let third = node.plan(&BOTH, other).polls.remove(0);
+    assert_eq!(third.terms, Terms::first_record(false, node.now));
+    assert!(node.plan(&BOTH, node.demand(1000)).polls.is_empty());
+    node.answer(third, &[1]);
+    assert_eq!(node.poll(&[(0, 5)], 1000).terms.min_bytes, 900);
+}
+
+#[test]
 fn no_consumer_waits_for_the_bytes_or_the_deadline_of_another() {
     for (min_bytes, max_wait) in [(1, MAX_WAIT), (999, MAX_WAIT), (1000, MAX_WAIT / 2)] {
         let mut node = Node::new();

@@ -53,14 +53,27 @@ fn a_request_lists_only_changes() {
 fn a_server_without_sessions_gets_full_requests() {
     let mut session = Session::default();
     for throttle_ms in [0, 100, 0] {
-        let request = send(&mut session, &[(0, 5)]);
-        assert_eq!((request.session_epoch, listed(&request).len()), (OPEN, 1));
+        let request = send(&mut session, &[(0, 5), (1, 5)]);
+        assert_eq!((request.session_epoch, listed(&request).len()), (OPEN, 2));
         assert_eq!(
             session.handle_response(&response(Ok(0)).with_throttle_time_ms(throttle_ms)),
             Listing::Full
         );
     }
     assert_eq!((session.refusals(), session.close()), (2, None));
+}
+
+#[test]
+fn a_single_partition_opens_no_session_but_keeps_an_open_one() {
+    let mut session = Session::default();
+    for _ in 0..2 {
+        let request = send(&mut session, &[(0, 5)]);
+        assert_eq!((request.session_epoch, listed(&request).len()), (CLOSE, 1));
+        assert_eq!((session.handle_response(&response(Ok(0))), session.refusals()), (Listing::Full, 0));
+    }
+    assert_eq!(send(&mut session, &[(0, 5), (3, 5)]).session_epoch, OPEN);
+    session.handle_response(&response(Ok(9)));
+    assert_eq!(send(&mut session, &[(0, 5)]).session_epoch, 1);
 }
 
 #[test]

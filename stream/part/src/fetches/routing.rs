@@ -62,6 +62,10 @@ impl Fetches {
         read: &Wanted,
         demand: &Demand,
     ) -> Option<(Route, Wanted)> {
+        // With `read_committed`, a node that filters waits on although there are matches behind an open transaction.
+        if read.view.is_some() && !read.log.committed {
+            return None;
+        }
         let route = Route { committed: !route.committed, ..route.clone() };
         let (polls, ends) = (ledger.polls.get(&route)?, self.ends(&read.log)?);
         let other = Wanted { log: Log { committed: route.committed, ..read.log }, ..read.clone() };

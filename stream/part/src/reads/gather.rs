@@ -73,7 +73,9 @@ impl Reads {
             }
             // Records that a server has held back arrive a round trip after the end of the wait, as they would without the node.
             let is_held = !is_complete
-                && progress.iter().any(|progress| progress.is_reading && progress.is_held)
+                && parts.iter().zip(&progress).any(|(part, progress)| {
+                    progress.is_reading && progress.is_held && self.fetches.throttle(&part.wanted).is_zero()
+                })
                 && Instant::now() < end + PATIENCE;
             let latest = if is_held { end + PATIENCE } else { begun + MAX_DELAY };
             let is_awaited = || {
