@@ -177,7 +177,7 @@ fn founders_that_are_written_down_do_not_change_with_the_configuration() {
     assert_eq!(one.round(&[new(2), new(4)]), Step::Wait);
     let text = one.waiting().text;
     assert!(text.contains("have not answered: 0000000000000003"), "{text}");
-    assert!(text.contains("whatever its configuration says by now: to begin with others, empty"), "{text}");
+    assert!(text.contains("whatever its configuration says by now: to begin with others, delete"), "{text}");
 }
 
 #[test]
