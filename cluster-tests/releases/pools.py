@@ -57,5 +57,12 @@ def invalidation(_: Fleet, source: Member, reader: Member) -> None:
 
 
 def shared_value(_: Fleet, source: Member, reader: Member) -> None:
-    for key in (f"shared-{source.number}-{index}" for index in range(KEYS)):
-        wait(f"{reader} to get {key} from {source}", partial(is_cached_from, source, reader, key))
+    """Nodes share a value if they choose the same home. Release 0.3.0 chooses the other zone's node for a third of the keys."""
+    keys = {f"shared-{source.number}-{index}" for index in range(4 * KEYS)}
+    shared: set[str] = set()
+
+    def shares_half() -> bool:
+        shared.update(key for key in keys - shared if is_cached_from(source, reader, key))
+        return 2 * len(shared) >= len(keys)
+
+    wait(f"{reader} to get half of the keys from {source}", shares_half)
