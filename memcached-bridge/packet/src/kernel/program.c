@@ -60,7 +60,7 @@ struct station {
 	__u32 interface;
 	__u32 port;
 	__u64 heard;
-	// The pools that the station was found to be a server of in this second, one bit for each.
+	// The pools that the station was found to be a server of since it was last heard, one bit for each.
 	__u64 pools;
 };
 
@@ -618,7 +618,10 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 	struct station *station = bpf_map_lookup_elem(&stations, &source);
 	// Up to `LAG` late: the exact time costs a tenth of a get.
 	__u64 now = bpf_ktime_get_coarse_ns();
-	if (!station || station->interface != ctx->ingress_ifindex || station->heard != seconds(now))
+	// A reply must not take that detour. The datagrams of a reply to several keys are not numbered, and the later ones would overtake it.
+	// The worker hears from a server anyway, through its answers to probes.
+	__u64 max_age = is_reply ? 2 : 0;
+	if (!station || station->interface != ctx->ingress_ifindex || seconds(now) > station->heard + max_age)
 		return to_worker(ctx, source);
 	__u64 workers_time = now - read_word(CLOCK), bytes = end - data;
 	barrier_var(bytes);

@@ -202,3 +202,17 @@ fn root_the_kernel_follows_a_reload() {
         }
     }
 }
+
+/// Later datagrams would overtake one that went to the worker.
+#[test]
+fn root_the_kernel_forwards_a_servers_first_reply_of_a_second() {
+    let (rig, mut kernel) = both(pool(1, false));
+    kernel.update(&rig);
+    kernel.place_stations(LOOPBACK + 1, LOOPBACK);
+    let mut stations: HashMap<_, u64, [u64; 3]> =
+        kernel.loaded.map_mut("stations").unwrap().try_into().unwrap();
+    let server = station(server_mac(0), 0);
+    let [interface, heard, pools] = stations.get(&server, 0).unwrap();
+    stations.insert(server, [interface, heard - 1, pools], 0).unwrap();
+    assert_eq!(kernel.run(&reply_from(server_mac(0), SERVICE)).0, XDP_REDIRECT);
+}
