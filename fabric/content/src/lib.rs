@@ -21,6 +21,7 @@
 //! | [`pool`] | the owners of segments, for origins whose zone pools its disks |
 //! | [`parallel`] | when a download uses several connections to its origin |
 //! | [`publish`] | tells the directory which objects this node has and which are gone |
+//! | [`job_log`] | the fleet's log of purges, and the pins that absent nodes have missed |
 //! | [`outside`] | traits for everything outside: store, other nodes, directory, origin |
 //!
 //! Nothing here opens a socket or a file. Tests run up to 1,000 nodes in one thread, on a clock of their own.
@@ -33,6 +34,7 @@ mod counters;
 mod experience;
 pub mod extents;
 mod follower;
+pub mod job_log;
 pub mod outside;
 pub mod parallel;
 pub mod pool;

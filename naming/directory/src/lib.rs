@@ -9,6 +9,8 @@
 //! | [`proto`] | commands, replies and events |
 //! | [`group`] | a member of a Raft group |
 //! | [`log`] | the log of a group member, and its encoding |
+//! | [`mirror`] | a node's copy of the records |
+//! | [`DirectoryId`] | the id and the generation of a directory |
 //! | [`backup`] | the format of backups |
 //! | [`frame`] | the encoding of log records and chunks of snapshots |
 
@@ -17,12 +19,15 @@ pub mod balance;
 pub mod catalog;
 pub mod frame;
 pub mod group;
+mod identity;
 pub mod log;
+pub mod mirror;
 mod position;
 pub mod proto;
 pub mod replica;
 mod shard;
 
+pub use identity::DirectoryId;
 /// The id of a group member.
 pub use naming::NodeId;
 pub use position::Position;

@@ -19,6 +19,7 @@ mod presets;
 mod s3;
 
 // Rules that hold for all clients.
+mod absent;
 mod commands;
 mod credentials;
 mod digests;
@@ -36,6 +37,7 @@ mod relay;
 mod services;
 mod tls;
 mod transfers;
+mod upgrades;
 
 const MIB: usize = 1 << 20;
 /// An `ETag` that can be a hash of the content, as those of S3 are. Users share such a body.

@@ -67,7 +67,16 @@ impl Nodes {
     }
 
     pub(crate) fn restart(&mut self, node: usize) {
+        self.stop(node);
+        self.resume(node);
+    }
+
+    pub(crate) fn stop(&mut self, node: usize) {
         assert!(self.nodes[node].stop(Signal::SIGTERM).success());
+    }
+
+    /// Starts a node that was stopped.
+    pub(crate) fn resume(&mut self, node: usize) {
         self.nodes[node] = self.launch(node);
     }
 

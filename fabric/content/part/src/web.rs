@@ -88,6 +88,7 @@ use node_part::http::OnDemand;
 use crate::bandwidth::Limiter;
 use crate::files::Descriptions;
 use crate::neighbours::Neighbours;
+use crate::purge_barrier::PurgeBarrier;
 use crate::tables::Fill;
 use cache::Cache;
 pub(crate) use commands::CachedEntry;
@@ -105,6 +106,9 @@ pub(crate) struct Web {
     pub(crate) sites: Arc<Sites>,
     /// Limits the bytes that other nodes get, also those of folders and HDFS.
     pub(crate) peer_limiter: Arc<Limiter>,
+    /// Each transfer that an upgrade would cut has a clone: uploads between nodes, and intercepted requests.
+    pub(crate) fragile: Arc<()>,
+    pub(crate) purges: Arc<PurgeBarrier>,
     cache: Arc<Cache>,
 }
 
@@ -121,8 +125,9 @@ impl Web {
             Descriptions(store.clone()),
             content.budget().clone(),
         )?);
+        let purges = Arc::clone(&neighbours.purges);
         let cache = Arc::new(Cache::new(content, store, neighbours, Arc::clone(&sites), config));
-        Ok(Arc::new(Self { sites, peer_limiter: Arc::default(), cache }))
+        Ok(Arc::new(Self { sites, peer_limiter: Arc::default(), purges, fragile: Arc::default(), cache }))
     }
 
     pub(crate) fn fills(&self) -> [Fill; 2] {
@@ -170,6 +175,8 @@ impl Web {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
+        let passes_peer = request.is_from_peer || request.site.server.is_none();
+        let _upload = (passes_peer && !request.http.method.is_safe()).then(|| Arc::clone(&self.fragile));
         request.placement = self.placement(&request);
         let request = Arc::new(request);
         if request.role == Role::Relay {

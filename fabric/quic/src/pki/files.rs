@@ -28,7 +28,7 @@ pub fn directory(path: &Path) -> Result<(), PkiError> {
 pub(super) fn write_new(path: &Path, text: &str, readers: Readers) -> Result<(), PkiError> {
     let written = create(path, readers).and_then(|mut file| {
         // A part of a file would be kept, and in the way, for ever.
-        fill(&mut file, text).inspect_err(|_| drop(fs::remove_file(path)))
+        fill(&mut file, text.as_bytes()).inspect_err(|_| drop(fs::remove_file(path)))
     });
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => PkiError::Exists(path.to_owned()),
@@ -40,13 +40,13 @@ pub(super) fn write_new(path: &Path, text: &str, readers: Readers) -> Result<(),
 ///
 /// # Errors
 /// If it cannot be written.
-pub fn replace(path: &Path, text: &str, readers: Readers) -> Result<(), PkiError> {
+pub fn replace(path: &Path, content: &(impl AsRef<[u8]> + ?Sized), readers: Readers) -> Result<(), PkiError> {
     let new = path.with_extension("new");
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let replaced = fs::remove_file(&new)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
         .and_then(|()| create(&new, readers))
-        .and_then(|mut file| fill(&mut file, text))
+        .and_then(|mut file| fill(&mut file, content.as_ref()))
         .and_then(|()| fs::rename(&new, path))
         .and_then(|()| File::open(folder)?.sync_all());
     replaced.inspect_err(|_| drop(fs::remove_file(&new))).map_err(|source| unwritable(path, source))
@@ -61,8 +61,8 @@ fn create(path: &Path, readers: Readers) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(readers as u32).open(path)
 }
 
-fn fill(file: &mut File, text: &str) -> io::Result<()> {
-    file.write_all(text.as_bytes())?;
+fn fill(file: &mut File, content: &[u8]) -> io::Result<()> {
+    file.write_all(content)?;
     file.sync_all()
 }
 

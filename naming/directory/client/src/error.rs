@@ -31,6 +31,8 @@ pub enum Error {
          is missing"
     )]
     OutcomeUnknown,
+    #[error("the directory was restored or replaced during the request; repeat the request")]
+    Replaced,
     #[error(
         "the snapshot of shard {shard} from node {node} stopped after {chunks} chunks: {why}; start a new one"
     )]
@@ -39,7 +41,7 @@ pub enum Error {
     Malformed(#[from] Malformed),
 }
 
-fn nodes(nodes: &[NodeId]) -> String {
+pub(crate) fn nodes(nodes: &[NodeId]) -> String {
     match nodes {
         [] => "none".to_owned(),
         _ => nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "),
@@ -63,6 +65,7 @@ fn reason(reason: &Reason) -> String {
         Reason::Full(full) => {
             format!("the table `{}` is full ({} items): split the shard", full.table, full.capacity)
         }
+        Reason::Conflict(conflict) => format!("the record has version {}", conflict.version),
         Reason::NotFound(_) => "not found".to_owned(),
         Reason::StaleEpoch(stale) => {
             format!("the node has epoch {} or later: register it again", stale.epoch)

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use naming::{NameRef, NodeId};
+use naming::{Name, NameRef, NodeId};
+use naming_directory_transport::identity::Conflict;
 use naming_directory_transport::wire::member_change::Kind;
 use naming_directory_transport::wire::{self, request, response};
 use tokio::task::JoinSet;
@@ -41,6 +42,21 @@ impl Client {
     /// The members of a shard.
     pub fn members(&self, shard: ShardId) -> Members<'_> {
         Members { client: self, shard }
+    }
+
+    /// Returns all shards, as their leaders report them.
+    ///
+    /// # Errors
+    /// If a shard has no leader.
+    pub async fn all_shards(&self) -> Result<Vec<ShardId>, Error> {
+        let (mut shards, mut from) = (Vec::new(), Some(Name::root()));
+        while let Some(name) = from {
+            let members = self.members_of(name.as_name()).await?;
+            let shard = members.status().await?;
+            shards.push(members.shard());
+            from = shard.until.as_ref().and_then(|until| Some(NameRef::from_bytes(until).ok()?.to_name()));
+        }
+        Ok(shards)
     }
 
     /// The descriptions of those nodes that answer.
@@ -104,6 +120,8 @@ impl Members<'_> {
                     return Ok(shard);
                 }
             }
+            // The leader may be a new member, which the client does not know yet.
+            self.client.refresh_in_background();
             if Instant::now() > deadline {
                 let (members, waited) = (known.members.clone(), self.client.0.settings.timeout);
                 let last = "no member leads".to_owned();
@@ -153,17 +171,30 @@ impl Members<'_> {
 
     /// A node with a directory of its own has a different log and cannot join this group.
     async fn check_stranger(&self, shard: &wire::Shard, new: NodeId) -> Result<(), Error> {
+        let stranger = || {
+            Error::Rejected(format!(
+                "node {new} has a directory of its own: stop it, delete only `directory` in its data folder, and start it so that it \
+                 waits to be added (with [[fabric.peer]], and not among the founders)"
+            ))
+        };
         // A node that does not answer cannot become a member either.
-        let theirs = self.client.describe(new).await.unwrap_or_default().shards;
+        let description = self.client.describe(new).await.unwrap_or_default();
+        if matches!(self.client.0.fence.conflict(), Some(Conflict::Rival { node, .. }) if node == new) {
+            return Err(stranger());
+        }
+        if !description.can_read(shard) {
+            return Err(Error::Rejected(format!(
+                "node {new} does not answer, or its release cannot read version {} of shard {}: start or upgrade it",
+                shard.version, self.shard
+            )));
+        }
+        let theirs = description.shards;
         let known = |node: &u64| shard.voters.contains(node) || shard.learners.contains(node);
         let other = |theirs: &wire::Shard| {
             theirs.shard == shard.shard && !theirs.voters.is_empty() && !theirs.voters.iter().any(known)
         };
         if theirs.iter().any(other) {
-            return Err(Error::Rejected(format!(
-                "node {new} has a directory of its own: stop it, empty its place for the directory, and start it so that it waits \
-                 to be added (with [[fabric.peer]], and not among the founders)"
-            )));
+            return Err(stranger());
         }
         Ok(())
     }
@@ -229,7 +260,8 @@ impl Members<'_> {
             .map(|(kind, node)| wire::MemberChange { kind: (*kind).into(), node: node.get() })
             .collect::<Vec<_>>();
         let voters = voters.iter().map(|voter| voter.get()).collect();
-        self.ask(request::Body::ChangeMembers(wire::ChangeMembers { changes, voters })).await
+        self.ask(request::Body::ChangeMembers(wire::ChangeMembers { changes, voters, checks_versions: true }))
+            .await
     }
 
     async fn ask(&self, body: request::Body) -> Result<(), Error> {

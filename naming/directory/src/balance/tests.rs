@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::departure::{Departure, Next, Obstacle};
 use super::*;
 
 const REPLICAS: usize = 3;
@@ -105,6 +106,13 @@ fn a_group_without_a_majority_is_left_alone() {
     assert!(next(&view).is_some());
     view.shards.get_mut(&ShardId::FIRST).unwrap().leader = None;
     assert_eq!(next(&view), None);
+}
+
+#[test]
+fn a_node_gets_only_replicas_that_it_can_read() {
+    let mut view = view(&[1, 2, 3], &[&[1, 2], &[1, 2]]);
+    view.shards.get_mut(&ShardId(1)).unwrap().too_old.insert(id(3));
+    assert_eq!(next(&view), Some((2, Action::Add(id(3)))));
 }
 
 #[test]
@@ -270,5 +278,74 @@ proptest! {
             let stuck = others().all(|shard| shard.voters.iter().all(|voter| count(voter) < most));
             prop_assert!(most <= least + 1 || stuck, "{most} and {least}: {view:?}");
         }
+    }
+}
+
+/// Lets nodes depart at the same time, and stops each one that is done. `turns` selects who takes the next step. Checks after each
+/// step that all groups have a quorum. Returns the obstacles of the nodes that had to stay.
+fn depart(view: &mut View, nodes: &[u64], turns: &[usize]) -> Vec<Obstacle> {
+    let mut departures: Vec<_> = nodes.iter().map(|node| (id(*node), Departure::new(id(*node)))).collect();
+    let mut obstacles = Vec::new();
+    for turn in turns.iter().copied().chain([0; 1000]) {
+        let Some(turn) = turn.checked_rem(departures.len()) else { return obstacles };
+        let node = departures[turn].0;
+        view.nodes.get_mut(&node).unwrap().accepts = false;
+        match departures[turn].1.next_step(view) {
+            Ok(Some((shard, Next::Act(action)))) => take(view, Step { shard, action, reason: Reason::Dead }),
+            Ok(Some((shard, Next::Shrink))) => _ = view.shards.get_mut(&shard).unwrap().voters.remove(&node),
+            Ok(Some((_, Next::Wait))) => {
+                view.shards.values_mut().for_each(|shard| shard.current.extend(shard.learners.keys()));
+            }
+            Ok(None) => view.nodes.get_mut(&departures.remove(turn).0).unwrap().standing = Standing::Gone,
+            Err(obstacle) => {
+                obstacles.push(obstacle);
+                departures.remove(turn);
+            }
+        }
+        for shard in view.shards.values() {
+            let running = shard.voters.iter().filter(|voter| view.here(**voter)).count();
+            assert!(
+                2 * running > shard.voters.len() && shard.voters.contains(&shard.leader.unwrap()),
+                "{view:?}"
+            );
+        }
+    }
+    panic!("the departures do not end: {view:?}");
+}
+
+#[test]
+fn a_departing_voter_gets_a_successor_or_its_group_shrinks() {
+    let voters_after = |racks: &[u64], voters: &[u64]| {
+        let mut view = view(racks, &[voters]);
+        assert_eq!(depart(&mut view, &[1], &[]), []);
+        view.shards[&ShardId::FIRST].voters.iter().map(|voter| voter.get()).collect::<Vec<_>>()
+    };
+    assert_eq!(voters_after(&[1, 2, 3, 3, 4], &[1, 2, 3]), [2, 3, 5]);
+    assert_eq!(voters_after(&[1, 2, 3], &[1, 2, 3]), [2, 3]);
+    assert_eq!(voters_after(&[1, 2, 3], &[1]), [2]);
+}
+
+#[test]
+fn a_voter_stays_if_its_group_needs_it() {
+    let (mut all, shard) = (view(&[1, 2, 3], &[&[1, 2, 3]]), ShardId::FIRST);
+    let mut two = all.clone();
+    assert_eq!(depart(&mut all, &[1, 2, 3], &[0, 1, 2]), [Obstacle::LastVoter(shard)]);
+    two.nodes.get_mut(&id(3)).unwrap().standing = Standing::Silent;
+    assert_eq!(depart(&mut two, &[2], &[]), [Obstacle::SilentVoter { shard, silent: id(3) }]);
+    two.shards.get_mut(&shard).unwrap().leader = None;
+    assert_eq!(Departure::new(id(2)).next_step(&two), Err(Obstacle::NoQuorum(shard)));
+}
+
+proptest! {
+    #[test]
+    fn simultaneous_departures_cost_no_quorum(
+        random in random(),
+        count in 1..9_usize,
+        turns in prop::collection::vec(0..8_usize, 0..100),
+    ) {
+        let mut view = random.view();
+        view.shards.retain(|_, shard| shard.is_able());
+        let nodes: Vec<u64> = view.nodes.keys().map(|node| node.get()).take(count).collect();
+        depart(&mut view, &nodes, &turns);
     }
 }

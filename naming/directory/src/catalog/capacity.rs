@@ -23,6 +23,17 @@ pub const COPIES_OF_A_NAME: usize = 64;
 /// Sessions per shard.
 pub const SESSIONS: usize = 1 << 16;
 
+/// Maximum number of records that are not revocations.
+pub const MUTABLE_RECORDS: usize = 64;
+/// Maximum number of revocations.
+pub const REVOCATIONS: usize = (1 << 14) - MUTABLE_RECORDS;
+/// Maximum length of a record's key.
+pub const MAX_KEY_LEN: usize = 128;
+/// Maximum length of a record's value. Each change sends all of it to every node.
+pub const MAX_RECORD_LEN: usize = 256 << 10;
+/// Maximum length of a revocation's value.
+pub const MAX_REVOCATION_LEN: usize = 1 << 10;
+
 /// The time without a command after which a session expires: ten minutes, in milliseconds.
 pub const SESSION_MS: u64 = 600_000;
 /// The limit for sessions that expire with one command.

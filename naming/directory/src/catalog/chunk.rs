@@ -19,12 +19,13 @@ pub(super) enum Chunk {
     Slots = 9,
     Copies = 10,
     Sessions = 11,
+    Records = 12,
     End = 255,
 }
 
 impl Chunk {
     /// The tables in the order of a snapshot.
-    pub(super) const TABLES: [Chunk; 10] = [
+    pub(super) const TABLES: [Chunk; 11] = [
         Chunk::Nodes,
         Chunk::Authorities,
         Chunk::Pools,
@@ -35,6 +36,7 @@ impl Chunk {
         Chunk::Slots,
         Chunk::Copies,
         Chunk::Sessions,
+        Chunk::Records,
     ];
 
     pub(super) fn of_kind(kind: u8) -> Option<Self> {
@@ -55,6 +57,7 @@ impl Chunk {
             Self::Slots => "slots",
             Self::Copies => "copies",
             Self::Sessions => "sessions",
+            Self::Records => "records",
             Self::End => "end",
         }
     }
@@ -70,6 +73,7 @@ impl Chunk {
             Self::Holders | Self::Slots => capacity::HOLDERS,
             Self::Copies => capacity::NAMES,
             Self::Sessions => capacity::SESSIONS,
+            Self::Records => capacity::MUTABLE_RECORDS + capacity::REVOCATIONS,
             Self::Header | Self::End => 1,
         }
     }

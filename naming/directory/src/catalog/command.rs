@@ -7,6 +7,7 @@ use prost::bytes::Bytes;
 use super::capacity::{MAX_BATCH, MAX_COMMAND_LEN, MAX_LEASE_MS};
 use super::copies::Publish;
 use super::nodes::Register;
+use super::records;
 use super::refusal::{self, Reason};
 use crate::proto;
 use crate::proto::command::Action as Wire;
@@ -23,6 +24,7 @@ pub(super) enum Action<'a> {
     Split(NameRef<'a>),
     RaiseVersion(u32),
     PassTime,
+    PutRecord { expected_version: u64, record: &'a proto::Record },
 }
 
 /// A node with its epoch.
@@ -61,6 +63,10 @@ pub(super) fn parse(message: &proto::Command, version: u32) -> Result<Action<'_>
         Wire::Split(wire) => Action::Split(name(&wire.at)?),
         Wire::RaiseVersion(wire) => Action::RaiseVersion(wire.version),
         Wire::PassTime(_) => Action::PassTime,
+        Wire::PutRecord(_) if version < records::SINCE_VERSION => return Err(unsupported()),
+        Wire::PutRecord(wire) => {
+            Action::PutRecord { expected_version: wire.expected_version, record: records::parse(wire)? }
+        }
     })
 }
 

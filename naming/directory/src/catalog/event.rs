@@ -24,7 +24,8 @@ pub enum Change {
     /// A node is alive, with this location and epoch. The event has the node's name.
     NodeUp { location: Location, epoch: u64 },
     /// A node's lease has ended, or the node was removed. The event has the node's name.
-    NodeDown { node: NodeId, epoch: u64 },
+    /// In a listing, `down_ms` is the replicated time since the end of the lease. In a watch it is 0.
+    NodeDown { node: NodeId, epoch: u64, down_ms: u64 },
     /// A node has a copy.
     Copy { node: NodeId, digest: Digest, length: u64 },
     /// A node has no copy any more.
@@ -33,6 +34,8 @@ pub enum Change {
     HolderRetired { node: NodeId },
     /// The names from this one on are in another shard now.
     Split,
+    /// A record has this value. The event has the name of all records.
+    Record(Box<proto::Record>),
 }
 
 impl Event {
@@ -44,6 +47,7 @@ impl Event {
     pub fn concerns(&self, prefix: NameRef<'_>) -> bool {
         match self.change {
             Change::HolderRetired { .. } => true,
+            Change::Record(_) => self.name.as_name() == prefix,
             // Some names under the prefix may be behind the split.
             Change::Split => {
                 prefix.starts_with(self.name.as_name()) || self.name.as_name() <= prefix || {
@@ -56,7 +60,11 @@ impl Event {
 
     /// The approximate memory in bytes.
     pub(super) fn weight(&self) -> usize {
-        size_of::<Self>() + self.name.as_bytes().len()
+        let record = match &self.change {
+            Change::Record(record) => record.key.len() + record.value.len(),
+            _ => 0,
+        };
+        size_of::<Self>() + self.name.as_bytes().len() + record
     }
 }
 
@@ -74,8 +82,8 @@ pub fn event_to(event: &Event) -> proto::Event {
             addresses: location.addresses.iter().map(SocketAddr::to_string).collect(),
             epoch: *epoch,
         }),
-        Change::NodeDown { node, epoch } => {
-            Wire::NodeDown(wire::NodeDown { node: node.get(), epoch: *epoch })
+        Change::NodeDown { node, epoch, down_ms } => {
+            Wire::NodeDown(wire::NodeDown { node: node.get(), epoch: *epoch, down_ms: *down_ms })
         }
         Change::Copy { node, digest, length } => Wire::Copy(wire::Copy {
             node: node.get(),
@@ -85,6 +93,7 @@ pub fn event_to(event: &Event) -> proto::Event {
         Change::CopyGone { node } => Wire::CopyGone(wire::CopyGone { node: node.get() }),
         Change::HolderRetired { node } => Wire::HolderRetired(wire::HolderRetired { node: node.get() }),
         Change::Split => Wire::Split(wire::Split {}),
+        Change::Record(record) => Wire::Record((**record).clone()),
     };
     proto::Event { name: event.name.as_bytes().to_vec().into(), change: Some(change) }
 }
@@ -102,13 +111,17 @@ pub fn event_of(message: proto::Event) -> Result<Event, Malformed> {
             location: nodes::location(up.node, &up.rack, &up.addresses)
                 .map_err(|_| Malformed("invalid location of a node"))?,
         },
-        Wire::NodeDown(down) => Change::NodeDown { node: node(down.node)?, epoch: down.epoch },
+        Wire::NodeDown(down) => {
+            Change::NodeDown { node: node(down.node)?, epoch: down.epoch, down_ms: down.down_ms }
+        }
         Wire::Copy(copy) => {
             Change::Copy { node: node(copy.node)?, digest: digest_of(&copy.digest)?, length: copy.length }
         }
         Wire::CopyGone(gone) => Change::CopyGone { node: node(gone.node)? },
         Wire::HolderRetired(retired) => Change::HolderRetired { node: node(retired.node)? },
         Wire::Split(wire::Split {}) => Change::Split,
+        Wire::Record(record) if record.is_valid() => Change::Record(Box::new(record)),
+        Wire::Record(_) => return Err(Malformed("invalid record")),
     };
     Ok(Event { name, change })
 }
@@ -141,7 +154,11 @@ mod tests {
         );
         prop_oneof![
             (location, any::<u64>()).prop_map(|(location, epoch)| Change::NodeUp { location, epoch }),
-            (node(), any::<u64>()).prop_map(|(node, epoch)| Change::NodeDown { node, epoch }),
+            (node(), any::<u64>()).prop_map(|(node, epoch)| Change::NodeDown {
+                node,
+                epoch,
+                down_ms: epoch / 2
+            }),
             (node(), any::<[u8; 32]>(), any::<u64>()).prop_map(|(node, digest, length)| Change::Copy {
                 node,
                 digest: Digest::from_bytes(digest),

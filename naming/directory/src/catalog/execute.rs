@@ -7,7 +7,7 @@ use super::command::{self, Action};
 use super::event::{Change, Event};
 use super::refusal::{self, Reason};
 use super::sessions::Admission;
-use super::{ApplyError, Catalog, ReplicatedTime, VERSION};
+use super::{ApplyError, Catalog, ReplicatedTime, VERSION, records};
 use crate::proto::reply::Outcome;
 use crate::{Position, proto};
 
@@ -123,6 +123,11 @@ impl Catalog {
             }
             Action::RaiseVersion(version) => {
                 self.version = self.version.max(version);
+                Ok(done())
+            }
+            Action::PutRecord { expected_version, record } => {
+                self.own(records::name().as_name())?;
+                events.push(self.put_record(expected_version, record)?);
                 Ok(done())
             }
             Action::Split(_) | Action::PassTime => Ok(done()),

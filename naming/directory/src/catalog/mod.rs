@@ -18,6 +18,7 @@
 //! |---|---|---|
 //! | `nodes` | locations and leases of nodes | `/node/<id>` |
 //! | `copies` | digests and holders of immutable names | name |
+//! | [`records`] | the operator's decisions, since version 2 | text |
 //! | `sessions` | last replies to clients | client |
 //!
 //! A shard contains a [range](NameRange) of names and refuses commands for other names. A split makes two
@@ -42,7 +43,9 @@ mod execute;
 mod middle;
 mod nodes;
 mod range;
+pub mod records;
 mod refusal;
+mod release;
 mod sessions;
 pub mod snapshot;
 mod split;
@@ -59,6 +62,7 @@ pub use event::{Change, Event};
 pub use middle::divides_nodes;
 pub use nodes::Node;
 pub use range::NameRange;
+pub use release::incarnation;
 pub use time::{LeaderClock, ReplicatedTime};
 
 use changes::History;
@@ -66,10 +70,11 @@ use chunk::Chunk;
 use copies::CopyTable;
 use nodes::Nodes;
 use sessions::Sessions;
+use table::Table;
 
 /// The newest version of the state machine that this release knows. A release that adds an action or a field counts it up, and
-/// refuses the addition while the state has a lower version. Leaders raise their shards once all nodes know it.
-pub const VERSION: u32 = 1;
+/// refuses the addition while the state has a lower version. A shard is raised only when it first needs the addition.
+pub const VERSION: u32 = 2;
 
 /// The state of a shard. Clones share the large parts. A [`snapshot`] is written from a clone.
 #[derive(Clone, Debug)]
@@ -81,6 +86,7 @@ pub struct Catalog {
     nodes: Nodes,
     copies: CopyTable,
     sessions: Sessions,
+    records: Table<Name, proto::Record>,
     history: History,
     history_bytes: usize,
 }
@@ -123,6 +129,7 @@ impl Catalog {
             nodes: Nodes::new(),
             copies: CopyTable::new(),
             sessions: Sessions::new(),
+            records: Table::new(Chunk::Records),
             history: History::new(history_bytes, position),
             history_bytes,
         }
@@ -163,13 +170,19 @@ impl Catalog {
         let mut sum = self.nodes.table.checksum();
         sum += self.copies.checksum();
         sum += self.sessions.table.checksum();
+        sum += self.records.checksum();
         sum += Checksum::of_item(Chunk::Header, &[], &self.header_bytes());
         sum
     }
 
+    /// All registered nodes, also those whose lease has ended, ordered by id.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.table.iter().map(|(_, node)| node)
+    }
+
     /// The nodes with a valid lease, ordered by id.
     pub fn live_nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.table.iter().map(|(_, node)| node).filter(|node| node.expires > self.time)
+        self.nodes().filter(|node| node.expires > self.time)
     }
 
     /// The copies of an immutable name.
@@ -244,6 +257,7 @@ impl Catalog {
             Chunk::Slots => self.copies.holders.slots.len(),
             Chunk::Copies => self.copies.len(),
             Chunk::Sessions => self.sessions.table.len(),
+            Chunk::Records => self.records.len(),
             Chunk::Header | Chunk::End => 1,
         }
     }

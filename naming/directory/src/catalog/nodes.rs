@@ -57,7 +57,7 @@ pub struct Node {
     pub epoch: u64,
     /// The end of the lease.
     pub expires: ReplicatedTime,
-    incarnation: u64,
+    pub(super) incarnation: u64,
 }
 
 impl Node {
@@ -67,6 +67,13 @@ impl Node {
             name: self.name(),
             change: Change::NodeUp { location: self.location.clone(), epoch: self.epoch },
         }
+    }
+
+    /// Returns the event that lists the node as down, if its lease has ended by `now`.
+    pub fn down(&self, now: ReplicatedTime) -> Option<Event> {
+        let down_ms = now.0.checked_sub(self.expires.0)?;
+        let change = Change::NodeDown { node: self.location.node, epoch: self.epoch, down_ms };
+        Some(Event { name: self.name(), change })
     }
 
     pub(super) fn name(&self) -> Name {
@@ -171,7 +178,10 @@ impl Nodes {
     pub(super) fn remove(&mut self, name: &Name, events: &mut Vec<Event>) -> Result<Outcome, Reason> {
         let node = self.table.remove(name).ok_or_else(refusal::not_found)?;
         self.deadlines.remove(&(node.expires, node.location.node));
-        events.push(Event::new(name, Change::NodeDown { node: node.location.node, epoch: node.epoch }));
+        events.push(Event::new(
+            name,
+            Change::NodeDown { node: node.location.node, epoch: node.epoch, down_ms: 0 },
+        ));
         Ok(Outcome::Done(proto::Done {}))
     }
 
@@ -181,7 +191,7 @@ impl Nodes {
             self.deadlines.pop_first();
             let name = space::node(id);
             let epoch = self.table.get(&name).map_or(0, |node| node.epoch);
-            events.push(Event::new(&name, Change::NodeDown { node: id, epoch }));
+            events.push(Event::new(&name, Change::NodeDown { node: id, epoch, down_ms: 0 }));
         }
     }
 

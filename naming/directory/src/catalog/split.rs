@@ -2,10 +2,12 @@
 
 use naming::NameRef;
 
-use super::Catalog;
 use super::changes::History;
+use super::chunk::Chunk;
 use super::nodes::Nodes;
 use super::refusal::{self, Reason};
+use super::table::Table;
+use super::{Catalog, records};
 
 impl Catalog {
     /// Keeps the names before `at` and returns a state with the others. Both halves keep all sessions, so
@@ -14,6 +16,10 @@ impl Catalog {
         let (left, right) = self.range.split(at).ok_or_else(|| refusal::wrong_shard(&self.range))?;
         let name = at.to_name();
         let nodes = self.nodes.table.split_off(&name);
+        let mut records = Table::new(Chunk::Records);
+        if right.contains(records::name().as_name()) {
+            std::mem::swap(&mut records, &mut self.records);
+        }
         let right = Self {
             version: self.version,
             range: right,
@@ -22,6 +28,7 @@ impl Catalog {
             nodes: Nodes::of(nodes, self.time),
             copies: self.copies.split_off(at),
             sessions: self.sessions.clone(),
+            records,
             history: History::new(self.history_bytes, self.position),
             history_bytes: self.history_bytes,
         };

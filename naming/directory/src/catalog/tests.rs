@@ -139,7 +139,7 @@ fn a_node_that_does_not_renew_is_down() {
     shard.pass(600);
     let down = |node, epoch| Event {
         name: naming::space::node(id(node)),
-        change: Change::NodeDown { node: id(node), epoch },
+        change: Change::NodeDown { node: id(node), epoch, down_ms: 0 },
     };
     assert_eq!(shard.events, [down(8, 2)]);
     shard.pass(400);

@@ -36,6 +36,8 @@ pub(super) struct Progress {
     errors: BTreeMap<String, (BTreeSet<String>, String)>,
     /// Short files of a collection that are uncacheable. They cost readers little, so they fail no job.
     skipped: BTreeSet<String>,
+    /// The first remark about the whole job.
+    warning: Option<String>,
     /// Whether the nodes have fetched only their own segments of some files.
     pub(super) is_pooled: bool,
 }
@@ -66,6 +68,7 @@ impl Progress {
             partial: HashMap::new(),
             errors: BTreeMap::new(),
             skipped: BTreeSet::new(),
+            warning: None,
             is_pooled: false,
         }
     }
@@ -93,6 +96,7 @@ impl Progress {
     pub(super) fn finish(&mut self, file: &File, report: Report) {
         self.advance(file, &report);
         self.is_pooled |= report.is_share;
+        self.warning = self.warning.take().or(report.warning);
         let node = self.nodes.entry(report.node.clone()).or_default();
         node.done = node.done.saturating_add(report.done);
         let is_short = self.files > 1 && file.length.is_some_and(|length| length < CHUNK_LEN);
@@ -162,7 +166,8 @@ impl Progress {
         };
         let skipped = (!self.skipped.is_empty())
             .then(|| format!("uncacheable, so readers get them from the origin: {}", some_of(&self.skipped)));
-        self.errors.iter().map(line).chain(skipped).collect()
+        let warning = self.warning.iter().map(|warning| format!("warning: {warning}"));
+        self.errors.iter().map(line).chain(skipped).chain(warning).collect()
     }
 }
 

@@ -150,6 +150,13 @@ impl Web {
         removed
     }
 
+    /// Removes all chunks from the store, and all records from memory. Returns `None` if the disk does not answer.
+    pub(crate) async fn forget_everything(&self) -> Option<u64> {
+        let removed = self.cache.store.remove_below(Name::root().as_name()).await;
+        self.cache.records.forget(|_| true);
+        removed
+    }
+
     /// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
     async fn keys_below(&self, request: &Request) -> Option<BTreeSet<Name>> {
         let (store, path) = (&self.cache.store, &request.http.path);

@@ -91,9 +91,16 @@ fn chunks(web: Arc<Web>, response: Response) -> impl Stream<Item = Result<Bytes,
     stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, &head.extensions))]).chain(body)
 }
 
-/// Answers the request of another node. `None` if it is not for an origin that this node knows.
+/// Answers the request of another node. `None` if it is not for an origin that this node knows, or if this node has missed a purge.
 async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response> {
-    let role = Role::try_from(header.role).ok()?;
+    let mut role = Role::try_from(header.role).ok()?;
+    if role != Role::Relay && !web.purges.admits_peer(header.last_purge).await {
+        if role != Role::Client {
+            return None;
+        }
+        // The asker has no other path to the origin.
+        role = Role::Relay;
+    }
     let site = web.sites.named(&header.origin)?;
     let is_known = [site.identity, site.former_identity]
         .iter()

@@ -89,6 +89,9 @@ pub(super) struct RequestHeader {
     /// The [owner](fabric_content::pool) of the first byte. It is 0 unless the origin is pooled.
     #[prost(uint64, tag = "22")]
     pub(super) owner: u64,
+    /// The number of the last [purge](crate::purge_barrier) that the asker has executed.
+    #[prost(uint64, tag = "23")]
+    pub(super) last_purge: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -260,6 +263,7 @@ impl<'a> Tunneled<'a> {
             },
             can_fetch_alone,
             owner: owner.map_or(0, NodeId::get),
+            last_purge: neighbours.purges.executed(),
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
         let failed = |error| UpstreamError::Peer { node, error };

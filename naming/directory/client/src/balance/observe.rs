@@ -81,7 +81,7 @@ impl Observer {
             if best.voters.is_empty() {
                 continue;
             }
-            shards.entry(id).or_insert_with(|| self.shard(id, best, now));
+            shards.entry(id).or_insert_with(|| self.shard(survey, id, best, now));
         }
         self.note_strays(survey, &leaders, now, &mut shards);
         self.learners.retain(|(shard, node), _| {
@@ -122,7 +122,7 @@ impl Observer {
         Node { rack: self.racks.get(&id).cloned(), standing, accepts }
     }
 
-    fn shard(&mut self, id: ShardId, told: &wire::Shard, now: Duration) -> Shard {
+    fn shard(&mut self, survey: &Survey, id: ShardId, told: &wire::Shard, now: Duration) -> Shard {
         let ids = |numbers: &[u64]| numbers.iter().filter_map(|number| NodeId::new(*number)).collect();
         let is_current = |progress: &&wire::Progress| {
             progress.active && !progress.snapshot && told.last.saturating_sub(progress.matched) <= MAX_LAG
@@ -141,6 +141,7 @@ impl Observer {
             let matched = matched.map_or(0, |progress| progress.matched);
             (learner, self.learner(id, learner, matched, current.contains(&learner), now))
         });
+        let too_old = survey.answers.iter().filter(|(_, answer)| !answer.can_read(told));
         Shard {
             names: told.names,
             leader,
@@ -149,6 +150,7 @@ impl Observer {
             joint: !told.outgoing.is_empty(),
             current,
             strays: BTreeMap::new(),
+            too_old: too_old.map(|(node, _)| *node).collect(),
         }
     }
 

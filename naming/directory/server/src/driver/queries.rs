@@ -1,7 +1,7 @@
 //! Answers queries from the state of a shard.
 
 use naming::{Name, NameRef};
-use naming_directory::catalog::{Catalog, Event};
+use naming_directory::catalog::{Catalog, Event, records};
 use naming_directory_transport::wire::{
     self, Cursor, Failure, FailureKind, Table, event_to, position_to, request, response,
 };
@@ -36,6 +36,7 @@ fn resolve(state: &Catalog, resolve: &wire::Resolve) -> Result<response::Body, F
 
 fn resolution(state: &Catalog, name: NameRef<'_>) -> wire::Resolution {
     wire::Resolution {
+        known_version: state.known_version(name).unwrap_or(0),
         copies: state.copies(name).map(|copies| wire::Copies {
             digest: copies.digest.as_bytes().to_vec().into(),
             length: copies.length,
@@ -50,8 +51,14 @@ fn list(state: &Catalog, list: &wire::List) -> Result<response::Body, Failure> {
         Some(cursor) => (cursor.table(), Some(name_of(&cursor.name)?)),
         None => (Table::Nodes, None),
     };
-    let mut page = Page { events: Vec::new(), bytes: 0, limit: (list.limit as usize).clamp(1, MAX_ITEMS) };
-    let tables = [Table::Nodes, Table::Copies].into_iter().skip_while(|table| *table != first);
+    let mut page = Page {
+        events: Vec::new(),
+        bytes: 0,
+        limit: (list.limit as usize).clamp(1, MAX_ITEMS),
+        with_down_nodes: list.with_down_nodes,
+    };
+    let tables =
+        [Table::Nodes, Table::Copies, Table::Records].into_iter().skip_while(|table| *table != first);
     let next = tables.into_iter().find_map(|table| {
         let full = page.fill(state, table, prefix, after.filter(|_| table == first));
         full.map(|name| Cursor { table: table.into(), name: name.as_bytes().to_vec().into() })
@@ -70,6 +77,7 @@ struct Page {
     events: Vec<naming_directory::proto::Event>,
     bytes: usize,
     limit: usize,
+    with_down_nodes: bool,
 }
 
 impl Page {
@@ -88,9 +96,15 @@ impl Page {
                     up.name.as_name().starts_with(prefix)
                         && after.is_none_or(|after| after < up.name.as_name())
                 };
-                self.take(
-                    state.live_nodes().map(|node| node.up()).filter(behind).map(|up| (up.name.clone(), [up])),
-                )
+                let with_down_nodes = self.with_down_nodes;
+                let nodes = state.nodes().map(|node| (node.up(), node.down(state.time())));
+                let listed = nodes.filter(|(up, down)| behind(up) && (with_down_nodes || down.is_none()));
+                self.take(listed.map(|(up, down)| (up.name.clone(), [up].into_iter().chain(down))))
+            }
+            Table::Records if prefix != records::name().as_name() => None,
+            Table::Records => {
+                let records = state.records(after.map(NameRef::to_name).as_ref());
+                self.take(records.map(|(cursor, event)| (cursor, [event])))
             }
             Table::Copies => {
                 let names = state.names_with_copies(prefix, after);

@@ -93,13 +93,19 @@ impl Driver {
         match request.body {
             Some(request::Body::Describe(asked)) => {
                 let elsewhere = self.shared.hints.get().map(|hints| hints(&asked)).unwrap_or_default();
-                let accepts = self.shared.settings.accepts;
+                let accepts = !self.membership.is_superseded()
+                    && self.shared.settings.accepts
+                    && !*self.shared.is_leaving.borrow();
                 let (shards, beginning) = (self.describe(), Some(self.describe_beginning()));
                 let known_version = naming_directory::catalog::VERSION;
                 let description = wire::Description { shards, elsewhere, accepts, beginning, known_version };
                 self.shared.respond(from, id, response::Body::Description(description));
             }
             Some(request::Body::Unwatch(unwatch)) => self.watches.end(from, unwatch.watch),
+            // The replicas on the disk belong to another directory than the request, and only an operator deletes them.
+            Some(request::Body::Retire(_)) if self.membership.is_superseded() => {
+                self.shared.respond(from, id, response::Body::Done(wire::Done {}));
+            }
             Some(request::Body::Retire(retire)) => self.retire(from, id, shard, retire.through),
             Some(request::Body::Fetch(fetch)) => {
                 let (request, number) = (id, fetch.number);
@@ -158,6 +164,10 @@ impl Driver {
             request::Body::ChangeMembers(change) => match changes_of(&change) {
                 Some(_) if !votes_exactly(replica, &change.voters) => {
                     Err(Failure::new(FailureKind::Refused, "the voters have changed"))
+                }
+                Some(_) if replica.state().version() > 1 && adds_unchecked(&change) => {
+                    let text = format!("node {from} cannot tell which nodes can read this shard: upgrade it");
+                    Err(Failure::new(FailureKind::Refused, text))
                 }
                 Some(changes) => replica.change_members(&changes).map(drop).map_err(change_failure),
                 None => Err(Failure::new(FailureKind::Refused, "invalid change of members")),
@@ -278,6 +288,11 @@ fn is_local(body: &request::Body) -> bool {
 fn votes_exactly(replica: &Replica, voters: &[u64]) -> bool {
     let members = replica.group().members();
     voters.is_empty() || members.voters.iter().map(|voter| voter.get()).eq(voters.iter().copied())
+}
+
+/// Whether a change adds a member whose release the sender has not checked.
+fn adds_unchecked(change: &wire::ChangeMembers) -> bool {
+    !change.checks_versions && change.changes.iter().any(|change| change.kind() == Kind::AddLearner)
 }
 
 fn changes_of(change: &wire::ChangeMembers) -> Option<Vec<MemberChange>> {

@@ -12,7 +12,8 @@ use crate::catalog::copies::{CopyTable, Holder, NamesBuilder, Slot};
 use crate::catalog::nodes::Nodes;
 use crate::catalog::sessions::{Session, Sessions};
 use crate::catalog::table::{Key, Table, Value};
-use crate::catalog::{Catalog, Checksum, Node};
+use crate::catalog::{Catalog, Checksum, Node, records};
+use crate::proto::Record;
 
 /// Restores a state, chunk by chunk. The state is available after the last check.
 #[derive(Debug)]
@@ -29,6 +30,7 @@ pub struct Restore {
     slots: Table<u64, Slot>,
     copies: NamesBuilder,
     sessions: Table<u64, Session>,
+    records: Table<Name, Record>,
 }
 
 impl Restore {
@@ -45,6 +47,7 @@ impl Restore {
             slots: Table::new(Chunk::Slots),
             copies: NamesBuilder::default(),
             sessions: Table::new(Chunk::Sessions),
+            records: Table::new(Chunk::Records),
         }
     }
 
@@ -76,6 +79,7 @@ impl Restore {
             nodes: Nodes::of(self.nodes, header.time),
             copies: copies.ok_or(SnapshotError::Mismatch("copies without holders"))?,
             sessions: Sessions::of(self.sessions, header.next_client),
+            records: self.records,
             history: History::new(self.history_bytes, header.position),
             history_bytes: self.history_bytes,
             range: header.range,
@@ -126,6 +130,15 @@ impl Restore {
             Chunk::Slots => self.slots.put(<u64 as Key>::from_bytes(key)?, Slot::from_bytes(value)?),
             Chunk::Copies => self.copies.push(self.own_name(key)?, &value)?,
             Chunk::Sessions => self.sessions.put(<u64 as Key>::from_bytes(key)?, Session::from_bytes(value)?),
+            Chunk::Records => {
+                self.own_name(records::name().as_bytes())?;
+                let record = Record::from_bytes(value)?;
+                let name = record.table_key();
+                if name.as_bytes() != key || self.sequence.header()?.version < records::SINCE_VERSION {
+                    return None;
+                }
+                self.records.put(name, record);
+            }
             Chunk::Header | Chunk::End => return None,
         }
         Some(())
@@ -146,6 +159,7 @@ impl Restore {
             Chunk::Slots => self.slots.len(),
             Chunk::Copies => self.copies.len(),
             Chunk::Sessions => self.sessions.len(),
+            Chunk::Records => self.records.len(),
             Chunk::Header | Chunk::End => 0,
         }
     }

@@ -128,7 +128,7 @@ fn newer_ones_are_refused() {
     assert_eq!(newer, SnapshotError::NewerVersion(VERSION + 1));
     assert_eq!(
         newer.to_string(),
-        "the snapshot has version 2 of the directory, this release knows versions up to 1: upgrade this node"
+        "the snapshot has version 3 of the directory, this release knows versions up to 2: upgrade this node"
     );
     let empty = header(|header| (header.from, header.until) = (bytes("/b"), Some(bytes("/a"))));
     assert_eq!(empty, SnapshotError::BadItem { chunk: 0, table: "header" });

@@ -115,6 +115,7 @@ impl Catalog {
             Chunk::Slots => items.of_table(&self.copies.holders.slots, last),
             Chunk::Copies => items.of_copies(self, last),
             Chunk::Sessions => items.of_table(&self.sessions.table, last),
+            Chunk::Records => items.of_table(&self.records, last),
             Chunk::Header | Chunk::End => items,
         }
     }

@@ -1,0 +1,117 @@
+//! Writes purges and missed pins to the fleet's [`JobLog`].
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use fabric_content::job_log::{JobLog, LogFull, MissedPin, Purge};
+use naming::NodeId;
+use naming_directory::catalog::records::SINCE_VERSION;
+use naming_directory_part::{Record, RecordError};
+use node_part::BoxError;
+use prost::Message as _;
+use tokio::sync::Mutex;
+
+use super::Order;
+use crate::ContentPart;
+
+/// The key of the log's record.
+const KEY: &str = "jobs";
+/// Maximum time for which a write is repeated because other nodes write too.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(15);
+/// After a failure, pins are not logged for this long. Otherwise each file of a job would wait for the directory.
+const PIN_BACKOFF: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct LogWriter {
+    /// Keeps this node's writes from conflicting with each other.
+    turn: Mutex<()>,
+    /// The time and the text of the last failure to log a pin.
+    pin_failure: Mutex<Option<(Instant, String)>>,
+}
+
+/// Returns the log among a node's records.
+pub(super) fn read(records: &BTreeMap<String, Record>) -> Result<JobLog, &'static str> {
+    parse(records.get(KEY))
+}
+
+fn parse(record: Option<&Record>) -> Result<JobLog, &'static str> {
+    JobLog::parse(record.map_or(&[][..], |record| &record.value))
+        .ok_or("the fleet's log of purges is unreadable; upgrade this node")
+}
+
+pub(super) fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+impl ContentPart {
+    /// Logs a purge for `nodes`, or for all nodes if there are none. A node without a fleet logs nothing.
+    pub(super) async fn log_purge(&self, order: &Order, nodes: Vec<u64>) -> Result<(), String> {
+        if self.neighbours.endpoint().is_err() && self.racks().len() == 1 {
+            return Ok(());
+        }
+        // A purge covers all queries, and a query may contain a signature.
+        let path = order.path.split('?').next().unwrap_or_default().to_owned();
+        super::purge::name_of(&path).map_err(|error| error.to_string())?;
+        let purge = Purge { id: order.purge_id, path, nodes };
+        self.update_log(|log| log.append(purge.clone())).await.map_err(|error| error.to_string())
+    }
+
+    /// Logs a pin for the nodes that have missed it.
+    pub(super) async fn log_pin(&self, order: &Order, nodes: Vec<u64>) -> Result<(), String> {
+        let mut names = order.headers.lines().filter_map(|line| Some(line.split_once(':')?.0));
+        if order.path.contains('?') || names.any(|name| !name.eq_ignore_ascii_case("accept")) {
+            return Err("the request may have credentials, which are never stored".to_owned());
+        }
+        let mut failure = self.log_writer.pin_failure.lock().await;
+        if let Some((_, text)) = failure.as_ref().filter(|(at, _)| at.elapsed() < PIN_BACKOFF) {
+            return Err(text.clone());
+        }
+        let (now_s, known) = (now_s(), self.racks());
+        let (path, headers) = (order.path.clone(), order.headers.clone());
+        let pin = MissedPin {
+            id: fastrand::u64(..),
+            path,
+            nodes,
+            until_s: now_s.saturating_add(order.pin_s),
+            headers,
+        };
+        let is_known = |node| NodeId::new(node).is_some_and(|node| known.contains_key(&node));
+        let add = |log: &mut JobLog| {
+            log.remove_pins(|pin, node| pin.until_s <= now_s || !is_known(node));
+            log.add_pin(pin.clone())
+        };
+        let outcome = self.update_log(add).await.map_err(|error| error.to_string());
+        *failure = outcome.clone().err().map(|text| (Instant::now(), text));
+        outcome
+    }
+
+    /// Returns whether an absent node last ran a release that replays the log.
+    pub(super) async fn replays_log(&self, node: NodeId) -> bool {
+        let Some(directory) = &self.directory else { return false };
+        directory.client().registered_version(node).await.is_ok_and(|version| version >= SINCE_VERSION)
+    }
+
+    /// Changes the log with a compare-and-set.
+    pub(super) async fn update_log(
+        &self,
+        change: impl Fn(&mut JobLog) -> Result<(), LogFull>,
+    ) -> Result<(), BoxError> {
+        let directory = self.directory.as_ref().ok_or("this node has no directory")?;
+        let (records, began) = (directory.records(), tokio::time::Instant::now());
+        let turn = tokio::time::timeout(CONFLICT_TIMEOUT, self.log_writer.turn.lock()).await;
+        let _turn = turn.map_err(|_| "earlier purges still wait for the directory")?;
+        loop {
+            let record = records.get(KEY).await?;
+            let mut log = parse(record.as_ref())?;
+            change(&mut log)?;
+            match records
+                .put(KEY, record.map_or(0, |record| record.version), log.encode_to_vec().into())
+                .await
+            {
+                Err(RecordError::Conflict) if began.elapsed() < CONFLICT_TIMEOUT => {}
+                outcome => return Ok(outcome.map(drop)?),
+            }
+            tokio::time::sleep(directory.client().backoff(began)).await;
+        }
+    }
+}
