@@ -13,11 +13,13 @@
 //! | [`tlv`] | NDN's type-length-value encoding |
 //! | [`space`] | the layout of the name space: what is under `/hdfs` and `/node` |
 //! | [`digest`] | [`Digest`], BLAKE3 of immutable content |
+//! | [`host`] | [`Host`] and [`HostPort`]: an IP address or a DNS name |
 //! | [`node`] | [`NodeId`], [`Rack`] and [`Location`] |
 
 pub mod component;
 pub mod digest;
 pub mod error;
+pub mod host;
 pub mod name;
 pub mod node;
 pub mod space;
@@ -27,6 +29,7 @@ mod uri;
 pub use component::{Component, ComponentType};
 pub use digest::Digest;
 pub use error::NameError;
+pub use host::{Host, HostPort};
 pub use name::{Name, NameRef};
 pub use node::{Location, NodeId, Rack};
 pub use space::Version;

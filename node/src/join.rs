@@ -4,20 +4,26 @@
 //! |---|---|
 //! | `setup` | the commands `init` and `join` |
 //! | `machine` | this machine's configuration, folders and addresses, as these commands find them |
+//! | `address` | their option `--address` |
 //! | `sections` | the configuration that they write |
 //! | `changes` | new files, which are removed again after an error |
 //! | `tokens` | the command `token`, and its routes of the admin server |
+//! | `revoke` | the command `token revoke --node` |
 //! | `kind`, `part` | `[join]`, and the part in a running node |
 //! | `issuer` | the CA and the ledger: answers requests |
+//! | `published` | the issuer's address in the directory |
 //! | `renewal` | keeps this node's certificate valid |
 //! | `tls` | both ends of a connection to the issuer |
 
+mod address;
 mod changes;
 mod issuer;
 pub(crate) mod kind;
 mod machine;
 mod part;
+mod published;
 mod renewal;
+mod revoke;
 mod sections;
 mod setup;
 mod tls;

@@ -1,4 +1,4 @@
-//! Any bytes as a token, a request and a reply: no panic, and what is read is written the same.
+//! Any bytes as an address, a token, a request and a reply: no panic, and what is read is written the same.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -10,6 +10,9 @@ fuzz_target!(|data: &[u8]| {
         && let Ok(token) = text.parse::<Token>()
     {
         assert_eq!(token.to_string(), text.trim());
+    }
+    if let Ok(address) = String::from_utf8_lossy(data).parse::<naming::HostPort>() {
+        assert_eq!(address.to_string().parse(), Ok(address));
     }
     if let Ok(request) = decode::<Request>(data) {
         assert_eq!(decode::<Request>(&encode(&request)).ok(), Some(request));

@@ -212,7 +212,7 @@ impl Fleet {
 
     /// Where clients are.
     pub fn client(&self) -> Place {
-        let peers = NODES.map(|node| (NodeId::new(node).unwrap(), fabric(node))).collect();
+        let peers = NODES.map(|node| (NodeId::new(node).unwrap(), fabric(node).into())).collect();
         let listen = SocketAddrV4::new(address(CLIENT), 0).into();
         Place { listen, files: self.files(CLIENT), peers }
     }

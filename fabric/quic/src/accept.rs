@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use crate::connection::{self, Control};
 use crate::counters::one;
 use crate::error::Farewell;
+use crate::handover;
 use crate::link::Origin;
 use crate::node_name;
 use crate::shared::{Introduced, Shared};
@@ -72,12 +73,21 @@ async fn admit(shared: &Arc<Shared>, incoming: Incoming, handshake: OwnedSemapho
     let (node, expires) = match shared.identity().verify(&chain) {
         Ok((node, expires)) if node != shared.node => (node, expires),
         other => {
+            if other.is_ok()
+                && let Some(peer) = handover::requested_relay(&quic).await
+            {
+                return handover::relay(shared, quic, peer).await;
+            }
             let why = other.map_or_else(|why| why, |_| "it is this node's own".to_owned());
             one(&shared.counters.connections_misnamed);
             tracing::warn!(%address, "a certificate is no peer's: {why}");
             return Farewell::Misnamed.say(&quic);
         }
     };
+    if shared.revoked.contains(node) {
+        failed(&format_args!("node {node} was revoked"));
+        return Farewell::Revoked.say(&quic);
+    }
     let slot = Arc::clone(&shared.connection_slots).try_acquire_owned().ok();
     let Some((slot, peer)) = slot.zip(shared.peer_or_new(node)) else {
         one(&shared.counters.connections_full);

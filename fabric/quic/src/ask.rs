@@ -83,6 +83,10 @@ pub(crate) async fn try_over_tcp(
     request: &[u8],
 ) -> Result<Option<TcpReply>, Unreachable> {
     let peer = shared.peer(node).ok_or(Unreachable::UnknownPeer(node))?;
+    // The new process relays only QUIC.
+    if shared.successor.get().is_some() {
+        return Ok(None);
+    }
     let reply = reply::request(shared, shared.connection(&peer).await?, channel, request).await;
     Ok(reply.inspect(|_| one(&shared.counters.bulk_over_tcp)))
 }

@@ -1,7 +1,7 @@
 //! A connection to a peer that has shown who it is.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 use naming::NodeId;
@@ -55,6 +55,9 @@ pub(crate) struct Connection {
     pub(crate) expires: SystemTime,
     /// The TCP connections that this node has opened to the peer.
     pub(crate) tcp: Pool,
+    is_revoked: AtomicBool,
+    /// Whether this end has closed the connection for an upgrade.
+    is_handed_over: AtomicBool,
     uses: Use,
     /// Streams so far. Those over TCP leave no trace in the statistics of QUIC.
     streams: AtomicU64,
@@ -80,6 +83,8 @@ impl Connection {
             chain,
             expires,
             tcp: Pool::new(),
+            is_revoked: AtomicBool::new(false),
+            is_handed_over: AtomicBool::new(false),
             uses,
             streams: AtomicU64::new(0),
             use_seen,
@@ -106,7 +111,25 @@ impl Connection {
         age.saturating_sub(self.used_at_ms.load(Ordering::Relaxed))
     }
 
+    /// Closes the connection with a revoked peer. Unlike after other closes, replies over TCP are not read any further.
+    pub(crate) fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Relaxed);
+        self.close(Farewell::Revoked);
+        self.tcp.clear();
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
+    }
+
+    /// Whether either end has closed the connection for an upgrade. Replies over TCP that are under way then go on.
+    pub(crate) fn has_ended_by_upgrade(&self) -> bool {
+        self.is_handed_over.load(Ordering::Acquire)
+            || self.quic.close_reason().is_some_and(|error| Farewell::Upgrade.has_caused(&error))
+    }
+
     pub(crate) fn close(&self, farewell: Farewell) {
+        self.is_handed_over.fetch_or(matches!(farewell, Farewell::Upgrade), Ordering::Release);
         farewell.say(&self.quic);
     }
 }

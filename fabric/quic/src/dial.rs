@@ -9,6 +9,7 @@ use quinn::ConnectionError;
 
 use crate::connection::{self, Control};
 use crate::counters::one;
+use crate::handover;
 use crate::identity::Identity;
 use crate::link::Origin;
 use crate::node_name;
@@ -18,7 +19,7 @@ use crate::transport;
 
 /// Why one address led nowhere.
 #[derive(Debug, thiserror::Error)]
-enum DialError {
+pub(crate) enum DialError {
     #[error("no answer within {0} ms")]
     Timeout(u64),
     #[error("this node has as many connections as it may")]
@@ -69,7 +70,7 @@ pub(crate) async fn dial(shared: &Arc<Shared>, peer: &Arc<Peer>) {
 async fn any_address(shared: &Shared, peer: &Peer) -> Result<Introduced, String> {
     let identity = shared.identity();
     let mut failures = Vec::new();
-    for address in peer.addresses() {
+    for address in shared.successor.get().map_or_else(|| peer.addresses(), |successor| vec![*successor]) {
         let introduced = introduce(shared, &identity, peer.node, address);
         let error = match tokio::time::timeout(Duration::from_millis(shared.config.dial_ms), introduced).await
         {
@@ -85,7 +86,7 @@ async fn any_address(shared: &Shared, peer: &Peer) -> Result<Introduced, String>
     Err(failures.join("; "))
 }
 
-async fn introduce(
+pub(crate) async fn introduce(
     shared: &Shared,
     identity: &Identity,
     node: NodeId,
@@ -95,15 +96,25 @@ async fn introduce(
         one(&shared.counters.connections_full);
         return Err(DialError::Full);
     };
+    let is_relayed = shared.successor.get() == Some(&address);
+    let dialed = if is_relayed { shared.node } else { node };
     let config = transport::client(identity, &shared.transport);
-    let quic = shared.quinn.connect_with(config, address, &node_name::dns_name(node))?.await?;
+    let quic = shared.quinn.connect_with(config, address, &node_name::dns_name(dialed))?.await?;
     // The certificate is good for the name that was dialed; it might name other nodes, too.
     let chain = node_name::chain(&quic);
     let (shown, expires) = identity.verify(&chain).map_err(DialError::Identity)?;
-    if shown != node {
+    if shown != dialed {
         return Err(DialError::Identity(format!("its certificate names node {shown}")));
     }
-    welcomed(&quic).await?;
+    if is_relayed {
+        handover::request_relay(&quic, node).await.or(Err(DialError::Protocol))?;
+    }
+    let welcome = welcomed(&quic).await;
+    // Only after the handshake is it certain that the reason comes from the peer.
+    if let Err(DialError::Connection(error)) = &welcome {
+        shared.revoked.closed_by(node, error);
+    }
+    welcome?;
     Ok(Introduced { quic, origin: Origin::Dialed, chain, expires, slot })
 }
 

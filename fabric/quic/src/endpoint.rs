@@ -1,6 +1,6 @@
 //! The endpoint, as its users see it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
@@ -17,6 +17,7 @@ use crate::chunks::{Bounds, ChunkReceiver, ChunkSender};
 use crate::config::Config;
 use crate::counters::{Counters, one};
 use crate::error::{CallError, Farewell, SendError, StreamError, Unreachable};
+use crate::handover;
 use crate::herald;
 use crate::housekeeping;
 use crate::identity::{Identity, IdentityError};
@@ -53,12 +54,18 @@ pub struct Builder {
     config: Config,
     served: Served,
     tcp: Option<oneshot::Sender<Arc<Shared>>>,
+    revoked: BTreeSet<NodeId>,
 }
 
 impl Builder {
     /// For this node.
     pub fn new(identity: Identity, config: Config) -> Self {
-        Self { identity, config, served: Served::new(), tcp: None }
+        Self { identity, config, served: Served::new(), tcp: None, revoked: BTreeSet::new() }
+    }
+
+    /// Refuses these nodes from the first packet on. [`Endpoint::revoke`] adds further ones.
+    pub fn revoke(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.revoked.extend(nodes);
     }
 
     /// Serves messages: they wait in the inbox.
@@ -118,7 +125,7 @@ impl Builder {
     /// # Errors
     /// [`BindError`], if the address does not do.
     pub fn bind(self, address: SocketAddr) -> Result<Endpoint, BindError> {
-        let Self { identity, config, served, tcp } = self;
+        let Self { identity, config, served, tcp, revoked } = self;
         let failed = |source| BindError::Socket { address, source };
         let socket = transport::socket(address).map_err(failed)?;
         let transport = transport::transport(&config);
@@ -126,17 +133,23 @@ impl Builder {
         let runtime = Arc::new(crate::runtime::Runtime);
         let endpoint = transport::endpoint(&identity);
         let socket = Socket::new(socket).map_err(failed)?;
-        let quinn = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(server), socket, runtime)
-            .map_err(failed)?;
+        let quinn = quinn::Endpoint::new_with_abstract_socket(
+            endpoint,
+            Some(server),
+            Arc::clone(&socket) as _,
+            runtime,
+        )
+        .map_err(failed)?;
         let local = quinn.local_addr().map_err(failed)?;
         let shared = Arc::new(Shared::new(config, quinn, transport, identity, served));
+        shared.revoked.extend(&revoked);
         shared.runtime.spawn(accept::accept(Arc::clone(&shared)));
         shared.runtime.spawn(housekeeping::keep(Arc::clone(&shared)));
         shared.runtime.spawn(herald::run(Arc::clone(&shared)));
         if let Some(server) = tcp {
             _ = server.send(Arc::clone(&shared));
         }
-        Ok(Endpoint { handle: Arc::new(LastOne(shared)), local })
+        Ok(Endpoint { handle: Arc::new(LastOne(shared)), local, socket })
     }
 }
 
@@ -148,6 +161,7 @@ impl Builder {
 pub struct Endpoint {
     handle: Arc<LastOne>,
     local: SocketAddr,
+    socket: Arc<Socket>,
 }
 
 struct LastOne(Arc<Shared>);
@@ -159,7 +173,7 @@ impl Drop for LastOne {
 }
 
 impl Endpoint {
-    fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.0
     }
 
@@ -206,9 +220,13 @@ impl Endpoint {
             one(&counters.messages_dropped_unknown_peer);
             return Err(Unreachable::UnknownPeer(node).into());
         };
-        if shared.is_closed() {
+        if shared.is_closed() || shared.successor.get().is_some() {
             one(&counters.messages_dropped_unreachable);
             return Err(Unreachable::Closed.into());
+        }
+        if shared.revoked.contains(node) {
+            one(&counters.messages_dropped_unreachable);
+            return Err(Unreachable::Revoked(node).into());
         }
         let now = Instant::now();
         let resting = peer.link().resting(now);
@@ -341,6 +359,22 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Locks these nodes out for as long as the endpoint lives. Closes their connections over QUIC and TCP, and neither dials nor
+    /// accepts them again.
+    pub fn revoke(&self, nodes: &BTreeSet<NodeId>) {
+        self.shared().revoked.extend(nodes);
+        for connection in self.shared().connections() {
+            if nodes.contains(&connection.peer) {
+                connection.revoke();
+            }
+        }
+    }
+
+    /// Returns a peer that refuses this node as revoked, if one has said so.
+    pub fn revoked_by(&self) -> Option<NodeId> {
+        self.shared().revoked.refused_by()
+    }
+
     /// Returns when the certificate of this node expires.
     pub fn certificate_expires(&self) -> SystemTime {
         self.shared().identity().expires()
@@ -360,6 +394,26 @@ impl Endpoint {
     /// What was counted.
     pub fn counters(&self) -> &Counters {
         &self.shared().counters
+    }
+
+    /// Frees the port for a new process of this node. From now on that process relays the calls and streams of this endpoint, and
+    /// messages are dropped. Calls and streams that are under way fail, except for replies over TCP.
+    ///
+    /// # Errors
+    /// If there is no socket for reaching the new process. The port is free even then.
+    pub async fn hand_over(&self) -> io::Result<()> {
+        handover::release(self.shared(), &self.socket, self.local).await
+    }
+
+    /// Waits until the endpoint is handed over or closed, and has sent its last reply over TCP.
+    pub async fn finish_replies(&self) {
+        _ = self.shared().closing.subscribe().wait_for(|is_closing| *is_closing).await;
+        self.shared().tcp_replies.closed().await;
+    }
+
+    /// Returns whether this node or that peer has [handed over](Self::hand_over) a moment ago. A failed request is then worth a retry.
+    pub fn is_upgrading(&self, node: NodeId) -> bool {
+        handover::is_upgrading(self.shared(), node)
     }
 
     /// Closes all connections, and waits until peers have been told, at most as long as they take to find out by

@@ -62,19 +62,33 @@ pub(crate) enum Farewell {
     Retired,
     Unused,
     Expired,
+    Revoked,
+    Upgrade,
 }
 
 impl Farewell {
     pub(crate) fn say(self, connection: &quinn::Connection) {
-        let (code, words) = match self {
-            Farewell::Shutdown => (0u32, "the node shuts down"),
+        let (code, words) = self.on_the_wire();
+        connection.close(code.into(), words.as_bytes());
+    }
+
+    /// Returns whether the peer has closed a connection for this reason.
+    pub(crate) fn has_caused(self, error: &quinn::ConnectionError) -> bool {
+        let code = VarInt::from_u32(self.on_the_wire().0);
+        matches!(error, quinn::ConnectionError::ApplicationClosed(close) if close.error_code == code)
+    }
+
+    fn on_the_wire(self) -> (u32, &'static str) {
+        match self {
+            Farewell::Shutdown => (0, "the node shuts down"),
             Farewell::Full => (1, "the node has as many connections as it may"),
             Farewell::Misnamed => (2, "the certificate names no other node"),
             Farewell::Retired => (3, "a newer connection took its place"),
             Farewell::Unused => (4, "nobody used the connection"),
             Farewell::Expired => (5, "the certificate has ended or is not believed any more"),
-        };
-        connection.close(code.into(), words.as_bytes());
+            Farewell::Revoked => (6, "this node was revoked"),
+            Farewell::Upgrade => (7, "a new process takes the node over"),
+        }
     }
 }
 
@@ -94,6 +108,9 @@ pub enum Unreachable {
         /// Until the next try.
         left: Duration,
     },
+    /// The peer is locked out.
+    #[error("node {0} was revoked")]
+    Revoked(NodeId),
     /// The endpoint was closed.
     #[error("the endpoint is closed")]
     Closed,

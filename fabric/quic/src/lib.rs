@@ -23,16 +23,19 @@
 //! | [`channel`] | numbers and bounds of channels |
 //! | [`config`] | limits and times |
 //! | [`identity`] | certificate, key, authorities, and TLS's settings |
+//! | `revoked` | the nodes that are refused although their certificates are valid |
 //! | [`node_name`] | how a certificate names a node |
 //! | [`pki`] | an authority of one's own: makes, renews and shows certificates |
 //! | `link` | the state of the link to a peer: which connection, when to dial; no I/O |
 //! | [`frame`] | how bytes fall into messages; no I/O |
 //! | `shared`, `peer`, `connection` | what the endpoint knows, and how connections come and go |
 //! | `dial`, `accept` | making connections, and taking them |
+//! | `probe` | finds out why a peer does not answer |
 //! | `lane`, `herald`, `inbox` | messages on their way out and in |
 //! | `ask`, `serve`, `incoming`, `chunks` | calls and streams, of this node and of peers |
 //! | [`tcp`] | bulk replies over TLS on TCP |
 //! | `thread`, `runtime` | [`Thread`]: a runtime for endpoints, and the timers that quinn gets |
+//! | `handover` | an upgrade: the new process gets the port, and relays the streams of the old one |
 //! | `housekeeping` | closes connections that are unused or whose certificates have ended |
 //! | `transport`, `socket`, `burst` | QUIC's settings, the UDP socket, and its joined sends |
 //! | [`counters`], [`error`] | what can be observed, and what can go wrong |
@@ -49,6 +52,7 @@ mod dial;
 mod endpoint;
 pub mod error;
 pub mod frame;
+mod handover;
 mod herald;
 mod housekeeping;
 pub mod identity;
@@ -59,6 +63,8 @@ mod link;
 pub mod node_name;
 mod peer;
 pub mod pki;
+mod probe;
+mod revoked;
 mod runtime;
 mod serve;
 mod shared;
@@ -75,6 +81,7 @@ pub use error::{CallError, CallFailure, Refusal, SendError, StreamError, Unreach
 pub use identity::{Files, Identity, IdentityError};
 pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
+pub use probe::Reach;
 pub use shared::MAX_PEERS;
 pub use tcp::reply::TcpReply;
 pub use tcp::server::TcpServer;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
 
 use naming::NodeId;
 use tokio::sync::watch;
@@ -21,6 +22,8 @@ pub(crate) const MAX_ADDRESSES: usize = 8;
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) addresses: Mutex<Vec<SocketAddr>>,
+    /// When an upgrade of either end last closed the connection.
+    pub(crate) upgraded_at: Mutex<Option<Instant>>,
     link: Mutex<Link<Arc<Connection>>>,
     /// Told after each change of the link.
     pub(crate) changed: watch::Sender<()>,
@@ -32,6 +35,7 @@ impl Peer {
         Self {
             node,
             addresses: Mutex::default(),
+            upgraded_at: Mutex::default(),
             link: Mutex::new(Link::new(own < node, backoff)),
             changed: watch::Sender::new(()),
             lanes: Mutex::default(),

@@ -1,8 +1,9 @@
 //! What all tasks of an endpoint share, and how connections come and go.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use naming::NodeId;
@@ -20,6 +21,7 @@ use crate::herald::Herald;
 use crate::identity::Identity;
 use crate::link::{Backoff, Origin, Want};
 use crate::peer::Peer;
+use crate::revoked::Revoked;
 use crate::serve::{self, Served};
 
 /// Peers that are known at most, connected or not.
@@ -37,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) quinn: quinn::Endpoint,
     pub(crate) transport: Arc<TransportConfig>,
     pub(crate) identity: RwLock<Identity>,
+    pub(crate) revoked: Revoked,
     pub(crate) counters: Counters,
     pub(crate) runtime: Handle,
     /// Places for connections, for handshakes of others, for dials.
@@ -47,7 +50,11 @@ pub(crate) struct Shared {
     pub(crate) tcp_slots: Arc<Semaphore>,
     /// The reason why the TCP port is not open.
     pub(crate) tcp_error: Mutex<Option<String>>,
-    /// Turns true when the endpoint is closed.
+    /// Each reply that is being sent over TCP has a receiver.
+    pub(crate) tcp_replies: watch::Sender<()>,
+    /// The address of the node's new process, once this one has [handed over](crate::handover).
+    pub(crate) successor: OnceLock<SocketAddr>,
+    /// Turns true when the endpoint is closed or handed over.
     pub(crate) closing: watch::Sender<bool>,
     peers: RwLock<HashMap<NodeId, Arc<Peer>>>,
     /// All that live, retired ones too.
@@ -80,6 +87,7 @@ impl Shared {
             quinn,
             transport,
             identity: RwLock::new(identity),
+            revoked: Revoked::default(),
             counters: Counters::default(),
             runtime: Handle::current(),
             connection_slots: Arc::new(Semaphore::new(config.max_connections)),
@@ -87,6 +95,8 @@ impl Shared {
             dial_slots: Semaphore::new(MAX_DIALS),
             tcp_slots: Arc::new(Semaphore::new(config.max_connections)),
             tcp_error: Mutex::default(),
+            tcp_replies: watch::Sender::default(),
+            successor: OnceLock::new(),
             closing: watch::Sender::default(),
             peers: RwLock::default(),
             connections: Mutex::default(),
@@ -149,6 +159,9 @@ impl Shared {
             if self.is_closed() {
                 return Err(Unreachable::Closed);
             }
+            if self.revoked.contains(peer.node) {
+                return Err(Unreachable::Revoked(peer.node));
+            }
             let now = Instant::now();
             let want = peer.link().want(now);
             match want {
@@ -183,6 +196,14 @@ impl Shared {
         if self.is_closed() {
             connection.close(Farewell::Shutdown);
         }
+        if self.successor.get().is_some_and(|successor| *successor != connection.quic.remote_address()) {
+            connection.close(Farewell::Upgrade);
+        }
+        // The peer may have been revoked during the handshake.
+        if self.revoked.contains(peer.node) {
+            connection.revoke();
+        }
+        self.revoked.accepted_by(peer.node);
         let own = Arc::clone(&connection);
         let retired = peer.change(|link| link.established(id, own, origin, Instant::now()));
         for connection in retired {
@@ -198,10 +219,15 @@ impl Shared {
     }
 
     fn lost(&self, peer: &Peer, connection: &Connection, why: &quinn::ConnectionError) {
+        let is_upgrade = connection.has_ended_by_upgrade();
+        if is_upgrade {
+            *guard(&peer.upgraded_at) = Some(Instant::now());
+        }
         guard(&self.connections).remove(&connection.id);
-        if matches!(why, quinn::ConnectionError::LocallyClosed) {
+        if is_upgrade || matches!(why, quinn::ConnectionError::LocallyClosed) {
             return peer.change(|link| link.retired(connection.id));
         }
+        self.revoked.closed_by(peer.node, why);
         let words: Arc<str> = why.to_string().into();
         let (now, jitter) = (Instant::now(), fastrand::f64());
         let held = peer.change(|link| link.lost(connection.id, Arc::clone(&words), now, jitter));

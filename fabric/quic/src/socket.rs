@@ -26,7 +26,9 @@ use crate::shared::guard;
 /// A UDP socket of a tokio runtime.
 #[derive(Debug)]
 pub(crate) struct Socket {
-    io: UdpSocket,
+    /// `None` once the port is released.
+    io: Mutex<Option<Arc<UdpSocket>>>,
+    address: SocketAddr,
     state: UdpSocketState,
     burst: Mutex<Burst>,
     runtime: Handle,
@@ -38,8 +40,10 @@ impl Socket {
     pub(crate) fn new(socket: std::net::UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         let (io, runtime) = (UdpSocket::from_std(socket)?, Handle::current());
+        let address = io.local_addr()?;
         Ok(Arc::new_cyclic(|this| Self {
-            io,
+            io: Mutex::new(Some(Arc::new(io))),
+            address,
             state,
             burst: Mutex::default(),
             runtime,
@@ -47,12 +51,22 @@ impl Socket {
         }))
     }
 
+    /// Frees the port, although closed connections still refer to this socket. Their datagrams are dropped.
+    pub(crate) fn release(&self) {
+        guard(&self.io).take();
+    }
+
+    fn io(&self) -> Option<Arc<UdpSocket>> {
+        guard(&self.io).clone()
+    }
+
     /// Sends a burst that has not become full, after the connections have had their turns.
     async fn finish_burst(self: Arc<Self>) {
         tokio::task::yield_now().await;
-        let flush = || guard(&self.burst).flush(|burst| self.state.send((&self.io).into(), burst));
+        let Some(io) = self.io() else { return };
+        let flush = || guard(&self.burst).flush(|burst| self.state.send((&*io).into(), burst));
         // This fails only if the runtime ends: quinn takes errors of the network for lost datagrams.
-        let _ = self.io.async_io(Interest::WRITABLE, flush).await;
+        let _ = io.async_io(Interest::WRITABLE, flush).await;
     }
 }
 
@@ -62,8 +76,9 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let push = || guard(&self.burst).push(transmit, |burst| self.state.send((&self.io).into(), burst));
-        let begins_burst = self.io.try_io(Interest::WRITABLE, push)?;
+        let Some(io) = self.io() else { return Ok(()) };
+        let push = || guard(&self.burst).push(transmit, |burst| self.state.send((&*io).into(), burst));
+        let begins_burst = io.try_io(Interest::WRITABLE, push)?;
         if begins_burst && let Some(this) = self.this.upgrade() {
             self.runtime.spawn(this.finish_burst());
         }
@@ -76,12 +91,13 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let Some(io) = self.io() else { return Poll::Pending };
         let room = buffers.len().min(meta.len());
         loop {
-            ready!(self.io.poll_recv_ready(cx))?;
+            ready!(io.poll_recv_ready(cx))?;
             let mut received = 0;
-            let result = self.io.try_io(Interest::READABLE, || {
-                received = self.state.recv((&self.io).into(), buffers, meta)?;
+            let result = io.try_io(Interest::READABLE, || {
+                received = self.state.recv((&*io).into(), buffers, meta)?;
                 // tokio then knows that there is nothing to read, unless it was told otherwise since the look began.
                 if received < room { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
@@ -94,7 +110,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.io.local_addr()
+        Ok(self.address)
     }
 
     fn may_fragment(&self) -> bool {
@@ -126,8 +142,8 @@ impl fmt::Debug for Poller {
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let socket = Arc::clone(&self.socket);
-        let wait = || -> Writable { Box::pin(async move { socket.io.writable().await }) };
+        let Some(io) = self.socket.io() else { return Poll::Ready(Ok(())) };
+        let wait = || -> Writable { Box::pin(async move { io.writable().await }) };
         let result = ready!(self.waiting.get_or_insert_with(wait).as_mut().poll(cx));
         self.waiting = None;
         Poll::Ready(result)

@@ -7,7 +7,8 @@
 //! flow control, a slow reader delays nobody else, and closing the connection cancels a reply at once.
 //!
 //! TCP connections belong to the QUIC connection with their peer, and end with it. So QUIC alone decides whether a peer is alive and
-//! trusted. A request that gets no reply over TCP is sent again over QUIC, which also tells the reason for a refusal.
+//! trusted. A request that gets no reply over TCP is sent again over QUIC, which also tells the reason for a refusal. Only
+//! an upgrade lets the replies that are under way outlast their QUIC connection.
 //!
 //! | module | contents |
 //! |---|---|

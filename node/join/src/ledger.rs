@@ -22,6 +22,8 @@ pub struct Ledger {
     pub tokens: Vec<TokenRecord>,
     /// The nodes that got a certificate. A record is dropped some time after the certificate has expired.
     pub nodes: BTreeMap<Id, NodeRecord>,
+    /// The address at which an issuer first ran with this ledger. An issuer at another address has moved.
+    pub first_address: Option<String>,
 }
 
 /// A token, without its secret.
@@ -184,8 +186,9 @@ impl Ledger {
     }
 }
 
-/// The highest bit is set, so that the id differs from the small ones that people choose.
-fn id_of(public_key: &[u8]) -> NodeId {
+/// Returns the id of a node that joins with `public_key`. Its highest bit is set, so that it differs from the small ones that people
+/// choose.
+pub fn id_of(public_key: &[u8]) -> NodeId {
     let number = sha256(public_key)[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
     NodeId::new(number | 1 << 63).expect("a bit is set")
 }

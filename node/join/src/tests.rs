@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
+use naming::{Host, HostPort};
 use test_kit::random::Random;
 
 use crate::ledger::{Ledger, MAX_NODES, MAX_TOKENS, Refusal, Term};
@@ -15,13 +16,12 @@ fn array<const LEN: usize>(random: &mut Random) -> [u8; LEN] {
 }
 
 fn token(random: &mut Random) -> Token {
-    let address =
-        if random.one_in(2) { IpAddr::from(array::<4>(random)) } else { array::<16>(random).into() };
-    Token {
-        secret: array(random),
-        pin: array(random),
-        server: SocketAddr::new(address, random.next() as u16),
-    }
+    let host = match random.below(3) {
+        0 => Host::Ip(IpAddr::from(array::<4>(random))),
+        1 => Host::Ip(array::<16>(random).into()),
+        _ => format!("{}.b", "a".repeat(1 + random.below(20))).parse().unwrap(),
+    };
+    Token { secret: array(random), pin: array(random), server: host.with_port(random.next() as u16) }
 }
 
 /// Changes, removes or adds one byte, or cuts the end off.
@@ -53,6 +53,20 @@ fn a_token_reads_back_and_a_damaged_one_does_not() {
         for _ in 0..20 {
             let text = String::from_utf8(damage(random, token.to_string().as_bytes())).unwrap();
             assert!(text.parse::<Token>().is_err(), "seed {seed}: {text}");
+        }
+    }
+}
+
+#[test]
+fn a_damaged_address_is_refused_or_reads_back() {
+    for seed in 0..10 * SEEDS {
+        let random = &mut Random::new(seed);
+        let address = token(random).server;
+        assert_eq!(address.to_string().parse().as_ref(), Ok(&address), "seed {seed}");
+        let text = String::from_utf8(damage(random, address.to_string().as_bytes())).unwrap();
+        if let Ok(read) = text.parse::<HostPort>() {
+            assert_eq!(read.socket_address(), text.parse().ok(), "seed {seed}");
+            assert_eq!(read.to_string().parse(), Ok(read), "seed {seed}");
         }
     }
 }

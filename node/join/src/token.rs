@@ -2,18 +2,22 @@
 //!
 //! The payload is base64url of the secret (16 bytes), the pin (32), the port (2) and the IP address (4 or 16). The id is the start of the
 //! payload's SHA-256. It names the token in lists, and is its checksum.
+//!
+//! A token with a DNS name in place of the IP address begins with `ssw2.`, so that earlier releases cannot misread it.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use naming::{Host, HostPort};
 use serde::{Deserialize, Serialize};
 
 use crate::{Sha256, hex, sha256};
 
 const PREFIX: &str = "ssw1.";
+const NAME_PREFIX: &str = "ssw2.";
 /// Hexadecimal digits of a token's id.
 pub(crate) const ID_LEN: usize = 8;
 
@@ -26,7 +30,7 @@ pub struct Token {
     /// The SHA-256 of the CA's certificate.
     pub pin: Sha256,
     /// The issuer's address.
-    pub server: SocketAddr,
+    pub server: HostPort,
 }
 
 /// The text is not a token. The messages do not repeat it, because it may have a secret.
@@ -34,7 +38,7 @@ pub struct Token {
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum BadToken {
     #[error(
-        "this is not a join token; `smartswitch token create` on the first node prints one, which begins with `{PREFIX}`"
+        "this is not a join token; `smartswitch token create` on the first node prints one, which begins with `{PREFIX}` or `{NAME_PREFIX}`"
     )]
     Other,
     #[error("the token is incomplete or mistyped; copy all of it again")]
@@ -49,24 +53,39 @@ impl Token {
 
     /// Returns what the issuer stores in place of the token. Nobody can join with it.
     pub(crate) fn digest(&self) -> String {
-        hex(&sha256(&self.payload()))
+        match self.prefix() {
+            PREFIX => hex(&sha256(&self.payload())),
+            // A name of 4 or 16 bytes must not pass for an IP address.
+            prefix => hex(&sha256(&[prefix.as_bytes(), &self.payload()].concat())),
+        }
+    }
+
+    fn prefix(&self) -> &'static str {
+        if self.server.socket_address().is_some() { PREFIX } else { NAME_PREFIX }
     }
 
     fn payload(&self) -> Vec<u8> {
-        let address = match self.server.ip() {
-            IpAddr::V4(address) => address.octets().to_vec(),
-            IpAddr::V6(address) => address.octets().to_vec(),
+        let address = match self.server.host() {
+            Host::Name(name) => name.as_str().into(),
+            Host::Ip(IpAddr::V4(address)) => address.octets().to_vec(),
+            Host::Ip(IpAddr::V6(address)) => address.octets().to_vec(),
         };
         [&self.secret[..], &self.pin, &self.server.port().to_be_bytes(), &address].concat()
     }
 
-    fn from_payload(payload: &[u8]) -> Option<Self> {
+    fn from_payload(prefix: &str, payload: &[u8]) -> Option<Self> {
         let (secret, rest) = payload.split_first_chunk()?;
         let (pin, rest) = rest.split_first_chunk()?;
         let (port, rest) = rest.split_first_chunk()?;
-        let v4 = <[u8; 4]>::try_from(rest).map(IpAddr::from);
-        let address = v4.or_else(|_| <[u8; 16]>::try_from(rest).map(IpAddr::from)).ok()?;
-        Some(Self { secret: *secret, pin: *pin, server: SocketAddr::new(address, u16::from_be_bytes(*port)) })
+        let host = if prefix == NAME_PREFIX {
+            Host::Name(str::from_utf8(rest).ok()?.parse().ok()?)
+        } else {
+            let v4 = <[u8; 4]>::try_from(rest).map(IpAddr::from);
+            Host::Ip(v4.or_else(|_| <[u8; 16]>::try_from(rest).map(IpAddr::from)).ok()?)
+        };
+        let token = Self { secret: *secret, pin: *pin, server: host.with_port(u16::from_be_bytes(*port)) };
+        // A name with capitals is a damaged one.
+        (token.payload() == payload).then_some(token)
     }
 }
 
@@ -74,16 +93,18 @@ impl FromStr for Token {
     type Err = BadToken;
 
     fn from_str(text: &str) -> Result<Self, BadToken> {
-        let rest = text.trim().strip_prefix(PREFIX).ok_or(BadToken::Other)?;
+        let split = |prefix| Some((prefix, text.trim().strip_prefix(prefix)?));
+        let (prefix, rest) = split(PREFIX).or_else(|| split(NAME_PREFIX)).ok_or(BadToken::Other)?;
         let (id, payload) = rest.split_once('.').ok_or(BadToken::Damaged)?;
-        let token = URL_SAFE_NO_PAD.decode(payload).ok().and_then(|payload| Self::from_payload(&payload));
+        let token =
+            URL_SAFE_NO_PAD.decode(payload).ok().and_then(|payload| Self::from_payload(prefix, &payload));
         token.filter(|token| token.id() == id).ok_or(BadToken::Damaged)
     }
 }
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}.{}", self.id(), URL_SAFE_NO_PAD.encode(self.payload()))
+        write!(f, "{}{}.{}", self.prefix(), self.id(), URL_SAFE_NO_PAD.encode(self.payload()))
     }
 }
 

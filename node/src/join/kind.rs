@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use naming::HostPort;
 use node_part::config::Document;
 use node_part::config::values::integer;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
@@ -22,26 +23,27 @@ pub(crate) fn new() -> Box<dyn Kind> {
 }
 
 /// `[join]`
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Config {
     pub(super) role: Role,
     /// The lifetime of the certificates that this node issues.
     pub(super) life: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// The node has the CA's key, and listens at this address.
     Issuer(SocketAddr),
     /// The node gets its certificates from the issuer at this address.
-    Member(SocketAddr),
+    Member(HostPort),
 }
 
 impl Config {
     pub(super) fn read(document: &Document<'_>) -> Option<Self> {
         let mut table = document.table("join")?;
         let wanted = "an address and a port, such as \"10.0.1.254:6365\"";
-        let [listen, server] = ["listen", "server"].map(|key| table.parsed::<SocketAddr>(key, wanted));
+        let listen = table.parsed::<SocketAddr>("listen", wanted);
+        let server = table.parsed::<HostPort>("server", wanted);
         let life = Duration::from_secs(integer(
             &mut table,
             "certificate_life_s",
@@ -107,7 +109,7 @@ enum Command {
     Init(setup::InitOptions),
     /// Make this machine a node of a fabric: get a certificate, an id, the peers and the origins.
     Join(setup::JoinOptions),
-    /// Create, list and revoke the tokens for `join`.
+    /// Create, list and revoke the tokens for `join`, or revoke a node.
     Token(tokens::TokenOptions),
 }
 

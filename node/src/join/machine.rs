@@ -12,11 +12,11 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use nix::unistd::{User, geteuid, gethostname};
 use node_part::BoxError;
-use node_part::config::machine::own_address;
 use node_part::config::{ByteSize, File, Severity};
 use node_part::node::Node;
 use toml::{Table, Value};
 
+use super::address::Address;
 use crate::{config, service};
 
 /// The configuration and the data of the package's service.
@@ -31,10 +31,10 @@ pub(super) struct MachineOptions {
     /// The rack, best as site/row/rack. Files come from the nearest rack by this name. Default: the host name.
     #[arg(long, value_name = "NAME")]
     pub(super) rack: Option<Rack>,
-    /// The address at which other nodes reach this machine. Default for `init`: that of the default route. For `join`: the one that
-    /// reaches the first node.
-    #[arg(long, value_name = "IP", value_parser = address)]
-    pub(super) address: Option<IpAddr>,
+    /// The IP address or DNS name at which other nodes reach this machine, also through NAT. Default for `init`: the address of the
+    /// default route. For `join`: the one that reaches the first node.
+    #[arg(long, value_name = "HOST")]
+    pub(super) address: Option<Address>,
     /// The configuration. If it exists, it stays as it is, and conf.d/fabric.toml beside it gets the new sections. Default:
     /// /etc/smartswitch/node.toml for root, else ~/.config/smartswitch/node.toml.
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -50,12 +50,6 @@ pub(super) struct MachineOptions {
 fn capacity(text: &str) -> Result<ByteSize, &'static str> {
     let size = text.parse::<ByteSize>().ok();
     size.filter(|size| size.0 == 0 || size.0 >= 1 << 30).ok_or("give 0, or at least 1GiB, such as 200GiB")
-}
-
-fn address(text: &str) -> Result<IpAddr, String> {
-    let address = text.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified() && !ip.is_multicast());
-    let address = address.ok_or("give one IP address of this machine, without a port")?.to_canonical();
-    own_address((address, 0).into()).map(|()| address)
 }
 
 pub(super) struct Machine {

@@ -7,10 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
+use fabric_quic::pki::Facts;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;
+use naming::HostPort;
 use naming_directory_part::{Directory, Fabric};
+use node_join::ledger::{Refusal, id_of};
 use node_join::message::{Reply, Request, Welcome};
 use node_join::{Id, origins};
 use node_part::config::Document;
@@ -27,7 +30,7 @@ use toml::Table;
 use super::issuer::Issuer;
 use super::kind::{Config, Role, folder_of};
 use super::renewal::Renewal;
-use super::{sections, tls, tokens};
+use super::{published, sections, tls, tokens};
 
 /// The limits for clients, none of which is trusted before its request. Further connections are closed.
 const LIMITS: Connections = Connections { all: 256, per_client: 8, stall: tls::TIMEOUT };
@@ -44,10 +47,10 @@ pub(super) struct Join {
 pub(super) struct Server {
     pub(super) issuer: Arc<Issuer>,
     /// The address in new tokens.
-    pub(super) address: SocketAddr,
-    /// This node's address in the fabric.
-    peer: SocketAddr,
-    directory: Arc<Directory>,
+    pub(super) address: HostPort,
+    /// Whether other nodes may have another address in their configuration.
+    has_moved: bool,
+    pub(super) directory: Arc<Directory>,
     settings: Mutex<Settings>,
     joined: AtomicU64,
     renewed: AtomicU64,
@@ -62,7 +65,7 @@ struct Settings {
 }
 
 impl Settings {
-    fn new(config: Config, document: &Document<'_>) -> Self {
+    fn new(config: &Config, document: &Document<'_>) -> Self {
         Self { life: config.life, origins: sections::origins(&document.values()).cloned().collect() }
     }
 }
@@ -86,14 +89,17 @@ impl Join {
         let issuer = Arc::new(Issuer::open(&folder_of(&files.ca))?);
         let failed = |source| ListenError::new("joining nodes", address, "tcp", "`listen` in [join]", source);
         let listener = listen::open(address).map_err(failed)?;
-        let mut address = listener.local_addr()?;
-        if address.ip().is_unspecified() {
-            address.set_ip(fabric.address.ip());
-        }
+        let address = match listener.local_addr()? {
+            local if local.ip().is_unspecified() || fabric.address.socket_address().is_none() => {
+                fabric.address.host().with_port(local.port())
+            }
+            local => local.into(),
+        };
+        let has_moved = issuer.note_address(directory.node(), &address);
+        let settings = Mutex::new(Settings::new(&config, document));
         let renewal = Renewal::new(config, files, Arc::clone(&directory), Some(Arc::clone(&issuer)));
-        let (settings, peer) = (Mutex::new(Settings::new(config, document)), fabric.address);
         let (joined, renewed, refused) = Default::default();
-        let server = Server { issuer, address, peer, directory, settings, joined, renewed, refused };
+        let server = Server { issuer, address, has_moved, directory, settings, joined, renewed, refused };
         Ok(Self { server: Some(Arc::new(server)), listener: Mutex::new(Some(listener)), renewal })
     }
 
@@ -101,7 +107,7 @@ impl Join {
     fn reloadable(&self, new: &Document<'_>) -> Option<Config> {
         let old = self.renewal.config().role;
         Config::read(new)
-            .filter(|new| new.role == old || matches!((old, new.role), (Role::Member(_), Role::Member(_))))
+            .filter(|new| new.role == old || matches!((&old, &new.role), (Role::Member(_), Role::Member(_))))
     }
 }
 
@@ -123,7 +129,7 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, tcp: TcpStream, client: SocketAddr) -> io::Result<()> {
-        let mut tls = self.issuer.acceptor.accept(tcp).await?;
+        let mut tls = self.issuer.ca().acceptor.accept(tcp).await?;
         let shown = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
         let shown = shown.ok_or(io::ErrorKind::InvalidData)?;
         let request = tls::receive::<Request>(&mut tls).await?;
@@ -141,6 +147,14 @@ impl Server {
         tls::send(&mut tls, &reply).await
     }
 
+    /// The ledger lacks the revocations that other nodes have made, or that are newer than its backup.
+    fn check_not_revoked(&self, shown: &CertificateDer<'_>) -> Result<(), Refusal> {
+        let Some(facts) = Facts::of(shown) else { return Ok(()) };
+        let mut ids = facts.node.into_iter().chain([id_of(&facts.public_key)]);
+        ids.find(|node| self.directory.is_revoked(*node))
+            .map_or(Ok(()), |node| Err(Refusal::RevokedNode(node)))
+    }
+
     fn answer(
         &self,
         request: &Request,
@@ -148,21 +162,26 @@ impl Server {
         client: SocketAddr,
     ) -> Result<Reply, BoxError> {
         let Settings { life, origins } = lock(&self.settings).clone();
+        self.check_not_revoked(shown)?;
         let Request::Join { token, name } = request else {
             let (node, certificate) = self.issuer.renew(shown, life)?;
             tracing::info!(%node, %client, "renewed the certificate of a node");
             self.renewed.fetch_add(1, Relaxed);
             return Ok(Reply::Renewed(certificate));
         };
+        let peer = self
+            .directory
+            .address()
+            .ok_or("it has no address for other nodes; see its `smartswitch status`")?;
         let (node, certificate) = self.issuer.join(token, name, shown, life)?;
         tracing::info!(%node, %client, name, token = token.id(), "a node has joined");
         self.joined.fetch_add(1, Relaxed);
         let relayed = origins.iter().filter(|origin| origins::shareable(origin).is_none());
         Ok(Reply::Welcome(Box::new(Welcome {
             node: Id(node),
-            ca: self.issuer.ca.clone(),
+            ca: self.issuer.ca().pem.clone(),
             certificate,
-            issuer: (Id(self.directory.node()), self.peer),
+            issuer: (Id(self.directory.node()), peer),
             peers: self.directory.some_peers(),
             origins: origins.iter().filter_map(origins::shareable).collect(),
             relayed: relayed.map(|origin| sections::name_of(origin).to_owned()).collect(),
@@ -172,10 +191,16 @@ impl Server {
 
 impl Part for Join {
     fn serves(&self) -> Vec<String> {
-        vec![match (&self.server, self.renewal.config().role) {
-            (Some(server), _) => format!("join {}", server.address),
-            (None, Role::Issuer(issuer) | Role::Member(issuer)) => format!("certificates from {issuer}"),
-        }]
+        match &self.server {
+            Some(server) => vec![format!("join {}", server.address)],
+            None => self
+                .renewal
+                .servers()
+                .iter()
+                .take(1)
+                .map(|issuer| format!("certificates from {issuer}"))
+                .collect(),
+        }
     }
 
     fn status(&self, _: &mut Status) {}
@@ -230,10 +255,11 @@ impl Part for Join {
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         let config = self.reloadable(new).unwrap_or_else(|| self.renewal.config());
-        self.renewal.configure(config);
         if let Some(server) = &self.server {
-            *lock(&server.settings) = Settings::new(config, new);
+            server.issuer.reload()?;
+            *lock(&server.settings) = Settings::new(&config, new);
         }
+        self.renewal.configure(config);
         Ok(())
     }
 
@@ -243,6 +269,8 @@ impl Part for Join {
             let mut tasks = tokio::task::JoinSet::new();
             tasks.spawn(Arc::clone(&self.renewal).keep());
             if let Some((server, listener)) = self.server.clone().zip(listener) {
+                let directory = Arc::clone(&server.directory);
+                tasks.spawn(published::publish(directory, server.address.clone(), server.has_moved));
                 tasks.spawn(server.accept(listener));
             }
             _ = draining.wait_for(|draining| *draining).await;

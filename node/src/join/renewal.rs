@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use fabric_quic::pki::files::{self, Readers};
 use fabric_quic::pki::{Facts, SKEW, date, facts};
 use fabric_quic::{Files, Identity};
-use naming::NodeId;
+use naming::{HostPort, NodeId};
 use naming_directory_part::Directory;
 use node_join::message::{Reply, Request};
 use node_part::BoxError;
@@ -16,11 +16,14 @@ use tokio::task::block_in_place;
 use super::issuer::Issuer;
 use super::kind::{Config, Role};
 use super::part::lock;
+use super::published;
 use super::tls::{self, Credentials};
 
 /// The node looks at its certificate a hundred times in its lifetime, within these limits for the pause.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Maximum pause while the certificate is not valid yet, and the node is therefore cut off.
+const CUT_OFF_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct Renewal {
     config: watch::Sender<Config>,
@@ -35,7 +38,7 @@ pub(super) struct Renewal {
 #[derive(Clone, PartialEq)]
 pub(super) struct Failure {
     pub(super) text: String,
-    /// Whether less than a third of the certificate's lifetime is left.
+    /// Whether less than a third of the certificate's lifetime is left, or it is not valid yet.
     pub(super) is_urgent: bool,
 }
 
@@ -56,7 +59,14 @@ impl Renewal {
     }
 
     pub(super) fn config(&self) -> Config {
-        *self.config.borrow()
+        self.config.borrow().clone()
+    }
+
+    /// Returns the issuer's addresses: the published one, and then the configured one. The issuer itself gets none.
+    pub(super) fn servers(&self) -> Vec<HostPort> {
+        let Role::Member(configured) = self.config().role else { return Vec::new() };
+        let published = published::issuer(&self.directory).filter(|published| *published != configured);
+        published.into_iter().chain([configured]).collect()
     }
 
     /// Applies a new configuration, and tries again at once.
@@ -71,9 +81,9 @@ impl Renewal {
     pub(super) fn describe(&self) -> String {
         let until = self.directory.endpoint().map(|endpoint| date(endpoint.certificate_expires()));
         let until = until.map(|until| format!(" is valid until {until}, and")).unwrap_or_default();
-        match self.config().role {
-            Role::Issuer(_) => format!("the certificate{until} is renewed by this node's CA"),
-            Role::Member(server) => format!("the certificate{until} is renewed at {server}"),
+        match self.servers().first() {
+            None => format!("the certificate{until} is renewed by this node's CA"),
+            Some(server) => format!("the certificate{until} is renewed at {server}"),
         }
     }
 
@@ -97,45 +107,59 @@ impl Renewal {
         if self.issuer.is_some() {
             life = life.min(self.config().life);
         }
-        let renewed = if now >= issued + life / 3 { self.renew(&old).await } else { Ok(()) };
-        let failure = renewed.and_then(|()| block_in_place(|| self.apply())).err().map(|error| Failure {
-            text: format!("the certificate ends at {}, and renewing it failed: {error}", date(old.not_after)),
-            is_urgent: now + life / 3 >= old.not_after,
-        });
+        // A certificate that is not valid yet was signed by a clock that was ahead.
+        let is_early = now < old.not_before;
+        let has_new_ca =
+            self.issuer.as_ref().is_some_and(|issuer| issuer.ca().authority.facts().subject != old.issuer);
+        let is_due = is_early || has_new_ca || now >= issued + life / 3;
+        let renewed = if is_due { self.renew(&old).await } else { Ok(()) };
+        let (verb, time) = if is_early { ("only begins", old.not_before) } else { ("ends", old.not_after) };
+        let failure =
+            renewed.and_then(|()| block_in_place(|| self.apply(is_due))).err().map(|error| Failure {
+                text: format!("the certificate {verb} at {}, and renewing it failed: {error}", date(time)),
+                is_urgent: is_early || now + life / 3 >= old.not_after,
+            });
         let before = std::mem::replace(&mut *lock(&self.failure), failure.clone());
         if let Some(failure) =
             failure.filter(|failure| before.is_none_or(|before| before.is_urgent != failure.is_urgent))
         {
             tracing::warn!("{}", failure.text);
         }
-        (life / 100).clamp(MIN_PAUSE, MAX_PAUSE)
+        (life / 100).clamp(MIN_PAUSE, if is_early { CUT_OFF_PAUSE } else { MAX_PAUSE })
     }
 
     async fn renew(&self, old: &Facts) -> Result<(), BoxError> {
-        let (Config { role: Role::Issuer(server) | Role::Member(server), life }, node) =
-            (self.config(), self.directory.node());
+        let node = self.directory.node();
         let certificate = match &self.issuer {
-            Some(issuer) => issuer.sign_own(node, &old.names, &old.public_key, life)?,
-            None => {
-                let own = block_in_place(|| Credentials::read(&self.files.certificate, &self.files.key))?;
-                let pins = block_in_place(|| tls::pins(&self.files.ca))?;
-                match tls::ask(server, pins, own, &Request::Renew {}).await?.0 {
-                    Reply::Renewed(certificate) => certificate,
-                    Reply::Refused(reason) => return Err(format!("{server} refuses: {reason}").into()),
-                    Reply::Welcome(_) => return Err(format!("{server} sent the wrong reply").into()),
-                }
-            }
+            Some(issuer) => issuer.sign_own(node, &old.names, &old.public_key, self.config().life)?,
+            None => self.request().await?,
         };
         let identity = block_in_place(|| install(&self.files, node, &certificate))?;
         tracing::info!(until = date(identity.expires()), "this node's certificate was renewed");
         Ok(())
     }
 
+    /// Requests a certificate at each address of the issuer, until one gives it.
+    async fn request(&self) -> Result<String, BoxError> {
+        let mut failures = Vec::new();
+        for server in self.servers() {
+            let own = block_in_place(|| Credentials::read(&self.files.certificate, &self.files.key))?;
+            let pins = block_in_place(|| tls::pins(&self.files.ca))?;
+            failures.push(match tls::ask(&server, pins, own, &Request::Renew {}).await {
+                Ok((Reply::Renewed(certificate), _)) => return Ok(certificate),
+                Ok((Reply::Refused(reason), _)) => format!("{server} refuses: {reason}"),
+                Ok((Reply::Welcome(_), _)) => format!("{server} sent the wrong reply"),
+                Err(error) => error.to_string(),
+            });
+        }
+        Err(failures.join("; ").into())
+    }
+
     /// Has new connections use the certificate in the file. `smartswitch join` may have replaced it, too.
-    fn apply(&self) -> Result<(), BoxError> {
+    fn apply(&self, is_renewed: bool) -> Result<(), BoxError> {
         let identity = Identity::open(&self.files)?;
         match self.directory.endpoint() {
-            Some(endpoint) if endpoint.certificate_expires() != identity.expires() => {
+            Some(endpoint) if is_renewed || endpoint.certificate_expires() != identity.expires() => {
                 Ok(endpoint.reload(identity)?)
             }
             _ => Ok(()),

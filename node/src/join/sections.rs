@@ -4,11 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use ipnet::IpNet;
-use naming::NodeId;
+use naming::{HostPort, NodeId};
 use node_part::config::quote;
 use toml::{Table, Value};
 
 use super::FABRIC_PORT;
+use super::address::Address;
 use super::kind::Role;
 use super::machine::Machine;
 
@@ -18,12 +19,12 @@ const ADMIN_PORT: u16 = 9311;
 /// A node's place in its fabric.
 pub(super) struct Membership {
     pub(super) node: NodeId,
-    pub(super) address: IpAddr,
+    pub(super) address: Address,
     /// The network that may read files, besides this machine.
     pub(super) clients: Option<IpNet>,
     pub(super) role: Role,
     /// The issuer, on other nodes.
-    pub(super) peer: Option<(NodeId, SocketAddr)>,
+    pub(super) peer: Option<(NodeId, HostPort)>,
     pub(super) origins: Vec<Table>,
 }
 
@@ -37,7 +38,7 @@ pub(super) fn name_of(origin: &Table) -> &str {
 }
 
 pub(super) fn text(machine: &Machine, member: &Membership) -> String {
-    let (files, at) = (machine.files(), |port| string(SocketAddr::new(member.address, port)));
+    let (files, at) = (machine.files(), |port| string(SocketAddr::new(member.address.listen(), port)));
     let mut text =
         "# This node's place in the fabric. `smartswitch help config` lists all keys.\n".to_owned();
     let node = [
@@ -48,22 +49,26 @@ pub(super) fn text(machine: &Machine, member: &Membership) -> String {
     ];
     text += &section("[node]", node.into_iter().filter(|(key, _)| machine.value("node", key).is_none()));
     // Several nodes can share a machine, each on a loopback address of its own.
-    if member.address.is_loopback() && machine.value("admin", "listen").is_none() {
+    if member.address.ip.is_loopback() && machine.value("admin", "listen").is_none() {
         text += &section("[admin]", [("listen", at(ADMIN_PORT))]);
     }
-    let fabric = [
+    let mut fabric = vec![
         ("listen", at(FABRIC_PORT)),
         ("ca", path(&files.ca)),
         ("certificate", path(&files.certificate)),
         ("key", path(&files.key)),
         ("peers_file", path(&machine.peers_file())),
     ];
+    let address = string(member.address.host.with_port(FABRIC_PORT));
+    if address != at(FABRIC_PORT) {
+        fabric.insert(1, ("address", address));
+    }
     text += &section("[fabric]", fabric);
-    if let Some((id, address)) = member.peer {
+    if let Some((id, address)) = &member.peer {
         text += &section("[[fabric.peer]]", [("id", string(id)), ("address", string(address))]);
     }
     text += &section("[directory]", []);
-    text += &match member.role {
+    text += &match &member.role {
         Role::Issuer(listen) => section("[join]", [("listen", string(listen))]),
         Role::Member(server) => section("[join]", [("server", string(server))]),
     };
@@ -82,7 +87,7 @@ fn content(machine: &Machine, member: &Membership) -> Vec<(&'static str, Value)>
     let listen: IpAddr = match member.clients {
         Some(IpNet::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
         Some(IpNet::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        None if member.address.is_loopback() => member.address,
+        None if member.address.ip.is_loopback() => member.address.ip,
         None => Ipv4Addr::LOCALHOST.into(),
     };
     let clients = node_part::config::values::loopback().into_iter().chain(member.clients);
@@ -142,6 +147,10 @@ mod tests {
         let known = problems.iter().find_map(|problem| problem.remedy.strip_prefix("known here: ")).unwrap();
         let mut local: Vec<&str> = known.split(", ").filter(|key| !SHARED_KEYS.contains(key)).collect();
         local.sort_unstable();
-        assert_eq!(local, ["intercept", "listen", "path", "tls"], "add a new key to SHARED_KEYS, or here");
+        assert_eq!(
+            local,
+            ["fleet", "intercept", "listen", "path", "tls"],
+            "add a new key to SHARED_KEYS, or here"
+        );
     }
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 use clap::Args;
 use fabric_quic::pki::files::Readers;
 use fabric_quic::pki::{Authority, Validity, date};
+use naming::HostPort;
+use naming_directory_part::{records, revocation};
 use node_join::message::{Reply, Request, Welcome};
 use node_join::{Token, origins};
 use node_part::BoxError;
@@ -17,6 +19,7 @@ use node_part::terminal::say;
 use rcgen::{CertificateParams, KeyPair, PublicKeyData as _};
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
+use super::address::Address;
 use super::changes::Changes;
 use super::issuer::{Issuer, LEDGER};
 use super::kind::Role;
@@ -26,6 +29,7 @@ use super::sections::{self, Membership, name_of};
 use super::tls::{self, Credentials};
 use super::{CERTIFICATE_LIFE, FABRIC_PORT, JOIN_PORT};
 use crate::service;
+use crate::sharing::state;
 
 const CA_DAYS: u32 = 3650;
 const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -71,8 +75,8 @@ pub(super) fn init(options: &InitOptions) -> Result<(), BoxError> {
     if files.ca.exists() && !ca_key.exists() {
         return Err(other_fabric(&machine));
     }
-    let address = options.machine.address.map_or_else(default_address, Ok)?;
-    let (listen, key) = (SocketAddr::new(address, JOIN_PORT), private_key(&machine)?);
+    let address = options.machine.address.clone().map_or_else(|| default_address().map(Address::own), Ok)?;
+    let (listen, key) = (SocketAddr::new(address.listen(), JOIN_PORT), private_key(&machine)?);
     let is_taken = || {
         std::net::TcpListener::bind(listen).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
     };
@@ -94,9 +98,9 @@ pub(super) fn init(options: &InitOptions) -> Result<(), BoxError> {
             node,
             &issuer.sign_own(node, &[], &key.subject_public_key_info(), CERTIFICATE_LIFE)?,
         )?;
-        issuer.create_token(listen, FIRST_TOKEN_TTL)
+        issuer.create_token(address.host.with_port(JOIN_PORT), FIRST_TOKEN_TTL)
     })?;
-    let (role, clients) = (Role::Issuer(listen), private_network(address));
+    let (role, clients) = (Role::Issuer(listen), private_network(address.ip));
     let member = Membership { node, address, clients, role, peer: None, origins: Vec::new() };
     let written = configure(&machine, &member)?;
     changes.commit();
@@ -125,15 +129,15 @@ pub(super) fn join(options: &JoinOptions) -> Result<(), BoxError> {
             date(identity.expires())
         ));
         if machine.value("join", "server").and_then(|server| server.as_str()?.parse().ok())
-            != Some(token.server)
+            != Some(token.server.clone())
         {
             say(format_args!("set `server = \"{}\"` in [join], and run `smartswitch reload`", token.server));
         }
         return Ok(());
     }
-    let address = options.machine.address.unwrap_or(source);
+    let address = options.machine.address.clone().unwrap_or(Address::own(source));
     let (issuer, issuer_address) = welcome.issuer;
-    if address == issuer_address.ip() || source == token.server.ip() && options.machine.address.is_none() {
+    if address.ip == issuer_address.ip() || address.host == token.server.host() {
         return Err("the first node runs on this machine; give this node an --address of its own".into());
     }
 
@@ -144,9 +148,15 @@ pub(super) fn join(options: &JoinOptions) -> Result<(), BoxError> {
     changes.make(&[&files.certificate], || install(&files, node, &welcome.certificate))?;
     let is_new =
         |new: &toml::Table| sections::origins(&machine.existing).all(|own| name_of(own) != name_of(new));
-    let origins = welcome.origins.iter().filter_map(origins::shareable).filter(is_new).collect();
+    let origins: Vec<_> = welcome.origins.iter().filter_map(origins::shareable).filter(is_new).collect();
+    let shared = machine.data.join(state::FILE_NAME);
+    changes.make(&[&shared], || state::save(&shared, &node_sharing::State::joined(&origins)))?;
+    let issuer_address = match &token.server {
+        HostPort::Name(name, _) => HostPort::Name(name.clone(), issuer_address.port()),
+        HostPort::Socket(_) => issuer_address.into(),
+    };
     let (role, peer) = (Role::Member(token.server), Some((issuer.0, issuer_address)));
-    let member = Membership { node, address, clients: private_network(address), role, peer, origins };
+    let member = Membership { node, clients: private_network(address.ip), address, role, peer, origins };
     let written = configure(&machine, &member)?;
     changes.commit();
 
@@ -221,7 +231,7 @@ fn private_key(machine: &Machine) -> Result<KeyPair, BoxError> {
 fn ask(token: &Token, key: &KeyPair, name: &str) -> Result<(Box<Welcome>, IpAddr), BoxError> {
     let certificate = CertificateParams::default().self_signed(key)?.der().clone();
     let own = Credentials { certificate, key: PrivatePkcs8KeyDer::from(key.serialize_der()).into() };
-    let (server, request) = (token.server, Request::Join { token: token.clone(), name: name.to_owned() });
+    let (server, request) = (&token.server, Request::Join { token: token.clone(), name: name.to_owned() });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(tls::ask(server, vec![token.pin], own, &request))? {
         (Reply::Welcome(welcome), source) => Ok((welcome, source)),
@@ -243,16 +253,33 @@ fn configure(machine: &Machine, member: &Membership) -> Result<PathBuf, BoxError
     changes.made().iter().try_for_each(|path| service::let_read(path))?;
     machine.check()?;
     changes.commit();
+    forget_earlier_fleet(machine);
     Ok(path)
+}
+
+/// Removes the records and the pending revocations that an earlier node has left. The new node would give them to its fleet.
+fn forget_earlier_fleet(machine: &Machine) {
+    if !machine.data.join("directory").exists() {
+        _ = service::as_user(machine.service.as_ref(), || {
+            _ = std::fs::remove_file(records::mirror_path(&machine.data));
+            _ = std::fs::remove_dir_all(machine.data.join(revocation::PENDING_FOLDER));
+        });
+    }
 }
 
 fn describe(machine: &Machine, member: &Membership, written: &Path) {
     say(format_args!(
         "node           {} at {}, in rack {}",
         member.node,
-        member.address,
+        member.address.host,
         machine.node.rack.as_str()
     ));
+    if !member.address.is_own {
+        let ip = member.address.ip;
+        say(format_args!(
+            "NAT            no interface here has {ip}, so it must forward the node's ports to this machine"
+        ));
+    }
     say(format_args!("configuration  {}", written.display()));
     if !machine.existing.contains_key("content") {
         let others = member.clients.map(|network| format!(" and {network}")).unwrap_or_default();

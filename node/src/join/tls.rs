@@ -4,11 +4,12 @@
 //! The client shows any certificate. The handshake proves that it has that private key, and the issuer decides the rest.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use naming::HostPort;
 use node_join::message::{ALPN, Malformed, Message, Reply, Request, decode, encode};
 use node_join::{Sha256, sha256};
 use node_part::BoxError;
@@ -42,13 +43,13 @@ pub(super) enum AskError {
     #[error(
         "cannot connect to {0}: {1}; check that the first node runs, and that no firewall blocks this TCP port"
     )]
-    Unreachable(SocketAddr, io::Error),
+    Unreachable(HostPort, io::Error),
     #[error(
         "the server at {0} does not have the expected CA, so nothing was sent to it; it may belong to another fabric"
     )]
-    WrongCa(SocketAddr),
+    WrongCa(HostPort),
     #[error("the connection to {0} failed: {1}; check that this is `listen` in [join] of the first node")]
-    Broken(SocketAddr, io::Error),
+    Broken(HostPort, io::Error),
 }
 
 /// A certificate and its private key.
@@ -92,7 +93,7 @@ pub(super) fn acceptor(ca: Credentials) -> Result<TlsAcceptor, Error> {
 
 /// Sends a request to an issuer whose CA has one of the `pins`. Returns the reply, and the address from which this machine reached it.
 pub(super) async fn ask(
-    server: SocketAddr,
+    server: &HostPort,
     pins: Vec<Sha256>,
     own: Credentials,
     request: &Request,
@@ -120,21 +121,22 @@ fn is_closed(error: &io::Error) -> bool {
 
 async fn ask_once(
     connector: &TlsConnector,
-    server: SocketAddr,
+    server: &HostPort,
     request: &Request,
 ) -> Result<(Reply, IpAddr), AskError> {
-    let tcp =
-        in_time(TcpStream::connect(server)).await.map_err(|error| AskError::Unreachable(server, error))?;
+    let tcp = in_time(TcpStream::connect(server.to_string()))
+        .await
+        .map_err(|error| AskError::Unreachable(server.clone(), error))?;
     let exchange = async {
         let own = tcp.local_addr()?.ip();
-        let mut tls = connector.connect(server.ip().into(), tcp).await?;
+        let mut tls = connector.connect(tcp.peer_addr()?.ip().into(), tcp).await?;
         send(&mut tls, request).await?;
         Ok((receive(&mut tls).await?.map_err(io::Error::other)?, own))
     };
     in_time(exchange).await.map_err(|error| {
         match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
-            Some(cause) if *cause == WRONG_CA => AskError::WrongCa(server),
-            _ => AskError::Broken(server, error),
+            Some(cause) if *cause == WRONG_CA => AskError::WrongCa(server.clone()),
+            _ => AskError::Broken(server.clone(), error),
         }
     })
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `GET /api/join/tokens` | the tokens without their secrets, and the nodes |
 //! | `POST /api/join/tokens?ttl_s=N` | a new token |
-//! | `POST /api/join/revoke?token=ID`, or `?node=ID` | `null` |
+//! | `POST /api/join/revoke?token=ID`, or `?node=ID` | `null`; a node is then locked out in the background |
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,6 +16,7 @@ use axum::{Json, Router};
 use clap::{Args, Subcommand};
 use fabric_quic::pki::date;
 use naming::NodeId;
+use naming_directory_part::revocation::RevokeError;
 use node_join::{Id, Token};
 use node_part::BoxError;
 use node_part::admin::{Admin, say};
@@ -35,9 +36,9 @@ Examples:
   smartswitch token create --ttl 1h       prints a `smartswitch join` command
   smartswitch token list                  the tokens, and the nodes that have joined
   smartswitch token revoke 5f2c9a1e       nobody else can join with this token
-  smartswitch token revoke --node ID      the certificate of this node is not renewed any more
+  smartswitch token revoke --node ID      all nodes lock this node out, for good
 
-Run these on the first node, while it runs. Any number of nodes can join with one token.";
+Run these on the first node, while it runs; `revoke --node` works on any node. Any number of nodes can join with one token.";
 
 /// Options of `token`.
 #[derive(Debug, Args)]
@@ -73,21 +74,36 @@ enum TokenCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Revoke a token, or the renewals of a node.
+    /// Revoke a token, or lock a node out.
     Revoke {
         /// The token, or its id. Nodes that have joined with it stay.
         #[arg(value_name = "TOKEN", required_unless_present = "node", conflicts_with = "node")]
         token: Option<String>,
-        /// The node. Its current certificate stays valid until it expires.
+        /// The node. This cannot be undone. Exits with 1 while a running node still accepts it.
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
+        /// Revoke the node although the fleet does not list it.
+        #[arg(long, conflicts_with = "token")]
+        force: bool,
     },
 }
 
 #[derive(Deserialize, Serialize)]
-struct Listing {
+pub(super) struct Listing {
     tokens: Vec<Row>,
     nodes: Vec<Row>,
+}
+
+impl Listing {
+    pub(super) fn has_node(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|row| row.id == node.to_string())
+    }
+
+    /// Returns the id of the token with which a node has joined, if that token is still valid.
+    pub(super) fn valid_token_of(&self, node: NodeId) -> Option<String> {
+        let token = self.nodes.iter().find(|row| row.id == node.to_string())?.token.clone()?;
+        self.tokens.iter().any(|row| row.id == token && row.state == "valid").then_some(token)
+    }
 }
 
 /// A token, or a node with its certificate.
@@ -139,12 +155,7 @@ pub(super) fn token(options: &TokenOptions) -> Outcome {
                 false => show(&listing),
             }
         }
-        TokenCommand::Revoke { node: Some(node), .. } => {
-            admin.post::<()>("/api/join/revoke", &[("node", node.to_string())])?;
-            say(format_args!(
-                "node {node} gets no further certificate; its current one stays valid until it expires"
-            ));
-        }
+        TokenCommand::Revoke { node: Some(node), force, .. } => super::revoke::revoke(&admin, *node, *force)?,
         TokenCommand::Revoke { token, .. } => {
             // A secret must not go into a URL.
             let token = token.clone().unwrap_or_default();
@@ -201,7 +212,7 @@ async fn list(server: Shared) -> Answer<Listing> {
         let nodes = ledger.nodes.iter().map(|(id, node)| Row {
             name: node.name.clone(),
             token: node.token.clone(),
-            ..Row::new(id.to_string(), node.expires, node.revoked)
+            ..Row::new(id.to_string(), node.expires, node.revoked || server.directory.is_revoked(id.0))
         });
         Ok(Listing { tokens: tokens.collect(), nodes: nodes.collect() })
     })
@@ -216,7 +227,7 @@ struct Create {
 async fn create(server: Shared, Query(Create { ttl_s }): Query<Create>) -> Answer<Token> {
     answer(server, move |server| {
         let ttl = (1..=MAX_TTL_S).contains(&ttl_s).then_some(Duration::from_secs(ttl_s)).ok_or(TTLS)?;
-        let token = server.issuer.create_token(server.address, ttl)?;
+        let token = server.issuer.create_token(server.address.clone(), ttl)?;
         tracing::info!(token = token.id(), ttl_s, "a join token was created");
         Ok(token)
     })
@@ -233,7 +244,13 @@ async fn revoke(server: Shared, Query(Revoke { token, node }): Query<Revoke>) ->
     answer(server, move |server| {
         match (&token, node) {
             (Some(token), None) => server.issuer.change(|ledger| ledger.revoke_token(token))?,
-            (None, Some(Id(node))) => server.issuer.change(|ledger| ledger.revoke_node(node))?,
+            (None, Some(Id(node))) if node == server.directory.node() => {
+                return Err(RevokeError::Itself.into());
+            }
+            (None, Some(Id(node))) => {
+                server.issuer.change(|ledger| ledger.revoke_node(node))?;
+                server.directory.begin_revocation(node)?;
+            }
             _ => return Err("give either `token` or `node`".into()),
         }
         tracing::info!(token, node = node.map(String::from), "a join token or a node was revoked");

@@ -1,5 +1,9 @@
 //! `smartswitch init`, `join` and `token`, and the renewal of certificates. Each node has a loopback address of its own.
 
+mod addresses;
+mod new_ca;
+mod revocation;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -41,8 +45,12 @@ impl Machine {
     }
 
     fn command(&self, words: &[&str]) -> Command {
+        self.command_at(&self.address.to_string(), words)
+    }
+
+    fn command_at(&self, address: &str, words: &[&str]) -> Command {
         let mut command = Command::new(SMARTSWITCH);
-        command.args(words).args(["--address", &self.address.to_string()]);
+        command.args(words).args(["--address", address]);
         // A node would allocate its disk cache.
         if !fs::read_to_string(self.config()).unwrap_or_default().contains("[content]") {
             command.args(["--capacity", "0"]);
@@ -86,6 +94,19 @@ impl Machine {
         facts(&self.pki("node.crt")).unwrap().swap_remove(0)
     }
 
+    /// Replaces the certificate by one that `issuer` would sign with its clock 200 days ahead.
+    fn sign_in_the_future(&self, issuer: &Machine) {
+        let (old, now, ahead) = (self.certificate(), SystemTime::now(), Duration::from_secs(200 * 86_400));
+        let validity = Validity { from: now + ahead, until: now + 2 * ahead };
+        let new =
+            Authority::open(&issuer.pki("")).unwrap().sign(old.node.unwrap(), &[], validity, &old.public_key);
+        fs::write(self.pki("node.crt"), new.unwrap()).unwrap();
+    }
+
+    fn wait_for_valid_certificate(&self) {
+        wait_until("a valid certificate", || self.certificate().is_valid_at(SystemTime::now()));
+    }
+
     fn id(&self) -> String {
         self.certificate().node.unwrap().to_string()
     }
@@ -101,6 +122,31 @@ impl Drop for Machine {
     }
 }
 
+/// Returns machines with the ids from 1 on, and certificates as from `smartswitch pki`. The first one founds the directory.
+fn with_own_pki<const COUNT: usize>() -> [Machine; COUNT] {
+    let machines = [(); COUNT].map(|()| Machine::new());
+    let ca = Authority::create(&machines[0].home.join("ca"), "test", Validity::days(2).unwrap()).unwrap();
+    for (machine, id) in machines.iter().zip((1..).filter_map(naming::NodeId::new)) {
+        let files = ca.issue(id, &[], Validity::days(1).unwrap()).unwrap();
+        let (data, address) = (machine.home.join("data"), machine.address);
+        let mut text = format!(
+            "[node]\nid = '{id}'\ndata = {data:?}\n[admin]\nlisten = '{address}:0'\n[directory]\n[fabric]\nlisten = '{address}:6364'\n"
+        );
+        fs::create_dir_all(machine.pki("")).unwrap();
+        for (key, file) in [("ca", files.ca), ("certificate", files.certificate), ("key", files.key)] {
+            let copy = machine.pki("").join(file.file_name().unwrap());
+            fs::copy(file, &copy).unwrap();
+            text += &format!("{key} = {copy:?}\n");
+        }
+        std::os::unix::fs::symlink(format!("{id}.crt"), machine.pki("node.crt")).unwrap();
+        if id != naming::NodeId::FIRST {
+            text += &format!("[[fabric.peer]]\nid = '1'\naddress = '{}:6364'\n", machines[0].address);
+        }
+        machine.write_config(&text);
+    }
+    machines
+}
+
 /// Returns all files and folders below a folder, with their contents.
 fn tree(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path());
@@ -110,7 +156,7 @@ fn tree(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn token_in(output: &str) -> String {
-    output.split_whitespace().find(|word| word.starts_with("ssw1.")).unwrap().to_owned()
+    output.split_whitespace().find(|word| word.starts_with("ssw")).unwrap().to_owned()
 }
 
 fn json(node: &Node, command: &str) -> Value {
@@ -125,8 +171,21 @@ fn wait_registered(node: &Node, other: &Machine) {
 
 /// Waits until the status of a node has a text.
 fn wait_status(node: &Node, text: &str) {
-    let has_text = || node.status()["parts"].to_string().contains(text);
-    cluster_tests::wait::until_true(text, 3 * DEADLINE, has_text).unwrap();
+    wait_until(text, || node.status()["parts"].to_string().contains(text));
+}
+
+fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    cluster_tests::wait::until_true(what, 3 * DEADLINE, condition).unwrap();
+}
+
+#[test]
+fn the_first_node_renews_its_certificate_from_a_clock_that_was_ahead() {
+    let first = Machine::new();
+    first.init();
+    first.sign_in_the_future(&first);
+    let issuer = first.start();
+    first.wait_for_valid_certificate();
+    wait_status(&issuer, "the certificate is valid until");
 }
 
 #[test]
@@ -328,4 +387,18 @@ fn long_certificates_renew_themselves_until_their_node_is_revoked() {
 
     heir.run(&format!("token revoke --node {}", third.id()), 0);
     wait_status(&member, "was revoked");
+}
+
+#[test]
+fn a_copied_origin_gives_way_to_the_shared_one() {
+    let (first, second) = (Machine::new(), Machine::new());
+    let token = first.init();
+    first.edit("[directory]", "[[origin]]\nname = 'site'\nurl = 'http://old.invalid/'\n[directory]");
+    let issuer = first.start();
+    assert_has(&second.join(&token), &["origins        site"]);
+    let member = second.start();
+    first.edit("old.invalid/'", "new.invalid/'\nfleet = true");
+    issuer.run("config apply", 0);
+    wait_status(&member, "shared version 1");
+    assert_eq!(member.status()["config"]["overrides"], serde_json::json!([]));
 }

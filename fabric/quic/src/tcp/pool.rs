@@ -78,7 +78,7 @@ impl Pool {
     }
 
     /// Closes the idle connections. If one has failed, the others probably would too.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         guard(&self.state).idle.clear();
     }
 

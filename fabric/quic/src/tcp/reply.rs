@@ -14,7 +14,7 @@ use super::wire::{HEADER_LEN, Header};
 use crate::channel::Bulk;
 use crate::chunks::{Bounds, Hold};
 use crate::connection::Connection;
-use crate::error::StreamError;
+use crate::error::{StreamError, Unreachable};
 use crate::shared::Shared;
 
 /// How long a reply that was dropped between two chunks may take to end. If it does, its connection is used again.
@@ -54,12 +54,15 @@ pub(crate) async fn request(
     (request.len() <= channel.request.max).then_some(())?;
     let hold = connection.hold(None);
     let mut pooled = pool::take(shared, &connection).await?;
+    if connection.is_revoked() {
+        return None;
+    }
     let bytes = [&[channel.number][..], &Header::Chunk(request.len()).encode(), request].concat();
     let send = async {
         pooled.tls.write_all(&bytes).await?;
         pooled.tls.flush().await
     };
-    let pooled = while_connected(&connection.quic, send).await.ok().map(|()| pooled);
+    let pooled = while_connected(&connection, send).await.ok().map(|()| pooled);
     let mut reply =
         TcpReply { pooled, connection, bounds: channel.reply, state: BETWEEN_CHUNKS, drains: false, hold };
     match reply.remaining().await {
@@ -145,8 +148,12 @@ impl TcpReply {
 
     /// Reads at least one byte.
     async fn receive(&mut self, buffer: &mut impl BufMut) -> Result<usize, StreamError> {
+        if self.connection.is_revoked() {
+            self.pooled = None;
+            return Err(Unreachable::Revoked(self.connection.peer).into());
+        }
         let tls = &mut self.pooled.as_mut().ok_or(StreamError::Broken)?.tls;
-        let read = while_connected(&self.connection.quic, tls.read_buf(buffer)).await;
+        let read = while_connected(&self.connection, tls.read_buf(buffer)).await;
         read.and_then(|read| if read > 0 { Ok(read) } else { Err(StreamError::CutOff) })
             .inspect_err(|_| self.pooled = None)
     }

@@ -129,21 +129,25 @@ async fn admit(
 }
 
 /// Serves one request after the other. A refusal closes the connection.
-async fn serve(shared: &Shared, connection: &Connection, mut tls: Tls) {
+async fn serve(shared: &Shared, connection: &Arc<Connection>, mut tls: Tls) {
     while let Some(returned) = serve_one(shared, connection, tls).await {
         tls = returned;
     }
 }
 
-async fn serve_one(shared: &Shared, connection: &Connection, mut tls: Tls) -> Option<Tls> {
+async fn serve_one(shared: &Shared, connection: &Arc<Connection>, mut tls: Tls) -> Option<Tls> {
     let quic = &connection.quic;
-    let channel =
-        while_connected(quic, tls.read_u8()).await.ok().filter(|_| quic.close_reason().is_none())?;
+    let channel = tokio::select! {
+        biased;
+        _ = quic.closed() => return None,
+        channel = tls.read_u8() => channel.ok()?,
+    };
+    let _replying = shared.tcp_replies.subscribe();
     let served = shared.served();
     let service = service(&served, channel)?;
     let request = timeout(TIMEOUT, read_request(&mut tls, service.inbound.max)).await.ok()??;
     let hold = connection.hold(Some(Arc::clone(&service.slots).try_acquire_owned().ok()?));
-    let (sender, returned) = TcpSender::new(tls, quic.clone());
+    let (sender, returned) = TcpSender::new(tls, Arc::clone(connection));
     let sender = ChunkSender::over_tcp(sender, service.outbound, Arc::clone(&hold));
     let receiver = ChunkReceiver::ended(service.inbound, hold);
     service.takers.take(shared, connection.peer, request, sender, receiver).ok()?;
@@ -154,7 +158,7 @@ async fn serve_one(shared: &Shared, connection: &Connection, mut tls: Tls) -> Op
         tls.write_all(&Header::End.encode()).await?;
         tls.flush().await
     };
-    while_connected(quic, end).await.ok().map(|()| tls)
+    while_connected(connection, end).await.ok().map(|()| tls)
 }
 
 fn service(served: &Served, channel: u8) -> Option<&BothWays> {

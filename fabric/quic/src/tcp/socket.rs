@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsStream;
 
 use crate::config::Config;
+use crate::connection::Connection;
 use crate::error::StreamError;
 
 /// The throughput that the window of one connection allows: 10 Gbit/s.
@@ -105,17 +106,18 @@ fn enlarge(
     }
 }
 
-/// Waits for I/O on a TCP connection, as long as its QUIC connection lives.
+/// Waits for I/O on a TCP connection, as long as its QUIC connection lives or has ended by an upgrade.
 pub(super) async fn while_connected<T>(
-    quic: &quinn::Connection,
+    connection: &Connection,
     io: impl Future<Output = io::Result<T>>,
 ) -> Result<T, StreamError> {
+    let lost = async { Some(connection.quic.closed().await).filter(|_| !connection.has_ended_by_upgrade()) };
     tokio::select! {
         biased;
         result = io => result.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => StreamError::CutOff,
             _ => StreamError::Lost(error.to_string().into()),
         }),
-        error = quic.closed() => Err(StreamError::lost(&error)),
+        Some(error) = lost => Err(StreamError::lost(&error)),
     }
 }

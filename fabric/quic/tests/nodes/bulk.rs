@@ -115,6 +115,40 @@ async fn a_reply_ends_when_its_peer_is_not_trusted_any_more() {
 }
 
 #[tokio::test]
+async fn a_revocation_ends_open_and_pooled_connections_in_both_directions() {
+    for revokes_sender in [false, true] {
+        let (mut a, mut b) = pair(&Ca::new(), config());
+        a.echo();
+        b.knows(&a);
+        b.serve_tcp().await;
+        let (mut reply, mut stream) = begin(&a, &mut b).await;
+        assert_echo(&a, &b, 1).await;
+        if revokes_sender {
+            stream.sender.send("already in the socket".into()).await.unwrap();
+        }
+        let (node, revoked) = if revokes_sender { (&a, &b) } else { (&b, &a) };
+        node.endpoint.revoke(&[revoked.id()].into());
+        soon("the receiver's end", reply.read(&mut Vec::new())).await.unwrap_err();
+        soon("the sender's end", stream.sender.closed()).await;
+        a.endpoint.download(b.id(), &ASK, Bytes::new(), |len| vec![0; len]).await.unwrap_err();
+        for (from, to) in [(node, revoked), (revoked, node)] {
+            let error = from.call(to, "ping").await.unwrap_err().to_string();
+            assert!(error.contains("was revoked"), "{error}");
+        }
+        until("the reason", || revoked.endpoint.revoked_by() == Some(node.id())).await;
+        assert_eq!(node.endpoint.revoked_by(), None);
+    }
+}
+
+#[tokio::test]
+async fn a_revoked_node_that_dials_learns_the_reason() {
+    let (a, b) = pair(&Ca::new(), config());
+    b.endpoint.revoke(&[a.id()].into());
+    a.call(&b, "ping").await.unwrap_err();
+    assert_eq!((a.endpoint.revoked_by(), b.connections()), (Some(b.id()), 0));
+}
+
+#[tokio::test]
 async fn tcp_needs_a_certificate_and_a_quic_connection() {
     let ca = Ca::new();
     let (a, mut b) = pair(&ca, config());

@@ -40,10 +40,12 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        if !waiting.text.is_empty() && said.as_ref() != Some(&waiting.text) {
+        let is_founding = directory.health.is_founder && !waiting.joins;
+        if is_founding && !waiting.text.is_empty() && said.as_ref() != Some(&waiting.text) {
             tracing::warn!("the node has no part in the directory yet: {}", waiting.text);
             said = Some(waiting.text);
         }
+        directory.looked_up().await;
         let ask = if waiting.joins { in_turn(waiting.ask, &mut answered) } else { waiting.ask };
         let answers = directory.client.describe_all(ask).await;
         answered.retain(|node| answers.iter().all(|(other, _)| other != node));

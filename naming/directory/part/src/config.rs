@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use fabric_quic::Files;
-use naming::NodeId;
+use naming::{HostPort, NodeId};
 use naming_directory_transport::quic::{Place, identity};
 use node_part::config::values::{absolute, file};
 use node_part::config::{Document, Located, Reader, Span, machine};
@@ -22,7 +22,7 @@ pub struct Fabric {
     /// Where it listens, its certificate, and where other nodes are until the directory says so.
     pub place: Place,
     /// Where other nodes reach it.
-    pub address: SocketAddr,
+    pub address: HostPort,
     /// File in which it remembers other nodes.
     pub peers_file: Option<PathBuf>,
     /// The peers in `place` that come from that file.
@@ -74,7 +74,7 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
     let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"10.0.0.254:6364\"");
     let listen = table.required("listen", "\"10.0.0.254:6364\"", listen);
     let address =
-        table.parsed::<SocketAddr>("address", "where others reach this node, such as \"10.0.0.254:6364\"");
+        table.parsed::<HostPort>("address", "where others reach this node, such as \"10.0.0.254:6364\"");
     let files = [
         ("ca", "\"/etc/smartswitch/pki/ca.crt\""),
         ("certificate", "\"/etc/smartswitch/pki/0000000000000001.crt\""),
@@ -92,7 +92,7 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
     });
     found.retain(|peer, _| *peer != node && !known.contains_key(peer));
     let remembered = found.keys().copied().collect();
-    known.append(&mut found);
+    known.extend(found.into_iter().map(|(peer, address)| (peer, address.into())));
     if let (Some(listen), None, false) = (&listen, &address, table.has("address"))
         && listen.value.ip().is_unspecified()
     {
@@ -102,7 +102,7 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
     }
     table.finish_with(|table| {
         let (listen, [Some(ca), Some(certificate), Some(key)]) = (listen?.value, files) else { return None };
-        let address = address.map_or(listen, |address| address.value);
+        let address = address.map_or(listen.into(), |address| address.value);
         let place = Place { listen, files: Files { ca, certificate, key }, peers: known };
         let probed = place.clone();
         table.probe("certificate", move || identity(node, &probed));
@@ -114,11 +114,11 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
     })
 }
 
-fn peer(mut table: Reader<'_, '_>, own: NodeId, known: &mut BTreeMap<NodeId, SocketAddr>) {
+fn peer(mut table: Reader<'_, '_>, own: NodeId, known: &mut BTreeMap<NodeId, HostPort>) {
     let id = table.parsed::<NodeId>("id", "a node's id, such as \"2\"");
     let id = table.required("id", "\"2\"", id);
     let address =
-        table.parsed::<SocketAddr>("address", "where the node is reached, such as \"10.0.2.254:6364\"");
+        table.parsed::<HostPort>("address", "where the node is reached, such as \"10.0.2.254:6364\"");
     let address = table.required("address", "\"10.0.2.254:6364\"", address);
     if let Some(id) = &id {
         let problem = match id.value {

@@ -9,6 +9,8 @@
 //! | `/api/directory/backup` | all of it, from all shards, for [`restore`](naming_directory_server::backup::restore) |
 //! | `POST /api/directory/add-node?node=ID` | the shards; with `replace=ID` in the place of another node |
 //! | `POST /api/directory/remove-node?node=ID` | the shards |
+//! | `POST /api/directory/leave` | the node's id and warnings as JSON; the node then stops |
+//! | `POST /api/directory/revoke-node?node=ID` | [`Enforcement`](crate::revocation::Enforcement) as JSON; with `force=true` the node may be unknown |
 //! | `POST /api/directory/split?prefix=PREFIX` | [`Split`](split::Split) as JSON |
 //!
 //! A failure is one line of text.
@@ -51,6 +53,8 @@ pub(crate) fn router(directory: Arc<Directory>) -> Router {
         .route("/api/directory/backup", get(take_backup))
         .route("/api/directory/add-node", post(add_node))
         .route("/api/directory/remove-node", post(remove_node))
+        .route("/api/directory/leave", post(leave))
+        .route("/api/directory/revoke-node", post(revoke_node))
         .route("/api/directory/split", post(split_shard))
         .with_state(directory)
 }
@@ -142,7 +146,10 @@ async fn overview(
     Query(query): Query<OverviewQuery>,
     cache: Arc<OverviewCache>,
 ) -> Result<Response, Failed> {
-    let make = view::overview(&directory.client, directory.node, directory.peers());
+    // Replicas move, so none of the peers may be a member.
+    let shards = directory.client.known_shards();
+    let leaders: Vec<_> = shards.iter().filter_map(|shard| naming::NodeId::new(shard.leader)).collect();
+    let make = view::overview(&directory.client, directory.node, directory.peers().into_iter().chain(leaders));
     let overview = if query.cached { cache.get_or(make).await } else { make.await };
     let overview = view::Overview { waits: directory.waits(), ..overview };
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(overview)).into_response())
@@ -206,6 +213,27 @@ async fn add_node(directory: Shared, Query(change): Query<Change>) -> Result<Res
 async fn remove_node(directory: Shared, Query(change): Query<Change>) -> Result<Response, Failed> {
     let node = node_id(&change.node)?;
     Ok(shards(&members::remove(&directory.client, node).await?))
+}
+
+async fn leave(State(directory): Shared) -> Result<Response, Failed> {
+    // The departure goes on if the command is interrupted.
+    match tokio::spawn(crate::leave::leave(directory)).await {
+        Ok(Ok(left)) => Ok(Json(left).into_response()),
+        Ok(Err(error)) => Err(Failed(StatusCode::CONFLICT, format!("the node has not left: {error}"))),
+        Err(error) => Err(Failed(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
+    }
+}
+
+#[derive(Deserialize)]
+struct Revoke {
+    node: String,
+    #[serde(default)]
+    force: bool,
+}
+
+async fn revoke_node(directory: Shared, Query(revoke): Query<Revoke>) -> Result<Response, Failed> {
+    let enforcement = directory.revoke(node_id(&revoke.node)?, revoke.force).await;
+    Ok(Json(enforcement.map_err(|error| Failed(StatusCode::CONFLICT, error.to_string()))?).into_response())
 }
 
 async fn split_shard(directory: Shared, Query(asked): Query<Asked>) -> Result<Response, Failed> {

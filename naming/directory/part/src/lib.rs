@@ -7,35 +7,50 @@
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
 //! | `beginning` | with a new store: what others know of this node |
+//! | `identity` | finds the successor of a lost directory, and reports conflicts between directories |
 //! | `connection` | the way to other nodes, tried again until it opens |
+//! | `addresses` | resolves the DNS names in `[fabric]` |
+//! | [`revocation`] | locks revoked nodes out |
 //! | `nodes` | which nodes live and where they are, as the directory says |
 //! | `peers_file` | a few other nodes, remembered for the next start |
 //! | `liveness` | the node's own registration, kept alive |
+//! | `health` | why the directory does not work for this node: blocked UDP, no quorum, a clone |
 //! | [`members`] | adding and removing members |
+//! | `leave` | this node's departure from the fleet |
+//! | `expiry` | removing nodes that have been down for long |
+//! | [`registry`], `node_names` | all nodes with their names, and how long the dead ones have been down |
 //! | [`split`] | splitting a shard by hand |
 //! | `balance` | moving replicas and leaders to where they should be |
-//! | `upgrade` | raising the version of shards after an upgrade |
+//! | [`records`] | the fleet's records, and their mirror on this node's disk |
 //! | [`view`] | how the directory looks from here, for people and scripts |
 //! | `config`, `shards` | `[fabric]` and `[directory]` |
 //! | `status` | status and metrics |
 //! | `http` | routes of the admin server |
 //! | [`cli`] | `smartswitch directory` |
 
+mod addresses;
 mod balance;
 mod beginning;
 pub mod cli;
 mod config;
 mod connection;
+mod expiry;
+mod health;
 mod http;
+mod identity;
 pub mod kind;
+mod leave;
 mod liveness;
 pub mod members;
+mod node_names;
 mod nodes;
 mod peers_file;
+pub mod records;
+pub mod registry;
+pub mod revocation;
 mod shards;
 pub mod split;
 mod status;
-mod upgrade;
 pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,8 +81,10 @@ use tokio::sync::watch;
 
 pub use config::{Config, Fabric};
 pub use liveness::Registration;
+pub use naming_directory::DirectoryId;
 pub use naming_directory_transport::quic::Serve;
 pub use nodes::{Neighbour, Nodes};
+pub use records::{Record, RecordError, Records};
 pub use shards::Shards;
 
 /// How long a request may take. Electing a leader takes half a second.
@@ -81,6 +98,8 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub enum OpenError {
     #[error("there is no place for the directory's data: give `data` in [node], or --data")]
     NoPlace,
+    #[error("this node has left its fleet by `smartswitch leave`; to let it rejoin, delete {}", .0.display())]
+    Left(PathBuf),
     #[error(transparent)]
     Listen(ListenError),
     #[error(transparent)]
@@ -108,15 +127,20 @@ impl From<LinkError> for OpenError {
 /// The node's part in the directory, open.
 pub struct Directory {
     node: NodeId,
+    name: String,
     rack: Rack,
+    leaving: leave::Leaving,
     /// How it talks with others; may come while it runs.
     fabric: watch::Sender<Option<Fabric>>,
     unconnected: Mutex<connection::Unconnected>,
+    addresses: watch::Sender<addresses::Addresses>,
+    revocations: revocation::Revocations,
     link: Link,
     /// Where the link's network and the server run.
     thread: Thread,
     server: Arc<Server>,
     client: Client,
+    records: Records,
     /// The replicas as they were half a second ago, so that a request for the status does not wait for the server.
     replicas: watch::Sender<Vec<wire::Shard>>,
     /// Registered nodes, as the directory last told.
@@ -128,6 +152,7 @@ pub struct Directory {
     /// What it waits for before it takes part; `None`: it does.
     waiting: watch::Sender<Option<Waiting>>,
     shards: Shards,
+    health: health::Health,
     /// What it moved.
     balanced: Arc<Counters>,
     /// What comes to the node goes to both. Owned here, so that nothing comes any more once this is gone.
@@ -144,16 +169,21 @@ impl Directory {
     pub async fn open(
         config: Config,
         identity: &Node,
-        others: Vec<Serve>,
+        mut others: Vec<Serve>,
         waits_for_disk: bool,
     ) -> Result<Self, OpenError> {
         let node = identity.id;
+        let leaving = leave::Leaving::open(&identity.data().ok_or(OpenError::NoPlace)?)?;
         let path = store(identity.data().ok_or(OpenError::NoPlace)?);
         let begin = beginning::begin(node, &config);
+        let health = health::Health::new(config.found(node).is_some());
+        others.push(health::clones::witness());
         let (fabric, shards) = (config.fabric, config.shards);
 
         let thread = Thread::spawn().map_err(OpenError::Thread)?;
         thread.runtime().spawn(node_part::watchdog::watch_runtime("fabric"));
+        let (revocations, serve) = revocation::Revocations::open(&identity.data().ok_or(OpenError::NoPlace)?);
+        others.push(serve);
         let link = Link::open(node, None, others)?;
         let unconnected = fabric.clone().and_then(|fabric| {
             let _on = thread.enter();
@@ -164,7 +194,8 @@ impl Directory {
         let settings = Settings { split_names, accepts, waits_for_disk, ..Settings::new(node, path, begin) };
         let (server, waiting) = start(thread.runtime().clone(), settings, link.transport()).await?;
         let (server, waiting) = (Arc::new(server), watch::Sender::new(waiting));
-        let client = Client::new(node, link.transport(), client_settings(node, fabric.as_ref()));
+        let client =
+            Client::with_fence(node, Arc::clone(server.fence()), client_settings(node, fabric.as_ref()));
         let (knows, (nodes, known)) = (client.clone(), watch::channel(Nodes::new()));
         server.set_hints(Box::new(move |asked| {
             let hints = knows.hints(asked).into_iter();
@@ -177,18 +208,24 @@ impl Directory {
             (identity.rack.clone(), watch::Sender::new(fabric.filter(|_| unconnected.is_none())));
         Ok(Self {
             node,
+            name: identity.name.clone(),
             rack,
+            leaving,
             fabric,
             unconnected: Mutex::new(unconnected),
+            addresses: watch::Sender::default(),
+            revocations,
             link,
             thread,
             server,
+            records: Records::open(client.clone(), &identity.data().ok_or(OpenError::NoPlace)?),
             client,
             replicas: watch::Sender::default(),
             nodes,
             epoch: watch::Sender::default(),
             registration: watch::Sender::default(),
             waiting,
+            health,
             shards,
             balanced: Arc::default(),
             _both: both,
@@ -208,6 +245,11 @@ impl Directory {
     /// The client with which the node's parts ask the directory.
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Returns the fleet's records.
+    pub fn records(&self) -> &Records {
+        &self.records
     }
 
     /// The endpoint for messages to other nodes, if the node has one by now.
@@ -230,9 +272,9 @@ impl Directory {
         self.registration.subscribe()
     }
 
-    /// What it waits for before it takes part in a directory, if it does, in words.
+    /// What it waits for before it takes part in a directory, if it does, in words. A node takes part without a replica too.
     pub fn waits(&self) -> Option<String> {
-        let text = self.waiting.borrow().as_ref()?.text.clone();
+        let text = self.waiting.borrow().as_ref().filter(|waiting| !waiting.joins)?.text.clone();
         Some(if text.is_empty() { "it waits for its disk".to_owned() } else { text })
     }
 
@@ -257,14 +299,23 @@ impl Directory {
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(connection::keep(Arc::clone(&self)));
+        tasks.spawn(addresses::keep(Arc::clone(&self)));
+        tasks.spawn(revocation::keep(Arc::clone(&self)));
         tasks.spawn(beginning::keep(Arc::clone(&self)));
-        tasks.spawn(liveness::keep(Arc::clone(&self)));
+        tasks.spawn(node_names::keep(Arc::clone(&self)));
+        tasks.spawn(leave::stay_registered(Arc::clone(&self)));
+        tasks.spawn(identity::keep(Arc::clone(&self)));
         tasks.spawn(nodes::watch(Arc::clone(&self)));
         tasks.spawn(nodes::keep_addresses(Arc::clone(&self)));
         tasks.spawn(nodes::report_to_server(Arc::clone(&self)));
         tasks.spawn(peers_file::keep(Arc::clone(&self)));
+        tasks.spawn(health::keep(Arc::clone(&self)));
+        tasks.spawn(health::clones::keep(Arc::clone(&self)));
         tasks.spawn(status::publish(Arc::clone(&self)));
-        tasks.spawn(upgrade::keep(Arc::clone(&self)));
+        tasks.spawn(records::keep(Arc::clone(&self)));
+        if let Some(after) = self.shards.forget_after {
+            tasks.spawn(expiry::keep(Arc::clone(&self), after));
+        }
         if self.shards.rebalance {
             tasks.spawn(balance::keep(Arc::clone(&self)));
         }
@@ -281,6 +332,9 @@ impl Directory {
         let server = Arc::clone(&self.server);
         _ = tokio::task::spawn_blocking(move || server.stop()).await;
         if let Some(endpoint) = self.link.endpoint() {
+            if node_part::listen::handover::has_begun() {
+                return Ok(endpoint.hand_over().await?);
+            }
             // Peers that are gone do not answer.
             _ = tokio::time::timeout(FAREWELL, endpoint.close()).await;
         }
@@ -304,7 +358,12 @@ impl Directory {
 impl Part for Directory {
     fn serves(&self) -> Vec<String> {
         let listen = self.listen().map(|listen| format!("{listen} ")).unwrap_or_default();
-        let waits = self.waits().map(|waits| format!(": {waits}")).unwrap_or_default();
+        // A node that joins has had no time to hear from its peers. If they stay silent, that becomes a trouble.
+        let waits = self
+            .waits()
+            .filter(|_| self.health.is_founder)
+            .map(|waits| format!(": {waits}"))
+            .unwrap_or_default();
         vec![format!("directory {listen}(node {}{waits})", self.node)]
     }
 
@@ -316,10 +375,22 @@ impl Part for Directory {
         self.collect(metrics);
     }
 
+    fn faults(&self) -> Vec<String> {
+        let mut faults = self.revocation_faults();
+        faults.extend(self.addresses.borrow().fault.clone());
+        faults.extend(self.identity_fault());
+        faults.extend(self.records.faults());
+        faults
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.addresses.borrow().notes.clone()
+    }
+
     fn troubles(&self) -> Vec<String> {
         let unconnected =
             self.unconnected().as_ref().map(|(_, why)| format!("other nodes cannot be reached: {why}"));
-        unconnected.into_iter().chain(self.server.disk_failure()).collect()
+        unconnected.into_iter().chain(self.server.disk_failure()).chain(self.health.troubles()).collect()
     }
 
     fn routes(self: Arc<Self>) -> Router {

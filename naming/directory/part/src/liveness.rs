@@ -5,18 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use naming::Location;
+use naming_directory::catalog;
 use naming_directory_client::client::Liveness;
 use tokio::time::Instant;
 
-use crate::{Directory, beginning};
+use crate::{Directory, DirectoryId, beginning};
 
 /// Long enough for an election and a restart of this node in between.
 pub(super) const LEASE: Duration = Duration::from_secs(10);
+/// How long the first registration waits for DNS.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's own registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Registration {
-    /// The number of the registration. Rises with each start.
+    /// The directory in which the node is registered.
+    pub directory: Option<DirectoryId>,
+    /// The number of the registration. Rises with each start, but may fall in a new directory.
     pub epoch: u64,
     /// The time before which the directory does not give the node up.
     pub until: Instant,
@@ -25,24 +30,33 @@ pub struct Registration {
 /// Registers, renews, and registers again if that was lost or the node has another address, for as long as it runs.
 pub(super) async fn keep(directory: Arc<Directory>) {
     beginning::known(&directory).await;
-    let (client, mut fabric) = (&directory.client, directory.fabric.subscribe());
+    _ = tokio::time::timeout(LOOKUP_TIMEOUT, directory.looked_up()).await;
+    let (client, mut resolved) = (&directory.client, directory.addresses.subscribe());
     // What no other start of the node has.
-    let incarnation = RandomState::new().build_hasher().finish();
+    let incarnation = catalog::incarnation(RandomState::new().build_hasher().finish());
     loop {
-        let addresses = fabric.borrow_and_update().iter().map(|fabric| fabric.address).collect();
+        let addresses = resolved.borrow_and_update().own.clone();
         let location = Location { node: directory.node, rack: directory.rack.clone(), addresses };
         let registered = |epoch| {
             tracing::info!(node = %location.node, epoch, "registered in the directory");
             directory.epoch.send_replace(Some(epoch));
         };
         let extended = |liveness: &Liveness| {
-            directory
-                .registration
-                .send_replace(Some(Registration { epoch: liveness.epoch(), until: liveness.until() }));
+            directory.registration.send_replace(Some(Registration {
+                directory: directory.server.fence().followed(),
+                epoch: liveness.epoch(),
+                until: liveness.until(),
+            }));
         };
         tokio::select! {
+            biased;
+            // The epoch and the lease mean nothing in another directory.
+            () = client.replaced() => {
+                directory.epoch.send_replace(None);
+                directory.registration.send_replace(None);
+            }
             () = client.stay_registered(&location, incarnation, LEASE, registered, extended) => {}
-            Ok(()) = fabric.changed() => {}
+            Ok(()) = resolved.changed() => {}
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{Directory, peers};
 const MIN_REPORT: Duration = Duration::from_millis(200);
 const MAX_REPORT: Duration = Duration::from_secs(5);
 
-/// The registered nodes by their id: those that live, and those that went down since the last listing and were not removed.
+/// The registered nodes by their id: those that live, and those that are down and have not been removed.
 pub type Nodes = BTreeMap<NodeId, Neighbour>;
 
 /// A registered node.
@@ -35,10 +35,10 @@ pub struct Neighbour {
 
 /// Watches the registrations of nodes.
 pub(super) async fn watch(directory: Arc<Directory>) {
-    let (client, prefix, began) = (&directory.client, space::nodes(), Instant::now());
+    let (client, began) = (&directory.client, Instant::now());
     loop {
         // What this node's own replica knows, before there is a leader: members need the addresses to elect one.
-        if let Ok((events, _)) = client.list(prefix.as_name(), Freshness::Local).await {
+        if let Ok(events) = client.registrations(Freshness::Local).await {
             directory.nodes.send_modify(|nodes| events.iter().for_each(|event| _ = note(nodes, event)));
         }
         let nodes = directory.nodes.clone();
@@ -46,7 +46,7 @@ pub(super) async fn watch(directory: Arc<Directory>) {
             nodes.send_if_modified(|nodes| apply(nodes, &seen));
             true
         };
-        match client.watch(prefix.clone(), seen).await {
+        match client.watch_registrations(seen).await {
             Ok(()) => return,
             Err(error) => tracing::warn!(%error, "the directory does not tell yet where nodes are"),
         }
@@ -79,7 +79,7 @@ fn apply(nodes: &mut Nodes, seen: &Seen) -> bool {
     let (Seen::Listing { events, .. } | Seen::Changes { events, .. }) = seen;
     let mut changed = false;
     if let Seen::Listing { from, until, .. } = seen {
-        // A listing has the live nodes of its range. Any other one may have been removed meanwhile.
+        // A listing has all nodes of its range. Any other one has been removed meanwhile.
         let range = |name| *from <= name && until.as_ref().is_none_or(|until| name < *until);
         nodes.retain(|node, _| !range(space::node(*node)));
         changed = true;
@@ -123,21 +123,17 @@ pub(super) async fn report_to_server(directory: Arc<Directory>) {
 /// Keeps the endpoint's addresses of other nodes up to date, once there is an endpoint: first those that a node registered, then
 /// the one in the configuration.
 pub(super) async fn keep_addresses(directory: Arc<Directory>) {
-    let (mut fabric, mut nodes) = (directory.fabric.subscribe(), directory.nodes.subscribe());
-    if fabric.wait_for(Option::is_some).await.is_err() {
-        return;
-    }
+    let (mut resolved, mut nodes) = (directory.addresses.subscribe(), directory.nodes.subscribe());
+    directory.connected().await;
     let Some(endpoint) = directory.endpoint().cloned() else { return };
     loop {
         let known = nodes.borrow_and_update().clone();
         let mut addresses: BTreeMap<NodeId, Vec<SocketAddr>> =
             known.into_iter().map(|(node, neighbour)| (node, neighbour.addresses)).collect();
-        let peers = fabric.borrow_and_update().as_ref().map(|fabric| fabric.place.peers.clone());
-        for (peer, address) in peers.into_iter().flatten() {
+        for (peer, mut configured) in resolved.borrow_and_update().peers.clone() {
             let addresses = addresses.entry(peer).or_default();
-            if !addresses.contains(&address) {
-                addresses.push(address);
-            }
+            configured.retain(|address| !addresses.contains(address));
+            addresses.append(&mut configured);
         }
         addresses.remove(&directory.node);
         for (node, addresses) in addresses {
@@ -146,7 +142,7 @@ pub(super) async fn keep_addresses(directory: Arc<Directory>) {
             }
         }
         let changed = tokio::select! {
-            changed = fabric.changed() => changed,
+            changed = resolved.changed() => changed,
             changed = nodes.changed() => changed,
         };
         if changed.is_err() {
@@ -168,7 +164,7 @@ mod tests {
         let location = Location { node, rack: Rack::default(), addresses: Vec::new() };
         let changes = |events| Seen::Changes { from: Name::root(), events };
         let up = changes(event(Change::NodeUp { location, epoch: 1 }));
-        let down = changes(event(Change::NodeDown { node, epoch: 1 }));
+        let down = changes(event(Change::NodeDown { node, epoch: 1, down_ms: 0 }));
         let listing = Seen::Listing { from: space::nodes(), until: None, events: Vec::new() };
         let mut nodes = Nodes::new();
         let mut lives = |seen| apply(&mut nodes, seen).then(|| nodes.get(&node).map(|known| known.lives));

@@ -10,7 +10,7 @@ use fabric_quic::{
     BindError, BookFull, Builder, Config, Endpoint, Files, Identity, IdentityError, IncomingStream, Messages,
     Streams,
 };
-use naming::NodeId;
+use naming::{HostPort, NodeId};
 use naming_directory::Bytes;
 
 /// The numbers are part of the protocol between nodes.
@@ -26,8 +26,8 @@ pub struct Place {
     pub listen: SocketAddr,
     /// The node's certificate and key.
     pub files: Files,
-    /// The known addresses of other nodes.
-    pub peers: BTreeMap<NodeId, SocketAddr>,
+    /// The known addresses of other nodes. The link's owner resolves the DNS names among them.
+    pub peers: BTreeMap<NodeId, HostPort>,
 }
 
 /// An error while the node joins the network.
@@ -136,7 +136,7 @@ fn bind(identity: Identity, place: &Place, here: &Here, others: &[Serve]) -> Res
     others.iter().for_each(|serve| serve(&mut builder));
     let endpoint = builder.bind(place.listen)?;
     for (peer, address) in &place.peers {
-        endpoint.set_addresses(*peer, &[*address])?;
+        endpoint.set_addresses(*peer, address.socket_address().as_slice())?;
     }
     Ok(endpoint)
 }

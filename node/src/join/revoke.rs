@@ -1,0 +1,72 @@
+//! `smartswitch token revoke --node`. The directory locks the node out, so the command also works in a fleet without an issuer.
+
+use naming::NodeId;
+use naming_directory_part::revocation::Enforcement;
+use node_part::admin::{Admin, say};
+use node_part::kind::Outcome;
+
+use super::tokens::Listing;
+
+pub(super) fn revoke(admin: &Admin, node: NodeId, force: bool) -> Outcome {
+    // Only the issuer has a ledger. It also knows nodes that have never run, or were removed.
+    let ledger: Option<Listing> = admin.get("/api/join/tokens", &[]).ok();
+    let has_joined = ledger.as_ref().is_some_and(|ledger| ledger.has_node(node));
+    if has_joined {
+        admin.post::<()>("/api/join/revoke", &[("node", node.to_string())])?;
+        say(format_args!("node {node} gets no further certificate"));
+    }
+    let query = [("node", node.to_string()), ("force", (force || has_joined).to_string())];
+    let enforcement = admin
+        .post("/api/directory/revoke-node", &query)
+        .map_err(|error| format!("cannot lock node {node} out: {error}"))?;
+    let outcome = report(node, &enforcement);
+    match ledger.map(|ledger| ledger.valid_token_of(node)) {
+        Some(Some(token)) => {
+            say(format_args!("its token can still add new nodes; run `smartswitch token revoke {token}`"));
+        }
+        Some(None) => {}
+        None => say(format_args!(
+            "if its machine has a join token, revoke that too; if it has the CA's key, replace the CA"
+        )),
+    }
+    outcome
+}
+
+/// Prints where the revocation is in force. Fails if a running node still accepts the revoked one.
+fn report(node: NodeId, enforcement: &Enforcement) -> Outcome {
+    let Enforcement { pending, confirmed, older, behind, silent } = enforcement;
+    if let Some(reason) = pending {
+        let later =
+            "This node has saved the revocation and keeps trying. `smartswitch status` shows it until then.";
+        return Err(format!("node {node} is not locked out yet: {reason}\n{later}").into());
+    }
+    let all = confirmed.len() + older.len() + behind.len() + silent.len();
+    say(format_args!("node {node} is locked out by {} of {all} nodes", confirmed.len()));
+    for (nodes, state) in [
+        (older, "runs an older release, and accepts it until it is upgraded"),
+        (behind, "accepts it until it reaches the directory"),
+        (silent, "does not answer; it learns of the revocation when it returns"),
+    ] {
+        nodes.iter().for_each(|other| say(format_args!("  node {other} {state}")));
+    }
+    say(format_args!("`smartswitch directory remove-node {node}` takes it off the list of nodes"));
+    if older.is_empty() && behind.is_empty() {
+        Ok(())
+    } else {
+        Err("the revocation is not in force on all running nodes yet".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_fails_while_a_running_node_accepts_the_revoked_one() {
+        let (one, none) = (|| vec!["2".to_owned()], Enforcement::default);
+        let succeeds = |enforcement| report(NodeId::FIRST, &enforcement).is_ok();
+        assert!(succeeds(Enforcement { silent: one(), ..none() }));
+        assert!(!succeeds(Enforcement { older: one(), ..none() }));
+        assert!(!succeeds(Enforcement { behind: one(), ..none() }));
+    }
+}
