@@ -20,6 +20,7 @@ import directory
 import folders
 import hdfs
 import pools
+import records
 import web
 from fleet import FAILURES, NEW, V0_1, V0_2, V0_3, Fleet, Member, Release
 from isolation import isolate
@@ -46,6 +47,7 @@ CHECKS = [
     (pools.shared_value, V0_3),
     (commands.prefetch_and_where, V0_3),
     (commands.fleet_status, V0_3),
+    (commands.forget, V0_3),
     (directory.replication, V0_1),
 ]
 # Maximum duration of the test of one release.
@@ -72,7 +74,7 @@ def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
     print(f"{binary} beside {release.binary}")
     fleet = Fleet(release, folder)
     old, new, far = fleet.nodes
-    results = [passes(f"upgrade of {new}", partial(upgrade_under_load, fleet, [new], binary))]
+    results = [passes(f"upgrade of {new}", partial(upgrade_under_load, fleet, new, binary))]
     if new.version != NEW:
         return False
     for check, since in CHECKS:
@@ -84,7 +86,9 @@ def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
             continue
         results.append(passes(f"{name}, old to new", partial(run_check, check, fleet, old, new)))
         results.append(passes(f"{name}, new to old", partial(run_check, check, fleet, new, old)))
-    results.append(passes("upgrade of the other nodes", partial(upgrade_under_load, fleet, [far, old], binary)))
+    results.append(passes(f"upgrade of {far}", partial(upgrade_under_load, fleet, far, binary)))
+    results.append(passes("a released node beside records", partial(records.released_node_beside_records, fleet, old, new)))
+    results.append(passes(f"upgrade of {old}", partial(upgrade_under_load, fleet, old, binary)))
     results.append(passes("clean stop", fleet.stop))
     print(f"{results.count(True)} passed, {results.count(False)} failed")
     return all(results)

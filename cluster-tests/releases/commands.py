@@ -24,3 +24,24 @@ def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
         return health[f"{source.number:016x}"] in ("healthy", "degraded")
 
     wait(f"the report of {source}", is_reported)
+
+
+def forget(fleet: Fleet, source: Member, reader: Member) -> None:
+    """An old node votes, so the purge must work without a record."""
+    purge(fleet, reader, f"plain/purged-{source.number}")
+    assert all(node.metric("directory_version{") == 1 for node in fleet.nodes), "the directory has a format that the release cannot read"
+
+
+def purge(fleet: Fleet, caller: Member, name: str) -> None:
+    """Caches a file at all nodes, and purges it. Only the origin can have it afterwards."""
+    file = fleet.server.files[f"/{name}"] = File(randbytes(LENGTH))
+    for node in fleet.nodes:
+        node.expect(f"/{name}", file.body)
+    leaf = name.split("/")[-1]
+    wait(f"all nodes to list {name}", lambda: all(leaf in node.command("ls", "plain") for node in fleet.nodes))
+    caller.command("forget", name)
+    for node in fleet.nodes:
+        assert leaf not in node.command("ls", "plain"), f"{node} still lists {name}"
+    file.transferred.clear()
+    caller.expect(f"/{name}", file.body)
+    assert file.transferred.total() >= LENGTH, f"{name} came from a cache after its purge"

@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from clients import WrongAnswer
-from machines import run
-from nodes import ADMIN_PORT, FILES_PORT, NUMBERS, Node, start_nodes
+from nodes import FILES_PORT, NUMBERS, Node, start_nodes
 from origins import HOST, MIB
 from server import URL, Server
 
@@ -79,10 +78,6 @@ class Member(Node):
                     sections.append(f'kind = "{kind}"')
         self.file.write_text("\n".join(sections) + "\n")
 
-    def command(self, *words: object) -> str:
-        """Runs a command of the node's own release on the node's machine."""
-        return run(*self.inside, "env", "-i", self.binary, *words, "--admin", f"http://{self.address}:{ADMIN_PORT}")
-
     def query(self, *words: object) -> Any:
         return json.loads(self.command(*words, "--json"))
 
@@ -101,6 +96,10 @@ class Member(Node):
         with closing(http.client.HTTPConnection(self.address, FILES_PORT, timeout=DEADLINE_S)) as connection:
             connection.request("PUT" if upload else "GET", path, upload, headers)
             yield connection.getresponse()
+
+    def status_of(self, path: str) -> int:
+        with self.open(path) as response:
+            return response.status
 
     def expect(self, path: str, expected: bytes, **headers: str) -> None:
         with self.open(path, **headers) as response:

@@ -1,5 +1,6 @@
 """A rolling upgrade under the load of the soak's clients, which check every byte. No request to a running node may fail."""
 
+import subprocess
 import threading
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,6 +14,8 @@ from web import assert_sent_once
 
 # Requests that each client must complete before a node stops, while it is down, and when it is back.
 REQUESTS = 3
+# The exit status of `smartswitch upgrade` for a node whose release lacks the command.
+NEEDS_RESTART = 3
 
 
 class Load(threading.Thread):
@@ -54,7 +57,10 @@ def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None
     name = f"kept-{node.number}"
     file = fleet.server.files[f"/plain/{name}"] = File(randbytes(700))
     node.expect(f"/plain/{name}", file.body)
-    fleet.wait_published(node, name, "seg=0")
+    # Node 2 always has a replica of the directory.
+    wait(f"{node} to publish {name}", lambda: fleet.nodes[1].lists(node, name, "seg=0"))
+    refusal = subprocess.run(node.command_line("upgrade", binary=binary), capture_output=True, check=False)
+    assert refusal.returncode == NEEDS_RESTART, f"the playbook would not fall back to a restart: {refusal}"
     # Only node 3 has the folder.
     drained = [load for load in loads if load.client.node is node or (node.number == 3 and isinstance(load.client, FolderFiles))]
     with ExitStack() as stack:
@@ -86,17 +92,16 @@ def clients(fleet: Fleet, key_prefix: str) -> list[Client]:
     return found
 
 
-def upgrade_under_load(fleet: Fleet, nodes: list[Member], binary: Path) -> None:
+def upgrade_under_load(fleet: Fleet, node: Member, binary: Path) -> None:
     ended = threading.Event()
-    loads = [Load(client, ended) for client in clients(fleet, f"load-{nodes[0].number}")]
+    loads = [Load(client, ended) for client in clients(fleet, f"load-{node.number}")]
     for load in loads:
         load.wait_served()
     for load in loads:
         load.start()
     try:
         wait_progress(loads)
-        for node in nodes:
-            upgrade(fleet, node, binary, loads)
+        upgrade(fleet, node, binary, loads)
     finally:
         ended.set()
         for load in loads:

@@ -1,6 +1,7 @@
 """A soak test: three nodes under load, with one fault after the other. It needs root, and 7 GiB of memory for the nodes' disks.
 
 It fails on a wrong byte, a hang or a crash, if service is not back 30 s after a fault, or if memory, threads or descriptors keep growing.
+It also fails if `status --all` does not name a lasting fault, or still names one that has ended.
 """
 
 import argparse
@@ -11,15 +12,21 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from http.client import HTTPException
 from pathlib import Path
 
 from clients import HANG_S, Client, start_clients
 from faults import FAULTS, Scene
 from isolation import isolate
 from nodes import Node, start_nodes
+from operations import departure, restore, upgrade
 from origins import Origins
 from report import Report
+from status import wait_healthy
 
+Step = Callable[[Scene], None]
+STEPS = [upgrade, departure, *FAULTS, restore]
 RECOVERY_S = 30
 # The duration of a fault and of the calm after it. In later rounds a fault takes up to LONGEST_FAULT_S.
 FAULT_S, CALM_S = 6, 3
@@ -55,7 +62,21 @@ def fill(origins: Origins, nodes: list[Node], report: Report) -> None:
     origins.is_filling = False
 
 
-def soak(binary: Path, folder: Path, minutes: float, seed: int, report: Report) -> None:
+def play(step: Step, scene: Scene, clients: list[Client], calm_s: float, report: Report) -> None:
+    """Runs a fault or an operation, and waits until the fleet serves and reports no problem."""
+    report.begin(step.__name__)
+    step(scene)
+    report.note("the fault has ended")
+    recovery, last = wait_for_service(clients, time.monotonic(), calm_s, report)
+    wait_healthy(scene.nodes)
+    for node in scene.nodes:
+        node.is_cut_off = False
+    report.recovered(recovery, last)
+    if recovery > RECOVERY_S:
+        report.fail(f"service was back only after {recovery:.0f} s, for {last}")
+
+
+def soak(binary: Path, folder: Path, steps: list[Step], minutes: float, seed: int, report: Report) -> None:
     end = time.monotonic() + minutes * 60
     nodes, origins = start_nodes(binary, folder)
     report.watch(nodes)
@@ -64,21 +85,20 @@ def soak(binary: Path, folder: Path, minutes: float, seed: int, report: Report) 
     fill(origins, nodes, report)
     report.begin_faults()
     choices = random.Random(seed)
-    for turn, fault in enumerate(itertools.cycle(FAULTS)):
-        is_first_round = turn < len(FAULTS)
+    repeated = [step for step in steps if step is not restore]
+    for turn, step in enumerate(itertools.cycle(repeated)):
+        is_first_round = turn < len(repeated)
         if not is_first_round and time.monotonic() > end:
             break
         seconds = FAULT_S if is_first_round else choices.uniform(FAULT_S, LONGEST_FAULT_S)
-        report.begin(fault.__name__)
-        fault(Scene(nodes, origins, choices, seconds, report.note))
-        report.note("the fault has ended")
-        recovery, last = wait_for_service(clients, time.monotonic(), CALM_S if is_first_round else 3 * CALM_S, report)
-        for node in nodes:
-            node.is_cut_off = False
-        report.recovered(recovery, last)
-        if recovery > RECOVERY_S:
-            report.fail(f"service was back only after {recovery:.0f} s, for {last}")
-    report.judge_growth()
+        scene = Scene(nodes, origins, choices, seconds, is_first_round or choices.random() < 0.5, report.note)
+        play(step, scene, clients, CALM_S if is_first_round else 3 * CALM_S, report)
+    if steps == STEPS:
+        report.judge_growth()
+    # A restore restarts all nodes, which would hide a leak.
+    if restore in steps:
+        report.is_sampling = False
+        play(restore, Scene(nodes, origins, choices, FAULT_S, True, report.note), clients, CALM_S, report)
     report.begin("the end")
     for node in nodes:
         node.stop()
@@ -89,6 +109,7 @@ def main() -> int:
     parser.add_argument("binary", type=Path, help="the smartswitch binary")
     parser.add_argument("--minutes", type=float, default=30, help="its length; each fault happens at least once (default: 30)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="repeats the nodes and durations of the faults")
+    parser.add_argument("--only", action="append", choices=[step.__name__ for step in STEPS], help="runs only these, and seeks no leak")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if os.geteuid() != 0:
@@ -100,8 +121,9 @@ def main() -> int:
         # A build may replace the binary while the soak runs.
         binary = Path(shutil.copy(options.binary, options.folder / "smartswitch"))
         print(f"{subprocess.check_output([binary, '--version'], text=True).strip()}, seed {options.seed}")
-        soak(binary, options.folder, options.minutes, options.seed, report)
-    except (OSError, subprocess.SubprocessError, KeyboardInterrupt) as error:
+        steps = [step for step in STEPS if not options.only or step.__name__ in options.only]
+        soak(binary, options.folder, steps, options.minutes, options.seed, report)
+    except (OSError, HTTPException, subprocess.SubprocessError, KeyboardInterrupt) as error:
         report.fail(str(error) or "interrupted")
     finally:
         (options.folder / "smartswitch").unlink(missing_ok=True)

@@ -7,16 +7,19 @@ import random
 import signal
 import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from machines import Drive, run
-from nodes import ADMIN_PORT, Node
+from nodes import Node
 from origins import HOST, MIB, Origins
+from status import wait_named
 
 # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH, from linux/ext4.h.
 SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, struct.pack("I", 2)
+DOWN = "its lease in the directory has expired"
 
 
 @dataclass
@@ -25,7 +28,17 @@ class Scene:
     origins: Origins
     choices: random.Random
     seconds: float
+    # Whether a fault goes on until `status --all` names it. Otherwise it may end before any lease does.
+    is_lasting: bool
     note: Callable[[str], None]
+
+    def hold(self, victim: Node, problem: str, observer: Node | None = None) -> None:
+        """Lets the fault go on. For a lasting one, `observer` or else each peer must report this problem of the victim."""
+        end = time.monotonic() + self.seconds
+        if self.is_lasting:
+            for node in [observer] if observer else self.peers(victim):
+                self.note(wait_named(node, victim, problem))
+        time.sleep(max(0, end - time.monotonic()))
 
     def victim(self, *, is_restarted: bool = False) -> Node:
         node = self.choices.choice([node for node in self.nodes if node.is_restarted or not is_restarted])
@@ -40,11 +53,12 @@ class Scene:
     def peers(self, node: Node) -> list[Node]:
         return [peer for peer in self.nodes if peer is not node]
 
-    def drop(self, rules: dict[Node, str]) -> None:
+    @contextmanager
+    def dropping(self, rules: dict[Node, str]) -> Iterator[None]:
         """Drops the packets that arrive at nodes and match their rules of nftables."""
         for node, rule in rules.items():
             run(*node.inside, "nft", "-f-", text=f"table ip soak {{\nchain in {{\ntype filter hook input priority 0\n{rule} drop\n}}\n}}\n")
-        time.sleep(self.seconds)
+        yield
         for node in rules:
             run(*node.inside, "nft", "delete table ip soak")
 
@@ -52,14 +66,14 @@ class Scene:
 def kill_9(scene: Scene) -> None:
     node = scene.victim(is_restarted=True)
     node.stop(signal.SIGKILL)
-    time.sleep(scene.seconds)
+    scene.hold(node, DOWN)
     node.start()
 
 
 def pause(scene: Scene) -> None:
     node = scene.victim()
     node.send(signal.SIGSTOP)
-    time.sleep(scene.seconds)
+    scene.hold(node, DOWN)
     node.send(signal.SIGCONT)
 
 
@@ -67,7 +81,17 @@ def partition(scene: Scene) -> None:
     """A node reaches its clients and the origins, but no other node."""
     node = scene.victim()
     node.is_cut_off = True
-    scene.drop({node: f"ip saddr != {{ {HOST}, {node.address} }}"} | {peer: f"ip saddr {node.address}" for peer in scene.peers(node)})
+    rules = {node: f"ip saddr != {{ {HOST}, {node.address} }}"} | {peer: f"ip saddr {node.address}" for peer in scene.peers(node)}
+    with scene.dropping(rules):
+        scene.hold(node, DOWN)
+
+
+def blocked_udp(scene: Scene) -> None:
+    """A node's firewall lets only TCP in."""
+    node = scene.victim()
+    node.is_cut_off = True
+    with scene.dropping({node: 'iifname "eth0" ip protocol udp'}):
+        scene.hold(node, "UDP is blocked", observer=node)
 
 
 def partial_partition(scene: Scene) -> None:
@@ -76,11 +100,14 @@ def partial_partition(scene: Scene) -> None:
     peer = scene.choices.choice(scene.peers(node))
     # If one of the two leads the directory, the other loses its registration.
     node.is_cut_off = peer.is_cut_off = True
-    scene.drop({node: f"ip saddr {peer.address}"})
+    with scene.dropping({node: f"ip saddr {peer.address}"}):
+        # The peer is silent or down, so any problem will do.
+        scene.hold(peer, "", observer=node)
 
 
 def loss(scene: Scene) -> None:
-    scene.drop({node: 'iifname "eth0" numgen random mod 100 < 10' for node in scene.nodes})
+    with scene.dropping({node: 'iifname "eth0" numgen random mod 100 < 10' for node in scene.nodes}):
+        time.sleep(scene.seconds)
 
 
 def origin_resets(scene: Scene) -> None:
@@ -103,7 +130,7 @@ def reloads(scene: Scene) -> None:
     for variant in reversed(range(int(scene.seconds))):
         for node in scene.nodes:
             node.configure(variant)
-            run(*node.inside, node.binary, "reload", "--admin", f"{node.address}:{ADMIN_PORT}")
+            node.command("reload")
         time.sleep(0.7)
 
 
@@ -113,7 +140,7 @@ def full_disk(scene: Scene) -> None:
     fillers = [scene.drive(node).path / "filler", node.data / "filler"]
     for path in fillers:
         take_free_space(path)
-    time.sleep(scene.seconds)
+    scene.hold(node, "No space left")
     for path in fillers:
         path.unlink()
 
@@ -145,7 +172,7 @@ def failing_disk(scene: Scene) -> None:
     disk = os.open(drive.path, os.O_RDONLY)
     fcntl.ioctl(disk, SHUTDOWN, WITHOUT_FLUSH)
     os.close(disk)
-    time.sleep(scene.seconds)
+    scene.hold(node, f"{drive.cache} is bypassed")
     node.stop()
     run("umount", drive.path)
     drive.mount()
@@ -183,6 +210,7 @@ FAULTS = [
     kill_9,
     pause,
     partition,
+    blocked_udp,
     loss,
     flipped_bits,
     reloads,

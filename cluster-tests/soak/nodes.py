@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -19,6 +20,31 @@ STOP_S = 60
 AnyNode = TypeVar("AnyNode", bound="Node")
 
 
+class Successor:
+    """The process that an upgrade has started, with the methods of Popen. It is a child of the test, which is PID 1 of its namespace."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.returncode: int | None = None
+        self.reaper = threading.Thread(target=self.reap, daemon=True)
+        self.reaper.start()
+
+    def reap(self) -> None:
+        self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+
+    def poll(self) -> int | None:
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        os.kill(self.pid, number)
+
+    def wait(self, timeout: float) -> int:
+        self.reaper.join(timeout)
+        if self.returncode is None:
+            raise subprocess.TimeoutExpired(f"process {self.pid}", timeout)
+        return self.returncode
+
+
 class BaseNode(Machine):
     """A machine that runs the binary with the configuration in `file`."""
 
@@ -27,7 +53,7 @@ class BaseNode(Machine):
         self.binary, self.folder = binary, folder
         self.file, self.log = folder / f"node{number}.toml", folder / f"node{number}.log"
         # None while the node is meant to be down.
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | Successor | None = None
         self.data = mount_tmpfs(self.home / "data", "256M")
         run(binary, "pki", "node", folder / "memory/pki", "--id", number)
 
@@ -63,6 +89,26 @@ class BaseNode(Machine):
         if process.wait(STOP_S) != expected:
             raise subprocess.SubprocessError(f"{self} has ended with {process.returncode} after {number.name}")
 
+    def upgrade(self) -> subprocess.Popen[bytes] | Successor:
+        """Hands over to a new process, and returns the old one."""
+        old, self.process = self.process, None
+        self.process = Successor(json.loads(self.command("upgrade", "--json"))["pid"])
+        return old
+
+    def leave(self) -> None:
+        process, self.process = self.process, None
+        self.command("leave")
+        if process.wait(STOP_S):
+            raise subprocess.SubprocessError(f"{self} has ended with {process.returncode} after `leave`")
+
+    def command_line(self, *words: object, binary: Path | None = None) -> list[str]:
+        admin = f"http://{self.address}:{ADMIN_PORT}"
+        return [*self.inside, "env", "-i", str(binary or self.binary), *map(str, words), "--admin", admin]
+
+    def command(self, *words: object) -> str:
+        """Runs a command of the node's own release on the node's machine."""
+        return run(*self.command_line(*words))
+
     def ask(self, path: str, timeout_s: float) -> bytes:
         """Gets a page of the admin server."""
         connection = http.client.HTTPConnection(self.address, ADMIN_PORT, timeout=timeout_s)
@@ -77,7 +123,7 @@ class BaseNode(Machine):
 
 
 class Node(BaseNode):
-    """Node 1 has the origin `folder`, nodes 1 and 2 have `web`, and all have `pooled`. Node 3 is never restarted, so a leak shows there."""
+    """Node 1 has the origin `folder`, nodes 1 and 2 have `web`, and all have `pooled`. No fault restarts node 3, so a leak shows there."""
 
     drive_count = 2
 

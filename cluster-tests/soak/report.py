@@ -32,6 +32,7 @@ class Report:
         self.recoveries: dict[str, list[tuple[float, str]]] = defaultdict(list)
         self.violations: list[str] = []
         self.has_crash = False
+        self.is_sampling = True
         # For each node, the store's counters of each of its processes. The last also has the uptime.
         self.counters: dict[Node, list[dict[str, float]]] = defaultdict(lambda: [{"uptime": 0}])
         # For each node, the bytes and the limit of each table.
@@ -116,7 +117,8 @@ class Report:
         # The kernel drops and loads the binary's pages as it likes.
         memory = (resident - of_files) * os.sysconf("SC_PAGESIZE") >> 20
         tables = sum(size for size, _ in self.tables[node].values()) >> 20
-        self.samples[node].append((memory, tables, threads, descriptors))
+        if self.is_sampling:
+            self.samples[node].append((memory, tables, threads, descriptors))
 
     def levels(self, node: Node) -> dict[str, list[int]]:
         """Returns for each resource its median in each third of the samples, and its peak."""

@@ -19,6 +19,10 @@
       ansible.builtin.include_role:
         name: node
         tasks_from: update
+    - name: Update the virtual address of its rack
+      ansible.builtin.include_role:
+        name: node
+        tasks_from: keepalived
 
 - name: Watch the nodes
   hosts: monitoring

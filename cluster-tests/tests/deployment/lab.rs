@@ -49,13 +49,13 @@ impl Lab {
         run(build.arg(&program).arg(self.folder.join("smartswitch.deb")).env("COMPRESSION", "none"));
     }
 
-    /// Makes a package from the last one. Its program is another one, and the service does not start.
+    /// Makes a package from the last one. Its binary passes all checks, but fails to run a node.
     pub(crate) fn pack_broken(&self) -> PathBuf {
         let commands = "\
             dpkg-deb -R smartswitch.deb broken
-            echo >>broken/usr/bin/smartswitch
+            cp broken/usr/bin/smartswitch broken/usr/bin/intact
+            printf '#!/bin/sh\\ntest $1 != run && exec intact \"$@\"' >broken/usr/bin/smartswitch
             sed -i 's/^Version: .*/&.broken/' broken/DEBIAN/control
-            sed -i 's/^ExecStart=.*/ExecStart=false/' broken/lib/systemd/system/smartswitch.service
             dpkg-deb -Znone --build broken broken.deb
             rm -r broken";
         run(Command::new("sh").args(["-ec", commands]).current_dir(&self.folder));

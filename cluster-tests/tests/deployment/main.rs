@@ -1,8 +1,10 @@
 //! Deploys nodes to Debian hosts on this machine as an operator does: with the package, and the playbooks of `ops/ansible`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod downloads;
 mod lab;
 mod load;
+mod manual;
 mod package;
 mod prometheus;
 mod switch;
@@ -41,6 +43,14 @@ smartswitch:
             clients: [10.77.0.0/24]
             view: [{topic: clicks.errors, source: clicks, where: value.status >= 500}]
 "#;
+/// Lets the second and the third host share the address 10.77.0.100.
+const VIRTUAL_ADDRESS: &str = r#"
+pair:
+  hosts: {host2: {}, host3: {}}
+  vars:
+    smartswitch_virtual_address: 10.77.0.100/24
+    smartswitch_config_host: {content: {listen: "0.0.0.0:9340"}}
+"#;
 /// Gives a host a new id.
 const NEW_ID: &str = r#"
 smartswitch:
@@ -54,6 +64,7 @@ smartswitch:
 fn long_racks_are_deployed_upgraded_and_repaired() {
     let mut lab = Lab::start(HOSTS);
     lab.pack("first");
+    lab.add_inventory("virtual-address.yml", VIRTUAL_ADDRESS);
     lab.play("site.yml", &[]).unwrap();
     wait_voters(|_| true);
     let again = lab.play("site.yml", &[]).unwrap();
@@ -63,7 +74,10 @@ fn long_racks_are_deployed_upgraded_and_repaired() {
     );
     a_file_reaches_the_other_racks(&lab);
     prometheus::check_queries();
-    an_upgrade_fails_no_request(&lab);
+    // A move of the virtual address would cut the last download.
+    let addresses = ["10.77.0.1", "10.77.0.2", "10.77.0.3", "10.77.0.100"];
+    downloads::outlast(&lab, &addresses, || an_upgrade_fails_no_request(&lab));
+    downloads::outlast(&lab, &addresses, || the_package_upgrades_running_nodes(&lab));
 
     let processes = lab.processes(1..=3);
     a_broken_configuration_reaches_nobody(&lab);
@@ -75,6 +89,7 @@ fn long_racks_are_deployed_upgraded_and_repaired() {
     let gap = switch::measure_restart(&lab, 4);
     println!("no packets pass a switch that restarts for {gap:?}");
     assert!(gap < Duration::from_secs(8), "{gap:?}");
+    a_node_that_cannot_hand_over_is_restarted(&lab);
 
     a_host_reboots(&lab, 2);
     lab.on(3, "systemctl stop smartswitch && rm -rf /var/lib/smartswitch/*");
@@ -115,6 +130,26 @@ fn an_upgrade_fails_no_request(lab: &Lab) {
     assert!(before.iter().zip(&after).all(|(before, after)| before != after), "{before:?} {after:?}");
 }
 
+fn the_package_upgrades_running_nodes(lab: &Lab) {
+    lab.pack("third");
+    for host in 1..=3 {
+        lab.copy("smartswitch.deb", host);
+        lab.on(host, "dpkg --install /tmp/smartswitch.deb");
+        assert_runs_installed_binary(lab, host);
+    }
+}
+
+/// The switch refuses `smartswitch upgrade` with the same exit status as a node of an older release.
+fn a_node_that_cannot_hand_over_is_restarted(lab: &Lab) {
+    lab.on(4, "cd /usr/bin && cp smartswitch changed && echo >>changed && mv changed smartswitch");
+    lab.play("site.yml", &["--limit", "host4"]).unwrap();
+    assert_runs_installed_binary(lab, 4);
+}
+
+fn assert_runs_installed_binary(lab: &Lab, host: usize) {
+    lab.on(host, "cmp /proc/$(systemctl show -p MainPID --value smartswitch)/exe /usr/bin/smartswitch >&2");
+}
+
 fn a_broken_configuration_reaches_nobody(lab: &Lab) {
     let broken = r#"{"smartswitch_config_rack": {"embedded": {"memory": "much"}}}"#;
     let message = lab.play("site.yml", &["-e", broken]).unwrap_err();
@@ -124,12 +159,15 @@ fn a_broken_configuration_reaches_nobody(lab: &Lab) {
 fn a_broken_package_stops_at_the_first_node(lab: &Lab) {
     let package = format!("smartswitch_package={}", lab.pack_broken().display());
     let message = lab.play("site.yml", &["-e", &package]).unwrap_err();
-    assert!(message.contains("Unable to restart service smartswitch"), "{message}");
-    assert!(admin(1).get("/healthz").is_err());
+    let last_task = message.rsplit("TASK").next().unwrap();
+    assert!(
+        last_task.contains("Hand over to a new process") && last_task.contains("fatal: [host1]"),
+        "{message}"
+    );
+    admin(1).get("/healthz/content").unwrap();
 }
 
 fn a_new_rack_and_new_certificates(lab: &mut Lab) {
-    // The first node does not run.
     let expires = || admin(2).metrics().unwrap().sum("smartswitch_fabric_certificate_expires_seconds");
     let before = expires();
     switch::connect_clients(lab, 4);

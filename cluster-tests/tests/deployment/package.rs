@@ -45,9 +45,18 @@ pub(crate) fn gives_a_working_node(lab: &Lab, host: usize) {
     stores("-U /run/smartswitch/web.sock");
     on("nc -z 127.0.0.1 80 && systemctl reload smartswitch");
 
-    // The same socket outlives two restarts.
+    // The same socket outlives two upgrades and two restarts.
     let socket = "ss -Hlte 'sport = :11211' | grep -o 'ino:[0-9]*'";
     let before = on(socket);
+    let main = || on("systemctl show -p MainPID --value smartswitch");
+    let first = main();
+    on("SMARTSWITCH_NO_UPGRADE=1 dpkg --install /tmp/smartswitch.deb");
+    assert_eq!(main(), first);
+    for _ in 0..2 {
+        on("dpkg --install /tmp/smartswitch.deb && systemctl reload smartswitch");
+        assert_eq!(on(&format!("readlink /proc/{}/exe", main().trim())), "/usr/bin/smartswitch\n");
+    }
+    stores("-U /run/smartswitch/web.sock");
     on("systemctl restart smartswitch && systemctl restart smartswitch");
     assert_eq!(on(socket), before);
 

@@ -16,3 +16,11 @@ smartswitch_gateway: ""
 smartswitch_config: {}
 smartswitch_config_rack: {}
 smartswitch_config_host: {}
+# An IPv4 address with its prefix length, such as 10.0.1.250/24, that keepalived moves between the nodes of a rack. Empty for none.
+smartswitch_virtual_address: ""
+# The interface for that address. Empty for the one that has an address in the same subnet.
+smartswitch_virtual_interface: ""
+# The VRRP router id, from 1 to 255. No other VRRP group on the same network may use it.
+smartswitch_virtual_router_id: "{{ smartswitch_virtual_address.split('/')[0].split('.')[-1] }}"
+# The health check that a node must pass to hold the address.
+smartswitch_virtual_check: "http://127.0.0.1:9311/healthz{{ '/content' if smartswitch_sections.content is defined else '' }}"

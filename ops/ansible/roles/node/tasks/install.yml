@@ -7,7 +7,7 @@
   ansible.builtin.apt:
     deb: /var/cache/smartswitch.deb
     allow_downgrade: true
-    # The first start waits for the configuration.
+    # The first start waits for the configuration, and update.yml upgrades one node at a time.
     policy_rc_d: 101
 - name: Install nftables for interception
   ansible.builtin.apt:

@@ -15,7 +15,7 @@
   changed_when: false
   failed_when: node_program.rc > 1
   check_mode: false
-- name: Restart the node
+- name: Replace the running process
   when: >-
     node_program.rc == 1 or
     (node_reload.stdout | from_json).changes | selectattr('takes_effect', 'eq', 'restart') | list | length > 0
@@ -25,10 +25,18 @@
       changed_when: false
     - name: Wait until the directory can do without the node
       ansible.builtin.include_tasks: gate.yml
-    - name: Restart the service
+    # The status is 2 if the installed release lacks the command, and 3 if the running node cannot hand over, such as an older release.
+    - name: Hand over to a new process
+      ansible.builtin.command: smartswitch upgrade
+      register: node_upgrade
+      changed_when: node_upgrade.rc == 0
+      failed_when: node_upgrade.rc not in [0, 2, 3]
+    # A dry run cannot tell which of the two it would be, and reports the change here.
+    - name: Restart a node that cannot hand over
       ansible.builtin.systemd:
         name: smartswitch
         state: restarted
+      when: ansible_check_mode or node_upgrade.rc != 0
 - name: Wait until all parts of the node have started
   ansible.builtin.command: smartswitch status --json
   register: node_parts
