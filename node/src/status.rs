@@ -10,7 +10,7 @@ use axum::Router;
 use node_budget::Budget;
 use node_part::Part;
 use node_part::metrics::Metrics;
-use node_part::report::Report;
+use node_part::report::{Report, Setting};
 use node_part::status::Status;
 use serde::{Deserialize, Serialize};
 
@@ -135,6 +135,11 @@ impl Registry {
         self.entries().iter().filter_map(|entry| entry.part.clone()).collect()
     }
 
+    /// Returns the part with this name, if it is open.
+    pub(crate) fn part(&self, name: &str) -> Option<Arc<dyn Part>> {
+        self.entries().iter().find(|entry| entry.name == name)?.part.clone()
+    }
+
     /// Returns the routes of all parts that were opened.
     pub(crate) fn routes(&self) -> Router {
         self.entries().iter().map(|entry| entry.routes.clone()).fold(Router::new(), Router::merge)
@@ -213,6 +218,12 @@ impl Registry {
             let help =
                 "Things that have failed while the part still serves; `smartswitch status` names them.";
             metrics.gauge("smartswitch_part_faults", help, &labels, faults.len() as f64);
+        }
+        for Setting { kind, name, aspect, digest } in &self.report().settings {
+            let help =
+                "A digest of one aspect of a pool, route or origin. Nodes that agree have the same value.";
+            let labels = [("kind", kind.as_str()), ("name", name), ("aspect", aspect)];
+            metrics.gauge("smartswitch_setting_digest", help, &labels, f64::from(*digest));
         }
         memory::collect(&self.budget, &mut metrics);
         self.certificates().iter().for_each(|certificate| certificate.collect(&mut metrics));

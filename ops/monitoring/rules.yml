@@ -11,7 +11,10 @@ groups:
           action: "Run `systemctl status smartswitch` on the host. If its disk is lost, run replace.yml."
 
       - alert: SmartSwitchPartWaits
-        expr: smartswitch_part_troubles > 0
+        # The faults of the directory have alerts of their own.
+        expr: >-
+          smartswitch_part_troubles{part!="directory"} > 0
+          or smartswitch_part_troubles{part="directory"} > 0 unless ignoring (part, cause) smartswitch_directory_fault == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -24,7 +27,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The part {{ $labels.part }} of node {{ $labels.instance }} serves with a fault, such as a failed cache disk."
-          action: "`smartswitch status` on the host names it. Without its disk, a cache sends more requests to the origins."
+          action: "`smartswitch status` on the host names the fault and its remedy."
 
       - alert: SmartSwitchLinkDown
         # A port that had no link for a day is not in use.
@@ -75,8 +78,51 @@ groups:
           summary: "Shard {{ $labels.shard }} of the directory has only {{ $value }} copies."
           action: "Start the nodes that are down. The directory makes new copies by itself."
 
+      - alert: SmartSwitchUdpBlocked
+        expr: smartswitch_directory_fault{cause="udp_blocked"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} reaches other nodes over TCP, but not over UDP."
+          action: "Open the UDP port of [fabric] in both directions. `smartswitch status` on the host names it."
+
+      - alert: SmartSwitchNoQuorum
+        expr: smartswitch_directory_fault{cause="no_quorum"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A shard of the directory has no quorum, as node {{ $labels.instance }} sees it."
+          action: "Start the voters that `smartswitch status` on the host names. If they are lost, follow docs/recovery.md."
+
+      - alert: SmartSwitchDirectoryGone
+        expr: smartswitch_directory_fault{cause="gone"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} reaches no voter of the directory."
+          action: "Start the voters, or repair the network to them. If they are lost, follow docs/recovery.md."
+
+      - alert: SmartSwitchNodeCloned
+        expr: smartswitch_directory_fault{cause="cloned"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Another machine has the identity of node {{ $labels.instance }}."
+          action: "`smartswitch status` on the host names both addresses. Stop the clone, and join it as a new node."
+
+      - alert: SmartSwitchNodeNotRegistered
+        expr: smartswitch_directory_fault{cause=~"refused|unregistered"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot register in the directory."
+          action: "`smartswitch status` on the host gives the reason, such as a refused certificate."
+
       - alert: SmartSwitchNodeWaits
-        expr: smartswitch_directory_waits == 1 unless smartswitch_join_member == 1
+        # Only nodes before 0.4.0 need this alert. They also count as waiting while they work without a replica.
+        expr: >-
+          smartswitch_directory_waits == 1 unless smartswitch_join_member == 1
+          unless ignoring (cause) smartswitch_directory_fault
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -119,6 +165,18 @@ groups:
         annotations:
           summary: "Server {{ $labels.server }} of pool {{ $labels.pool }} does not answer any node."
           action: "Start the memcached server, or remove it from the pool and run site.yml."
+
+      - alert: SmartSwitchNodesDisagree
+        expr: >-
+          count by (kind, name) (
+            min by (kind, name, aspect) (smartswitch_setting_digest{kind!="origin"})
+            != max by (kind, name, aspect) (smartswitch_setting_digest)
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes disagree about {{ $labels.kind }} {{ $labels.name }}, so clients may read overwritten values."
+          action: "`smartswitch status --all` names the nodes and the keys. Configure them alike, and reload them."
 
       - alert: SmartSwitchPoolNotCached
         expr: max by (pool, member) (smartswitch_pool_blocked_by_member) > 0

@@ -36,6 +36,44 @@ tests:
       - {eval_time: 80m, alertname: SmartSwitchVersionsDiffer}
       - {eval_time: 80m, alertname: SmartSwitchServerDown}
 
+  - name: Each cause raises only its own alert, and passing or intended differences raise none
+    interval: 1m
+    input_series:
+      - {series: 'smartswitch_directory_fault{instance="a",cause="udp_blocked"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="b",cause="no_quorum"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="c",cause="gone"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="d",cause="cloned"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="e",cause="refused"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="f",cause="unregistered"}', values: "1x20"}
+      - {series: 'smartswitch_part_troubles{instance="a",part="directory"}', values: "1x20"}
+      - {series: 'smartswitch_directory_waits{instance="a"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="g",cause="gone"}', values: "0x20"}
+      - {series: 'smartswitch_part_troubles{instance="g",part="directory"}', values: "1x20"}
+      - {series: 'smartswitch_part_faults{instance="h",part="directory"}', values: "1x20"}
+      - {series: 'smartswitch_part_faults{instance="h",part="config"}', values: "1x20"}
+      - {series: 'smartswitch_part_faults{instance="h",part="join"}', values: "1x20"}
+      - {series: 'smartswitch_setting_digest{instance="a",kind="pool",name="differs",aspect="x"}', values: "7x20"}
+      - {series: 'smartswitch_setting_digest{instance="b",kind="pool",name="differs",aspect="x"}', values: "8x20"}
+      - {series: 'smartswitch_setting_digest{instance="a",kind="pool",name="equal",aspect="x"}', values: "7x20"}
+      - {series: 'smartswitch_setting_digest{instance="b",kind="pool",name="equal",aspect="x"}', values: "7x20"}
+      - {series: 'smartswitch_setting_digest{instance="a",kind="route",name="rollout",aspect="x"}', values: "7x20"}
+      - {series: 'smartswitch_setting_digest{instance="b",kind="route",name="rollout",aspect="x"}', values: "7x17 8x2"}
+      - {series: 'smartswitch_setting_digest{instance="a",kind="origin",name="mirror",aspect="x"}', values: "7x20"}
+      - {series: 'smartswitch_setting_digest{instance="b",kind="origin",name="mirror",aspect="x"}', values: "8x20"}
+    promql_expr_test:
+      - expr: count by (alertname, instance, name) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SmartSwitchUdpBlocked",instance="a"}', value: 1}
+          - {labels: '{alertname="SmartSwitchNoQuorum",instance="b"}', value: 1}
+          - {labels: '{alertname="SmartSwitchDirectoryGone",instance="c"}', value: 1}
+          - {labels: '{alertname="SmartSwitchNodeCloned",instance="d"}', value: 1}
+          - {labels: '{alertname="SmartSwitchNodeNotRegistered",instance="e"}', value: 1}
+          - {labels: '{alertname="SmartSwitchNodeNotRegistered",instance="f"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPartWaits",instance="g"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPartHasFault",instance="h"}', value: 3}
+          - {labels: '{alertname="SmartSwitchNodesDisagree",name="differs"}', value: 1}
+
   - name: Each fault raises its alert
     interval: 1m
     input_series:

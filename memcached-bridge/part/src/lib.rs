@@ -30,7 +30,7 @@ pub mod proxy;
 pub mod status;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -49,14 +49,16 @@ use node_budget::Budget;
 use node_part::config::Document;
 use node_part::metrics::Metrics;
 use node_part::node::Node;
-use node_part::report::Report;
+use node_part::report::{Report, Setting};
 use node_part::sampling::Sampling;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
 use serde::Deserialize;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use config::Config;
+use config::placement::SERVER_ASPECTS;
 use discovery::Discovery;
 use embedded::{Backing, Opened};
 pub use neighbours::Channels;
@@ -68,10 +70,15 @@ use status::PoolStatus;
 /// memcached in a node: pools of servers, and the embedded server.
 pub struct Memcached {
     config: Mutex<Config>,
+    /// The digests of `config`. A report must not wait for the lock that a reload holds.
+    digests: watch::Sender<Vec<Setting>>,
     /// The sockets of the embedded server, until it serves.
     opened: Mutex<Option<Opened>>,
     embedded: Option<Arc<embedded::Shared>>,
-    proxies: Option<Arc<Proxies>>,
+    /// The threads for pools over TCP. They start with the first such pool, which a reload may add.
+    proxies: OnceLock<Proxies>,
+    /// The resources with which those threads start.
+    shared: Shared,
     path: Option<Arc<PathPools>>,
     neighbours: Arc<Neighbours>,
     discovery: Discovery,
@@ -99,10 +106,12 @@ impl Memcached {
         let kernel = KernelPath::new();
         let shared = Shared {
             clock,
-            kernel: &kernel,
-            interceptor,
-            tracking: &tracking,
-            returned: &neighbours.returned(),
+            kernel: Arc::clone(&kernel),
+            interceptor: interceptor.clone(),
+            tracking: tracking.clone(),
+            returned: neighbours.returned(),
+            spans: spans.cloned(),
+            draining: draining.clone(),
         };
         let opened = match config.embedded.clone().zip(embedded) {
             Some((embedded, backing)) => Some(
@@ -111,19 +120,33 @@ impl Memcached {
             None => None,
         };
         // The last step that can fail, because its threads serve at once.
-        let proxies = Proxies::start(&config, shared, spans, draining)?.map(Arc::new);
+        let proxies = Proxies::start(&config, &shared)?;
         neighbours.add(proxies.iter().flat_map(|proxies| proxies.tracking()).chain(tracking), &config);
         let embedded = opened.as_ref().map(Opened::shared);
         let discovery = Discovery::new();
         discovery.follow(&config);
         kernel.start(config.kernel_settings(), node.data().as_deref());
+        let digests = watch::Sender::new(config.placement_digests());
         let (config, opened) = (Mutex::new(config), Mutex::new(opened));
-        Ok(Self { config, opened, embedded, proxies, path, neighbours, discovery, kernel, clock })
+        let proxies = proxies.map_or_else(OnceLock::new, OnceLock::from);
+        Ok(Self {
+            config,
+            digests,
+            opened,
+            embedded,
+            proxies,
+            shared,
+            path,
+            neighbours,
+            discovery,
+            kernel,
+            clock,
+        })
     }
 
     /// Returns the state of each pool, however it is served.
     fn pools(&self) -> Vec<PoolStatus> {
-        let over_tcp = self.proxies.iter().flat_map(|proxies| proxies.pools());
+        let over_tcp = self.proxies.get().into_iter().flat_map(|proxies| proxies.pools());
         let mut pools = status::whole(over_tcp.chain(self.path.iter().flat_map(|path| path.describe())));
         pools.iter_mut().for_each(|pool| self.discovery.describe(pool));
         pools
@@ -154,8 +177,7 @@ async fn server_of(State(memcached): State<Arc<Memcached>>, Query(asked): Query<
     };
     let pool = String::from_utf8_lossy(pool);
     let on_path = || memcached.path.as_ref()?.server_of(&pool, key);
-    let server =
-        memcached.proxies.as_ref().and_then(|proxies| proxies.server_of(&pool, key)).or_else(on_path);
+    let server = memcached.proxies.get().and_then(|proxies| proxies.server_of(&pool, key)).or_else(on_path);
     match server {
         Some(server) => Json(server).into_response(),
         None => (StatusCode::NOT_FOUND, format!("this node has no pool `{pool}`\n")).into_response(),
@@ -165,7 +187,7 @@ async fn server_of(State(memcached): State<Arc<Memcached>>, Query(asked): Query<
 impl Part for Memcached {
     fn serves(&self) -> Vec<String> {
         let embedded = self.embedded.iter().map(|embedded| embedded.serves());
-        let pools = self.proxies.iter().flat_map(|proxies| proxies.listens());
+        let pools = self.proxies.get().into_iter().flat_map(|proxies| proxies.listens());
         let pools = pools.map(|(owner, address)| format!("{owner} {address}"));
         embedded.chain(pools).chain(kernel::serves(&self.kernel)).collect()
     }
@@ -184,17 +206,21 @@ impl Part for Memcached {
 
     fn details(&self) -> Vec<String> {
         let disk = self.embedded.iter().filter_map(|embedded| embedded.disk_detail());
-        disk.chain(self.proxies.iter().flat_map(|proxies| proxies.deciding_replicas())).collect()
+        disk.chain(self.proxies.get().into_iter().flat_map(|proxies| proxies.deciding_replicas())).collect()
     }
 
     fn status(&self, status: &mut Status) {
         status.set("pools", &self.pools());
         kernel::describe(&self.kernel, status);
-        status.set("routes", &self.proxies.as_ref().map(|proxies| proxies.routes()).unwrap_or_default());
+        status.set("routes", &self.proxies.get().map(|proxies| proxies.routes()).unwrap_or_default());
         status.set("embedded", &self.embedded.as_ref().map(|embedded| embedded.describe()));
     }
 
     fn report(&self, report: &mut Report) {
+        let digests = self.digests.borrow().clone();
+        report.settings.extend(digests.into_iter().filter(|setting| {
+            !(setting.aspect.starts_with(SERVER_ASPECTS) && self.discovery.is_spreading(&setting.name))
+        }));
         let embedded = self.embedded.as_ref().map(|embedded| embedded.describe());
         report.traffic.extend(
             status::traffic(&self.pools(), embedded).map(|traffic| ("memcached".to_owned(), traffic)),
@@ -208,7 +234,7 @@ impl Part for Memcached {
         if let Some(embedded) = &self.embedded {
             embedded.collect(metrics);
         }
-        if let Some(proxies) = &self.proxies {
+        if let Some(proxies) = self.proxies.get() {
             proxies.collect(metrics);
         }
         if let Some(path) = &self.path {
@@ -224,7 +250,7 @@ impl Part for Memcached {
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
         let config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let new = Config::read(new, fabric_switch::Config::read(new).as_ref());
-        config.reloads(path, &new, self.proxies.is_some())
+        config.reloads(path, &new)
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
@@ -234,11 +260,16 @@ impl Part for Memcached {
         }
         let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let merged = config.reloaded(new);
-        if let Some(proxies) = &self.proxies {
+        if let Some(proxies) = self.proxies.get() {
             proxies.reload(&merged)?;
+        } else if let Some(proxies) = Proxies::start(&merged, &self.shared)? {
+            self.proxies.get_or_init(|| proxies);
+        }
+        if let Some(proxies) = self.proxies.get() {
             self.neighbours.add(proxies.tracking(), &merged);
             self.discovery.follow(&merged);
         }
+        self.digests.send_replace(merged.placement_digests());
         *config = merged;
         if let Some(path) = &self.path {
             path.reload(&config, self.clock)?;
@@ -258,13 +289,11 @@ impl Part for Memcached {
             if let Some(opened) = self.opened.lock().unwrap_or_else(PoisonError::into_inner).take() {
                 tasks.spawn(opened.serve(draining.clone(), GRACE));
             }
-            if let Some(proxies) = self.proxies.clone() {
-                tasks.spawn(Discovery::run(Arc::clone(&self), draining.clone()));
-                tasks.spawn_blocking(move || proxies.join());
-            }
-            tasks.join_all().await;
-            // Pools on the packet path have no task here.
+            tasks.spawn(Discovery::run(Arc::clone(&self), draining.clone()));
             _ = draining.clone().wait_for(|draining| *draining).await;
+            let part = Arc::clone(&self);
+            tasks.spawn_blocking(move || part.proxies.get().into_iter().for_each(Proxies::join));
+            tasks.join_all().await;
             self.neighbours.stop().await;
             tokio::task::spawn_blocking(move || self.kernel.stop()).await?;
             Ok(())

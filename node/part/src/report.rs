@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use naming::Digest;
 use serde::{Deserialize, Serialize};
 
 /// The most bytes of an encoded report. A report within the limits below always fits.
@@ -13,6 +14,10 @@ pub const MAX_BYTES: usize = 64 << 10;
 /// The most bytes of a text, and of the name of a service or a reason.
 const MAX_TEXT_BYTES: usize = 200;
 const MAX_KEY_BYTES: usize = 24;
+/// Maximum size of a problem with its remedy.
+const MAX_PROBLEM_BYTES: usize = 480;
+/// Maximum size of all settings as JSON. That is enough for about 100 pools.
+const MAX_SETTINGS_BYTES: usize = 38 << 10;
 const MAX_PROBLEMS: usize = 8;
 const MAX_SERVICES: usize = 8;
 const MAX_REASONS: usize = 24;
@@ -35,6 +40,74 @@ pub struct Report {
     pub traffic: BTreeMap<String, Traffic>,
     /// The objects that the node is downloading.
     pub transfers: Vec<Transfer>,
+    /// The digests of the settings that other nodes should have too.
+    pub settings: Vec<Setting>,
+    /// The node's use of the shared configuration. `None` if its release has none.
+    pub config: Option<SharedConfig>,
+}
+
+/// One node's use of the shared configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedConfig {
+    /// The version that the node runs, or 0.
+    pub version: u64,
+    /// The version that the node cannot apply. The reason is among its problems.
+    pub failed: Option<u64>,
+    /// The shared sections that local ones replace, such as `pool.web`. A list that was cut ends with an ellipsis.
+    pub overrides: Vec<String>,
+}
+
+impl SharedConfig {
+    /// Maximum size of all overrides as JSON.
+    const MAX_OVERRIDE_BYTES: usize = 1024;
+
+    fn bounded(mut self) -> Self {
+        let mut bytes = 0;
+        let first_beyond = self.overrides.iter().position(|key| {
+            bytes += serde_json::json!(key).to_string().len() + 1;
+            bytes > Self::MAX_OVERRIDE_BYTES
+        });
+        if let Some(index) = first_beyond {
+            self.overrides.truncate(index);
+            self.overrides.push("…".to_owned());
+        }
+        self
+    }
+}
+
+/// The digest of one aspect of a section of the running configuration. Nodes that report the same aspect should have the same digest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Setting {
+    /// `pool`, `route` or `origin`.
+    pub kind: String,
+    /// The name of the section.
+    pub name: String,
+    /// The keys that the digest covers, for people.
+    pub aspect: String,
+    /// The digest. It is short enough to be the exact value of a metric.
+    pub digest: u32,
+}
+
+impl Setting {
+    /// Computes the digest of `value`, which must contain no secret.
+    pub fn new(kind: &str, name: &str, aspect: &str, value: &impl Serialize) -> Self {
+        let [a, b, c, d, ..] = *Digest::of(&serde_json::to_vec(value).unwrap_or_default()).as_bytes();
+        let digest = u32::from_le_bytes([a, b, c, d]);
+        Self { kind: kind.to_owned(), name: name.to_owned(), aspect: aspect.to_owned(), digest }
+    }
+
+    /// Keeps as many settings as fit into a report: those of pools first, and those of origins last.
+    fn bounded(mut settings: Vec<Self>) -> Vec<Self> {
+        settings.sort_by_key(|setting| (setting.kind != "pool", setting.kind == "origin"));
+        let mut bytes = 0;
+        settings.retain(|setting| {
+            bytes += serde_json::to_vec(setting).unwrap_or_default().len() + 1;
+            bytes <= MAX_SETTINGS_BYTES
+        });
+        settings
+    }
 }
 
 /// The counters of one service. A service that caches bytes counts bytes, and one that caches keys counts lookups.
@@ -91,7 +164,7 @@ impl Report {
 
     /// Cuts all texts and lists to their limits.
     pub fn bounded(self) -> Self {
-        let Self { name, version, uptime_ms, problems, traffic, mut transfers } = self;
+        let Self { name, version, uptime_ms, problems, traffic, mut transfers, settings, config } = self;
         let text = |text: String| shorten(&text, MAX_TEXT_BYTES);
         let service = |(name, traffic): (String, Traffic)| {
             let reasons = traffic.bypasses.iter().take(MAX_REASONS);
@@ -104,9 +177,15 @@ impl Report {
             name: text(name),
             version: text(version),
             uptime_ms,
-            problems: problems.iter().take(MAX_PROBLEMS).cloned().map(text).collect(),
+            problems: problems
+                .iter()
+                .take(MAX_PROBLEMS)
+                .map(|text| shorten(text, MAX_PROBLEM_BYTES))
+                .collect(),
+            settings: Setting::bounded(settings),
             traffic: traffic.into_iter().take(MAX_SERVICES).map(service).collect(),
             transfers: transfers.iter().take(MAX_TRANSFERS).map(transfer).collect(),
+            config: config.map(SharedConfig::bounded),
         }
     }
 }
@@ -137,13 +216,22 @@ impl Traffic {
     }
 }
 
-/// Returns a text of at most `max` bytes, which ends with an ellipsis if it was cut.
+/// Returns a text that takes at most `max` bytes in JSON. It ends with an ellipsis if it was cut.
 fn shorten(text: &str, max: usize) -> String {
-    if text.len() <= max {
+    let escaped_len = |character: char| match character {
+        '\0'..' ' => 6,
+        '"' | '\\' => 2,
+        _ => character.len_utf8(),
+    };
+    if text.chars().map(escaped_len).sum::<usize>() <= max {
         return text.to_owned();
     }
-    let end = (0..=max - '…'.len_utf8()).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    format!("{}…", &text[..end])
+    let mut bytes = '…'.len_utf8();
+    let kept = text.chars().take_while(|character| {
+        bytes += escaped_len(*character);
+        bytes <= max
+    });
+    kept.chain(['…']).collect()
 }
 
 #[cfg(test)]
@@ -172,6 +260,12 @@ mod tests {
             problems: (0..40).map(text).collect(),
             traffic: (0..40).map(|number| (text(number), traffic.clone())).collect(),
             transfers: (0..40).map(transfer).collect(),
+            settings: vec![Setting::new("pool", "web", "auto_eject", &true); 999],
+            config: Some(SharedConfig {
+                version: max,
+                failed: Some(max),
+                overrides: vec!["a".to_owned(); 999],
+            }),
         };
         let encoded = report.clone().encode();
         assert!(encoded.len() <= MAX_BYTES, "{}", encoded.len());

@@ -8,7 +8,7 @@
  * @typedef {{position: number, bytes_per_s: number, second_source: string | null}} Progress
  * @typedef {{node: string | null, depth: number, below: number, progress: Progress | null}} Branch
  * @typedef {{label: string, length: number, branches: Branch[]}} Tree
- * @typedef {{node: string, nodes: Member[], zones: Zone[], traffic: Services, transfers: Tree[]}} Fleet
+ * @typedef {{node: string, nodes: Member[], zones: Zone[], traffic: Services, transfers: Tree[], notes: string[]}} Fleet
  */
 
 /** The rows that a list shows until the viewer asks for all. */
@@ -154,6 +154,7 @@ const fleetView = (fleet, rates) => {
     node("div", { id: "fleet-tiles", class: "tiles" },
       tile("Nodes well", `${fleet.nodes.length - unwell.length} of ${fleet.nodes.length}`, note, { alarm: unwell.length > 0 }), ...trafficTiles(fleet.traffic, rates)),
     block("unwell", unwell.length ? [unwellCard(unwell)] : []),
+    block("notes", fleet.notes.length ? [card("Differences between nodes", null, ...fleet.notes.map(text => node("p", { class: "wrap" }, text)))] : []),
     block("fleet-traffic", trafficSections(fleet.traffic, rates)),
     block("transfers", fleet.transfers.map((tree, index) => treeCard(tree, index, members))),
     block("nodes", [card("Nodes", search, ...(choices.search ? searchResults : zoneList)(fleet, rates))]),

@@ -12,14 +12,14 @@ use super::{NodeStatus, PartStatus};
 /// Options of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Ends with 1 if a part waits for something, or has a fault such as a failed disk. With --all, also if a node is down or silent."
+    after_help = "Ends with 1 if a part waits for something, or has a fault such as a failed disk. With --all, also if a node is down or silent, or disagrees with others about a pool."
 )]
 pub struct StatusOptions {
     /// The node's admin server.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
     admin: String,
     /// Print JSON: {"node": {...}, "parts": [{"name", "runs", "serves", "troubles", "faults"}]}. With --all:
-    /// {"node", "nodes", "zones", "traffic", "transfers"}.
+    /// {"node", "nodes", "zones", "traffic", "transfers", "notes"}.
     #[arg(long)]
     json: bool,
     /// Show all nodes by zone, with their health, version and traffic, and the transfers under way.

@@ -3,9 +3,11 @@
 //! | module | contents |
 //! |---|---|
 //! | `gather` | asks all nodes over QUIC, and answers their calls |
+//! | `agreement` | finds the nodes whose pools, routes or origins differ |
 //! | [`tree`] | joins the transfers of all nodes into distribution trees |
 //! | `text` | the view for a terminal |
 
+mod agreement;
 pub(crate) mod gather;
 #[cfg(test)]
 mod tests;
@@ -15,8 +17,9 @@ pub mod tree;
 use std::collections::BTreeMap;
 
 use naming::{NodeId, Rack};
+use naming_directory_part::registry::{Registered, age};
 use node_part::node::Node;
-use node_part::report::{Report, Traffic};
+use node_part::report::{Report, SharedConfig, Traffic};
 use serde::{Deserialize, Serialize};
 
 use tree::Tree;
@@ -70,6 +73,9 @@ pub struct Fleet {
     pub traffic: BTreeMap<String, Traffic>,
     /// The transfers under way that have the most readers.
     pub transfers: Vec<Tree>,
+    /// The differences between nodes that may be intended.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }
 
 /// One node of the fleet.
@@ -77,12 +83,17 @@ pub struct Fleet {
 pub struct Member {
     /// Its id.
     pub id: String,
-    /// Its name, or `node ID` if it has none or has not reported it.
+    /// Its name, or `node ID` if it has none or the name is unknown.
     pub name: String,
     /// Its rack.
     pub rack: String,
     /// Its rack without the last component. Empty if the rack has only one.
     pub zone: String,
+    /// Its addresses in the fabric, if it is down or silent.
+    #[serde(default)]
+    pub addresses: Vec<String>,
+    /// Seconds since its lease expired, if it is down.
+    pub down_for_s: Option<u64>,
     /// Its health.
     pub health: Health,
     /// The reasons why it is unwell.
@@ -91,6 +102,8 @@ pub struct Member {
     pub version: Option<String>,
     /// Milliseconds since its start, if it has reported them.
     pub uptime_ms: Option<u64>,
+    /// Its use of the shared configuration, if it has reported that.
+    pub config: Option<SharedConfig>,
     /// The traffic of each of its services since its start.
     pub traffic: BTreeMap<String, Traffic>,
 }
@@ -110,7 +123,8 @@ pub struct Zone {
 
 impl Fleet {
     /// Makes the view from the answers that the node `this` has gathered.
-    pub fn new(this: NodeId, answers: Vec<(NodeId, Rack, Answer)>) -> Self {
+    pub fn new(this: NodeId, mut answers: Vec<(NodeId, Rack, Answer)>) -> Self {
+        let notes = agreement::compare(&mut answers);
         let transfers = tree::join(answers.iter().filter_map(|(node, _, answer)| match answer {
             Answer::Report(report) => Some((*node, &report.transfers[..])),
             _ => None,
@@ -130,11 +144,43 @@ impl Fleet {
         }
         let mut zones: Vec<Zone> = zones.into_values().collect();
         zones.sort_by_key(|zone| std::cmp::Reverse(zone.unwell));
-        Self { node: this.to_string(), nodes, zones, traffic, transfers }
+        Self { node: this.to_string(), nodes, zones, traffic, transfers, notes }
+    }
+
+    /// Describes the nodes that are down or silent by their registrations in the directory.
+    pub fn with_registrations(mut self, mut registry: BTreeMap<NodeId, Registered>) -> Self {
+        for member in self.nodes.iter_mut().filter(|member| member.health <= Health::Silent) {
+            if let Some(registered) = member.id.parse().ok().and_then(|id: NodeId| registry.remove(&id)) {
+                member.add_registration(registered);
+            }
+        }
+        self
     }
 }
 
+/// Returns a node's name, or `node ID` if it has none.
+fn label(node: NodeId, name: &str) -> String {
+    if name.is_empty() || name == Node::default().name {
+        return format!("node {:x}", node.get());
+    }
+    name.to_owned()
+}
+
 impl Member {
+    fn add_registration(&mut self, Registered { node, name, down_for_s }: Registered) {
+        if let Some(name) = name {
+            self.name = name;
+        }
+        self.addresses = node.addresses;
+        self.down_for_s = down_for_s.filter(|_| self.health == Health::Down);
+        let Some(problem) = self.problems.first_mut() else { return };
+        problem.extend(self.addresses.first().map(|address| format!("; its address is {address}")));
+        if let Some(seconds) = self.down_for_s {
+            let remedy = format!("start it, or run `smartswitch directory remove-node {}`", self.id);
+            *problem += &format!("; it has been down for {}: {remedy}", age(seconds));
+        }
+    }
+
     fn new((id, rack, answer): (NodeId, Rack, Answer)) -> Self {
         let (health, problems, report) = match answer {
             Answer::Report(report) if report.problems.is_empty() => (Health::Healthy, vec![], Some(report)),
@@ -143,17 +189,18 @@ impl Member {
             Answer::Silent(reason) => (Health::Silent, vec![reason], None),
             Answer::Down => (Health::Down, vec!["its lease in the directory has expired".to_owned()], None),
         };
-        let name = report.as_ref().map(|report| report.name.clone());
-        let name = name.filter(|name| !name.is_empty() && *name != Node::default().name);
         Self {
             id: id.to_string(),
-            name: name.unwrap_or_else(|| format!("node {:x}", id.get())),
+            name: label(id, report.as_ref().map_or("", |report| &report.name)),
             rack: rack.to_string(),
             zone: rack.as_str().rsplit_once('/').map_or("", |(zone, _)| zone).to_owned(),
+            addresses: Vec::new(),
+            down_for_s: None,
             health,
             problems,
             version: report.as_ref().map(|report| report.version.clone()),
             uptime_ms: report.as_ref().map(|report| report.uptime_ms),
+            config: report.as_ref().and_then(|report| report.config.clone()),
             traffic: report.map(|report| report.traffic).unwrap_or_default(),
         }
     }

@@ -180,6 +180,27 @@ fn a_pool_follows_the_addresses_of_a_name() {
 }
 
 #[test]
+fn long_nodes_compare_a_list_only_after_all_could_have_it() {
+    let (servers, mut dns) = (Servers::start(2), Dns::new());
+    dns.serve(&addresses(&[1]), "");
+    let [node, _] = crate::support::pair::configurations(&fresh_directory());
+    let text = format!(
+        "{node}[[pool]]\nname = 'web'\nlisten = '127.0.0.1:0'\nservers = 'dns://mc.example:{}'\ndns = '127.0.0.1:{}'",
+        servers.port, dns.port
+    );
+    let node = Node::start_file(&write_config("discovery-digest", &text));
+    let has_digest = || node.http("/metrics").1.contains("aspect=\"server names");
+    wait("the digest of the list", || {
+        // The digest takes as long as `wait` allows for quick questions.
+        thread::sleep(std::time::Duration::from_millis(5));
+        has_digest().then_some(())
+    });
+    dns.change(&addresses(&[1, 2]));
+    wait_servers(&node, &servers.names(&[1, 2]));
+    assert!(!has_digest());
+}
+
+#[test]
 fn a_pool_follows_srv_records() {
     let (servers, mut dns) = (Servers::start(2), Dns::new());
     let port = servers.port;

@@ -105,7 +105,7 @@ fn the_page_shows_a_transfer_and_unwell_nodes() {
     racks.remove_shared_folder();
     racks.nodes[2].stop(Signal::SIGKILL);
     browser.wait_for_text("#unwell", &["tor-1 degraded fra/row1/r1 content: "]);
-    browser.wait_for_text("#unwell", &["node 3 down ams/row1/r3"]);
+    browser.wait_for_text("#unwell", &["tor-3 down ams/row1/r3"]);
     assert_has(&racks.nodes[1].run("status --all", 1), &["down, silent or degraded: 2 of 3"]);
     assert_eq!(browser.errors(), [""; 0]);
 

@@ -19,11 +19,13 @@
 //! | `origin` | folders as origins of the read engine |
 //! | `web` | the cache for HTTP origins |
 //! | `neighbours` | other nodes and the directory |
+//! | `republish` | publishes the disk again if the directory has lost this node's copies |
 //! | `pools` | the nodes that pool their disks for an origin, and the shares of origins |
 //! | `serve` | answers to other nodes |
 //! | `compat` | the protocols of earlier releases |
 //! | `reply` | headers and texts that all replies share |
 //! | `orders` | prefetches, pins or purges a file on many nodes |
+//! | `purge_barrier` | holds requests back until the node has executed the purges that it missed |
 //! | `describe` | tells commands what a path stands for |
 //! | `bandwidth` | limits toward origins and peers |
 //! | `census` | asks all nodes how much of an object they have |
@@ -51,8 +53,10 @@ mod neighbours;
 mod orders;
 mod origin;
 mod pools;
+mod purge_barrier;
 mod reply;
 mod report;
+mod republish;
 mod serve;
 mod status;
 mod tables;
@@ -76,7 +80,7 @@ use node_part::config::Document;
 use node_part::http::{Limits, Server, Versions};
 use node_part::kind::Wiring;
 use node_part::metrics::Metrics;
-use node_part::report::Report;
+use node_part::report::{Report, Setting};
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
@@ -90,6 +94,7 @@ use intercept::Intercepted;
 use interests::Interests;
 use listeners::{Bound, Listeners};
 use neighbours::Neighbours;
+use orders::{LogWriter, RecentPurges, Replay};
 use pools::Pools;
 use serve::Calls;
 use web::Web;
@@ -144,8 +149,12 @@ pub struct ContentPart {
     web: Arc<Web>,
     neighbours: Arc<Neighbours>,
     pools: Pools,
+    log_writer: LogWriter,
+    recent_purges: RecentPurges,
+    replay: Replay,
     frontend: Arc<Frontend>,
     listeners: Mutex<Listeners>,
+    origin_digests: Mutex<Vec<Setting>>,
     intercepted: Mutex<Intercepted>,
     node: NodeId,
     rack: Rack,
@@ -202,7 +211,11 @@ impl ContentPart {
             intercepted: Mutex::new(Intercepted::new(interceptor, Arc::clone(&neighbours))),
             neighbours,
             frontend: Arc::new(frontend),
+            log_writer: LogWriter::default(),
+            recent_purges: RecentPurges::default(),
+            replay: Replay::new(identity.data()),
             listeners: Mutex::default(),
+            origin_digests: Mutex::default(),
             node: identity.id,
             rack: identity.rack.clone(),
             directory,
@@ -221,6 +234,7 @@ impl ContentPart {
         }));
         self.web.sites.set_registries(config.registries.iter());
         self.files.set_own(own);
+        *self.origin_digests.lock().unwrap_or_else(PoisonError::into_inner) = report::origin_digests(config);
         self.pools.configure(config);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
@@ -260,12 +274,16 @@ impl ContentPart {
         tasks.spawn(calls.serve(Arc::clone(&self)));
         let follower = Arc::clone(&self);
         tasks.spawn(async move { follower.neighbours.follow(follower.files.published()).await });
+        if let Some(directory) = self.neighbours.directory().filter(|_| !self.config.disks.is_empty()) {
+            tasks.spawn(republish::keep(Arc::clone(directory), self.content.clone(), self.store.clone()));
+        }
         let member = Arc::clone(&self);
         tasks.spawn(async move { member.pools.run().await });
         let answerer = Arc::clone(&self);
         tasks.spawn(async move { answerer.answer_interests().await });
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
+        tasks.spawn(Arc::clone(&self).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
         if self.config.disks.len() > 1 {
             tasks.spawn(Arc::clone(&self.web).watch_drives());
@@ -275,9 +293,20 @@ impl ContentPart {
         }
         _ = draining.wait_for(|draining| *draining).await;
         let (answering, intercepted) = (self.listeners().close(), self.intercepted().close());
+        if node_part::listen::handover::has_begun() {
+            // The new process does these chores.
+            tasks.shutdown().await;
+            // No replay will release the requests that still wait for one.
+            self.neighbours.purges.open();
+        }
         answering.join_all().await;
         intercepted.join_all().await;
         tasks.shutdown().await;
+        if let Ok(endpoint) = self.neighbours.endpoint()
+            && node_part::listen::handover::has_begun()
+        {
+            endpoint.finish_replies().await;
+        }
         self.store.close().await;
         Ok(())
     }
@@ -334,6 +363,9 @@ impl Part for ContentPart {
     fn report(&self, report: &mut Report) {
         report.traffic.insert("files".to_owned(), self.traffic());
         report.transfers.extend(self.transfers());
+        report
+            .settings
+            .extend_from_slice(&self.origin_digests.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     fn troubles(&self) -> Vec<String> {
@@ -341,7 +373,10 @@ impl Part for ContentPart {
     }
 
     fn faults(&self) -> Vec<String> {
-        status::disk::faults(&self.store.status()).chain(self.web.sites.faults()).collect()
+        status::disk::faults(&self.store.status())
+            .chain(self.web.sites.faults())
+            .chain(self.replay.faults())
+            .collect()
     }
 
     fn details(&self) -> Vec<String> {
@@ -362,6 +397,19 @@ impl Part for ContentPart {
 
     fn routes(self: Arc<Self>) -> Router {
         status::router(self)
+    }
+
+    fn delays_upgrade(&self) -> bool {
+        Arc::strong_count(&self.web.fragile) > 1
+    }
+
+    fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        Some(async move { self.store.hand_over().await }.boxed())
+    }
+
+    /// Downloads have only the drain time of the node.
+    fn grace(&self) -> Duration {
+        Duration::ZERO
     }
 
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {

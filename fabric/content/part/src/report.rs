@@ -1,4 +1,4 @@
-//! The traffic and the transfers of this node, for the view of the fleet.
+//! The traffic, the transfers and the origins of this node, for the view of the fleet.
 
 use std::sync::atomic::Ordering;
 
@@ -6,9 +6,10 @@ use fabric_content::claim::Source;
 use fabric_content::route::ActiveRoute;
 use fabric_web::name::is_web;
 use naming::{Digest, NameRef, NodeId};
-use node_part::report::{Traffic, Transfer};
+use node_part::report::{Setting, Traffic, Transfer};
 
 use crate::ContentPart;
+use crate::config::{Config, Place, WebOrigin};
 
 impl ContentPart {
     /// Returns the traffic of folders and HTTP origins.
@@ -30,6 +31,34 @@ impl ContentPart {
         let routes = self.content.routes().map(|routes| routes.active()).unwrap_or_default();
         routes.into_iter().filter_map(|route| transfer(route, self.files.root().as_name())).collect()
     }
+}
+
+/// Returns the digests of the origins. They leave out credentials, and keys that depend on the rack, such as `proxy` and `bandwidth`.
+pub(crate) fn origin_digests(config: &Config) -> Vec<Setting> {
+    let url = |name: &str, url: &str| Setting::new("origin", name, "url", &url);
+    let mut settings = Vec::new();
+    for (name, place) in &config.origins {
+        match place {
+            Place::Folder(_) => settings.push(url(name, "folder")),
+            Place::Web(web) => {
+                settings.push(url(name, &format!("{}{}", web.place.root(), web.place.path())));
+                settings.extend(rule_digests(name, web));
+            }
+        }
+    }
+    for (name, registries) in &config.registries {
+        settings.push(url(name, "registries"));
+        settings.extend(rule_digests(name, &registries.template));
+    }
+    settings
+}
+
+fn rule_digests(name: &str, WebOrigin { kind, group, remember, rules, .. }: &WebOrigin) -> [Setting; 2] {
+    let access = (rules.shared, rules.trust_peers, remember, rules.honor_max_age, rules.grace);
+    [
+        Setting::new("origin", name, "kind or group", &(kind, group)),
+        Setting::new("origin", name, "shared, trust_peers, remember_s, honor_max_age or grace_s", &access),
+    ]
 }
 
 /// Returns `None` while the route has no source.

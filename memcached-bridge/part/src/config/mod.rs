@@ -10,6 +10,7 @@
 //! | `intercept` | `[[pool]]` with `intercept` |
 //! | `routes` | `[[route]]` |
 //! | `deciding_order` | the order in which a route's replicas decide conditional writes |
+//! | `placement` | digests of the settings that decide which server has a key |
 //! | `listener` | addresses for clients: limits, passwords, TLS |
 //! | `check` | what shows only when several sections are compared |
 //! | `reload` | the changes that a reload applies |
@@ -19,6 +20,7 @@ mod deciding_order;
 mod embedded_pool;
 mod intercept;
 mod listener;
+pub(crate) mod placement;
 mod pool;
 mod reload;
 mod routes;
@@ -31,7 +33,7 @@ use std::time::Duration;
 use memcached_kernel::Mode;
 use memcached_server::store::MIN_MEMORY_BYTES;
 use memcached_server::store::disk::MIN_DISK_BYTES;
-use node_part::config::values::{disk, integer, networks, size};
+use node_part::config::values::{disk, fleet, integer, networks, size};
 use node_part::config::{Document, Reader, Span};
 
 pub use source::{Place, PlaceError, Source};
@@ -79,6 +81,7 @@ impl Config {
             routes: Vec::new(),
         };
         for mut table in document.tables("pool", "[[pool]]") {
+            fleet(&mut table);
             if table.word("store", &[("embedded", ())]).is_some() {
                 if let Some((pool, spans)) = embedded_pool::read(table, switch) {
                     config.embedded_pools.push(pool);
@@ -92,7 +95,8 @@ impl Config {
             }
         }
         let mut named = Vec::new();
-        for table in document.tables("route", "[[route]]") {
+        for mut table in document.tables("route", "[[route]]") {
+            fleet(&mut table);
             if let Some((route, spans)) = routes::route(table, &mut named) {
                 config.routes.push(route);
                 places.routes.push(spans);

@@ -79,7 +79,7 @@ impl Memcached {
     }
 
     fn adopt(&self, lists: &[Found]) -> Result<(), StartError> {
-        let Some(proxies) = &self.proxies else { return Ok(()) };
+        let Some(proxies) = self.proxies.get() else { return Ok(()) };
         let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut next, mut changed) = (config.clone(), Vec::new());
         for found in lists {
@@ -95,6 +95,7 @@ impl Memcached {
         if !changed.is_empty() {
             proxies.reload(&next)?;
             self.neighbours.add(proxies.tracking(), &next);
+            self.digests.send_replace(next.placement_digests());
             *config = next;
         }
         changed.iter().for_each(|(before, found)| log(before, found));

@@ -22,7 +22,7 @@ use std::time::Duration;
 use node_part::tls::ServerTls;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{Config, Place, Pool, Server, Source};
 use crate::status::{ListStatus, PoolStatus};
@@ -41,6 +41,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 const RECHECK: Duration = Duration::from_secs(2);
 /// The longest pause after a failure. The first is [`MIN_PAUSE`], and each is twice as long as the last.
 const MAX_RETRY: Duration = Duration::from_secs(16);
+/// How long other nodes may take to adopt a list after their previous answer has expired.
+const SPREAD: Duration = Duration::from_secs(20);
 
 /// A list of servers, and how long it may be used.
 struct Answer {
@@ -63,6 +65,8 @@ struct Problems {
     lookup: Option<String>,
     /// The list cannot be used.
     adoption: Option<String>,
+    /// The list has changed, and other nodes may have another one until this time.
+    spreads_until: Option<Instant>,
 }
 
 /// Follows the lists of pools.
@@ -112,6 +116,14 @@ impl Discovery {
         Followed { question, problems, _task: task }
     }
 
+    /// Returns whether a pool's list has changed so recently that other nodes may not have it yet.
+    pub(crate) fn is_spreading(&self, pool: &str) -> bool {
+        let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(followed) = followed.get(pool) else { return false };
+        let problems = followed.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        problems.spreads_until.is_some_and(|until| Instant::now() < until)
+    }
+
     /// Adds to `pool` where its list is, and what is wrong with it.
     pub(crate) fn describe(&self, pool: &mut PoolStatus) {
         let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,13 +167,21 @@ async fn follow(
     found: UnboundedSender<Found>,
 ) {
     let (mut membership, mut retry) = (Membership::default(), MIN_PAUSE);
+    // A caching resolver reports only the rest of a TTL.
+    let mut longest_ttl = Duration::ZERO;
     loop {
         let answer = timeout(PATIENCE, question.ask()).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {} s", PATIENCE.as_secs())));
         note(&pool, &question.source, &problems, answer.as_ref().err());
         let pause = match answer {
             Ok(Answer { servers, valid }) => {
-                if let Some(servers) = membership.update(servers) {
+                longest_ttl = longest_ttl.max(valid.min(MAX_PAUSE));
+                let changed = membership.update(servers);
+                if changed.is_some() || !membership.is_settled() {
+                    let until = Instant::now() + longest_ttl + SPREAD;
+                    problems.lock().unwrap_or_else(PoisonError::into_inner).spreads_until = Some(until);
+                }
+                if let Some(servers) = changed {
                     let found =
                         found.send(Found { pool: pool.clone(), source: question.source.clone(), servers });
                     // Nobody listens any more: the node stops.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use naming::{Name, NameRef, NodeId};
-use naming_directory::ShardId;
+use naming_directory::{DirectoryId, ShardId};
 use naming_directory_transport::wire;
 
 /// A known shard.
@@ -45,6 +45,10 @@ impl Shard {
 /// The known shards.
 #[derive(Debug, Default)]
 pub(crate) struct ShardMap {
+    /// The directory that the shards belong to.
+    directory: Option<DirectoryId>,
+    /// The node that named this directory first. It may be the only known node that knows the shards.
+    introducer: Option<NodeId>,
     shards: BTreeMap<ShardId, Arc<Shard>>,
     /// The same shards by their first names.
     by_name: BTreeMap<Name, ShardId>,
@@ -59,6 +63,15 @@ impl ShardMap {
         Self { seeds: seeds.into_iter().collect(), ..Self::default() }
     }
 
+    pub(crate) fn directory(&self) -> Option<DirectoryId> {
+        self.directory
+    }
+
+    /// Forgets all shards, because the client follows another directory.
+    pub(crate) fn reset(&mut self, directory: Option<DirectoryId>, introducer: Option<NodeId>) {
+        *self = Self { directory, introducer, ..Self::new(std::mem::take(&mut self.seeds)) };
+    }
+
     /// The shard that contains a name. After a split two known shards may contain it. The newer shard is
     /// right.
     pub(crate) fn find(&self, name: NameRef<'_>) -> Option<&Arc<Shard>> {
@@ -71,10 +84,14 @@ impl ShardMap {
         self.shards.get(&id)
     }
 
+    pub(crate) fn ids(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.keys().copied()
+    }
+
     /// All nodes that may know the shards.
     pub(crate) fn contacts(&self) -> BTreeSet<NodeId> {
         let members = self.shards.values().flat_map(|shard| shard.members.iter().copied());
-        self.seeds.iter().copied().chain(members).collect()
+        self.seeds.iter().copied().chain(self.introducer).chain(members).collect()
     }
 
     /// A hint for other clients about a shard: its names, members (as voters) and leader.

@@ -149,7 +149,8 @@ async fn overview(
     // Replicas move, so none of the peers may be a member.
     let shards = directory.client.known_shards();
     let leaders: Vec<_> = shards.iter().filter_map(|shard| naming::NodeId::new(shard.leader)).collect();
-    let make = view::overview(&directory.client, directory.node, directory.peers().into_iter().chain(leaders));
+    let make =
+        view::overview(&directory.client, directory.node, directory.peers().into_iter().chain(leaders));
     let overview = if query.cached { cache.get_or(make).await } else { make.await };
     let overview = view::Overview { waits: directory.waits(), ..overview };
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(overview)).into_response())

@@ -1,27 +1,31 @@
 //! How the directory looks from here: what the admin server tells, the command line shows and the page draws.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use naming::{NameRef, NodeId};
+use naming::{Location, NameRef, NodeId};
 use naming_directory::catalog::{self, Change, Event};
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Client, ShardId};
-use naming_directory_transport::wire::{self, Freshness};
+use naming_directory_transport::wire;
 use serde::{Deserialize, Serialize};
 
-/// How long the list of nodes may take. Without it the rest is shown.
-const NODES_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::registry::{self, Registered};
 
 /// All shards and nodes, as this node hears of them now.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
     /// Who was asked.
     pub node: String,
+    /// The id and the generation of the directory that the node follows.
+    #[serde(default)]
+    pub directory: Option<String>,
     /// The shards, in the order of their names.
     pub shards: Vec<Shard>,
     /// The nodes that are registered and live, in the order of their ids.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<Registered>,
+    /// The nodes whose lease has expired, until they are removed.
+    #[serde(default)]
+    pub down: Vec<Registered>,
     /// Members and peers that do not answer.
     pub silent: Vec<String>,
     /// What the node waits for before it takes part in a directory, if it does.
@@ -98,6 +102,13 @@ pub struct Node {
     pub epoch: u64,
 }
 
+impl Node {
+    pub(super) fn new(Location { node, rack, addresses }: &Location, epoch: u64) -> Self {
+        let addresses = addresses.iter().map(ToString::to_string).collect();
+        Self { id: node.to_string(), rack: rack.to_string(), addresses, epoch }
+    }
+}
+
 /// How something under a name is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
@@ -114,11 +125,28 @@ pub struct Entry {
 #[allow(missing_docs, reason = "as the directory has it")]
 pub enum What {
     Node(Node),
-    NodeDown { id: String, epoch: u64 },
-    Copy { node: String, digest: String, length: u64 },
-    CopyGone { node: String },
-    HolderRetired { node: String },
+    NodeDown {
+        id: String,
+        epoch: u64,
+    },
+    Copy {
+        node: String,
+        digest: String,
+        length: u64,
+    },
+    CopyGone {
+        node: String,
+    },
+    HolderRetired {
+        node: String,
+    },
     Split,
+    /// A record has this version, and a value of this length.
+    Record {
+        key: String,
+        version: u64,
+        length: usize,
+    },
 }
 
 /// What a watch tells, one line each.
@@ -166,14 +194,14 @@ pub struct Copies {
 pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<Item = NodeId>) -> Overview {
     let (answers, silent) = client.describe_with_members(peers.into_iter().chain([node]).collect()).await;
     let told = answers.into_iter().map(|(node, answer)| (node, answer.shards)).collect();
-    let prefix = naming::space::nodes();
-    let nodes = client.list(prefix.as_name(), Freshness::Local);
-    let nodes = tokio::time::timeout(NODES_TIMEOUT, nodes).await;
-    let nodes = nodes.ok().and_then(Result::ok).map(|(events, _)| events).unwrap_or_default();
+    let (down, nodes) =
+        registry::lookup(client).await.into_values().partition(|node| node.down_for_s.is_some());
     Overview {
         node: node.to_string(),
+        directory: client.identity().borrow().map(|directory| directory.to_string()),
         shards: shards(&told),
-        nodes: nodes.iter().filter_map(node_of).collect(),
+        nodes,
+        down,
         silent: silent.iter().map(NodeId::to_string).collect(),
         waits: None,
     }
@@ -187,8 +215,7 @@ impl Overview {
             return Some(match &self.waits {
                 Some(waits) => format!("no shard is known; of node {node}: {waits}"),
                 None => format!(
-                    "no shard is known: node {node} waits to be added (`smartswitch directory add-node {node}` at a member), or \
-                     reaches none of its peers"
+                    "no shard is known: node {node} reaches no voter; `smartswitch status` names the cause"
                 ),
             });
         }
@@ -267,19 +294,17 @@ pub fn told(seen: Seen) -> Told {
 /// An event as it is shown.
 pub fn entry(event: &Event) -> Entry {
     let what = match &event.change {
-        Change::NodeUp { location, epoch } => What::Node(Node {
-            id: location.node.to_string(),
-            rack: location.rack.to_string(),
-            addresses: location.addresses.iter().map(ToString::to_string).collect(),
-            epoch: *epoch,
-        }),
-        Change::NodeDown { node, epoch } => What::NodeDown { id: node.to_string(), epoch: *epoch },
+        Change::NodeUp { location, epoch } => What::Node(Node::new(location, *epoch)),
+        Change::NodeDown { node, epoch, .. } => What::NodeDown { id: node.to_string(), epoch: *epoch },
         Change::Copy { node, digest, length } => {
             What::Copy { node: node.to_string(), digest: digest.to_string(), length: *length }
         }
         Change::CopyGone { node } => What::CopyGone { node: node.to_string() },
         Change::HolderRetired { node } => What::HolderRetired { node: node.to_string() },
         Change::Split => What::Split,
+        Change::Record(record) => {
+            What::Record { key: record.key.clone(), version: record.version, length: record.value.len() }
+        }
     };
     Entry { name: event.name.to_string(), what }
 }
@@ -295,13 +320,6 @@ pub fn resolved(name: NameRef<'_>, copies: Option<catalog::Copies>) -> Resolved 
         }),
         authority: (),
         route: (),
-    }
-}
-
-fn node_of(event: &Event) -> Option<Node> {
-    match entry(event).what {
-        What::Node(node) => Some(node),
-        _ => None,
     }
 }
 

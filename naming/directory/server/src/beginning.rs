@@ -216,12 +216,14 @@ impl Beginning {
     /// Whether the node waits to be added, because it is not a founder or because a directory exists without
     /// it.
     fn joins(&self) -> bool {
+        let exists = || self.answers.values().any(|answer| answer.has_shards);
         let begun = |node: &NodeId| self.answers.get(node).is_some_and(|answer| answer.begun);
         match () {
             () if self.founders.is_empty() => true,
             // A single founder must not found a second directory.
-            () if self.is_alone() => self.answers.values().any(|answer| answer.has_shards),
-            () => self.founders.iter().any(begun),
+            () if self.is_alone() => exists(),
+            // The directory may have been restored on a node that is not a founder.
+            () => self.founders.iter().any(begun) || (self.written.is_empty() && exists()),
         }
     }
 
@@ -291,15 +293,14 @@ impl Beginning {
     }
 
     fn text(&self, joins: bool) -> String {
-        let node = self.node;
         if joins {
-            return format!("it waits to be added: `smartswitch directory add-node {node}` at a member");
+            return "it has no replica".to_owned();
         }
         let silent = self.ask.iter().filter(|other| !self.answers.contains_key(other));
         if self.founders.is_empty() {
             let silent = list(silent.copied());
             return format!(
-                "it waits to be added, and no peer has answered: {silent}; check that they run and that this node can reach them"
+                "no peer has answered: {silent}; check that they run and that this node can reach them"
             );
         }
         if self.is_alone() {

@@ -3,6 +3,7 @@
 //! Nothing is sent until somebody asks for the view. All viewers of a node share one gathering, and the time for which it is reused grows
 //! with the fleet. So a node makes at most 200 calls a second on average, however many viewers it has.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use futures_util::{StreamExt as _, stream};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
 use naming_directory_part::kind::{declare, watch_directory};
+use naming_directory_part::registry::{self, Registered};
 use node_part::kind::Wiring;
 use node_part::report::{self, Report};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -68,17 +70,35 @@ impl Gatherer {
                 return json;
             }
             let mut answers = self.ask_others().await;
-            answers.push((
-                self.node,
-                self.rack.clone(),
-                Answer::Report(reloader.registry.report().bounded()),
-            ));
+            answers.push((self.node, self.rack.clone(), Answer::Report(self.own_report(&reloader))));
             let ttl = MIN_TTL.max(TTL_PER_NODE * answers.len() as u32);
-            let json = Bytes::from(serde_json::to_vec(&Fleet::new(self.node, answers)).unwrap_or_default());
+            let registrations = self.registrations(&answers).await;
+            let fleet = Fleet::new(self.node, answers).with_registrations(registrations);
+            let json = Bytes::from(serde_json::to_vec(&fleet).unwrap_or_default());
             *last = Some((json.clone(), Instant::now() + ttl));
             json
         });
         gathering.await
+    }
+
+    /// Looks the nodes up in the directory, but only if one of them has not answered.
+    async fn registrations(&self, answers: &[(NodeId, Rack, Answer)]) -> BTreeMap<NodeId, Registered> {
+        let is_needed =
+            answers.iter().any(|(_, _, answer)| matches!(answer, Answer::Down | Answer::Silent(_)));
+        let Some(directory) = self.directory.borrow().clone().filter(|_| is_needed) else {
+            return BTreeMap::new();
+        };
+        registry::lookup(directory.client()).await
+    }
+
+    /// Without the directory, a node may know only itself. That must not look like a healthy fleet of one.
+    fn own_report(&self, reloader: &Reloader) -> Report {
+        let mut report = reloader.registry.report().bounded();
+        if self.directory.borrow().as_ref().is_some_and(|directory| !directory.knows_fleet()) {
+            let problem = "this list of nodes may be incomplete or outdated, because this node has no lease in the directory";
+            report.problems.push(problem.to_owned());
+        }
+        report
     }
 
     async fn ask_others(&self) -> Vec<(NodeId, Rack, Answer)> {

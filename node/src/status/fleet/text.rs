@@ -8,6 +8,7 @@ use node_part::terminal::Escaped;
 
 use super::tree::{Branch, Tree};
 use super::{Fleet, Health, Member};
+use crate::sharing::rollout;
 
 /// The most rows of a table or a tree. A larger fleet lists only its unwell nodes.
 const MAX_ROWS: usize = 30;
@@ -36,7 +37,8 @@ pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
         format!("origins were spared {} of {}", size(total.spared_bytes()), size(total.served_bytes)),
     ];
     lines.extend((!total.bypasses.is_empty()).then(|| format!("bypasses: {}", counts(&total.bypasses))));
-    let blocks = [services(fleet), zones(fleet), notable_nodes(fleet)];
+    lines.extend(fleet.notes.iter().map(|note| format!("NOTE: {note}")));
+    let blocks = [services(fleet), zones(fleet), notable_nodes(fleet), rollout::summary(fleet, MAX_ROWS)];
     for block in blocks.into_iter().chain(fleet.transfers.iter().map(|transfer| tree(fleet, transfer))) {
         lines.extend((!block.is_empty()).then(String::new));
         lines.extend(block);

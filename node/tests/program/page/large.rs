@@ -37,6 +37,8 @@ fn answer(number: u64, seconds: u64) -> (NodeId, Rack, Answer) {
         version: "0.3.0+1a2b3c4d".to_owned(),
         uptime_ms: seconds * 1000,
         problems: Vec::new(),
+        settings: Vec::new(),
+        config: None,
         traffic: services.map(|(name, traffic)| (name.to_owned(), traffic)).into(),
         transfers: vec![Transfer { id: 1, label, length, position, bytes_per_s: 900 << 20, sources }],
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use naming::{Name, NameRef, space};
+use naming::{Name, NameRef, NodeId, space};
 use naming_directory_transport::wire::{self, Describe, request, response};
 use tokio::time::Instant;
 
@@ -84,11 +84,28 @@ impl Client {
         });
     }
 
+    /// Asks these nodes for their shards and hints, and notes the answers. Also returns them.
+    pub async fn discover(&self, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, wire::Description)> {
+        let directory = self.followed();
+        let mut answers = self.describe_all(nodes).await;
+        if directory != self.followed() {
+            answers.clear();
+        }
+        answers.iter().for_each(|(_, answer)| self.learn(response::Body::Description(answer.clone())));
+        answers
+    }
+
     fn learn(&self, body: response::Body) {
         let response::Body::Description(description) = body else { return };
         let mut shards = self.shards();
         description.shards.iter().for_each(|shard| shards.learn(shard));
         description.elsewhere.iter().for_each(|shard| shards.learn_hint(shard));
+    }
+
+    /// Returns the shards that the client has learned, with all members as voters. They may be outdated.
+    pub fn known_shards(&self) -> Vec<wire::Shard> {
+        let shards = self.shards();
+        shards.ids().filter_map(|id| shards.hints(id)).collect()
     }
 
     /// Hints for other clients: the requested shard, the shard of the nodes, and the first shard, whose leader

@@ -114,7 +114,7 @@ async fn a_node_that_waits_is_added_once_it_has_asked() {
     cluster.adjust = wait_to_be_added;
     cluster.start(2);
     let waiting = ask(&cluster, &client, 2).await.unwrap();
-    assert!(waiting.joins && waiting.text.contains("waits to be added"), "{}", waiting.text);
+    assert!(waiting.joins && waiting.text.contains("has no replica"), "{}", waiting.text);
     client.members(ShardId::FIRST).replace(None, node(2), PATIENCE).await.unwrap();
     assert_eq!(ask(&cluster, &client, 2).await, None);
     cluster.agree(ShardId::FIRST).await;
