@@ -8,8 +8,10 @@
 //! | `/metrics` | Prometheus text |
 //! | `/api/status` | the state of the node and its parts as JSON |
 //! | `/api/fleet` | the [view of all nodes](crate::status::fleet) as JSON |
+//! | `/api/config`, `POST /api/config/apply`, `POST /api/config/rollback` | the shared configuration: see `sharing/api.rs` |
 //! | `/api/PART/...` | routes of the parts |
 //! | `POST /api/reload`, `POST /api/reload?dry_run=true` | [`Report`](crate::reload::Report) as JSON |
+//! | `POST /api/upgrade` | the outcome of an [upgrade](crate::upgrade) as JSON. It takes no parameter |
 //!
 //! Requests that change something need the header [`CHANGE_HEADER`], which no page of another site can send, and the right to
 //! do so (`admin/rights.rs`). All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
@@ -38,7 +40,8 @@ use tower::ServiceExt as _;
 use crate::reload::{ReloadError, Reloader};
 use crate::status::PartStatus;
 use crate::status::fleet::gather::Gatherer;
-use crate::{config, parts};
+use crate::upgrade::Upgrader;
+use crate::{config, parts, sharing};
 use hosts::Hosts;
 
 const RELOAD: &str = "/api/reload";
@@ -72,6 +75,7 @@ const LIMITS: Limits = Limits {
 #[derive(Clone)]
 struct Admin {
     reloader: Arc<Reloader>,
+    upgrader: Arc<Upgrader>,
     gatherer: Arc<Gatherer>,
     server: Arc<Server>,
     hosts: Arc<Hosts>,
@@ -99,12 +103,19 @@ impl Listener {
     }
 
     /// Serves until `draining` turns true and the open requests are answered.
-    pub(crate) async fn serve(self, reloader: Arc<Reloader>, gatherer: Arc<Gatherer>, draining: Draining) {
+    pub(crate) async fn serve(
+        self,
+        reloader: Arc<Reloader>,
+        upgrader: Arc<Upgrader>,
+        gatherer: Arc<Gatherer>,
+        draining: Draining,
+    ) {
         let Self { tcp, tls, config } = self;
         let server = Server::new("admin", config.allow, LIMITS);
         let hosts = Arc::new(Hosts::new(config.hosts));
         let router = router(Admin {
             reloader,
+            upgrader,
             gatherer,
             server: Arc::clone(&server),
             hosts,
@@ -127,6 +138,8 @@ fn router(admin: Admin) -> Router {
         .route("/api/status", get(status))
         .route("/api/fleet", get(fleet))
         .route(RELOAD, post(reload))
+        .route("/api/upgrade", post(upgrade))
+        .merge(sharing::api::routes(Arc::clone(&admin.reloader)))
         .fallback(ask_parts)
         .with_state(admin.clone())
         .layer(middleware::from_fn_with_state(admin, check_request))
@@ -201,7 +214,7 @@ async fn asset(content_type: &'static str, content: &'static str) -> Response {
 }
 
 async fn health(State(admin): State<Admin>) -> Response {
-    if *admin.draining.borrow() {
+    if *admin.draining.borrow() && !listen::handover::has_begun() {
         return (StatusCode::SERVICE_UNAVAILABLE, "draining\n").into_response();
     }
     "ok\n".into_response()
@@ -236,6 +249,10 @@ async fn reload(State(admin): State<Admin>, Query(query): Query<ReloadQuery>) ->
         }
         Err(error) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
     }
+}
+
+async fn upgrade(State(admin): State<Admin>) -> Response {
+    Json(admin.upgrader.upgrade().await).into_response()
 }
 
 async fn status(State(admin): State<Admin>) -> Response {

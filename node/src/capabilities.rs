@@ -24,7 +24,7 @@ pub(crate) fn drop_unneeded(document: &Document<'_>) {
     }
 }
 
-fn needs_ebpf(document: &Document<'_>) -> bool {
+pub(crate) fn needs_ebpf(document: &Document<'_>) -> bool {
     let switch = fabric_switch::Config::read(document);
     let uses_xdp = |switch: &fabric_switch::Config| {
         switch.kernel_path == KernelPath::Require

@@ -24,9 +24,12 @@ use crate::parts;
 use crate::pki::{PkiOptions, pki};
 use crate::reload::ask::{ReloadOptions, reload};
 use crate::run::run;
+use crate::sharing::cli::ConfigCommand;
 use crate::status::ask::{StatusOptions, status};
 use crate::telemetry::{Filter, Format, Telemetry};
 use crate::top::top;
+use crate::upgrade::Stage;
+use crate::upgrade::ask::{UpgradeOptions, upgrade};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -84,15 +87,20 @@ enum Command {
     Demo(DemoOptions),
     /// Check a configuration and start nothing.
     Check(CheckOptions),
-    /// List every key of a configuration, with its default and meaning.
+    /// List every key of a configuration, with its default and meaning. `config apply` shares sections with all nodes.
     #[command(override_help = CONFIGURATION)]
-    Config,
+    Config {
+        #[command(subcommand)]
+        command: Option<ConfigCommand>,
+    },
     /// Show what each part of a running node serves, and what it waits for.
     Status(StatusOptions),
     /// Show the live rates of a running node.
     Top(TopOptions),
     /// Have a running node read its configuration again.
     Reload(ReloadOptions),
+    /// Have a running node switch to its installed binary, without cutting downloads.
+    Upgrade(UpgradeOptions),
     /// Turn twemproxy's configuration into one of a node.
     Import(ImportOptions),
     /// Write man pages and shell completions, for packages.
@@ -126,6 +134,9 @@ pub struct RunOptions {
     /// sets, or smartswitch in XDG_DATA_HOME, /var/lib (as root) or ~/.local/share.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub data: Option<PathBuf>,
+    /// Set by a node for the process that it starts at an upgrade.
+    #[arg(long, hide = true)]
+    pub take_over: Option<Stage>,
     /// The options of a pull-through cache.
     #[command(flatten)]
     pub mirror: MirrorOptions,
@@ -228,10 +239,12 @@ pub fn execute(version: &'static str) -> Result<ExitCode, Box<dyn Error>> {
         },
         Command::Demo(options) => demo(&options, telemetry, version)?,
         Command::Check(options) => return check(&options),
-        Command::Config => say_lines(CONFIGURATION),
+        Command::Config { command: None } => say_lines(CONFIGURATION),
+        Command::Config { command: Some(command) } => command.execute()?,
         Command::Status(options) => status(&options)?,
         Command::Top(options) => top(&options)?,
         Command::Reload(options) => reload(&options)?,
+        Command::Upgrade(options) => return upgrade(&options),
         Command::Import(options) => import(&options)?,
         Command::Generate(options) => generate(&options)?,
         Command::Pki(options) => pki(&options)?,

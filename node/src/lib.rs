@@ -18,6 +18,8 @@
 //! | [`status`] | state and metrics of all parts, and the view of the fleet |
 //! | [`admin`] | health, metrics, status and a page over HTTP |
 //! | [`reload`] | a changed configuration for a running node |
+//! | `sharing` | `smartswitch config`: origins and pools that are configured once for the fleet |
+//! | [`upgrade`] | `smartswitch upgrade`: a new process takes the node over |
 //! | [`telemetry`] | the log, and traces |
 //! | [`generate`] | `smartswitch generate`: man pages and shell completions |
 //! | [`import`] | `smartswitch import`: converts the configuration of twemproxy |
@@ -44,8 +46,10 @@ pub mod pki;
 pub mod reload;
 pub mod run;
 mod service;
+mod sharing;
 mod starter;
 pub mod status;
 pub mod telemetry;
 pub mod top;
+pub mod upgrade;
 mod upkeep;

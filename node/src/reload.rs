@@ -4,23 +4,28 @@
 //! request; other changes wait for a restart, and the report says so. A file with errors changes nothing.
 
 pub mod ask;
+mod shared;
 pub(crate) mod socket;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use naming_directory_part::Directory;
 use node_part::config::difference::{self, Change, TakesEffect, first_key};
 use node_part::config::{Document, File, Problem, Severity, Unreadable};
 use node_part::{BoxError, tls};
+use node_sharing::{Merged, State};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::admin::rights::Rights;
 use crate::certificates;
 use crate::config::{self, Config};
+use crate::sharing;
 use crate::starter::Starter;
 use crate::status::Registry;
 use crate::telemetry::Log;
+use shared::Sharing;
 
 /// The keys of the node itself that a reload takes on.
 const OWN_KEYS: [&str; 2] = ["admin.token_file", "telemetry.log"];
@@ -34,6 +39,9 @@ pub struct Report {
     pub changes: Vec<Change>,
     /// Errors and warnings of the file.
     pub problems: Vec<Problem>,
+    /// How the file differs from the shared configuration.
+    #[serde(default)]
+    pub notes: Vec<String>,
 }
 
 impl Report {
@@ -65,6 +73,7 @@ pub(crate) struct Reloader {
     pub(crate) rights: Rights,
     /// Changes with each reload.
     pub(crate) reloaded: watch::Sender<()>,
+    directory: watch::Receiver<Option<Arc<Directory>>>,
     log: Log,
     path: Option<PathBuf>,
     /// The configuration that the node was started with.
@@ -78,6 +87,7 @@ pub(crate) struct Reloader {
 struct Current {
     file: File,
     starter: Starter,
+    sharing: Sharing,
 }
 
 impl Reloader {
@@ -86,15 +96,19 @@ impl Reloader {
         path: Option<PathBuf>,
         file: File,
         first_problems: Vec<Problem>,
-        starter: Starter,
+        mut starter: Starter,
         registry: Registry,
         log: Log,
     ) -> Self {
-        let current = Mutex::new(Current { file: file.clone(), starter });
+        let sharing =
+            Sharing::new(if path.is_some() { sharing::state::load(&file) } else { State::default() });
+        let directory = starter.directory();
+        let current = Mutex::new(Current { file: file.clone(), starter, sharing });
         Self {
             registry,
             rights: Rights::default(),
             reloaded: watch::Sender::default(),
+            directory,
             log,
             path,
             started: file,
@@ -115,7 +129,7 @@ impl Reloader {
 
     /// Tries again to open the parts that wait.
     pub(crate) fn retry(&self) {
-        let Current { file, starter } = &mut *self.current();
+        let Current { file, starter, .. } = &mut *self.current();
         starter.retry(file, &self.registry);
     }
 
@@ -144,11 +158,11 @@ impl Reloader {
 
     fn reload_now(&self, dry_run: bool) -> Result<Report, ReloadError> {
         let mut current = self.current();
-        let mut file = File::open(self.path.as_ref().ok_or(ReloadError::NoFile)?)?;
-        file.options.clone_from(&self.started.options);
+        let Merged { file, overrides, unapplied } = current.sharing.state.merge(&self.read_local()?, None);
+        let notes = sharing::notes(&overrides, &unapplied);
         let problems = self.check(&file);
         if config::has_errors(&problems) {
-            return Ok(Report { applied: false, changes: Vec::new(), problems });
+            return Ok(Report { applied: false, changes: Vec::new(), problems, notes });
         }
         let document = file.document();
         let changes = self.changes(&current, &document);
@@ -163,34 +177,49 @@ impl Reloader {
                 self.log.set(&Config::read(&document).telemetry.log);
             }
             current.file = file.clone();
+            current.sharing.marked = None;
             current.starter.retry(&file, &self.registry);
             self.reloaded.send_replace(());
             changes.iter().for_each(|change| tracing::info!("{change}"));
             tracing::info!(changes = changes.len(), "the configuration is reloaded");
         }
-        Ok(Report { applied: !dry_run, changes, problems })
+        Ok(Report { applied: !dry_run, changes, problems, notes })
+    }
+
+    /// Returns the configuration in force.
+    pub(crate) fn file_in_force(&self) -> File {
+        self.current().file.clone()
+    }
+
+    /// Returns the messages of the problems that parts have already.
+    pub(crate) fn known_problems(&self) -> Vec<String> {
+        let mut troubles: Vec<String> = self
+            .registry
+            .describe()
+            .into_iter()
+            .filter(|part| part.name != sharing::PART)
+            .flat_map(|part| part.troubles.into_iter().chain(part.faults))
+            .collect();
+        if !troubles.is_empty() {
+            // A part may name a problem of the start in other words than the check does.
+            troubles.extend(self.first_problems.iter().map(|first| first.message.clone()));
+        }
+        troubles
     }
 
     /// Returns the problems of a file. An error that a part already waits with is only a warning: it must not hold up other changes.
     fn check(&self, file: &File) -> Vec<Problem> {
-        let troubles: Vec<String> = self
-            .registry
-            .describe()
-            .into_iter()
-            .flat_map(|part| part.troubles.into_iter().chain(part.faults))
-            .collect();
+        let known = self.known_problems();
         let mut problems = config::check(file);
         for problem in &mut problems {
-            // A part may name a problem of the start in other words than the check does.
-            let is_old = self.first_problems.iter().any(|first| first.message == problem.message);
-            if troubles.iter().any(|trouble| is_old || trouble.contains(&problem.message)) {
+            if known.iter().any(|known| known.contains(&problem.message)) {
                 problem.severity = Severity::Warning;
             }
         }
         problems
     }
 
-    fn changes(&self, Current { file, starter }: &Current, new: &Document<'_>) -> Vec<Change> {
+    fn changes(&self, Current { file, starter, .. }: &Current, new: &Document<'_>) -> Vec<Change> {
         let parts = self.registry.parts();
         let effect = |path: &str| {
             let is_taken = OWN_KEYS.contains(&path)

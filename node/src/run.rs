@@ -1,20 +1,25 @@
-//! Makes the parts that the configuration asks for, runs them, and drains them when the node is told to stop.
+//! Makes the parts that the configuration asks for, runs them, and drains them when the node is told to stop or is upgraded.
+
+mod running;
 
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use memcached_part::config::default_threads;
+use nix::sys::signal::{SIGTERM, kill};
+use nix::unistd::Pid;
 use node_budget::Budget;
 use node_part::config::{File, Problem};
 use node_part::kind::{Shared, Wiring};
+use node_part::node::Node;
 use node_part::terminal::Escaped;
-use node_part::{BoxError, GRACE, Part, listen, systemd, tls, watchdog};
+use node_part::{BoxError, GRACE, listen, systemd, tls, watchdog};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::sync::watch;
-use tokio::task::{JoinError, JoinSet, spawn_blocking};
+use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::cli::RunOptions;
 use crate::config::{self, Config};
@@ -24,19 +29,39 @@ use crate::starter::{Opened, Starter};
 use crate::status::Registry;
 use crate::status::fleet::gather::Gatherer;
 use crate::telemetry::Telemetry;
-use crate::{admin, capabilities, memory, upkeep};
+use crate::upgrade::predecessor::{self, Predecessor};
+use crate::upgrade::{Prepared, Stage, Upgrader};
+use crate::{admin, capabilities, memory, sharing, upkeep};
+pub(crate) use running::Running;
 
 /// Runs a node until it is told to stop.
 ///
 /// # Errors
 /// If the node cannot start, or a part ends by itself. The message says what to do.
-pub fn run(options: &RunOptions, mut telemetry: Telemetry, version: &'static str) -> Result<(), BoxError> {
+pub fn run(options: &RunOptions, telemetry: Telemetry, version: &'static str) -> Result<(), BoxError> {
+    match options.take_over {
+        None => run_after(None, options, telemetry, version),
+        Some(Stage::Detach) => Ok(predecessor::detach()?),
+        Some(Stage::Serve) => {
+            let old = Predecessor::meet()?;
+            run_after(Some(&old), options, telemetry, version).inspect_err(|error| old.report_failure(error))
+        }
+    }
+}
+
+fn run_after(
+    predecessor: Option<&Predecessor>,
+    options: &RunOptions,
+    mut telemetry: Telemetry,
+    version: &'static str,
+) -> Result<(), BoxError> {
     let started = Instant::now();
     systemd::inherit();
     listen::raise_open_files();
     tls::install_provider();
     let mirrors = Mirrors::new(options)?;
-    let (file, problems) = configure(options, mirrors.as_ref())?;
+    let (file, problems) = configure(options, mirrors.as_ref(), predecessor.and_then(Predecessor::rollback))?;
+    predecessor.iter().try_for_each(|old| old.take_over(&file, &problems, version))?;
     capabilities::drop_unneeded(&file.document());
     let config = Config::read(&file.document());
     let tracer = telemetry.configure(&config.telemetry, &config.node.name, version)?;
@@ -45,12 +70,12 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry, version: &'static str
     let registry = Registry::new(config.node.name.clone(), version, started, budget.clone());
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
     let mut wiring = Wiring {
-        node: config.node,
+        node: config.node.clone(),
         budget,
         sampling: config.telemetry.sampling(),
         tracer,
         traced_keys: config.telemetry.keys,
-        draining: running.first.drain.subscribe(),
+        draining: running.draining(),
         is_default: options.config.is_none(),
         shared: Shared::default(),
     };
@@ -65,16 +90,20 @@ pub fn run(options: &RunOptions, mut telemetry: Telemetry, version: &'static str
     runtime.spawn(calls.serve(Arc::clone(&reloader)));
     let explain =
         |serves: &[String]| mirrors.iter().for_each(|mirrors| mirrors.explain(serves, telemetry.format));
-    let served = runtime.block_on(serve(&reloader, config.admin, gatherer, running, opened, explain));
+    let served = runtime.block_on(serve(&reloader, config, predecessor, gatherer, running, opened, explain));
     runtime.shutdown_timeout(Duration::from_millis(100));
     served
 }
 
 /// Reads the configuration, with the options of the command line in place of its keys. Only mistakes in its text are errors here. A part
-/// waits for what it misses on the machine.
-fn configure(options: &RunOptions, mirrors: Option<&Mirrors>) -> Result<(File, Vec<Problem>), BoxError> {
+/// waits for what it misses on the machine. `given` replaces the files.
+fn configure(
+    options: &RunOptions,
+    mirrors: Option<&Mirrors>,
+    given: Option<File>,
+) -> Result<(File, Vec<Problem>), BoxError> {
     let mut file = match (&options.config, mirrors) {
-        (Some(path), _) => File::open(path)?,
+        (Some(path), _) => given.map_or_else(|| File::open(path), Ok)?,
         (None, Some(mirrors)) => mirrors.file()?,
         (None, None) => config::default_file(options.serve.as_deref())?,
     };
@@ -90,6 +119,9 @@ fn configure(options: &RunOptions, mirrors: Option<&Mirrors>) -> Result<(File, V
             file.options.extend(value.map(|value| (section, key, value)));
         }
     }
+    if options.config.is_some() {
+        file = sharing::state::load(&file).merge(&file, None).file;
+    }
     let problems = config::check(&file);
     if config::has_errors(&config::check_text(&file)) {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -99,116 +131,144 @@ fn configure(options: &RunOptions, mirrors: Option<&Mirrors>) -> Result<(File, V
     Ok((file, problems))
 }
 
-/// Runs the parts and the admin server until a signal comes or a part ends. `explain` gets the words of the `ready:` line first.
+/// The reason why a process stops serving.
+enum End {
+    Signal,
+    Failure(BoxError),
+    Upgrade(Box<Prepared>),
+}
+
+/// SIGTERM and SIGINT.
+struct StopSignals([Signal; 2]);
+
+impl StopSignals {
+    async fn recv(&mut self) {
+        let [terminate, interrupt] = &mut self.0;
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    }
+}
+
+/// Runs the parts and the admin server until their [`End`]. `explain` gets the words of the `ready:` line first.
 async fn serve(
     reloader: &Arc<Reloader>,
-    admin: config::Admin,
+    config: Config,
+    predecessor: Option<&Predecessor>,
     gatherer: Arc<Gatherer>,
     mut running: Running,
     mut opened: UnboundedReceiver<Opened>,
     explain: impl FnOnce(&[String]),
 ) -> Result<(), BoxError> {
-    let admin = admin::Listener::open(admin)?;
-    let starting = Arc::clone(reloader);
-    if let Err(error) = spawn_blocking(move || starting.start()).await? {
-        // These parts have threads that must be stopped in order.
-        reloader
-            .registry
-            .parts()
-            .into_iter()
-            .filter(|part| part.outlives_others())
-            .for_each(|part| running.spawn(part));
-        running.stop().await;
-        return Err(error);
-    }
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let (upgrader, mut upgrades) = Upgrader::new(Arc::clone(reloader), predecessor);
+    let admin = admin::Listener::open(config.admin)?;
+    open_parts(reloader, predecessor, &mut running).await?;
+    let mut stop = StopSignals([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]);
     let mut hangup = signal(SignalKind::hangup())?;
     let mut upkeep = upkeep::Upkeep::begin(Arc::clone(reloader));
     while let Ok((name, part)) = opened.try_recv() {
         upkeep.watch(name, &part);
         running.spawn(part);
     }
-    if let Err(error) = reload::socket::serve(Arc::clone(reloader)) {
-        tracing::warn!(%error, "there is no socket for `systemctl reload`");
+    let socket = reload::socket::Socket::open()
+        .inspect_err(|error| tracing::warn!(%error, "there is no socket for `systemctl reload`"));
+    let announced = announce(&reloader.registry, &admin.url()?, explain);
+    match predecessor {
+        // The reader of the first process's line may have closed the pipe.
+        Some(old) => old.report_serving(&upgrader).await,
+        None => {
+            announced?;
+            listen::handover::close_unused();
+            systemd::ready();
+        }
     }
-    announce(&reloader.registry, &admin.url()?, explain)?;
-    systemd::ready();
-    let admin = tokio::spawn(admin.serve(Arc::clone(reloader), gatherer, running.first.drain.subscribe()));
+    let mut servers = JoinSet::new();
+    if let Ok(Some(socket)) = socket {
+        servers.spawn(socket.serve(Arc::clone(reloader), Arc::clone(&upgrader), running.draining()));
+    }
+    servers.spawn(admin.serve(Arc::clone(reloader), upgrader, gatherer, running.draining()));
 
     let mut housekeeping = tokio::time::interval(Duration::from_secs(1));
-    let failed = loop {
+    let end = loop {
         tokio::select! {
             _ = housekeeping.tick() => { systemd::release_closed(); }
-            _ = terminate.recv() => break None,
-            _ = interrupt.recv() => break None,
+            () = stop.recv() => break End::Signal,
             _ = hangup.recv() => Arc::clone(reloader).log_reload().await,
             Some((name, part)) = opened.recv() => {
                 upkeep.watch(name, &part);
                 running.spawn(part);
             }
-            Some(ended) = running.first.tasks.join_next() => if let Some(error) = failure(ended) { break Some(error) },
-            Some(ended) = running.last.tasks.join_next() => if let Some(error) = failure(ended) { break Some(error) },
-        }
-    };
-    drop(upkeep);
-    match &failed {
-        None => tracing::info!("told to stop: requests in flight are finished"),
-        Some(error) => {
-            tracing::error!(%error, "a part of the node has ended: requests in flight are finished");
-            systemd::release_all();
-        }
-    }
-    systemd::notify("STOPPING=1");
-    running.stop().await;
-    // A scraper may keep its connection open. The node does not wait for it.
-    _ = tokio::time::timeout(Duration::from_millis(500), admin).await;
-    tracing::info!("stopped");
-    failed.map_or(Ok(()), Err)
-}
-
-/// The parts that run.
-#[derive(Default)]
-struct Running {
-    first: Group,
-    /// The parts that others need until they have stopped.
-    last: Group,
-    grace: Duration,
-}
-
-/// Parts that are told to stop together.
-#[derive(Default)]
-struct Group {
-    drain: watch::Sender<bool>,
-    tasks: JoinSet<Result<(), BoxError>>,
-}
-
-impl Running {
-    fn spawn(&mut self, part: Arc<dyn Part>) {
-        self.grace = self.grace.max(part.grace());
-        let group = if part.outlives_others() { &mut self.last } else { &mut self.first };
-        group.tasks.spawn(part.run(group.drain.subscribe()));
-    }
-
-    async fn stop(self) {
-        for Group { drain, tasks } in [self.first, self.last] {
-            drain.send_replace(true);
-            if tokio::time::timeout(self.grace.max(GRACE) + Duration::from_secs(1), tasks.join_all())
-                .await
-                .is_err()
-            {
-                tracing::warn!("clients did not drain in time");
+            Some(prepared) = upgrades.recv() => break End::Upgrade(prepared.into()),
+            Some(error) = running.failure() => {
+                predecessor.inspect(|old| old.report_failure(&error));
+                break End::Failure(error);
             }
         }
-    }
+    };
+    drop((upkeep, upgrades));
+    let drained = drain(end, running, &config.node, stop).await;
+    // A scraper may keep its connection open. The node does not wait for it.
+    _ = tokio::time::timeout(Duration::from_millis(500), servers.join_all()).await;
+    tracing::info!("stopped");
+    drained
 }
 
-/// Returns why a part has ended, if it failed.
-fn failure(ended: Result<Result<(), BoxError>, JoinError>) -> Option<BoxError> {
-    match ended {
-        Ok(ended) => ended.err(),
-        Err(panic) => Some(panic.into()),
+async fn open_parts(
+    reloader: &Arc<Reloader>,
+    predecessor: Option<&Predecessor>,
+    running: &mut Running,
+) -> Result<(), BoxError> {
+    let (starting, registry) = (Arc::clone(reloader), &reloader.registry);
+    let started = spawn_blocking(move || starting.start()).await?;
+    let started = started.and_then(|()| predecessor.map_or(Ok(()), |old| old.check_parts(registry)));
+    if started.is_err() {
+        // These parts have threads that must be stopped in order.
+        registry
+            .parts()
+            .into_iter()
+            .filter(|part| part.outlives_others())
+            .for_each(|part| running.spawn(part));
+        running.stop(Duration::ZERO).await;
     }
+    started
+}
+
+/// Finishes the requests in flight. At an upgrade, the new process gets the node first.
+async fn drain(end: End, running: Running, node: &Node, mut stop: StopSignals) -> Result<(), BoxError> {
+    let outcome = match end {
+        End::Signal => {
+            tracing::info!("told to stop: requests in flight are finished");
+            Ok(())
+        }
+        End::Failure(error) => {
+            tracing::error!(%error, "a part of the node has ended: requests in flight are finished");
+            Err(error)
+        }
+        End::Upgrade(prepared) => match prepared.complete(&running).await {
+            // A signal during the handover was meant for the node, and not only for this process.
+            Ok(new) if stop.recv().now_or_never().is_some() => {
+                kill(Pid::from_raw(new.pid.cast_signed()), SIGTERM).map_err(Into::into)
+            }
+            Ok(new) => {
+                tracing::info!(pid = new.pid, "the new process serves: requests in flight are finished");
+                tokio::select! {
+                    () = running.stop(node.upgrade_drain) => return Ok(()),
+                    () = stop.recv() => Ok(()),
+                }
+            }
+            Err(error) => Err(error),
+        },
+    };
+    let mut time = node.drain;
+    if outcome.is_err() {
+        systemd::release_all();
+        // The rack has no node until this process has ended.
+        time = time.min(GRACE);
+    }
+    systemd::notify("STOPPING=1");
+    running.stop(time).await;
+    outcome
 }
 
 /// Prints the one line on standard output, for scripts that wait until the node serves.

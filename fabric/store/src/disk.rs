@@ -117,6 +117,8 @@ pub(crate) struct Disk {
     is_new: AtomicBool,
     /// The filesystem has no space for the file, so the disk has no chunks.
     has_no_space: AtomicBool,
+    /// See [`Store::hand_over`](crate::Store::hand_over).
+    is_read_only: AtomicBool,
 }
 
 impl Disk {
@@ -148,6 +150,7 @@ impl Disk {
             counting,
             tuning,
             is_new: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
             has_no_space: AtomicBool::new(false),
         })
     }
@@ -155,6 +158,10 @@ impl Disk {
     /// Whether it certainly had no chunks when it was opened.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.is_read_only.load(Ordering::SeqCst)
     }
 
     pub(crate) fn has_no_space(&self) -> bool {
@@ -208,6 +215,18 @@ impl Disk {
         self.index.mark_published(names)
     }
 
+    pub(crate) fn has_publication(&self, marker: &Name) -> io::Result<bool> {
+        self.index.has_publication(marker)
+    }
+
+    pub(crate) fn set_publication(&self, marker: &Name) -> io::Result<()> {
+        self.index.set_publication(marker)
+    }
+
+    pub(crate) fn mark_unpublished(&self, from: (u64, u32)) -> io::Result<Option<(u64, u32)>> {
+        self.index.mark_unpublished(from).inspect(|_| self.news.notify_waiters())
+    }
+
     pub(crate) fn is_published(&self, name: NameRef<'_>) -> io::Result<bool> {
         self.index.is_published(name)
     }
@@ -234,12 +253,21 @@ impl Disk {
         })
     }
 
+    /// Returns when all removals so far would survive a power failure.
+    pub(crate) fn sync_index(&self) -> std::io::Result<()> {
+        self.index.sync()
+    }
+
     fn index_condition(&self) -> MutexGuard<'_, index::Condition> {
         self.index_condition.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Bypasses the disk after an error.
     fn fail(&self, problem: &io::Error) {
+        if self.is_read_only() {
+            // The index has refused a write, and still serves reads.
+            return;
+        }
         self.counting.disk_errors.add(1);
         let mut condition = self.index_condition();
         *condition = index::Condition::after(problem).max(*condition);

@@ -28,6 +28,10 @@ impl Drives {
         self.0.is_empty()
     }
 
+    pub(crate) fn are_read_only(&self) -> bool {
+        self.disks().any(Disk::is_read_only)
+    }
+
     pub(crate) fn disks(&self) -> impl Iterator<Item = &Disk> {
         self.0.iter().map(|drive| &*drive.disk)
     }
@@ -190,6 +194,24 @@ impl Drives {
 }
 
 impl Running {
+    /// Marks all chunks as not published, unless they were published under `marker`. `None` if the drive does not answer.
+    pub(crate) async fn republish_under(&self, marker: &Name) -> Option<()> {
+        let wanted = marker.clone();
+        if self.call(Job::Bulk, move |disk| disk.has_publication(&wanted)).await? {
+            return Some(());
+        }
+        let mut next = Some((0, 0));
+        while let Some(from) = next {
+            next = self.call(Job::Bulk, move |disk| disk.mark_unpublished(from)).await?;
+        }
+        // The marker is written last, so that an interrupted pass is repeated.
+        self.set_publication(marker.clone()).await
+    }
+
+    pub(crate) async fn set_publication(&self, marker: Name) -> Option<()> {
+        self.call(Job::Bulk, move |disk| disk.set_publication(&marker)).await
+    }
+
     /// Returns the first chunks below `prefix`. `None` if the drive does not answer.
     pub(crate) async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
         let mut all: Vec<Stored> = Vec::new();

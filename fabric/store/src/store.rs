@@ -273,7 +273,7 @@ impl Store {
 
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted. Readers fetch no further ahead.
     pub fn room_ahead(&self) -> u64 {
-        let disk: u64 = self.0.drives.disks().map(Disk::capacity).sum();
+        let disk: u64 = self.0.drives.disks().filter(|disk| !disk.is_read_only()).map(Disk::capacity).sum();
         self.room_in_memory().max(disk / 100 * PASSING_PERCENT)
     }
 
@@ -343,7 +343,15 @@ impl Store {
                 stored.extend(running.list(prefix.as_name(), usize::MAX).await?);
             }
             if stored.is_empty() {
-                return Some(());
+                // The node notes the purge as done, so a power loss must not bring the chunks back.
+                return if names.is_empty() {
+                    Some(())
+                } else {
+                    running.call(Job::Bulk, |disk| disk.sync_index()).await
+                };
+            }
+            if running.disk.is_read_only() {
+                return None;
             }
             for Stored { name, .. } in stored {
                 // A full queue takes the removal in a later round.
@@ -373,6 +381,21 @@ impl Store {
     /// there is one. Never returns without a disk.
     pub async fn unpublished(&self, limit: usize) -> Vec<Stored> {
         self.0.drives.unpublished(limit.max(1)).await
+    }
+
+    /// Notes that the published chunks were published under `marker`, a name that stands for the directory's knowledge of them.
+    pub async fn set_publication(&self, marker: &Name) {
+        for drive in self.0.drives.allocated() {
+            drive.set_publication(marker.clone()).await;
+        }
+    }
+
+    /// Makes all chunks [unpublished](Self::unpublished) on each drive that has another [marker](Self::set_publication), and gives it
+    /// this one. A bypassed drive keeps its marker until a later call.
+    pub async fn republish_under(&self, marker: &Name) {
+        for drive in self.0.drives.allocated() {
+            drive.republish_under(marker).await;
+        }
     }
 
     /// Notes that chunks are published. If the disk is bypassed, they are told again later.
@@ -422,6 +445,14 @@ impl Store {
         self.0.drives.disks().map(Disk::index_memory).reduce(|sum, more| (sum.0 + more.0, sum.1 + more.1))
     }
 
+    /// Finishes writes, and unlocks the folders for the node's new process. New chunks stay in memory from now on.
+    ///
+    /// The chunks on disk remain readable, and each is checked against its digest. A drive is bypassed from the first chunk that the
+    /// new process has overwritten.
+    pub async fn hand_over(&self) {
+        join_all(self.0.drives.0.iter().map(Running::hand_over)).await;
+    }
+
     /// Finishes writes, and gives the folder free. Does not wait for a disk that hangs. Dropping the last clone does the
     /// same, but blocks the thread.
     pub async fn close(&self) {
@@ -441,7 +472,9 @@ impl Inner {
 
     /// Lets the disk write a chunk. Returns `false` if it cannot do so now.
     fn write(&self, name: &Name, chunk: Chunk) -> bool {
-        self.drives.is_empty() || chunk.bytes.len() <= MAX_CHUNK && self.drives.write(name, chunk)
+        self.drives.is_empty()
+            || self.drives.are_read_only()
+            || chunk.bytes.len() <= MAX_CHUNK && self.drives.write(name, chunk)
     }
 
     /// Lets the disk write chunks that came while it was behind, as many as it takes now.

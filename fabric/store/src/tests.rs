@@ -343,6 +343,14 @@ async fn content_and_what_is_published_survive_a_restart() {
     assert!(news.is_err(), "nothing is told twice: {news:?}");
     fill(&store, [6]).await;
     assert_eq!(store.unpublished(10).await[0].name, name(6));
+
+    let (first, second) = (name(100), name(101));
+    store.set_publication(&first).await;
+    for (marker, expected) in [(&first, 1), (&second, 7), (&second, 1)] {
+        store.republish_under(marker).await;
+        assert_eq!(store.unpublished(10).await.len(), expected);
+        store.mark_published(&Vec::from_iter((0..6).map(name))).await;
+    }
 }
 
 #[tokio::test]
@@ -358,6 +366,31 @@ async fn closing_finishes_writes() {
     for number in 40..60 {
         assert_eq!(get(&store, number).await, Some(chunk(number)));
     }
+}
+
+#[tokio::test]
+async fn a_store_that_has_handed_over_reads_its_chunks_until_they_are_overwritten() {
+    let (folder, tuning) =
+        (TempDir::new().unwrap(), Tuning { leaving_limit: Duration::from_millis(1), ..tuning() });
+    let (old, _) = open(folder.path(), tuning.clone()).await;
+    (0..4).for_each(|number| old.put(name(number), chunk(number), Keep::Disk));
+    old.hand_over().await;
+    let (new, _) = open(folder.path(), tuning).await;
+    old.put(name(4), chunk(4), Keep::Disk);
+    old.caught_up().await;
+    old.mark_published(&[name(0)]).await;
+    assert_eq!(old.remove_below(name(3).as_name()).await, None);
+    for store in [&old, &new] {
+        assert_eq!([get(store, 3).await, get(store, 4).await], [Some(chunk(3)), None]);
+    }
+    fill(&new, 5..120).await;
+    assert_eq!(get(&old, 0).await, None);
+    assert!(!old.has(name(0).as_name()).await);
+    old.close().await;
+    assert!(
+        Store::open_with(settings(folder.path()), self::tuning(), plain()).await.is_err(),
+        "the lock stays"
+    );
 }
 
 #[tokio::test]

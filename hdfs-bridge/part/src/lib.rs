@@ -56,6 +56,7 @@ mod wire;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use axum::Router;
 use fabric_content::Content;
@@ -71,7 +72,7 @@ use node_part::listen::{self, ListenError, Listener};
 use node_part::metrics::Metrics;
 use node_part::report::Report;
 use node_part::status::Status;
-use node_part::{BoxError, Draining, GRACE, Part};
+use node_part::{BoxError, Draining, Part};
 use quick_cache::sync::Cache;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -201,7 +202,8 @@ impl HdfsPart {
         }
         // The sender lives as long as the node.
         _ = draining.wait_for(|draining| *draining).await;
-        _ = tokio::time::timeout(GRACE, async { while listeners.join_next().await.is_some() {} }).await;
+        // The node has the deadline.
+        while listeners.join_next().await.is_some() {}
         Ok(())
     }
 }
@@ -231,6 +233,16 @@ impl Part for HdfsPart {
 
     fn routes(self: Arc<Self>) -> Router {
         prefetch::routes(self)
+    }
+
+    /// The part owns no files, so its requests finish beside the new process.
+    fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        Some(async {}.boxed())
+    }
+
+    /// Downloads have only the drain time of the node.
+    fn grace(&self) -> Duration {
+        Duration::ZERO
     }
 
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {

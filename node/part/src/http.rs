@@ -10,6 +10,7 @@ use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +21,12 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::GracefulShutdown;
+use hyper_util::server::graceful::{GracefulConnection, GracefulShutdown};
 use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 use streams::Streams;
 pub use unsent::OnDemand;
@@ -43,6 +45,8 @@ const H2: &[u8] = b"h2";
 /// A connection's buffer for each direction. It limits the headers of a request, too. A response's next frame is only polled once
 /// fewer bytes are unsent.
 const BUFFER_BYTES: usize = 64 << 10;
+/// How long a draining server waits for the first request of a connection. Clients do not retry on a connection that they have just opened.
+const FIRST_REQUEST: Duration = Duration::from_secs(1);
 /// The memory of a connection without TLS: its two buffers, a small frame, its task, and a small buffer toward an origin.
 pub const CONNECTION_BYTES: u64 = 256 << 10;
 
@@ -149,28 +153,30 @@ impl Server {
                 let (stream, http2_start) = tokio::select! {
                     biased;
                     greeted = timeout(streams.limits.headers, greet(tcp, tls, versions)) => greeted??,
-                    _ = draining.wait_for(|draining| *draining) => return Ok(()),
+                    () = after_draining(&mut draining, || sleep(FIRST_REQUEST)) => return Ok(()),
                 };
                 let is_encrypted = matches!(stream, Stream::Tls(_));
                 let service = service(Peer { address: client.ip().to_canonical(), is_encrypted, ends });
                 if let Some(start) = http2_start {
-                    // The server waits for `watcher` to be dropped.
                     return Ok(Box::pin(streams.serve(start, stream, service, draining)).await?);
                 }
-                let remaining = Remaining::default();
-                let shared = remaining.clone();
+                let (remaining, has_request) = (Remaining::default(), Arc::new(Notify::new()));
+                let (shared, requests) = (remaining.clone(), Arc::clone(&has_request));
+                let closing =
+                    after_draining(&mut draining, || timeout(FIRST_REQUEST, has_request.notified()));
                 let service = service_fn(move |request| {
+                    requests.notify_one();
                     let remaining = shared.clone();
                     service.call(request).inspect_ok(move |response| remaining.begin(response))
                 });
                 match stream {
                     Stream::Plain(tcp) => {
                         let io = Limited::new(plain(tcp), Io::borrow, remaining);
-                        watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
+                        serve_until(closing, http.serve_connection(TokioIo::new(io), service)).await?
                     }
                     Stream::Tls(tls) => {
                         let io = Limited::new(tls, |tls| tls.get_ref().0, remaining);
-                        watcher.watch(http.serve_connection(TokioIo::new(io), service)).await?
+                        serve_until(closing, http.serve_connection(TokioIo::new(io), service)).await?
                     }
                 }
                 Ok::<_, BoxError>(())
@@ -180,7 +186,8 @@ impl Server {
                 if let Err(error) = connection.await {
                     tracing::debug!(server, %client, %error, "an HTTP connection is lost");
                 }
-                drop((place, in_use));
+                // The server waits for `watcher` to be dropped.
+                drop((place, in_use, watcher));
             });
         }
         drop(listener);
@@ -196,6 +203,26 @@ impl Server {
     pub fn metrics(&self, metrics: &mut Metrics) {
         self.admission.metrics(metrics, "smartswitch_http", &[("server", self.name)]);
     }
+}
+
+/// Waits until the server drains, and then for the future that `then` returns.
+async fn after_draining<F: Future>(draining: &mut Draining, then: impl FnOnce() -> F) {
+    _ = draining.wait_for(|draining| *draining).await;
+    then().await;
+}
+
+/// Serves a connection of HTTP/1. After `closing`, it only finishes the request that is under way.
+async fn serve_until<C: GracefulConnection>(
+    closing: impl Future<Output = ()>,
+    connection: C,
+) -> Result<(), C::Error> {
+    let mut connection = pin!(connection);
+    tokio::select! {
+        biased;
+        ended = &mut connection => return ended,
+        () = closing => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await
 }
 
 /// Settles TLS and the version of HTTP. For HTTP/2, also returns the bytes that precede the rest of the stream.

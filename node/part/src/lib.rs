@@ -55,7 +55,7 @@ use metrics::Metrics;
 use report::Report;
 use status::Status;
 
-/// How long requests in flight may take once the node is told to stop.
+/// How long requests in flight may take once the node is told to stop. Downloads have [`Node::drain`](node::Node::drain) instead.
 pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Turns true when the node is told to stop.
@@ -128,9 +128,20 @@ pub trait Part: Send + Sync {
         false
     }
 
-    /// Returns how long the part may take to stop.
+    /// Returns how long the part may take to stop, even if the node's drain time is shorter.
     fn grace(&self) -> Duration {
         GRACE
+    }
+
+    /// Returns whether an upgrade would cut a transfer right now. The node waits a while for a moment without one.
+    fn delays_upgrade(&self) -> bool {
+        false
+    }
+
+    /// Announces an upgrade, just before `draining` turns true. The new process starts when the returned future has freed the part's
+    /// files and ports, and [`run`](Self::run) may go on beside it. With `None`, the new process starts only after `run` has ended.
+    fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        None
     }
 
     /// Serves until `draining` turns true, and then finishes requests in flight within [`GRACE`], and all else within its

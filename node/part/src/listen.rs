@@ -3,6 +3,7 @@
 
 mod address;
 mod backlog;
+pub mod handover;
 mod ports;
 mod unix;
 
@@ -161,13 +162,16 @@ pub fn open_shared(address: SocketAddr, shares: bool) -> io::Result<std::net::Tc
     Ok(socket.into())
 }
 
-/// Returns the listener at `address` that a restart left, or a new one.
+/// Returns the listener at `address` that the previous process left, or a new one.
 fn bind(address: SocketAddr, shares: bool) -> io::Result<Socket> {
-    let socket = match systemd::take(address) {
-        Some(socket) => socket.set_nonblocking(true).map(|()| socket)?,
+    let socket = match handover::take_tcp(address) {
+        // A process that failed at its start may have shut the listener down.
+        Some(socket) => {
+            socket.listen(BACKLOG).and_then(|()| socket.set_nonblocking(true)).map(|()| socket)?
+        }
         None => match listen(address, shares) {
             // This node may have listened at that port before a restart or a reload.
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && systemd::make_room(address.port()) => {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && free_port(address.port()) => {
                 thread::sleep(RELEASE);
                 listen(address, shares)?
             }
@@ -175,7 +179,15 @@ fn bind(address: SocketAddr, shares: bool) -> io::Result<Socket> {
         },
     };
     systemd::keep(&socket);
+    handover::register(&socket, address.port() == 0);
     Ok(socket)
+}
+
+/// Closes listeners at `port` that this node had before a restart or a reload. Returns whether there were any. systemd closes its
+/// copies a moment later.
+fn free_port(port: u16) -> bool {
+    let had_inherited = handover::close_port(port);
+    systemd::release_closed() || had_inherited
 }
 
 fn listen(address: SocketAddr, shares: bool) -> io::Result<Socket> {

@@ -1,6 +1,7 @@
 //! The node's identity and its place for data: `[node]`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use naming::{NodeId, Rack};
 
@@ -9,6 +10,8 @@ use crate::config::{machine, values};
 
 /// The least memory for buffers. It is enough to cache a few downloads at a time.
 const MIN_BUFFERS: u64 = 32 << 20;
+/// Maximum time for which a process drains: a day.
+const MAX_DRAIN_S: u64 = 24 * 3600;
 
 /// `[node]`, without the keys `address`, `mac` and `gateway`, which the packet path reads.
 #[derive(Clone, Debug)]
@@ -23,6 +26,10 @@ pub struct Node {
     pub data: Option<PathBuf>,
     /// Bytes for the buffers of all parts, if the configuration has a limit.
     pub buffers: Option<u64>,
+    /// How long downloads and uploads may go on once the node is told to stop.
+    pub drain: Duration,
+    /// How long they may go on in the old process after an upgrade.
+    pub upgrade_drain: Duration,
 }
 
 impl Default for Node {
@@ -33,6 +40,8 @@ impl Default for Node {
             rack: Rack::default(),
             data: None,
             buffers: None,
+            drain: crate::GRACE,
+            upgrade_drain: Duration::from_secs(3600),
         }
     }
 }
@@ -50,11 +59,16 @@ impl Node {
             table.probe("data", move || machine::writable(&data.join("directory")));
         }
         let buffers = values::size(&mut table, "buffers", MIN_BUFFERS..=u64::MAX).map(|size| size.value.0);
+        let mut seconds = |key, default: Duration| {
+            Duration::from_secs(values::integer(&mut table, key, 0..=MAX_DRAIN_S, default.as_secs()))
+        };
+        let drain = seconds("drain_s", default.drain);
+        let upgrade_drain = seconds("upgrade_drain_s", default.upgrade_drain);
         table.leave_to_others(&["address", "mac", "gateway", "vlan"]);
         table.finish();
         let id = id.map_or(default.id, |id| id.value);
         let rack = rack.map_or(default.rack, |rack| rack.value);
-        Self { name, id, rack, data, buffers }
+        Self { name, id, rack, data, buffers, drain, upgrade_drain }
     }
 
     /// Returns the folder for data that outlives the process: the configured one, or the one that systemd gives a service,

@@ -5,10 +5,11 @@
 //!
 //! systemd has the copies only from [`ready`] until the next process begins. If that process does not get ready, the sockets end with it.
 //! Clients are then refused, and can go elsewhere.
+//!
+//! During an upgrade the service has two processes. Only its main process talks to systemd, until it has [appointed](appoint) the other.
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::linux::fs::MetadataExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -19,27 +20,34 @@ use listenfd::ListenFd;
 use nix::sys::socket::{self, AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr};
 use socket2::Socket;
 
+use crate::listen::handover;
+
 /// Whether the node serves.
 static IS_READY: AtomicBool = AtomicBool::new(false);
+/// Whether this is the main process of the service.
+static IS_MAIN: AtomicBool = AtomicBool::new(true);
 /// Sockets of this process that systemd has copies of, once the node serves.
-static KEPT: Mutex<Vec<Kept>> = Mutex::new(Vec::new());
-/// Sockets of the process before this one that nobody has taken yet.
-static INHERITED: Mutex<Vec<TcpListener>> = Mutex::new(Vec::new());
+static KEPT: Mutex<Vec<Descriptor>> = Mutex::new(Vec::new());
 
-struct Kept {
-    descriptor: RawFd,
-    /// The name of the copy, too.
+/// Refers to a socket without keeping it open.
+pub(crate) struct Descriptor {
+    pub(crate) number: RawFd,
+    /// The name of systemd's copy, too.
     inode: u64,
 }
 
-impl Kept {
-    fn is_open(&self) -> bool {
-        inode(self.descriptor) == Some(self.inode)
+impl Descriptor {
+    pub(crate) fn of(socket: &Socket) -> Option<Self> {
+        Some(Self { number: socket.as_raw_fd(), inode: inode(socket.as_raw_fd())? })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        inode(self.number) == Some(self.inode)
     }
 
     /// Sends the descriptor to systemd, which keeps the socket open over a restart. Returns whether it was sent.
     fn store(&self) -> bool {
-        send(&format!("FDSTORE=1\nFDNAME={}", self.inode), &[self.descriptor])
+        send(&format!("FDSTORE=1\nFDNAME={}", self.inode), &[self.number])
             .inspect_err(|error| tracing::warn!(%error, "clients will be refused while the node restarts"))
             .unwrap_or(false)
     }
@@ -52,13 +60,12 @@ pub fn inherit() {
     let listeners = (0..passed.len()).filter_map(|index| passed.take_tcp_listener(index).ok().flatten());
     for listener in listeners {
         inode(listener.as_raw_fd()).map(release);
-        lock(&INHERITED).push(listener);
+        handover::inherit(listener.into());
     }
 }
 
-/// Reports that the node serves, and gives systemd copies of its listeners. Closes inherited listeners that nobody has taken.
+/// Reports that the node serves, and gives systemd copies of its listeners.
 pub fn ready() {
-    lock(&INHERITED).clear();
     let mut kept = lock(&KEPT);
     kept.retain(|kept| kept.is_open() && kept.store());
     IS_READY.store(true, Ordering::Relaxed);
@@ -77,18 +84,26 @@ pub fn notify(state: &str) {
     }
 }
 
-/// Returns the listener of the process before this one at `address`.
-pub(crate) fn take(address: SocketAddr) -> Option<Socket> {
-    let mut inherited = lock(&INHERITED);
-    let place = inherited.iter().position(|listener| listener.local_addr().ok() == Some(address))?;
-    Some(inherited.swap_remove(place).into())
+/// Notes whether this is the main process of the service. Any other process sends nothing to systemd.
+pub fn set_main(is_main: bool) {
+    IS_MAIN.store(is_main, Ordering::Relaxed);
+}
+
+pub(crate) fn is_main() -> bool {
+    IS_MAIN.load(Ordering::Relaxed)
+}
+
+/// Makes the process `pid` the main process of the service. It gives systemd new copies of the listeners when it calls [`ready`].
+pub fn appoint(pid: u32) {
+    release_all();
+    notify(&format!("MAINPID={pid}"));
+    set_main(false);
 }
 
 /// Asks systemd to keep `listener` open while the node restarts.
 pub(crate) fn keep(listener: &Socket) {
-    let descriptor = listener.as_raw_fd();
-    let Some(inode) = inode(descriptor) else { return };
-    let (new, mut kept) = (Kept { descriptor, inode }, lock(&KEPT));
+    let Some(new) = Descriptor::of(listener) else { return };
+    let mut kept = lock(&KEPT);
     if !IS_READY.load(Ordering::Relaxed) || new.store() {
         kept.push(new);
     }
@@ -103,15 +118,6 @@ pub fn release_closed() -> bool {
     kept.len() < before
 }
 
-/// Closes listeners at `port` that this node had before a restart or a reload. Returns whether there were any. systemd closes its
-/// copies a moment later.
-pub(crate) fn make_room(port: u16) -> bool {
-    let mut inherited = lock(&INHERITED);
-    let before = inherited.len();
-    inherited.retain(|listener| !listener.local_addr().is_ok_and(|address| address.port() == port));
-    release_closed() || inherited.len() < before
-}
-
 fn release(inode: u64) -> bool {
     send(&format!("FDSTOREREMOVE=1\nFDNAME={inode}"), &[]).is_ok()
 }
@@ -120,9 +126,9 @@ fn inode(descriptor: RawFd) -> Option<u64> {
     fs::metadata(format!("/proc/self/fd/{descriptor}")).ok().map(|file| file.st_ino())
 }
 
-/// Sends a message with copies of `descriptors`. Returns false if the process is no service of type `notify`.
+/// Sends a message with copies of `descriptors`. Returns false unless this is the main process of a service of type `notify`.
 fn send(message: &str, descriptors: &[RawFd]) -> io::Result<bool> {
-    let Some(manager) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(false) };
+    let Some(manager) = std::env::var_os("NOTIFY_SOCKET").filter(|_| is_main()) else { return Ok(false) };
     let address = match manager.as_bytes() {
         [b'@', name @ ..] => UnixAddr::new_abstract(name)?,
         path => UnixAddr::new(path)?,
@@ -135,6 +141,6 @@ fn send(message: &str, descriptors: &[RawFd]) -> io::Result<bool> {
     Ok(true)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

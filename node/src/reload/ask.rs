@@ -45,7 +45,8 @@ pub struct ReloadOptions {
 pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
     let dry_run = [("dry_run", options.dry_run.to_string())];
     let report: Report = match &options.socket {
-        Some(path) if path.exists() => socket::ask(path)?,
+        Some(path) if path.exists() => socket::ask::<Result<Report, String>>(path, socket::RELOAD)?
+            .ok_or("the node has not answered")??,
         // After an upgrade of the package, the running node may be of a release without the socket.
         _ => Admin::new(&options.admin).post("/api/reload", &dry_run)?,
     };
@@ -63,6 +64,7 @@ pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
 fn show(report: &Report, dry_run: bool) {
     report.problems.iter().for_each(say_lines);
     report.changes.iter().for_each(|change| say(format_args!("{change}")));
+    report.notes.iter().for_each(|note| say(format_args!("note: {note}")));
     if !report.is_good() {
         return;
     }

@@ -1,7 +1,7 @@
-//! The Unix socket for `systemctl reload`. A signal could not tell that a reload has failed, and the service does not know where the
-//! admin server is or whom it allows.
+//! The Unix socket for `systemctl reload` and for the package's upgrades. A signal could not tell of a failure, and the service does not
+//! know where the admin server is or whom it allows.
 //!
-//! The client sends [`REQUEST`], and gets the outcome as JSON.
+//! The client sends [`RELOAD`] or [`UPGRADE`], and gets the outcome as JSON.
 
 use std::error::Error;
 use std::io::{self, Write as _};
@@ -9,47 +9,79 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 
-use node_part::BoxError;
 use node_part::listen::{Listener, SocketFile};
+use node_part::{BoxError, Draining};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixListener};
+use tokio::task::JoinSet;
 
-use super::{Reloader, Report};
+use super::Reloader;
+use crate::upgrade::Upgrader;
 
-const REQUEST: &[u8; 7] = b"reload\n";
+type Request = [u8; 7];
+pub(super) const RELOAD: &Request = b"reload\n";
+pub(crate) const UPGRADE: &Request = b"upgrade";
 
-/// Serves `reload.sock` in the folder that systemd gives the service, if there is one. Only root and the node's user can connect.
-pub(crate) fn serve(reloader: Arc<Reloader>) -> io::Result<()> {
-    let Some(folder) =
-        std::env::var_os("RUNTIME_DIRECTORY").and_then(|all| std::env::split_paths(&all).next())
-    else {
-        return Ok(());
-    };
-    let (listener, file) = SocketFile::listen(&folder.join("reload.sock"), 0o600)?;
-    let listener = Listener::Unix(UnixListener::from_std(listener)?);
-    tokio::spawn(async move {
-        let _file = file;
-        loop {
-            tokio::spawn(answer(listener.accept().await.0, Arc::clone(&reloader)));
-        }
-    });
-    Ok(())
+/// The open socket. Only root and the node's user can connect.
+pub(crate) struct Socket {
+    listener: Listener,
+    _file: SocketFile,
 }
 
-async fn answer(mut client: TcpStream, reloader: Arc<Reloader>) -> Result<(), BoxError> {
-    let mut request = [0; REQUEST.len()];
-    client.read_exact(&mut request).await?;
-    if request == *REQUEST {
-        let outcome = reloader.reload(false).await.map_err(|error| error.to_string());
-        client.write_all(&serde_json::to_vec(&outcome)?).await?;
+impl Socket {
+    /// Opens `reload.sock` in the folder that systemd gives the service, if there is one.
+    pub(crate) fn open() -> io::Result<Option<Self>> {
+        let Some(folder) =
+            std::env::var_os("RUNTIME_DIRECTORY").and_then(|all| std::env::split_paths(&all).next())
+        else {
+            return Ok(None);
+        };
+        let (listener, _file) = SocketFile::listen(&folder.join("reload.sock"), 0o600)?;
+        Ok(Some(Self { listener: Listener::Unix(UnixListener::from_std(listener)?), _file }))
     }
-    Ok(())
+
+    /// Serves until `draining` turns true and the open requests are answered.
+    pub(crate) async fn serve(
+        self,
+        reloader: Arc<Reloader>,
+        upgrader: Arc<Upgrader>,
+        mut draining: Draining,
+    ) {
+        let mut clients = JoinSet::new();
+        loop {
+            tokio::select! {
+                (client, ..) = self.listener.accept() => {
+                    clients.spawn(answer(client, Arc::clone(&reloader), Arc::clone(&upgrader)));
+                }
+                Some(_) = clients.join_next() => {}
+                _ = draining.wait_for(|draining| *draining) => break,
+            }
+        }
+        drop(self);
+        clients.join_all().await;
+    }
 }
 
-/// Has the node at `path` reload.
-pub(super) fn ask(path: &Path) -> Result<Report, Box<dyn Error>> {
+async fn answer(
+    mut client: TcpStream,
+    reloader: Arc<Reloader>,
+    upgrader: Arc<Upgrader>,
+) -> Result<(), BoxError> {
+    let mut request = Request::default();
+    client.read_exact(&mut request).await?;
+    let outcome = match &request {
+        RELOAD => serde_json::to_vec(&reloader.reload(false).await.map_err(|error| error.to_string()))?,
+        UPGRADE => serde_json::to_vec(&upgrader.upgrade().await)?,
+        _ => return Ok(()),
+    };
+    Ok(client.write_all(&outcome).await?)
+}
+
+/// Sends a request to the node at `path`. Returns `None` if the node hangs up, as it does for a request that it does not know.
+pub(crate) fn ask<T: DeserializeOwned>(path: &Path, request: &Request) -> Result<Option<T>, Box<dyn Error>> {
     let mut node = UnixStream::connect(path)
         .map_err(|error| format!("no node answers at {}: {error}", path.display()))?;
-    node.write_all(REQUEST)?;
-    Ok(serde_json::from_reader::<_, Result<Report, String>>(io::BufReader::new(node))??)
+    node.write_all(request)?;
+    Ok(serde_json::Deserializer::from_reader(io::BufReader::new(node)).into_iter().next().transpose()?)
 }

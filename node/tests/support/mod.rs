@@ -7,6 +7,7 @@ pub mod browser;
 pub mod daemon;
 pub mod fleet;
 pub mod pair;
+pub mod upgrade;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -78,7 +79,7 @@ impl Node {
         Self::start_by(shell, options, log)
     }
 
-    fn start_by(mut command: Command, options: &[&str], log: Stdio) -> Self {
+    pub fn start_by(mut command: Command, options: &[&str], log: Stdio) -> Self {
         // Else nodes of all tests would share the data of this machine's user.
         let data = fresh_directory();
         command.arg("run").args(options).env("STATE_DIRECTORY", &data).stdout(Stdio::piped()).stderr(log);
@@ -155,6 +156,10 @@ impl Node {
     /// Sends `signal` and waits for the end.
     pub fn stop(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
+        self.wait_for_exit()
+    }
+
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
         wait("the end of the node", || self.process.try_wait().unwrap())
     }
 }

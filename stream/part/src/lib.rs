@@ -326,6 +326,11 @@ impl Part for KafkaPart {
         Ok(())
     }
 
+    /// The part owns no files, so its requests finish beside the new process.
+    fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        Some(async {}.boxed())
+    }
+
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
         self.serve(draining).boxed()
     }

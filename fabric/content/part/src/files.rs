@@ -277,6 +277,11 @@ impl Files {
         self.neighbours.is_waiting() && self.started.elapsed() >= JOINING
     }
 
+    /// Whether this node has just started, and is about to learn of other nodes and their origins.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.started.elapsed() < JOINING && !self.neighbours.knows_fleet()
+    }
+
     /// Whether a name belongs to an origin of this node.
     pub(crate) fn is_own(&self, name: NameRef<'_>) -> bool {
         self.own_origin(name).is_some()

@@ -10,6 +10,7 @@ pub(crate) mod zero_copy;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use axum::body::HttpBody as _;
 use axum::extract::Request;
@@ -34,6 +35,8 @@ pub(crate) const THIS_NODE: Peer =
     Peer { address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
 /// Attempts to open a file that changes all the time.
 const ATTEMPTS: usize = 3;
+/// The interval at which a request checks whether a starting node has learned of its peers.
+const JOINING_POLL: Duration = Duration::from_millis(10);
 
 /// Gives each request to its origin: to the relay, or to a folder.
 pub(crate) struct Frontend {
@@ -71,6 +74,11 @@ impl Frontend {
 
     async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
         let (mut request, body) = request.into_parts();
+        self.web.purges.opened().await;
+        // The clients that have waited during an upgrade come first, and must not find the origins of peers missing.
+        while origin.is_none() && self.files.is_joining() && !self.is_own(&request.uri) {
+            Box::pin(tokio::time::sleep(JOINING_POLL)).await;
+        }
         // An intercepted request has its target already.
         let given = request.extensions.remove::<Target>();
         let target = match given.map_or_else(|| self.target(origin, &request.uri), |target| Ok(Some(target)))
@@ -102,6 +110,14 @@ impl Frontend {
         }
     }
 
+    /// Whether a URL is for an origin in this node's configuration.
+    fn is_own(&self, uri: &Uri) -> bool {
+        match self.target(None, uri) {
+            Ok(Some(target)) => target.is_own(),
+            _ => name(uri.path()).is_ok_and(|name| self.files.is_own(name.as_name())),
+        }
+    }
+
     /// Returns the HTTP origin that a URL is for. `None`: it is for a folder.
     fn target(&self, origin: Option<&str>, uri: &Uri) -> Result<Option<Target>, Failure> {
         let sites = &self.web.sites;
@@ -130,6 +146,12 @@ impl Frontend {
             .by_namespace(uri)
             .or_else(|| sites.by_tarball(uri))
             .or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
+    }
+
+    /// Like [`Self::web_request`], for another node's origin that only this node's disk knows, as just after a start.
+    pub(crate) async fn noted_web_request(&self, path: &str) -> Option<web::Request> {
+        let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
+        web::Request::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
     }
 
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.

@@ -30,6 +30,7 @@ use crate::config::{Config, Place};
 use crate::http::Frontend;
 use crate::http::zero_copy::ZeroCopy;
 use crate::neighbours::Neighbours;
+use crate::web::response::holding;
 
 /// The intercepted origins.
 pub(crate) struct Intercepted {
@@ -117,7 +118,9 @@ impl Connection {
             return Ok(Box::pin(self.relay(request)).await.unwrap_or_else(failed));
         };
         request.extensions_mut().insert(target);
-        Ok(self.frontend.answer(Some(&self.origin), self.peer, request.map(Body::new)).await)
+        let fragile = Arc::clone(&self.frontend.web.fragile);
+        let response = self.frontend.answer(Some(&self.origin), self.peer, request.map(Body::new)).await;
+        Ok(response.map(|body| holding(body, fragile)))
     }
 
     /// A peer may reach the server from another address than that of its `[fabric]`, so `Via` counts too.

@@ -38,6 +38,7 @@ use opentelemetry::trace::{FutureExt as _, WithContext};
 use prost::Message;
 use tokio::time::timeout;
 
+use crate::purge_barrier::PurgeBarrier;
 use crate::trace;
 use crate::wire::{DISCARDS, SPANS, STATIONS, Serves, TREES};
 use addresses::Addresses;
@@ -46,6 +47,8 @@ use addresses::Addresses;
 const KNOWN_ORIGINS: Size = Size { names: 1 << 20, bytes: 256 << 20 };
 /// Pause between two attempts to get the directory's list of origins.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The pause between attempts to reach a node that is being upgraded.
+const UPGRADE_PAUSE: Duration = Duration::from_millis(200);
 /// How long a reader waits for the directory's list of holders, and how long readers do without it after that.
 const LOOKUP: Duration = Duration::from_millis(600);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(3);
@@ -77,6 +80,8 @@ pub(crate) struct Holder {
 
 /// A node without a directory is alone: it knows no copies and publishes none.
 pub(crate) struct Neighbours {
+    /// How far this node has followed the fleet's purges.
+    pub(crate) purges: Arc<PurgeBarrier>,
     directory: Option<Arc<DirectoryPart>>,
     addresses: Option<Addresses>,
     rack: Rack,
@@ -96,6 +101,7 @@ impl Neighbours {
             addresses: directory.as_ref().map(|directory| Addresses::new(directory.nodes())),
             directory,
             rack,
+            purges: Arc::default(),
             lookup_failed_at: Mutex::default(),
             origins: OnceLock::new(),
             stations: Mutex::default(),
@@ -136,6 +142,15 @@ impl Neighbours {
     pub(crate) fn endpoint(&self) -> Result<&Endpoint, PeerError> {
         let endpoint = self.directory.as_ref().and_then(|directory| directory.endpoint());
         endpoint.ok_or_else(|| PeerError::Unreachable("this node has no [fabric]".to_owned()))
+    }
+
+    /// Returns whether an upgrade explains the failure of a request to `node`. If so, this pauses for the caller's next attempt.
+    pub(crate) async fn awaits_upgrade(&self, node: NodeId) -> bool {
+        let is_upgrading = self.endpoint().is_ok_and(|endpoint| endpoint.is_upgrading(node));
+        if is_upgrading {
+            tokio::time::sleep(UPGRADE_PAUSE).await;
+        }
+        is_upgrading
     }
 
     /// Asks a node. `request` gets the place in the [trace] of this read.
@@ -281,6 +296,15 @@ impl Neighbours {
     /// Whether the directory has not told yet what it knows.
     pub(crate) fn is_waiting(&self) -> bool {
         self.directory.is_some() && self.origins.get().is_none()
+    }
+
+    pub(crate) fn directory(&self) -> Option<&Arc<DirectoryPart>> {
+        self.directory.as_ref()
+    }
+
+    /// Whether the directory has listed both the origins and the nodes, or there is no directory.
+    pub(crate) fn knows_fleet(&self) -> bool {
+        !self.is_waiting() && self.directory.iter().all(|directory| !directory.nodes().borrow().is_empty())
     }
 
     /// Returns the id of this node, if it has a directory.

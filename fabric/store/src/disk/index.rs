@@ -16,7 +16,9 @@ use rocksdb::{
 };
 
 use super::checksums::Checksums;
-use super::row::{CHECKSUMS, CONTENT, Content, PIN, PROBE, RegionId, Row, STORE, UNPUBLISHED, named, place};
+use super::row::{
+    CHECKSUMS, CONTENT, Content, PIN, PROBE, PUBLICATION, RegionId, Row, STORE, UNPUBLISHED, named, place,
+};
 use crate::{Stored, space};
 
 /// Memory for rows before they are written to a file. Also decides how long the write-ahead log becomes.
@@ -140,6 +142,24 @@ impl Index {
     pub(super) fn compact(&self) -> io::Result<()> {
         self.db()?.compact_range(None::<&[u8]>, None::<&[u8]>);
         Ok(())
+    }
+
+    /// Replaces RocksDB by a read-only view of its present rows, which needs no lock. Lookups go on meanwhile. After an error the
+    /// index is closed.
+    pub(super) fn freeze(&self) -> io::Result<()> {
+        let writable = self.db()?;
+        // A compaction would delete files while they are being opened.
+        writable.cancel_all_background_work(true);
+        let mut options = options(self.capacity);
+        options.create_if_missing(false);
+        // Open files stay readable when the next owner deletes them.
+        options.set_max_open_files(-1);
+        let view = DB::open_for_read_only(&options, &self.path, false).map(Arc::new);
+        *self.db.lock().unwrap_or_else(PoisonError::into_inner) = view.clone().ok();
+        while Arc::strong_count(&writable) > 1 {
+            std::thread::sleep(super::threads::CLOSE_STEP);
+        }
+        view.map(drop).map_err(io::Error::other)
     }
 
     /// Closes RocksDB, as soon as nobody uses it.
@@ -290,6 +310,33 @@ impl Index {
             }
         }
         db.write(batch).map_err(io::Error::other)
+    }
+
+    /// Whether the chunks were published under this marker.
+    pub(super) fn has_publication(&self, marker: &Name) -> io::Result<bool> {
+        Ok(self.db()?.get(PUBLICATION).map_err(io::Error::other)?.as_deref() == Some(marker.as_bytes()))
+    }
+
+    pub(super) fn set_publication(&self, marker: &Name) -> io::Result<()> {
+        self.db()?.put(PUBLICATION, marker.as_bytes()).map_err(io::Error::other)
+    }
+
+    /// Marks a page of chunks as not published, from a region's sequence and an offset on. Returns where the next page begins.
+    pub(super) fn mark_unpublished(&self, (sequence, offset): (u64, u32)) -> io::Result<Option<(u64, u32)>> {
+        let db = self.db()?;
+        let mut first = self.change();
+        let (mut batch, mut next) = (WriteBatch::default(), None);
+        for content in contents(&db, sequence, offset, u64::MAX) {
+            let Content { region, offset, name, .. } = content?;
+            if batch.len() >= PAGE_ROWS || batch.size_in_bytes() >= PAGE_BYTES {
+                next = Some((region.sequence, offset));
+                break;
+            }
+            batch.put(place(UNPUBLISHED, region.sequence, offset), name.as_bytes());
+        }
+        db.write(batch).map_err(io::Error::other)?;
+        *first = place(UNPUBLISHED, sequence, offset).min(std::mem::take(&mut *first));
+        Ok(next)
     }
 
     /// Returns the first chunks whose names begin with `prefix`, and come `after` a name.

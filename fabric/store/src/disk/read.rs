@@ -18,7 +18,7 @@ impl Disk {
     pub(crate) fn read(&self, name: NameRef<'_>) -> io::Result<Option<Chunk>> {
         let Some(row) = self.index.get(name)? else { return Ok(None) };
         let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
-        let chunk = self.read_checked(name, &row, self.index.checksums(&row)?)?;
+        let chunk = self.read_checked(name, &row, self.checksums(&row)?)?;
         self.health.note_progress();
         Ok(chunk)
     }
@@ -31,7 +31,7 @@ impl Disk {
     ) -> io::Result<Option<Excerpt>> {
         let Some(row) = self.index.get(name)? else { return Ok(None) };
         let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
-        let (Some(checksums), chunk_len) = (self.index.checksums(&row)?, row.length as usize) else {
+        let (Some(checksums), chunk_len) = (self.checksums(&row)?, row.length as usize) else {
             return Ok(None);
         };
         if ![range.start, range.end, chunk_len, MAX_CHUNK].is_sorted() {
@@ -51,6 +51,11 @@ impl Disk {
             bytes: Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]),
             chunk_len,
         }))
+    }
+
+    /// Returns the checksums of a chunk. They are too weak once another process may have reused its place, so the digest decides then.
+    fn checksums(&self, row: &Row) -> io::Result<Option<Checksums>> {
+        if self.is_read_only() { Ok(None) } else { self.index.checksums(row) }
     }
 
     /// Whether the disk has a chunk.
@@ -97,6 +102,11 @@ impl Disk {
     }
 
     fn remove_damaged(&self, name: NameRef<'_>, row: &Row) -> io::Result<()> {
+        if self.is_read_only() {
+            // The row cannot be removed, so the index would keep promising this chunk.
+            self.health.fail(&io::Error::other("the node's new process has reused its space"));
+            return Ok(());
+        }
         tracing::warn!("{name} is damaged on disk, and removed");
         self.counting.damaged.add(1);
         self.remove(name, Some(row))

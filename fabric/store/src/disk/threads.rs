@@ -8,6 +8,7 @@
 //! | eviction | empties regions, and has their hot chunks written again |
 //! | care | opens the disk, probes it while it is bypassed, and reads all chunks slowly to find damage |
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use std::{io, thread};
@@ -27,7 +28,7 @@ const MAX_LOOKUPS: usize = 8;
 /// The interval at which a waiting caller checks whether the disk has been bypassed.
 const WAIT_STEP: Duration = Duration::from_millis(100);
 /// While the store closes, it looks this often whether its threads have ended, or hang.
-const CLOSE_STEP: Duration = Duration::from_millis(1);
+pub(super) const CLOSE_STEP: Duration = Duration::from_millis(1);
 
 /// The kind of a job, which selects its threads and its time limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,6 +63,8 @@ pub(crate) struct Running {
     pools: RwLock<Option<[Pool; 2]>>,
     /// Each thread and each job has a receiver.
     threads: watch::Sender<()>,
+    /// Each thread that may write to the file has a receiver.
+    writers: watch::Sender<()>,
 }
 
 impl Running {
@@ -92,8 +95,12 @@ impl Running {
         opened: oneshot::Sender<Result<(), OpenError>>,
     ) -> io::Result<Self> {
         let pools = [Pool::new("store-read", MAX_READS)?, Pool::new("store-lookup", MAX_LOOKUPS)?];
-        let running =
-            Self { disk: Arc::new(disk), pools: RwLock::new(Some(pools)), threads: watch::Sender::new(()) };
+        let running = Self {
+            disk: Arc::new(disk),
+            pools: RwLock::new(Some(pools)),
+            threads: watch::Sender::new(()),
+            writers: watch::Sender::new(()),
+        };
         running.spawn("store-write", write::run)?;
         running.spawn("store-evict", move |disk| eviction::run(disk, &history))?;
         running.spawn("store-care", move |disk| {
@@ -104,7 +111,12 @@ impl Running {
     }
 
     fn spawn(&self, name: &str, run: impl FnOnce(&Disk) + Send + 'static) -> io::Result<()> {
-        thread::Builder::new().name(name.to_owned()).spawn(self.tracked(run)).map(drop)
+        let writer = self.writers.subscribe();
+        let run = self.tracked(move |disk: &Disk| {
+            run(disk);
+            drop(writer);
+        });
+        thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
     }
 
     /// Returns work that [`close`](Self::close) waits for.
@@ -160,8 +172,8 @@ impl Running {
         }
     }
 
-    /// Ends the threads when they have written what waits. If the disk is bypassed, what waits is lost.
-    fn stop(&self) {
+    /// Ends the writing threads when they have written what waits. If the disk is bypassed, what waits is lost.
+    fn stop_writing(&self) {
         let disk = &self.disk;
         let is_well = disk.health.is_well();
         disk.queue.stop(!is_well);
@@ -170,6 +182,10 @@ impl Running {
         if !is_well {
             disk.regions.stop();
         }
+    }
+
+    fn stop(&self) {
+        self.stop_writing();
         drop(self.pools.write().unwrap_or_else(PoisonError::into_inner).take());
         self.disk.news.notify_waiters();
     }
@@ -181,6 +197,19 @@ impl Running {
             tokio::time::sleep(CLOSE_STEP).await;
         }
         self.release();
+    }
+
+    /// Finishes the writes and unlocks the folder, while reads go on. Does not wait for a disk that hangs.
+    pub(crate) async fn hand_over(&self) {
+        self.stop_writing();
+        while self.writers.receiver_count() > 0 && !self.disk.health.hangs() {
+            tokio::time::sleep(CLOSE_STEP).await;
+        }
+        self.disk.is_read_only.store(true, Ordering::SeqCst);
+        let unlock = |disk: &Disk| disk.index.freeze().and_then(|()| disk.storage()?.file.unlock());
+        if self.writers.receiver_count() > 0 || self.call(Job::Bulk, unlock).await.is_none() {
+            self.close().await;
+        }
     }
 
     /// Whether there is nothing more to wait for.

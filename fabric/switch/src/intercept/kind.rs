@@ -35,6 +35,8 @@ impl Kind for Interception {
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
+        _ = interceptor(wiring).0.draining.set(wiring.draining.clone());
+        _ = interceptor(wiring).0.drain.set(wiring.node.drain);
         if let Some(workers) = Config::read(document).as_ref().and_then(Workers::new) {
             let workers = Arc::clone(interceptor(wiring).0.workers.get_or_init(|| Arc::new(workers)));
             add_functions(wiring, workers);

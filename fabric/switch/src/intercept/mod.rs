@@ -34,10 +34,12 @@ mod status;
 mod steering;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use fabric_dataplane::intercept::Health;
 use fabric_dataplane::intercept::nftables::Bridge;
 use ipnet::{IpNet, Ipv4Net};
+use node_part::Draining;
 use node_part::listen::Backlog;
 use tokio::sync::{Notify, watch};
 
@@ -83,6 +85,12 @@ struct Shared {
     outcomes: Mutex<Outcomes>,
     health: Mutex<Health>,
     diverted: watch::Sender<Diverted>,
+    /// Turns true when the node is told to stop. The rules then stay until the parts have drained.
+    draining: OnceLock<Draining>,
+    /// How long intercepted connections may go on after an upgrade.
+    drain: OnceLock<Duration>,
+    /// Turns true when the rules are gone for good. The listeners then close.
+    has_ended: watch::Sender<bool>,
 }
 
 impl Interceptor {

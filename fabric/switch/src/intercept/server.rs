@@ -96,13 +96,16 @@ impl Server {
 
     /// Runs until the part has dropped the backlog, and has had time to finish its requests.
     pub(super) async fn run(self: Arc<Self>, interceptor: Interceptor) {
-        let drained = async {
+        let is_node_draining = async {
             self.queue.closed().await;
             sleep(GRACE).await;
+            interceptor.0.draining.get().is_some_and(|draining| *draining.borrow())
         };
+        let mut has_ended = interceptor.0.has_ended.subscribe();
         tokio::select! {
             () = self.follow_name(&interceptor) => {}
-            () = drained => {}
+            false = is_node_draining => {}
+            _ = has_ended.wait_for(|has_ended| *has_ended) => {}
         }
         lock(&interceptor.0.servers).retain(|other| !Arc::ptr_eq(other, &self));
         interceptor.0.changed.notify_one();

@@ -197,6 +197,10 @@ impl Part for Interceptor {
         true
     }
 
+    fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        Some(Self::clone(&self).release().boxed())
+    }
+
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
         Self::clone(&self).steer(draining).boxed()
     }

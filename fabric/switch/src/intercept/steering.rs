@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use crate::{Config, Functions, Packet};
 
 /// Time between two renewals of the kernel's rules. Each finds the bridges and their ports anew.
 const RENEW: Duration = Duration::from_secs(1);
+/// Maximum time by which interception delays the start of a new process.
+const RELEASE: Duration = Duration::from_millis(300);
 /// Time between two checks for unacknowledged bytes while the node stops.
 const FLUSH: Duration = Duration::from_millis(50);
 
@@ -84,12 +87,19 @@ impl Interceptor {
     /// Keeps the rules up to date until the other parts have stopped, and their clients have got their last bytes.
     pub(super) async fn steer(self, mut draining: Draining) -> Result<(), BoxError> {
         let mut netfilter = None;
+        let mut drained = pin!(async {
+            _ = draining.wait_for(|draining| *draining).await;
+            // At an upgrade the other parts are still draining. Each intercepted connection has a receiver.
+            if let Some(drain) = self.0.drain.get().filter(|_| listen::handover::has_begun()) {
+                _ = tokio::time::timeout(*drain, self.0.diverted.closed()).await;
+            }
+        });
         loop {
             let is_used = !lock(&self.0.servers).is_empty() || netfilter.is_some();
             tokio::select! {
                 () = self.0.changed.notified() => {}
                 () = sleep(RENEW), if is_used => {}
-                _ = draining.wait_for(|draining| *draining) => break,
+                () = &mut drained => break,
             }
             let this = self.clone();
             netfilter = spawn_blocking(move || this.apply(netfilter)).await?;
@@ -100,7 +110,15 @@ impl Interceptor {
             sleep(FLUSH).await;
         }
         self.publish(Diverted::default());
-        Ok(spawn_blocking(move || drop(netfilter)).await?)
+        spawn_blocking(move || drop(netfilter)).await?;
+        self.0.has_ended.send_replace(true);
+        Ok(())
+    }
+
+    /// Waits a moment for the interception to end. If connections keep it longer, the new process retries until it has ended.
+    pub(super) async fn release(self) {
+        _ = tokio::time::timeout(RELEASE, self.0.has_ended.subscribe().wait_for(|has_ended| *has_ended))
+            .await;
     }
 
     /// Applies the rules that hold now. After an error nothing is diverted, and the next call begins anew.

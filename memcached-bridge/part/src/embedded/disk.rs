@@ -298,6 +298,8 @@ impl Disk {
                 tracing::warn!(%error, "{}: the next start begins without items", self.folder.display());
             }
         }
+        // After an upgrade this process lives on beside the next owner.
+        _ = self.file.unlock();
     }
 
     fn save(&self, store: &Store) -> io::Result<()> {

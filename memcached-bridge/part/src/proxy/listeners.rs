@@ -96,8 +96,12 @@ fn open_unix(
 ) -> Result<Place, ListenError> {
     let failed = |source| unix_error(path, key, source);
     let (listener, file) = SocketFile::listen(path, mode).map_err(failed)?;
-    for listeners in listeners {
-        listeners.push(Listener::Unix(listener.try_clone().map_err(failed)?));
+    if let Some((first, others)) = listeners.split_first_mut() {
+        for listeners in others {
+            listeners.push(Listener::Unix(listener.try_clone().map_err(failed)?));
+        }
+        // An upgrade finds the listener by its original descriptor.
+        first.push(Listener::Unix(listener));
     }
     Ok(Place { address: Address::Unix(path.to_owned()), file: Some(Arc::new(file)) })
 }

@@ -13,6 +13,19 @@ pub struct File {
     texts: Vec<(String, String)>,
     /// Section, key and value of each option of the command line that stands for a key.
     pub options: Vec<(&'static str, &'static str, String)>,
+    /// The changes that the fleet's shared configuration makes to the texts.
+    pub overlay: Overlay,
+}
+
+/// Sections from another source than the node's files, and the sections of the files that they replace.
+#[derive(Clone, Debug, Default)]
+pub struct Overlay {
+    /// The name of the source in messages.
+    pub name: String,
+    /// The added sections, as TOML.
+    pub text: String,
+    /// The sections that are left out. Each is given by its list, such as `pool`, and its index in that list.
+    pub hidden: Vec<(&'static str, usize)>,
 }
 
 /// Why a file cannot be read.
@@ -36,7 +49,16 @@ impl File {
 
     /// A configuration of one text. `name` is its name in messages.
     pub fn new(name: &str, text: &str) -> Self {
-        Self { texts: vec![(name.to_owned(), text.to_owned())], options: Vec::new() }
+        Self {
+            texts: vec![(name.to_owned(), text.to_owned())],
+            options: Vec::new(),
+            overlay: Overlay::default(),
+        }
+    }
+
+    /// A configuration with the [texts](Self::texts) of another one.
+    pub fn from_texts(texts: Vec<(String, String)>) -> Self {
+        Self { texts, ..Self::new("", "") }
     }
 
     /// Reads the file at `path`, and then `conf.d/*.toml` beside it in the order of their names.
@@ -51,13 +73,19 @@ impl File {
         for path in additions(&folder).map_err(failed)? {
             texts.push(read(&path, &mut left)?);
         }
-        Ok(Self { texts, options: Vec::new() })
+        Ok(Self { texts, options: Vec::new(), overlay: Overlay::default() })
     }
 
-    /// Parses the texts, and puts the options in place of their keys.
+    /// Returns the name and the text of each file, without the overlay.
+    pub fn texts(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.texts.iter().map(|(name, text)| (name.as_str(), text.as_str()))
+    }
+
+    /// Parses the texts with the overlay, and puts the options in place of their keys.
     pub fn document(&self) -> Document<'_> {
-        let mut document =
-            Document::parse_all(self.texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+        let Overlay { name, text, hidden } = &self.overlay;
+        let mut document = Document::parse_all(self.texts().chain([(name.as_str(), text.as_str())]));
+        document.hide(hidden);
         self.options.iter().for_each(|(section, key, value)| document.set(section, key, value));
         document
     }

@@ -12,7 +12,7 @@ use nix::sys::stat::{Mode, fchmod};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::TcpStream;
 
-use super::BACKLOG;
+use super::{BACKLOG, handover};
 
 /// The file of a listener. It is removed with this, unless somebody else has replaced it.
 #[derive(Debug)]
@@ -28,16 +28,13 @@ impl SocketFile {
     /// # Errors
     /// If somebody listens there, if the file is no socket, or if the folder cannot be written.
     pub fn listen(path: &Path, mode: u32) -> io::Result<(UnixListener, Self)> {
-        make_room(path)?;
-        let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-        // The file begins with the permissions of the socket: nobody connects before they are right.
-        fchmod(&socket, Mode::empty())?;
-        socket.bind(&SockAddr::unix(path)?)?;
+        let socket = handover::take_unix(path).filter(|_| path.exists()).map_or_else(|| bind(path), Ok)?;
         let file = OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()).open(path)?;
         let file = Self { path: path.to_owned(), file };
         socket.listen(BACKLOG)?;
         socket.set_nonblocking(true)?;
         file.allow(mode)?;
+        handover::register(&socket, false);
         Ok((OwnedFd::from(socket).into(), file))
     }
 
@@ -54,11 +51,12 @@ impl SocketFile {
         &self.path
     }
 
-    /// Removes the file, unless somebody else has replaced it. Nobody can connect any more.
+    /// Removes the file, unless somebody else has replaced it or another process of the node serves it.
     pub fn remove(&self) {
         let inode = |file: Metadata| (file.dev(), file.ino());
         if let (Ok(own), Ok(there)) = (self.file.metadata(), fs::symlink_metadata(&self.path))
             && inode(own) == inode(there)
+            && !handover::is_shared()
         {
             _ = fs::remove_file(&self.path);
         }
@@ -69,6 +67,15 @@ impl Drop for SocketFile {
     fn drop(&mut self) {
         self.remove();
     }
+}
+
+fn bind(path: &Path) -> io::Result<Socket> {
+    make_room(path)?;
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // The file begins with the permissions of the socket: nobody connects before they are right.
+    fchmod(&socket, Mode::empty())?;
+    socket.bind(&SockAddr::unix(path)?)?;
+    Ok(socket)
 }
 
 /// Removes the file of a listener that has ended.

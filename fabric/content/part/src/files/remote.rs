@@ -39,9 +39,14 @@ impl Remote {
         for (index, holder) in self.nodes.iter().enumerate() {
             let is_last = index + 1 == self.nodes.len();
             let within = if is_last { TIMEOUT } else { PATIENCE };
-            let answer = match read {
-                Some(_) => self.neighbours.download(holder.node, &ORIGINS, question, within).await,
-                None => self.neighbours.call(holder.node, &ORIGINS, question, within).await,
+            let answer = loop {
+                let answer = match read {
+                    Some(_) => self.neighbours.download(holder.node, &ORIGINS, question, within).await,
+                    None => self.neighbours.call(holder.node, &ORIGINS, question, within).await,
+                };
+                if answer.is_ok() || !is_last || !self.neighbours.awaits_upgrade(holder.node).await {
+                    break answer;
+                }
             };
             match answer {
                 Ok(answer) => match read_answer(answer) {

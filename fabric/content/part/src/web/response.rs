@@ -57,7 +57,7 @@ pub(super) async fn buffer(response: &mut Response, limit: usize) -> Option<Byte
 }
 
 /// Returns a body that holds `guard` until it is dropped.
-pub(super) fn holding(body: Body, guard: impl Send + 'static) -> Body {
+pub(crate) fn holding(body: Body, guard: impl Send + 'static) -> Body {
     Body::new(body.inspect_frame(move |_| {
         let _held = &guard;
     }))

@@ -76,6 +76,11 @@ impl Site {
 }
 
 impl Target {
+    /// Whether this node reaches the origin itself.
+    pub(crate) fn is_own(&self) -> bool {
+        self.site.server.is_some()
+    }
+
     /// Whether [`Sites::by_tarball`] has found this target for a URL.
     pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
         self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()

@@ -2,6 +2,7 @@
 
 mod owners;
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -352,7 +353,9 @@ impl Upstream {
     ) -> Result<Fetched, UpstreamError> {
         let is_repeatable = tunneled.method.is_safe() && body.is_end_stream();
         let (site, mut failure) = (&tunneled.request.site, UpstreamError::NoNode);
-        for node in self.neighbours.living(self.sites.nodes(site)).into_iter().map(|holder| holder.node) {
+        let gateways = self.neighbours.living(self.sites.nodes(site));
+        let mut nodes = VecDeque::from_iter(gateways.into_iter().map(|holder| holder.node));
+        while let Some(node) = nodes.pop_front() {
             let mut sent =
                 tunneled.send(&self.neighbours, &self.pipes, node, std::mem::take(&mut body)).await;
             if sent.as_ref().is_ok_and(|(response, format)| !is_trusted(&tunneled, response, *format)) {
@@ -366,6 +369,9 @@ impl Upstream {
                 }
                 Err(error @ UpstreamError::Peer { .. }) if is_repeatable => failure = error,
                 Err(error) => return Err(error),
+            }
+            if self.neighbours.awaits_upgrade(node).await {
+                nodes.push_back(node);
             }
         }
         Err(failure)

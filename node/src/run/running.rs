@@ -1,0 +1,101 @@
+//! The parts that run, and the order in which they stop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use node_part::{BoxError, Draining, GRACE, Part};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// The time that a part gets beyond its deadline, to end by itself.
+const MARGIN: Duration = Duration::from_secs(1);
+/// Maximum time for a part to free its files at an upgrade. A cache disk first writes its queue.
+const RELEASE: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(crate) struct Running {
+    first: Group,
+    /// The parts that others need until they have stopped.
+    last: Group,
+    tasks: JoinSet<Result<(), BoxError>>,
+}
+
+/// Parts that are told to stop together.
+#[derive(Default)]
+struct Group {
+    drain: watch::Sender<bool>,
+    members: Vec<Member>,
+}
+
+struct Member {
+    part: Arc<dyn Part>,
+    /// The part's task has the only receiver.
+    alive: watch::Sender<()>,
+}
+
+impl Member {
+    /// Waits for `done`, for the part's grace period or else `at_least`. Returns whether it was in time.
+    async fn wait(&self, at_least: Duration, done: impl Future<Output = ()>) -> bool {
+        timeout(self.part.grace().max(at_least) + MARGIN, done).await.is_ok()
+    }
+
+    fn hand_over(&self) -> BoxFuture<'_, bool> {
+        match Arc::clone(&self.part).hand_over() {
+            Some(released) => self.wait(RELEASE, released).boxed(),
+            None => self.wait(GRACE, self.alive.closed()).boxed(),
+        }
+    }
+}
+
+impl Running {
+    /// Returns the signal that turns true as soon as the node stops or hands over.
+    pub(super) fn draining(&self) -> Draining {
+        self.first.drain.subscribe()
+    }
+
+    pub(super) fn spawn(&mut self, part: Arc<dyn Part>) {
+        let group = if part.outlives_others() { &mut self.last } else { &mut self.first };
+        let (alive, receiver) = watch::channel(());
+        self.tasks.spawn(Arc::clone(&part).run(group.drain.subscribe()).inspect(move |_| drop(receiver)));
+        group.members.push(Member { part, alive });
+    }
+
+    /// Waits until a part fails, and returns why. `None` if no part runs. Cancel safe.
+    pub(super) async fn failure(&mut self) -> Option<BoxError> {
+        loop {
+            match self.tasks.join_next().await? {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => return Some(error),
+                Err(panic) => return Some(panic.into()),
+            }
+        }
+    }
+
+    /// Has the parts stop accepting, and waits until they have freed what a new process needs.
+    pub(crate) async fn hand_over(&self) {
+        for group in [&self.first, &self.last] {
+            let released = join_all(group.members.iter().map(Member::hand_over));
+            group.drain.send_replace(true);
+            if released.await.contains(&false) {
+                tracing::warn!("a part did not free its files and ports in time");
+            }
+        }
+    }
+
+    /// Stops the parts. Their transfers may take the time `drain`.
+    pub(super) async fn stop(&self, drain: Duration) {
+        let longest = self.first.members.iter().map(|member| member.part.grace()).fold(GRACE, Duration::max);
+        for (group, time) in [(&self.first, drain), (&self.last, longest)] {
+            group.drain.send_replace(true);
+            let ended = group.members.iter().map(|member| member.wait(time, member.alive.closed()));
+            if join_all(ended).await.contains(&false) {
+                tracing::warn!(
+                    "clients did not drain in time; see `drain_s` and `upgrade_drain_s` in [node]"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! `smartswitch upgrade`: asks a running node to hand over to a new process.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use node_part::admin::Admin;
+use node_part::terminal::{say, say_error};
+
+use super::{Outcome, UpgradeError, Upgraded};
+use crate::reload::socket;
+
+const EXAMPLES: &str = "\
+Example:
+  install smartswitch /usr/local/bin/ && smartswitch upgrade
+
+The node starts the path from which it was started itself, with the same arguments. The new process reads the configuration,
+so this also applies the changes that a reload cannot. The old process finishes its downloads, for up to `upgrade_drain_s`.
+
+Exit codes:
+  0   The new process serves.
+  1   The upgrade has failed. The old binary serves with its old configuration, unless the message says otherwise.
+  3   Nothing has changed, because this node can only be restarted. The message says why.";
+
+/// The exit code for [`UpgradeError::NeedsRestart`].
+const NEEDS_RESTART: u8 = 3;
+/// The beginning of the answer of earlier releases to an unknown route.
+const UNKNOWN_ROUTE: &str = "this node has no part in";
+
+/// Options of `upgrade`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct UpgradeOptions {
+    /// The node's admin server.
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    pub admin: String,
+    /// Ask at this Unix socket of the service if it exists, and not at the admin server.
+    #[arg(long, value_name = "PATH")]
+    pub socket: Option<PathBuf>,
+    /// Print JSON: {"pid": ..., "version": ...}.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Asks the node, and prints the outcome.
+///
+/// # Errors
+/// If the node cannot be asked, or the upgrade fails.
+pub fn upgrade(options: &UpgradeOptions) -> Result<ExitCode, Box<dyn Error>> {
+    let too_old =
+        UpgradeError::NeedsRestart("the running release cannot hand over to a new process".to_owned());
+    match ask(options)?.unwrap_or(Err(too_old)) {
+        Ok(upgraded) if options.json => say(format_args!("{}", serde_json::to_string(&upgraded)?)),
+        Ok(Upgraded { pid, version }) => say(format_args!(
+            "smartswitch {version} serves as process {pid}; the old process finishes its transfers"
+        )),
+        Err(error @ UpgradeError::NeedsRestart(_)) => {
+            say_error(format_args!("smartswitch: {error}"));
+            return Ok(NEEDS_RESTART.into());
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns `None` if the node does not know the request.
+fn ask(options: &UpgradeOptions) -> Result<Option<Outcome>, Box<dyn Error>> {
+    match &options.socket {
+        Some(path) if path.exists() => socket::ask(path, socket::UPGRADE),
+        _ => match Admin::new(&options.admin).post("/api/upgrade", &[]) {
+            Err(error) if error.to_string().starts_with(UNKNOWN_ROUTE) => Ok(None),
+            answer => answer,
+        },
+    }
+}

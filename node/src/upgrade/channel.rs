@@ -1,0 +1,55 @@
+//! The messages between the old and the new process. They are JSON on a Unix socket, which is the standard input of the new process.
+//!
+//! The two may be of different releases. So a new field needs a default, and none may be renamed.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::UpgradeError;
+
+/// Maximum length of a message. The longest has the texts of a configuration.
+const MAX_BYTES: u64 = 32 << 20;
+
+/// The first message of the old process.
+#[derive(Deserialize, Serialize)]
+pub(super) struct Offer {
+    /// The path that upgrades start.
+    pub(super) binary: PathBuf,
+    /// Whether the old process has dropped the capabilities for eBPF. Its children cannot get them back.
+    pub(super) lacks_ebpf: bool,
+    /// The parts that must not be left waiting.
+    pub(super) running_parts: Vec<String>,
+    /// The problems that the node has already. They do not fail the check.
+    pub(super) known_problems: Vec<String>,
+    /// The names and texts of the configuration in force, if the old binary is started again.
+    pub(super) rollback: Option<Vec<(String, String)>>,
+}
+
+/// The messages of the new process, in their order.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Progress {
+    Started { pid: u32 },
+    Checked { version: String },
+    Serving,
+    Failed(UpgradeError),
+}
+
+/// Returns the new process's end of the channel.
+pub(super) fn inherited() -> io::Result<UnixStream> {
+    Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
+}
+
+pub(super) fn send(mut channel: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    channel.write_all(&serde_json::to_vec(message)?)
+}
+
+/// Reads one message. There is no buffer, because it would swallow the descriptors that follow.
+pub(super) fn receive<T: DeserializeOwned>(channel: &UnixStream) -> io::Result<T> {
+    Ok(T::deserialize(&mut serde_json::Deserializer::from_reader(channel.take(MAX_BYTES)))?)
+}

@@ -1,0 +1,115 @@
+//! `smartswitch upgrade`: the listeners, the failures of the new process, and the messages to systemd.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::process::{Command, Stdio};
+use std::thread;
+
+use crate::support::upgrade::{Successor, wait_for_end};
+use crate::support::{DEADLINE, Node, SMARTSWITCH, assert_has, fresh_directory, is_served, write_config};
+
+const CONFIG: &str = "[admin]\nlisten = '127.0.0.1:0'\n[embedded]\nlisten = '127.0.0.1:0'\n";
+
+#[test]
+fn an_upgrade_refuses_no_client_and_keeps_the_items_on_disk() {
+    let folder = fresh_directory();
+    let path = std::env::temp_dir().join(format!("smartswitch-upgrade-{}.sock", std::process::id()));
+    let pool = format!(
+        "[[pool]]\nname = 'local'\nlisten = 'unix:{}'\nserver = [{{ name = '{}' }}]",
+        path.display(),
+        cluster_tests::loopback::free_address().unwrap()
+    );
+    let node = Node::start_file(&write_config(
+        "upgrade",
+        &format!("{CONFIG}disk = {folder:?}\ncapacity = '256MiB'\n{pool}"),
+    ));
+    assert_eq!(node.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
+    let created = || fs::metadata(&path).map(|file| (file.ino(), file.mtime_nsec())).unwrap();
+    let before = created();
+    let successor = thread::scope(|scope| {
+        let upgrade = scope.spawn(|| node.upgrade());
+        while !upgrade.is_finished() {
+            drop((node.connect(), UnixStream::connect(&path).unwrap()));
+            assert_eq!(node.http("/healthz").0, 200);
+        }
+        upgrade.join().unwrap()
+    });
+    wait_for_end(node.pid());
+    assert_has(
+        &node.ask("get a\r\nstats\r\n"),
+        &["VALUE a 0 1\r\n1\r\n", &format!("STAT pid {}\r\n", successor.0)],
+    );
+    assert!(is_served(UnixStream::connect(&path).unwrap()) && created() == before);
+    fs::remove_file(path).and(fs::remove_dir_all(folder)).unwrap();
+}
+
+#[test]
+fn a_bad_binary_or_configuration_leaves_the_node_serving() {
+    let (link, file) = (fresh_directory().join("smartswitch"), write_config("bad-upgrade", CONFIG));
+    let install = |binary| {
+        _ = fs::remove_file(&link);
+        symlink(binary, &link).unwrap();
+    };
+    install(SMARTSWITCH);
+    let node = Node::start_by(Command::new(&link), &["--config", file.to_str().unwrap()], Stdio::inherit());
+    let client = node.connect();
+    for (binary, cause) in [("/bin/true", "has started no node"), ("/nonexistent", "cannot be started")] {
+        install(binary);
+        assert_has(&node.run("upgrade", 1), &["goes on serving", cause]);
+    }
+    install(SMARTSWITCH);
+    for (line, cause) in
+        [("memroy = 1", "did you mean `memory`?"), ("password_file = '/nonexistent'", "/nonexistent")]
+    {
+        fs::write(&file, format!("{CONFIG}{line}")).unwrap();
+        assert_has(&node.run("upgrade", 1), &["goes on serving", cause]);
+    }
+    assert_eq!(node.post_as_page("/api/upgrade"), 403);
+    assert!(is_served(client));
+
+    // Only the start finds that a port is taken.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    fs::write(&file, CONFIG.replacen("127.0.0.1:0", &taken.local_addr().unwrap().to_string(), 1)).unwrap();
+    let said = node.run("upgrade", 1);
+    let _replacement = Successor(said.split_whitespace().last().unwrap().parse().expect(&said));
+    assert_has(&said, &["cannot listen", "serve again"]);
+    assert!(is_served(node.connect()));
+    install("/bin/true");
+    assert_has(&node.run("upgrade", 1), &["has started no node"]);
+}
+
+#[test]
+fn systemd_hears_only_from_the_main_process() {
+    let notify = fresh_directory().join("notify");
+    let systemd = UnixDatagram::bind(&notify).unwrap();
+    systemd.set_read_timeout(Some(DEADLINE)).unwrap();
+    let environment = format!("export NOTIFY_SOCKET={}", notify.display());
+    let node = Node::start_after(
+        &environment,
+        &["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"],
+        Stdio::inherit(),
+    );
+    let expect = |lines: &[&str]| {
+        for line in lines {
+            let mut message = [0; 1024];
+            let length = systemd.recv(&mut message).unwrap();
+            assert_eq!(String::from_utf8_lossy(&message[..length]).lines().next(), Some(*line));
+        }
+    };
+    expect(&["FDSTORE=1", "FDSTORE=1", "READY=1"]);
+    let successor = node.upgrade();
+    expect(&["FDSTOREREMOVE=1", "FDSTOREREMOVE=1", &format!("MAINPID={}", successor.0)]);
+    expect(&["FDSTORE=1", "FDSTORE=1", "READY=1"]);
+    wait_for_end(node.pid());
+    systemd.set_nonblocking(true).unwrap();
+    systemd.recv(&mut [0]).unwrap_err();
+}
+
+#[test]
+fn a_unit_that_would_not_follow_the_new_process_needs_a_restart() {
+    let options = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
+    let node = Node::start_after("export SYSTEMD_EXEC_PID=$$", &options, Stdio::inherit());
+    assert_has(&node.run("upgrade", 3), &["Type=notify", "restart the node"]);
+}
