@@ -7,8 +7,9 @@ use std::process::ExitCode;
 use clap::{Args, ValueHint};
 use node_part::config::{File, Severity};
 use node_part::terminal::{say, say_lines};
+use node_sharing::{Merged, State};
 
-use crate::{config, memory, parts, service};
+use crate::{config, memory, parts, service, sharing};
 
 const EXAMPLES: &str = "\
 A configuration that serves memcached over kernel sockets:
@@ -83,11 +84,17 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     user.as_deref().map(service::become_user).transpose()?;
     let as_user = user.map(|user| format!(" (as the user {user})")).unwrap_or_default();
     let file = File::open(path).map_err(|error| format!("{error}{as_user}"))?;
+    let state = if options.text_only { State::default() } else { sharing::state::load(&file) };
+    let Merged { file, overrides, unapplied } = state.merge(&file, None);
     let problems = if options.text_only { config::check_text(&file) } else { config::check(&file) };
     let ok = !config::has_errors(&problems);
     let has_notes = ok && !options.text_only;
-    let notes: Vec<String> =
+    let mut notes: Vec<String> =
         parts::all().iter().filter(|_| has_notes).flat_map(|kind| kind.notes(&file.document())).collect();
+    if let version @ 1.. = state.applied.number {
+        notes.push(format!("the check includes version {version} of the shared configuration"));
+        notes.extend(sharing::notes(&overrides, &unapplied));
+    }
     let footprint = ok.then(|| memory::footprint(&file.document()));
     if options.json {
         let memory = footprint.map(memory::to_json);

@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use naming_directory_part::Directory;
+use naming_directory_part::kind::watch_directory;
 use node_part::config::File;
 use node_part::kind::{Kind, Wiring};
 use node_part::{BoxError, Part, systemd};
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
 
 use crate::parts;
 use crate::status::Registry;
@@ -54,9 +57,19 @@ impl Starter {
         Ok(())
     }
 
+    /// Returns whether the node has been told to stop.
+    pub(crate) fn is_draining(&self) -> bool {
+        *self.wiring.draining.borrow()
+    }
+
+    /// Returns a watch that gets the directory when it opens.
+    pub(crate) fn directory(&mut self) -> watch::Receiver<Option<Arc<Directory>>> {
+        watch_directory(&mut self.wiring)
+    }
+
     /// Tries the waiting parts again.
     pub(crate) fn retry(&mut self, file: &File, registry: &Registry) {
-        if *self.wiring.draining.borrow() {
+        if self.is_draining() {
             return;
         }
         for mut kind in std::mem::take(&mut self.waiting) {

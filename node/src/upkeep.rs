@@ -1,4 +1,5 @@
-//! The chores of a running node: tries waiting parts again, asks running ones for their troubles, and warns of certificates.
+//! The chores of a running node: tries waiting parts again, asks running ones for their troubles, warns of certificates, and follows
+//! the shared configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::certificates::Certificate;
 use crate::reload::Reloader;
+use crate::sharing::follow;
 
 /// The pause between two attempts to open a part, and between two questions for its troubles.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -24,6 +26,7 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     pub(crate) fn begin(reloader: Arc<Reloader>) -> Self {
         let mut upkeep = Self { reloader, tasks: JoinSet::new() };
+        upkeep.tasks.spawn(follow::start(Arc::clone(&upkeep.reloader)));
         upkeep.repeat(PAUSE, PAUSE, Reloader::retry);
         upkeep.repeat(PAUSE, PAUSE, |node| {
             node.registry.certificates().iter_mut().for_each(Certificate::refresh)

@@ -11,7 +11,9 @@ use std::path::PathBuf;
 use fabric_store::{DiskSettings, Settings};
 use ipnet::IpNet;
 use node_part::config::machine::on_drive;
-use node_part::config::values::{absolute, disks, integer, listen, loopback, name, networks, size, tls};
+use node_part::config::values::{
+    absolute, disks, fleet, integer, listen, loopback, name, networks, size, tls,
+};
 use node_part::config::{Document, Reader};
 use node_part::tls::Tls;
 
@@ -155,6 +157,7 @@ fn origin(
 ) -> Option<()> {
     let name = name(&mut table);
     let name = table.required("name", "\"models\"", name);
+    fleet(&mut table);
     let path = absolute(&mut table, "path");
     let policy = DiskPolicy::read(&mut table);
     let many = Registries::read(&mut table, document);

@@ -5,13 +5,12 @@ use node_part::config::difference::first_key;
 use super::types::{Config, Pool, Server};
 
 impl Config {
-    /// Returns whether a reload to `new` applies the change at `path`, such as `pool.web.server.mc1.weight`. `serves_tcp` says whether the
-    /// threads for pools over TCP run.
-    pub fn reloads(&self, path: &str, new: &Self, serves_tcp: bool) -> bool {
-        let Some(path) = path.strip_prefix("pool.") else { return serves_tcp && path.starts_with("route.") };
+    /// Returns whether a reload to `new` applies the change at `path`, such as `pool.web.server.mc1.weight`.
+    pub fn reloads(&self, path: &str, new: &Self) -> bool {
+        let Some(path) = path.strip_prefix("pool.") else { return path.starts_with("route.") };
         let name = first_key(path);
         let Some((pool, _)) = self.pools_on_path().find(|(pool, _)| pool.name == name) else {
-            return serves_tcp && !self.is_on_path(&name) && !new.is_on_path(&name);
+            return !self.is_on_path(&name) && !new.is_on_path(&name);
         };
         let key = path.trim_start_matches('"').strip_prefix(&name).unwrap_or_default();
         key.trim_start_matches('"').starts_with(".server.") && self.reloaded_servers(pool, new).is_some()

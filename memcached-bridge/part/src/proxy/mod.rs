@@ -163,19 +163,22 @@ impl Served {
     }
 }
 
-/// What pools over TCP share with the packet path.
-#[derive(Clone, Copy)]
-pub struct Shared<'a> {
+/// The resources that pools over TCP share with the rest of the node.
+pub struct Shared {
     /// The time.
     pub clock: Clock,
     /// The kernel's part in serving clients.
-    pub kernel: &'a Arc<KernelPath>,
+    pub kernel: Arc<KernelPath>,
     /// The source of the connections to intercepted servers.
-    pub interceptor: &'a Interceptor,
+    pub interceptor: Interceptor,
     /// By name of the pool: the writes that either sees.
-    pub tracking: &'a HashMap<String, Tracking>,
+    pub tracking: HashMap<String, Tracking>,
     /// Changes when other nodes have given keys up.
-    pub returned: &'a watch::Receiver<u64>,
+    pub returned: watch::Receiver<u64>,
+    /// Makes the spans of a sample of requests.
+    pub spans: Option<Spans>,
+    /// Turns true when the node is told to stop.
+    pub draining: watch::Receiver<bool>,
 }
 
 /// The pools that are served, until told to stop.
@@ -188,18 +191,14 @@ pub struct Proxies {
 
 impl Proxies {
     /// Serves the pools and routes of `config` that have a `listen`, until `draining` turns true and what clients had begun is
-    /// done. `None` if there are none. A sample of requests has `spans`.
+    /// done. `None` if there are none.
     ///
     /// # Errors
     /// [`StartError`]; nothing is served then.
-    pub fn start(
-        config: &Config,
-        shared: Shared<'_>,
-        spans: Option<&Spans>,
-        draining: &watch::Receiver<bool>,
-    ) -> Result<Option<Self>, StartError> {
+    pub fn start(config: &Config, shared: &Shared) -> Result<Option<Self>, StartError> {
         let config::Proxy { threads, coalesce, .. } = config.proxy;
-        let Shared { clock, kernel, interceptor, tracking, returned } = shared;
+        let Shared { kernel, interceptor, tracking, returned, spans, draining, .. } = shared;
+        let clock = shared.clock;
         let (serving, generations) = generation::next(
             config,
             &Serving::nothing(0, kernel, interceptor),
@@ -216,7 +215,7 @@ impl Proxies {
             let (reload, next) = unbounded_channel();
             let (draining, started) = (draining.clone(), started.clone());
             let fixed =
-                thread::Fixed { index, coalesce, clock, spans: spans.cloned(), returned: returned.clone() };
+                thread::Fixed { index, coalesce, clock, spans: spans.clone(), returned: returned.clone() };
             let run = move || thread::run(fixed, first, next, draining, &started);
             let thread = std::thread::Builder::new().name(format!("proxy-{index}")).spawn(run);
             running.push(thread.map_err(StartError::Thread)?);

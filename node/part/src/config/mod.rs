@@ -26,11 +26,12 @@ mod variables;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-pub use file::{File, Unreadable};
+pub use file::{File, Overlay, Unreadable};
 pub use problem::{Problem, Severity};
 pub use reader::{Located, Reader, Span};
 pub use size::ByteSize;
@@ -92,6 +93,20 @@ impl<'t> Document<'t> {
         if let DeValue::Table(table) = table.get_mut() {
             let value = DeValue::String(Cow::Owned(value.to_owned()));
             table.insert(Spanned::new(0..0, Cow::Borrowed(key)), Spanned::new(0..0, value));
+        }
+    }
+
+    /// Removes sections from their lists; see [`Overlay::hidden`].
+    fn hide(&mut self, hidden: &[(&str, usize)]) {
+        for list in hidden.iter().map(|(list, _)| *list).collect::<BTreeSet<_>>() {
+            let Some(DeValue::Array(items)) = self.tables.get_mut(list).map(Spanned::get_mut) else {
+                continue;
+            };
+            let kept = items.iter().enumerate().filter(|(index, _)| !hidden.contains(&(list, *index)));
+            *items = kept.map(|(_, item)| item.clone()).collect();
+            if items.is_empty() {
+                self.tables.remove(list);
+            }
         }
     }
 

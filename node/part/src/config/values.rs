@@ -22,6 +22,11 @@ pub fn name(table: &mut Reader<'_, '_>) -> Option<Located<String>> {
     name_with(table, "`.`, `_`, `:` and `-`", 64)
 }
 
+/// Checks `fleet`, which marks a section for the shared configuration. The section's part has no use for the value.
+pub fn fleet(table: &mut Reader<'_, '_>) {
+    table.boolean("fleet");
+}
+
 /// Reads `name`: at most `most` letters, digits and those of `signs`, which are listed as in "`.` and `-`".
 pub fn name_with(table: &mut Reader<'_, '_>, signs: &str, most: usize) -> Option<Located<String>> {
     let name = table.text("name")?;

@@ -8,7 +8,8 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 13] = [
+const GUIDES: [(&str, &str); 14] = [
+    ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
     ("docs/rack.md", include_str!("../../../../docs/rack.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),
     ("docs/web.md", include_str!("../../../../docs/web.md")),

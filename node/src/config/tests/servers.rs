@@ -65,9 +65,9 @@ fn a_reload_changes_only_the_servers_of_a_pool_with_a_vip() {
     let swapped =
         RACK.replace("name = \"sw2\"", "name = \"sw3\"").replace("name = \"sw1\"", "name = \"sw2\"");
     let new = good(&swapped.replace("weight = 3", "weight = 5").replace("{}", "[]")).memcached;
-    assert!(running.reloads("pool.web.server.mc2.weight", &new, false));
-    assert!(!running.reloads("pool.web.hash_tag", &new, true));
-    assert!(!running.reloads("pool.web.server_password_file", &new, true));
+    assert!(running.reloads("pool.web.server.mc2.weight", &new));
+    assert!(!running.reloads("pool.web.hash_tag", &new));
+    assert!(!running.reloads("pool.web.server_password_file", &new));
     let mut expected = running.pools.clone();
     expected[0].servers[1].weight = 5;
     assert_eq!(running.reloaded(new).pools, expected);
@@ -78,7 +78,7 @@ fn servers_wait_for_the_restart_that_their_port_or_vip_needs() {
     let running = good(RACK).memcached;
     for (old, new) in [("sw2", "sw3"), ("10.0.0.100", "10.0.0.101")] {
         let new = good(&RACK.replace("weight = 3", "weight = 5").replace(old, new)).memcached;
-        assert!(!running.reloads("pool.web.server.mc2.weight", &new, true));
+        assert!(!running.reloads("pool.web.server.mc2.weight", &new));
         assert_eq!(running.reloaded(new).pools, running.pools);
     }
 }
