@@ -5,6 +5,8 @@
 mod scripted;
 
 use libfuzzer_sys::fuzz_target;
+use naming_directory_transport::Channel;
+use naming_directory_transport::identity::Stamp;
 use naming_directory_transport::wire::Response;
 use prost::Message;
 use scripted::{Said, survive};
@@ -13,6 +15,10 @@ use scripted::{Said, survive};
 const MAX_SAID: usize = 16;
 
 fuzz_target!(|data: &[u8]| {
+    for channel in Channel::ALL {
+        _ = Stamp::of_message(channel, data);
+    }
+    _ = str::from_utf8(data).map(naming_directory::DirectoryId::parse);
     // Several answers, each after its length; of none: what belongs to the request.
     let (mut rest, mut said) = (data, Vec::new());
     while let Some((&len, behind)) = rest.split_first()

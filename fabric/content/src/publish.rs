@@ -4,7 +4,7 @@
 //! digest. `OBJECT` stands for any other chunks.
 //!
 //! One task publishes and withdraws, so that a withdrawal never overtakes a publication. Copies survive a restart of the node and are not
-//! published again: the store remembers which of its chunks are published.
+//! published again: the store remembers which of its chunks are published. It forgets that when the directory has lost them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

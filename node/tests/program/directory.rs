@@ -137,7 +137,7 @@ fn data_that_cannot_be_used_is_told_with_a_remedy() {
     std::fs::write(&identity, "smartswitch directory\nformat 9\nnode 0000000000000001\n").unwrap();
     assert_has(&start("1"), &["upgrade this node"]);
     std::fs::write(&identity, "nonsense").unwrap();
-    assert_has(&start("1"), &["empty the directory"]);
+    assert_has(&start("1"), &["delete only `directory`"]);
 }
 
 #[test]

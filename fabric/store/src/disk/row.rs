@@ -7,6 +7,7 @@
 //! | `h`, place | the [checksums](super::checksums) of the pages; chunks of releases up to 0.3.0 have none |
 //! | `u`, place | name: not published yet |
 //! | `k`, prefix | bytes, time: the chunks below the prefix are pinned until then |
+//! | `m` | the name under which the chunks without a `u` row were published |
 //! | `s` | the id of the store |
 //! | `p` | nothing: probes write it |
 //!
@@ -48,6 +49,7 @@ pub(super) const UNPUBLISHED: u8 = b'u';
 pub(super) const CHECKSUMS: u8 = b'h';
 pub(super) const PIN: u8 = b'k';
 pub(super) const STORE: [u8; 1] = *b"s";
+pub(super) const PUBLICATION: [u8; 1] = *b"m";
 pub(super) const PROBE: [u8; 1] = *b"p";
 
 /// The space that a chunk needs in the index, roughly: twice its rows, because RocksDB rewrites them.

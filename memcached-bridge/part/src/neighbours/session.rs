@@ -1,6 +1,6 @@
 //! Publishes this node's pools in the directory, and gives each agreement the nodes of its pool.
 //!
-//! A *session* lasts while the node's registration is renewed in time. It begins with a list of nodes that is read after the node's own
+//! A *session* lasts while the node's registration is renewed in time, in one directory. It begins with a list of nodes that is read after the node's own
 //! names are published. So of two nodes that join a pool, at least one knows the other.
 
 use std::collections::BTreeSet;
@@ -51,10 +51,14 @@ pub(super) async fn keep(neighbours: &Neighbours, directory: &Directory) {
         follows_stop: None,
         is_refused: false,
     };
-    let mut registrations = directory.registration();
+    let (mut registrations, mut followed) = (directory.registration(), None);
     for session in 0.. {
         let valid = registrations.wait_for(|latest| latest.as_ref().is_some_and(is_valid)).await;
         let Some(registration) = valid.ok().and_then(|valid| *valid) else { return };
+        if std::mem::replace(&mut followed, registration.directory) != followed {
+            // The roster may still have the names of the old directory, where epochs meant something else.
+            follower.watched = None;
+        }
         follower.run(session, registration, &mut registrations).await;
     }
 }
@@ -95,7 +99,9 @@ impl Follower<'_> {
             }
             // A renewal belongs to this session only if it has come before the end of the previous one.
             let latest = *registrations.borrow_and_update();
-            match latest.filter(|latest| latest.epoch == epoch && is_valid(&registration)) {
+            let is_same =
+                |latest: &Registration| (latest.directory, latest.epoch) == (registration.directory, epoch);
+            match latest.filter(|latest| is_same(latest) && is_valid(&registration)) {
                 Some(latest) => registration = latest,
                 None => return,
             }
@@ -167,7 +173,7 @@ impl Follower<'_> {
         &mut self,
         joined: &BTreeSet<String>,
         session: u64,
-        Registration { epoch, until }: Registration,
+        Registration { epoch, until, .. }: Registration,
     ) {
         let (nodes, roster) = (self.nodes.borrow_and_update(), self.roster.borrow_and_update());
         let (this, follows_stop) = (self.directory.node(), self.follows_stop == Some(true));

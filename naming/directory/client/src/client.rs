@@ -10,6 +10,7 @@ use naming_directory::proto::command::Action;
 use naming_directory::proto::refused::Reason;
 use naming_directory::proto::reply::Outcome;
 use naming_directory::{Bytes, proto};
+use naming_directory_transport::identity::Fence;
 use naming_directory_transport::wire::{Malformed, Response, Unwatch, request, response};
 use naming_directory_transport::{Channel, Receive, Transport};
 use prost::Message;
@@ -21,8 +22,10 @@ mod ask;
 mod backup;
 mod calls;
 mod discover;
+mod identity;
 mod leases;
 mod publish;
+mod records;
 mod resolve;
 mod retry;
 mod session;
@@ -32,6 +35,7 @@ pub use backup::Backup;
 pub use leases::Liveness;
 pub use naming_directory::catalog::Copies;
 pub use publish::{Copy, Published, RefusedCopy};
+pub use records::{RecordError, records_in};
 pub use snapshot::Snapshot;
 
 use ask::Answer;
@@ -72,7 +76,7 @@ pub struct Client(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
     pub(crate) id: NodeId,
-    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) fence: Arc<Fence>,
     pub(crate) settings: Settings,
     pub(crate) calls: Calls,
     shards: Mutex<ShardMap>,
@@ -86,10 +90,15 @@ impl Client {
     /// Creates the client of node `id`. It must [receive](Receive) the node's messages of
     /// [`Channel::Response`].
     pub fn new(id: NodeId, transport: Arc<dyn Transport>, settings: Settings) -> Self {
+        Self::with_fence(id, Fence::new(transport), settings)
+    }
+
+    /// Like [`Self::new`], but the client follows the same directory as the server that has this fence.
+    pub fn with_fence(id: NodeId, fence: Arc<Fence>, settings: Settings) -> Self {
         let shards = Mutex::new(ShardMap::new(settings.servers.iter().copied()));
-        let (calls, sessions) = (Calls::new(), Sessions::default());
+        let (calls, sessions) = (Calls::new(fence.watch()), Sessions::default());
         let (pacing, refreshing) = (Mutex::new(Pacing::new(&settings)), AtomicBool::new(false));
-        Self(Arc::new(Inner { id, transport, settings, calls, shards, pacing, refreshing, sessions }))
+        Self(Arc::new(Inner { id, fence, settings, calls, shards, pacing, refreshing, sessions }))
     }
 
     /// Splits a shard: the names from `at` on become a new shard with the same members.
@@ -146,13 +155,15 @@ impl Client {
     /// Executes a command in a free session of the shard, or in a new one.
     async fn execute_at(&self, shard: ShardId, action: &Action, deadline: Instant) -> Result<Outcome, Error> {
         loop {
-            let mut session = match self.0.sessions.take(shard) {
+            let directory = self.followed();
+            let mut session = match self.0.sessions.take(directory, shard) {
                 Some(session) => session,
                 None => self.open_session(shard).await?,
             };
+            self.still_follows(directory)?;
             session.sequence += 1;
             // The sequence number is not used again, so a late execution is refused.
-            let give_back = |_: &Error| self.0.sessions.give_back(shard, session);
+            let give_back = |_: &Error| self.0.sessions.give_back(directory, shard, session);
             let asked = self.send_command(shard, Some(session), action).await.inspect_err(give_back)?;
             match outcome_of(asked.body)? {
                 Outcome::Refused(proto::Refused { reason: Some(Reason::SessionUnknown(reason)) }) => {
@@ -167,7 +178,7 @@ impl Client {
                     }
                 }
                 outcome => {
-                    self.0.sessions.give_back(shard, session);
+                    self.0.sessions.give_back(directory, shard, session);
                     return Ok(outcome);
                 }
             }
@@ -217,13 +228,17 @@ impl Client {
     }
 
     pub(crate) fn shards(&self) -> MutexGuard<'_, ShardMap> {
-        self.0.shards.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut shards = self.0.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        if shards.directory() != self.followed() {
+            shards.reset(self.followed(), self.0.fence.introducer());
+        }
+        shards
     }
 }
 
 impl Receive for Client {
     fn receive(&self, from: NodeId, channel: Channel, message: Bytes) {
-        if channel != Channel::Response {
+        if channel != Channel::Response || !self.0.fence.admits(from, channel, &message) {
             return;
         }
         let Ok(Response { id, body: Some(body) }) = Response::decode(message) else { return };

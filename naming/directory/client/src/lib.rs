@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`client`] | [`Client`]: resolve, list, publish, withdraw, leases, snapshots, backups |
+//! | [`client`] | [`Client`]: resolve, list, publish, withdraw, leases, records, snapshots, backups |
 //! | [`watch`] | [`Watch`]: the names under a prefix and all their changes, without loss |
 //! | [`cache`] | [`Cache`]: a local copy of the names under a prefix |
 //! | [`members`] | [`Members`]: changes the members and the leader of a shard |
@@ -29,5 +29,5 @@ pub use cache::Cache;
 pub use client::{Client, Settings};
 pub use error::Error;
 pub use members::Members;
-pub use naming_directory::ShardId;
+pub use naming_directory::{DirectoryId, ShardId};
 pub use watch::Watch;

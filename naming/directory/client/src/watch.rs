@@ -3,13 +3,13 @@
 //! A watch begins with a listing and continues with changes. Each event describes the new *state* of a name,
 //! so repeated events are harmless. If a server fails, another server continues after the last change. If no
 //! server has that part of the log any more, or if the shard was split, the watch sends a new listing. It
-//! replaces everything that the reader knew. So no change is ever lost.
+//! replaces everything that the reader knew. So no change is ever lost. A new or restored directory is listed again too.
 
 use std::time::Duration;
 
 use naming::{Name, NodeId};
-use naming_directory::Position;
 use naming_directory::catalog::{Change, Event};
+use naming_directory::{DirectoryId, Position};
 use naming_directory_transport::wire::{
     self, FailureKind, Freshness, PROGRESS, event_of, position_of, position_to, request, response,
 };
@@ -49,12 +49,16 @@ pub enum Seen {
 pub struct Watch {
     client: Client,
     prefix: Name,
+    /// Whether listings include the nodes whose lease has expired.
+    with_down_nodes: bool,
     /// The first name of the range.
     from: Name,
     /// The first name of the next watch, if there is one.
     until: Option<Name>,
     /// The shard and the last change that was sent. `None` if a listing is needed.
     at: Option<(ShardId, Position)>,
+    /// The directory of the last listing.
+    directory: Option<DirectoryId>,
     /// A counter that selects the next server.
     turn: usize,
     /// The time of the last listing or message with changes.
@@ -80,19 +84,48 @@ impl Client {
         prefix: Name,
         seen: impl FnMut(Seen) -> bool + Send + Clone + 'static,
     ) -> Result<(), Error> {
-        let mut seen = seen;
-        let mut watch = Watch::new(self.clone(), prefix.clone(), prefix, None);
-        if watch.list(&mut seen).await? {
-            watch.spawn(seen);
-        }
-        Ok(())
+        Watch::new(self.clone(), prefix.clone(), prefix, None).start(seen).await
+    }
+
+    /// Watches all registered nodes. Listings include dead nodes, in the form of [`Self::registrations`].
+    ///
+    /// # Errors
+    /// As [`Self::watch`].
+    pub async fn watch_registrations(
+        &self,
+        seen: impl FnMut(Seen) -> bool + Send + Clone + 'static,
+    ) -> Result<(), Error> {
+        let prefix = naming::space::nodes();
+        Watch { with_down_nodes: true, ..Watch::new(self.clone(), prefix.clone(), prefix, None) }
+            .start(seen)
+            .await
     }
 }
 
 impl Watch {
     fn new(client: Client, prefix: Name, from: Name, until: Option<Name>) -> Self {
         let turn = client.0.id.get() as usize;
-        Self { client, prefix, from, until, at: None, turn, heard: Instant::now() }
+        Self {
+            client,
+            prefix,
+            from,
+            until,
+            with_down_nodes: false,
+            at: None,
+            directory: None,
+            turn,
+            heard: Instant::now(),
+        }
+    }
+
+    async fn start(
+        mut self,
+        mut seen: impl FnMut(Seen) -> bool + Send + Clone + 'static,
+    ) -> Result<(), Error> {
+        if self.list(&mut seen).await? {
+            self.spawn(seen);
+        }
+        Ok(())
     }
 
     fn spawn(self, seen: impl FnMut(Seen) -> bool + Send + Clone + 'static) {
@@ -114,7 +147,13 @@ impl Watch {
                 }
             };
             let earliest = Instant::now() + PAUSE.max(self.client.backoff(self.heard));
-            match self.follow(shard, after, &mut seen).await {
+            let replaced = self.client.has_left(self.directory);
+            let ended = tokio::select! {
+                biased;
+                () = replaced => Some(Ended::Gap),
+                ended = self.follow(shard, after, &mut seen) => ended,
+            };
+            match ended {
                 Some(Ended::Lost) => {
                     self.turn = self.turn.wrapping_add(1);
                     self.client.refresh_in_background();
@@ -133,14 +172,17 @@ impl Watch {
         seen: &mut (impl FnMut(Seen) -> bool + Send + Clone + 'static),
     ) -> Result<bool, Error> {
         let (prefix, from) = (self.prefix.as_name(), self.from.as_name());
+        let directory = self.client.followed();
         let ListedShard { shard, position, until, mut events } =
-            self.client.list_shard(prefix, from, Freshness::Linearizable).await?;
+            self.client.list_shard(prefix, from, Freshness::Linearizable, self.with_down_nodes).await?;
+        self.client.still_follows(directory)?;
+        self.directory = directory.or(self.client.followed());
         (self.at, self.heard) = (Some((shard, position)), Instant::now());
         let until = until.filter(|until| until.as_name().starts_with(prefix));
         let ends = until.filter(|until| self.until.as_ref().is_none_or(|known| until < known));
         let (rest, until) = (ends.clone(), ends.or_else(|| self.until.clone()));
-        // Another watch covers the names behind the range.
-        events.retain(|event| until.as_ref().is_none_or(|until| event.name < *until));
+        // Another watch covers the names outside the range.
+        events.retain(|event| self.covers(event) && until.as_ref().is_none_or(|until| event.name < *until));
         let go_on = seen(Seen::Listing { from: self.from.clone(), until, events });
         if let Some(rest) = rest.filter(|_| go_on) {
             // The remaining names are in another shard.
@@ -200,7 +242,8 @@ impl Watch {
             return Err(Ended::Lost);
         }
         let events: Result<Vec<Event>, _> = changed.events.into_iter().map(event_of).collect();
-        let events = events.map_err(|_| Ended::Gap)?;
+        let mut events = events.map_err(|_| Ended::Gap)?;
+        events.retain(|event| self.covers(event));
         let split = events.iter().any(|event| event.change == Change::Split);
         *after = position_of(changed.position);
         self.at = Some((shard, *after));
@@ -211,6 +254,12 @@ impl Watch {
             return Err(Ended::Gap);
         }
         Ok(go_on)
+    }
+
+    /// Whether an event belongs to this watch. In a new directory, one shard may have the ranges of several watches.
+    fn covers(&self, event: &Event) -> bool {
+        matches!(event.change, Change::Split | Change::HolderRetired { .. })
+            || (event.name >= self.from && self.until.as_ref().is_none_or(|until| event.name < *until))
     }
 
     /// Selects this node first if it is a member, then the members in turn.

@@ -1,6 +1,8 @@
 //! `smartswitch directory`: asks a running node, by its admin server; restores without one.
 
 mod backup;
+pub(crate) mod leave;
+mod recovery;
 mod show;
 
 use std::error::Error;
@@ -37,17 +39,17 @@ A member whose disk is lost exits with an error when it is started with an empty
   smartswitch pki node DIR --id 4; then on the node: `id` in [node] and its files in [fabric]; then at a member:
   smartswitch directory add-node 4 --replace 3
 
-A majority of a shard's members has to run: of three one may be gone, of five two. All commands but `restore` ask a
-running node, which has to have a [directory] but need not be a member.";
+A majority of a shard's members has to run: of three one may be gone, of five two. All commands but `restore` and `recover`
+ask a running node, which has to have a [directory] but need not be a member.";
 
 const RESTORE_EXAMPLES: &str = "\
-Restoring begins a new directory with one node, in a place for its data that has none yet:
-  smartswitch directory restore /backup/monday --config node.toml
-  smartswitch run --config node.toml
-  smartswitch directory add-node 2             and so on, with nodes that have no folder `directory`
+After the loss of a quorum, stop one node, run one of these commands on it, and start it again:
+  smartswitch directory recover --config node.toml                  if the node was a voter
+  smartswitch directory restore /backup/monday --config node.toml   if it has no folder `directory`
 
-Members of the directory that was backed up must not go on: stop them, and delete the folder `directory`
-in their data folders. Keep the rest: `pki` may hold the only copy of the CA's key.";
+The node becomes the only voter of a new generation of the directory. All nodes that reach it follow it, even if the old
+generation still works. Old voters report a fault: stop them, delete only the folder `directory` in their data folders,
+and start them. Keep the rest: `pki` may hold the only copy of the CA's key.";
 
 /// Options of `directory`.
 #[derive(Debug, Args)]
@@ -76,7 +78,7 @@ pub struct DirectoryOptions {
 pub enum DirectoryCommand {
     /// Show the shards, who leads them, and how far their members are. Ends with 1 if a shard has no leader.
     Status,
-    /// Show the nodes: where they are, and which shards they lead, vote in or catch up with.
+    /// Show the nodes, also dead ones: where they are, and which shards they lead, vote in or catch up with.
     Members,
     /// Show which nodes have copies of a name.
     Resolve(NameOptions),
@@ -97,7 +99,7 @@ pub enum DirectoryCommand {
         replace: Option<NodeId>,
     },
     /// Remove a member from all shards. A node that is stopped also leaves the node list, with its copies and origins. Stop it
-    /// before, or let it have `accept_shards = false`, since it gets shards again otherwise.
+    /// before, or let it have `accept_shards = false`, since it gets shards again otherwise. For a running node, use `smartswitch leave`.
     RemoveNode {
         /// The node, in hexadecimal digits. It may be dead.
         #[arg(value_name = "ID")]
@@ -123,6 +125,9 @@ pub enum DirectoryCommand {
     /// Make the data of a node that is not running from a backup.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreOptions),
+    /// Start over from the replicas of a node that is not running, after the quorum is lost for good. Needs no backup.
+    #[command(after_help = RESTORE_EXAMPLES)]
+    Recover(StoreOptions),
 }
 
 /// Options of `directory resolve` and `directory ls`.
@@ -142,6 +147,13 @@ pub struct RestoreOptions {
     /// The backup.
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
+    #[command(flatten)]
+    store: StoreOptions,
+}
+
+/// Options that find the store of a node that is not running.
+#[derive(Debug, Args)]
+pub struct StoreOptions {
     /// The configuration that the node is to run with: it says which node it is, and where its data is.
     #[arg(long, short, value_name = "CONFIG", value_hint = ValueHint::FilePath)]
     pub config: Option<PathBuf>,
@@ -182,7 +194,8 @@ pub fn directory(options: &DirectoryOptions) -> Result<(), Box<dyn Error>> {
             output(json, &split, show::split)
         }
         DirectoryCommand::Backup { file } => backup::take(&admin, file, json),
-        DirectoryCommand::Restore(options) => backup::restore(options, json),
+        DirectoryCommand::Restore(options) => recovery::restore(options, json),
+        DirectoryCommand::Recover(options) => recovery::recover(options, json),
     }
 }
 

@@ -11,7 +11,6 @@ use naming::{Name, NodeId};
 use naming_directory::backup::{FORMAT, Part};
 use naming_directory::catalog::NameRange;
 use naming_directory::catalog::snapshot::{Restore, Sequence, SnapshotError};
-use naming_directory::log::{Base, Log, Members};
 use naming_directory::{Bytes, ShardId};
 
 use crate::store::{Store, StoreError};
@@ -36,7 +35,7 @@ pub enum BackupError {
     NewerFormat(u32),
     #[error("cannot use the state in the backup: {0}")]
     State(#[from] SnapshotError),
-    #[error("{path} already has a directory: restore to an empty place", path = .0.display())]
+    #[error("{path} already has a directory: move only that folder away, or start over from it with `smartswitch directory recover`", path = .0.display())]
     Used(PathBuf),
     #[error("{error}; {path} has an incomplete copy of the backup: remove it", path = .path.display())]
     Half { path: PathBuf, error: Box<BackupError> },
@@ -59,7 +58,7 @@ pub fn check(backup: &mut dyn Read) -> Result<u32, BackupError> {
 }
 
 /// Makes a new store from a backup and returns the number of shards. `node` becomes the only member of all
-/// shards; add nodes with new stores later. The backup is read twice, and checked before anything is written.
+/// shards, in a new generation of the directory. The backup is read twice, and checked before anything is written.
 ///
 /// # Errors
 /// If `path` has a directory, if the backup is not complete, or if the store cannot be written. The error
@@ -68,23 +67,25 @@ pub fn restore(path: &Path, node: NodeId, backup: &mut (impl Read + Seek)) -> Re
     let begin = backup.stream_position()?;
     check(backup)?;
     backup.seek(SeekFrom::Start(begin))?;
+    let source = Parts::open(backup)?.directory;
+    backup.seek(SeekFrom::Start(begin))?;
     let store = Store::open(path, node)?;
     if store.has_begun() || !store.load(0)?.is_empty() {
         return Err(BackupError::Used(path.to_owned()));
     }
+    store.record_directory(store.identity().restored(source))?;
     let half = |error| BackupError::Half { path: path.to_owned(), error: Box::new(error) };
-    fill(&store, node, backup).map_err(half)
+    fill(&store, backup).map_err(half)
 }
 
-fn fill(store: &Store, node: NodeId, backup: &mut dyn Read) -> Result<u32, BackupError> {
+fn fill(store: &Store, backup: &mut dyn Read) -> Result<u32, BackupError> {
     let count = each_shard(backup, |shard, chunks| {
         let mut restore = Restore::new(0);
         while let Some(chunk) = chunks.next()? {
             restore.push(&chunk)?;
         }
         let state = restore.finish()?;
-        let base = Base { position: state.position(), members: Members::of_voters([node]) };
-        store.create(shard, &Log::begin(base), &state)?;
+        store.create_alone(shard, &state)?;
         Ok(state.range().clone())
     })?;
     store.join()?;
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     fn header() -> Vec<u8> {
-        Part::Header(FORMAT).encode()
+        naming_directory::backup::header(naming_directory::DirectoryId::founded(7))
     }
 
     /// A backup of two empty shards.

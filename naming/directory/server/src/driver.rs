@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `event`, `queue` | events and their queue |
 //! | `begin` | the beginning of a new store |
+//! | `membership` | the directory that the store belongs to |
 //! | `handle` | handles events |
 //! | `output` | handles the output of groups |
 //! | `writer` | the thread that writes the records of all groups |
@@ -25,6 +26,7 @@ use naming_directory::group::{Config, Retired};
 use naming_directory::log::Log;
 use naming_directory::replica::Replica;
 use naming_directory::{Bytes, Position, ShardId};
+use naming_directory_transport::identity::{Fence, Membership};
 use naming_directory_transport::wire::{self, Response, response};
 use naming_directory_transport::{Channel, Transport};
 use prost::Message;
@@ -46,6 +48,7 @@ mod empty;
 mod event;
 mod fetch;
 mod handle;
+mod membership;
 mod output;
 mod peers;
 mod queries;
@@ -79,6 +82,7 @@ pub type Hints = Box<dyn Fn(&wire::Describe) -> Vec<wire::Shard> + Send + Sync>;
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) fence: Arc<Fence>,
     pub(crate) counters: Counters,
     pub(crate) queue: Queue,
     /// The origin of the groups' clock.
@@ -86,6 +90,8 @@ pub(crate) struct Shared {
     /// Hints about shards that this node may not replicate.
     pub(crate) hints: OnceLock<Hints>,
     pub(crate) end: EndSignal,
+    /// Whether the node is leaving the fleet, and so accepts no replicas.
+    pub(crate) is_leaving: tokio::sync::watch::Sender<bool>,
     /// The reason why the store is not open.
     pub(crate) disk_failure: tokio::sync::watch::Sender<Option<String>>,
     /// The tables' memory at the last request for the status.
@@ -111,6 +117,8 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     life: u64,
     store: Arc<Store>,
+    /// The directories that the store has recorded.
+    membership: Membership,
     /// Set until a new store may take part in a directory.
     beginning: Option<Beginning>,
     replicas: BTreeMap<ShardId, Replica>,
@@ -145,6 +153,8 @@ pub(crate) struct Driver {
 /// The reason why a life ended.
 pub(crate) enum End {
     Stopped,
+    /// The node follows another directory.
+    Moved,
     Refused(Refused),
     Failed(StoreError),
 }
@@ -156,21 +166,23 @@ impl Driver {
         let io = |problem| StoreError::Io { path: settings.path.clone(), problem };
         let store = Arc::new(Store::open(&settings.path, settings.node)?);
         let mut loaded = store.load(settings.history_bytes)?;
-        let retired = store.retired()?;
         // A replica whose first snapshot never arrived does not count as a shard.
-        if loaded.values().any(|loaded| loaded.state.is_some()) || !retired.is_empty() {
+        if loaded.values().any(|loaded| loaded.state.is_some()) || !store.retired()?.is_empty() {
             store.begin()?;
         }
         let beginning = begin::begin(&store, settings, loaded.is_empty())?;
         if loaded.is_empty() && store.has_begun() {
             loaded = store.load(settings.history_bytes)?;
         }
+        let membership = membership::open(&store, &shared.fence, &mut loaded)?;
+        let retired = store.retired()?;
         let writer = Writer::spawn(shared, Arc::clone(&store), life).map_err(io)?;
         let snapshots = Snapshots::spawn(Arc::clone(shared), Arc::clone(&store), life).map_err(io)?;
         let mut driver = Self {
             shared: Arc::clone(shared),
             life,
             store,
+            membership,
             beginning,
             replicas: BTreeMap::new(),
             creating: BTreeSet::new(),
@@ -205,6 +217,9 @@ impl Driver {
                 biased;
                 () = events.wait(TOGETHER) => {}
                 () = ticks.as_mut() => {}
+            }
+            if let Err(end) = self.check_membership() {
+                return end;
             }
             let has_slept = self.tick(self.quiet_ticks);
             let mut taken = 0;

@@ -7,6 +7,7 @@
 //! | [`settings`] | settings of a server |
 //! | [`beginning`] | decides when a node with a new store may take part |
 //! | [`backup`] | checks and restores backups |
+//! | [`recovery`] | starts over from the replicas of one node |
 //! | [`store`] | the disk: one RocksDB for all groups of the node |
 //! | `driver` | the task that drives all groups, and the writer thread |
 //! | `snapshots` | the thread that writes, sends and receives snapshots |
@@ -41,6 +42,7 @@ mod counters;
 mod driver;
 mod memory;
 mod random;
+pub mod recovery;
 pub mod server;
 pub mod settings;
 mod snapshots;

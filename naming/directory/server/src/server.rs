@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
+use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use naming::NodeId;
 use naming_directory::Bytes;
+use naming_directory_transport::identity::Fence;
 use naming_directory_transport::wire::{self, Failure, FailureKind, Request, response};
 use naming_directory_transport::{Channel, Receive, Stream, Transport};
 use prost::Message;
@@ -55,14 +57,17 @@ impl Server {
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StoreError> {
         let (queue, events) = driver::queue(MAX_WAITING);
+        let fence = Fence::new(transport);
         let shared = Arc::new(Shared {
             settings,
-            transport,
+            transport: fence.server_transport(),
+            fence,
             counters: Counters::default(),
             queue,
             began: Instant::now(),
             hints: OnceLock::new(),
             end: EndSignal::default(),
+            is_leaving: Default::default(),
             disk_failure: Default::default(),
             memory: Default::default(),
         });
@@ -83,6 +88,16 @@ impl Server {
         Ok(Self { shared, ended: Mutex::new(ended) })
     }
 
+    /// The fence of the node, which its client should share.
+    pub fn fence(&self) -> &Arc<Fence> {
+        &self.shared.fence
+    }
+
+    /// The folder of the store.
+    pub fn path(&self) -> &Path {
+        &self.shared.settings.path
+    }
+
     /// Sets the source of hints about shards for clients. Replicas move, and a client may know only this
     /// node. Must be called once.
     pub fn set_hints(&self, hints: Hints) {
@@ -95,6 +110,11 @@ impl Server {
     /// Should be called after each change, and every few seconds.
     pub fn set_live_nodes(&self, epochs: BTreeMap<NodeId, u64>) {
         self.shared.queue.push(Event::LiveNodes(epochs), 0);
+    }
+
+    /// Sets whether the node is leaving the fleet. A leaving node tells others that it accepts no replicas.
+    pub fn set_leaving(&self, is_leaving: bool) {
+        self.shared.is_leaving.send_replace(is_leaving);
     }
 
     /// The status of this node's replicas. Empty while the store cannot be opened.
@@ -161,8 +181,20 @@ impl Server {
 
     fn request(&self, from: NodeId, message: Bytes) {
         let (counters, bytes) = (&self.shared.counters, message.len());
-        let Ok(request) = Request::decode(message) else { return count(&counters.messages_malformed) };
+        let Ok(request) = Request::decode(message.clone()) else {
+            return count(&counters.messages_malformed);
+        };
         let id = request.id;
+        if request.body.as_ref().is_some_and(|body| !self.shared.fence.permits(&message, body)) {
+            let text = format!(
+                "the directory was restored, and node {from} must be upgraded before it can change the members"
+            );
+            return self.shared.respond(
+                from,
+                id,
+                response::Body::Failure(Failure::new(FailureKind::Refused, text)),
+            );
+        }
         if self.shared.queue.push(Event::Request { from, request, received: Instant::now() }, bytes) {
             return;
         }
@@ -182,6 +214,9 @@ impl Receive for Server {
         if bytes > channel.max_bytes() {
             return count(&counters.messages_malformed);
         }
+        if !self.shared.fence.admits(from, channel, &message) {
+            return count(&counters.messages_refused);
+        }
         let taken = match channel {
             Channel::Request => return self.request(from, message),
             Channel::Response => return,
@@ -196,6 +231,9 @@ impl Receive for Server {
     }
 
     fn accept(&self, from: NodeId, opening: Bytes, stream: Stream) {
+        if !self.shared.fence.admits_stream(from, &opening) {
+            return count(&self.shared.counters.messages_refused);
+        }
         let bytes = opening.len();
         // The sender notices that its stream is broken, and tries again.
         if !self.shared.queue.push(Event::Snapshot { from, opening, stream }, bytes) {
@@ -223,6 +261,7 @@ async fn live(shared: Arc<Shared>, mut first: Option<Driver>, mut events: Events
         spawn_blocking(move || drop(driver)).await.unwrap_or_else(rethrow);
         match end {
             End::Stopped => return,
+            End::Moved => continue,
             End::Refused(refused) => {
                 tracing::error!(error = %refused, "this node must not take part in the directory");
                 return shared.end.set(refused.into());

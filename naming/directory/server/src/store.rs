@@ -27,7 +27,8 @@ use std::time::Instant;
 use naming::NodeId;
 use naming_directory::group::Retired;
 use naming_directory::log::Record;
-use naming_directory::{ShardId, frame};
+use naming_directory::{DirectoryId, ShardId, frame};
+use naming_directory_transport::identity::Membership;
 use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions, properties};
 
 use crate::settings::TRIM;
@@ -108,6 +109,19 @@ impl Store {
     /// directory begins.
     pub(crate) fn record_founders(&self, founders: &Founders) -> Result<(), StoreError> {
         self.identify(|identity| identity.founders.clone_from(founders))
+    }
+
+    /// Writes the identity of a directory that begins in this store.
+    pub(crate) fn record_directory(&self, directory: DirectoryId) -> Result<(), StoreError> {
+        self.record_membership(Membership { followed: Some(directory), replicas: None })
+    }
+
+    /// Writes the directories of the node and of its replicas.
+    pub(crate) fn record_membership(&self, membership: Membership) -> Result<(), StoreError> {
+        self.identify(|identity| {
+            identity.directory = membership.replicas.or(membership.followed);
+            identity.successor = membership.followed.filter(|_| membership.is_superseded());
+        })
     }
 
     /// Whether the store ever had a shard. If it had one and is empty now, the node was removed and must not

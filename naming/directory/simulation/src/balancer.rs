@@ -134,6 +134,7 @@ fn view_of(world: &mut World, shard: Shard, leader: &Status) -> balance::Shard {
         learners: leader.members.learners.iter().map(|node| (*node, learner(node))).collect(),
         joint: leader.members.is_joint(),
         strays: strays.into_iter().map(|node| (node, Stray::Due)).collect(),
+        too_old: Default::default(),
         current,
     }
 }

@@ -25,7 +25,6 @@ const HISTORY_BYTES: usize = 1 << 14;
 
 /// An event for a node.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a run has few events at a time")]
 pub(crate) enum HostEvent {
     Tick,
     /// A message from a peer, with the snapshot that it announces.
@@ -466,7 +465,9 @@ fn send_all(
     }
 }
 
-fn restore(chunks: &[Vec<u8>]) -> Result<Catalog, naming_directory::catalog::snapshot::SnapshotError> {
+pub(crate) fn restore(
+    chunks: &[Vec<u8>],
+) -> Result<Catalog, naming_directory::catalog::snapshot::SnapshotError> {
     let mut restore = Restore::new(HISTORY_BYTES);
     chunks.iter().try_for_each(|chunk| restore.push(chunk))?;
     restore.finish()

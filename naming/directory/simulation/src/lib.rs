@@ -17,6 +17,8 @@
 //! | [`broken`] | rules that can be broken on purpose |
 //! | [`overload`] | a run of its own: a fleet of real clients overloads a member |
 //! | [`partition`] | a run of its own: real clients reach only some of the members |
+//! | [`restore`] | a run of its own: real clients follow restored and new directories |
+//! | `member` | the server of the last two runs |
 
 mod balancer;
 pub mod broken;
@@ -26,9 +28,11 @@ mod faults;
 mod host;
 mod invariants;
 mod many;
+mod member;
 mod network;
 pub mod overload;
 pub mod partition;
+pub mod restore;
 pub mod world;
 
 pub use broken::Broken;

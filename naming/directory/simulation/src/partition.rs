@@ -5,26 +5,23 @@
 //! to only one of the two other members. Links break in one or both directions, and messages get lost, repeated and delayed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use naming::{Location, NodeId, Rack};
 use naming_directory::catalog::{Catalog, NameRange};
-use naming_directory::group::{Config, Incoming};
-use naming_directory::log::{Base, Log, Members};
-use naming_directory::replica::{Replica, RequestId};
-use naming_directory::{Bytes, Position, ShardId};
+use naming_directory::group::Incoming;
+use naming_directory::{Bytes, Position};
 use naming_directory_client::client::Liveness;
 use naming_directory_client::{Client, Settings};
-use naming_directory_transport::forward::{self, Route};
-use naming_directory_transport::wire::{self, Failure, FailureKind, Request, Response, request, response};
+use naming_directory_transport::wire::Request;
 use naming_directory_transport::{Channel, Receive, Transport};
 use prost::Message;
 use test_kit::random::Random;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::member::{Member, Outcome, RAFT_HEADER, TICK, nodes};
 use crate::network::Network;
 use crate::overload::{LEASE, TIMEOUT};
 
@@ -32,14 +29,10 @@ use crate::overload::{LEASE, TIMEOUT};
 const NODES: u64 = 8;
 /// The number of nodes with a replica.
 const MEMBERS: u64 = 3;
-/// The duration of a tick.
-const TICK: Duration = Duration::from_millis(50);
 /// The duration of a partition, which is two leases.
 const PERIOD_TICKS: u32 = 400;
 /// The number of periods in a run. The first one has no partition.
 const PERIODS: u32 = 5;
-
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 #[derive(Clone)]
 struct Packet {
@@ -65,83 +58,6 @@ impl Transport for Port {
     }
 }
 
-/// A server whose disk takes no time.
-struct Member {
-    port: Port,
-    replica: Replica,
-    began: Instant,
-    /// The client, the request id and the forwarder of each proposal. The index is its `RequestId`.
-    proposals: Vec<(NodeId, u64, Option<NodeId>)>,
-}
-
-impl Member {
-    fn open(port: Port, seed: u64) -> Outcome<Self> {
-        let log = Log::begin(Base { position: Position::FIRST, members: Members::of_voters(nodes(MEMBERS)) });
-        let state = Catalog::new(NameRange::all(), Position::FIRST, 0);
-        let replica = Replica::open(Config::new(port.0, seed), log, state)?;
-        Ok(Self { port, replica, began: Instant::now(), proposals: Vec::new() })
-    }
-
-    fn request(&mut self, from: NodeId, request: Request) {
-        match forward::route(Some(self.replica.group()), from, request) {
-            Route::Direct(request) => self.serve(from, request, None),
-            Route::ToLeader { leader, forwarded, request } => {
-                self.send(leader, Channel::Request, &forwarded);
-                self.serve(from, request, None);
-            }
-            Route::FromFollower { client, request } => self.serve(client, request, Some(from)),
-            Route::ToClient { client, response } => self.send(client, Channel::Response, &response),
-            Route::Refused => {}
-        }
-    }
-
-    fn serve(&mut self, client: NodeId, Request { id, body, .. }: Request, forwarder: Option<NodeId>) {
-        let leader = self.replica.group().leader().map_or(0, NodeId::get);
-        let body = if let Some(request::Body::Command(command)) = body {
-            let proposal = RequestId(self.proposals.len() as u64);
-            self.proposals.push((client, id, forwarder));
-            let Err(error) = self.replica.propose(proposal, command, self.began.elapsed()) else { return };
-            response::Body::Failure(Failure { leader, ..Failure::new(FailureKind::NotLeader, error) })
-        } else {
-            let voters = (1..=MEMBERS).collect();
-            let shards = vec![wire::Shard { shard: ShardId::FIRST.0, leader, voters, ..Default::default() }];
-            response::Body::Description(wire::Description { shards, ..Default::default() })
-        };
-        self.send(client, Channel::Response, &Response { id, body: Some(body) });
-    }
-
-    /// Polls the replica until it has no more output.
-    fn settle(&mut self) -> Outcome {
-        loop {
-            let output = self.replica.poll()?;
-            if output.is_empty() {
-                return Ok(());
-            }
-            let promised = output.persist.map(|records| self.replica.persisted(records)).unwrap_or_default();
-            for message in output.send.into_iter().chain(promised) {
-                self.port.send(message.to, Channel::Raft, message.bytes.into());
-            }
-            for (proposal, reply) in output.replies {
-                let (client, id, forwarder) = self.proposals[proposal.0 as usize];
-                if let Some(forwarder) = forwarder {
-                    self.send(
-                        forwarder,
-                        Channel::Request,
-                        &forward::reply(ShardId::FIRST, client, id, reply),
-                    );
-                } else {
-                    let body = Some(response::Body::Reply(reply));
-                    self.send(client, Channel::Response, &Response { id, body });
-                }
-            }
-        }
-    }
-
-    fn send(&self, to: NodeId, channel: Channel, message: &impl Message) {
-        self.port.send(to, channel, message.encode_to_vec().into());
-    }
-}
-
 struct World {
     random: Random,
     network: Network,
@@ -157,7 +73,9 @@ impl World {
     fn start(&mut self, node: NodeId) -> Outcome {
         let (seed, events) = (self.random.next(), self.events.clone());
         if node.get() <= MEMBERS {
-            self.members.insert(node, Member::open(Port(node, events.clone()), seed)?);
+            let (port, state) =
+                (Arc::new(Port(node, events.clone())), Catalog::new(NameRange::all(), Position::FIRST, 0));
+            self.members.insert(node, Member::open(node, port, state, MEMBERS, seed)?);
         }
         let settings = Settings { timeout: TIMEOUT, seed, ..Settings::new(nodes(MEMBERS)) };
         let client = Client::new(node, Arc::new(Port(node, events.clone())), settings);
@@ -185,7 +103,7 @@ impl World {
             Event::Arrived(Packet { from, to, channel, message }) => {
                 let member = self.members.get_mut(&to).ok_or("a node without a replica got a request")?;
                 if channel == Channel::Raft {
-                    member.replica.step(Incoming::decode(&message)?)?;
+                    member.replica.step(Incoming::decode(&message[RAFT_HEADER.len()..])?)?;
                 } else {
                     let mut request = Request::decode(message)?;
                     if !self.forwards {
@@ -207,7 +125,7 @@ impl World {
     /// Replaces the partition with a new one.
     fn partition(&mut self) {
         self.network.heal_links();
-        let Some(leader) = self.leader().map(|leader| leader.port.0) else { return };
+        let Some(leader) = self.leader().map(|leader| leader.node) else { return };
         let mut followers: Vec<NodeId> = nodes(MEMBERS).filter(|member| *member != leader).collect();
         let stranded = followers.swap_remove(self.random.below(followers.len()));
         self.cut(stranded, leader);
@@ -243,10 +161,6 @@ impl World {
     }
 }
 
-fn nodes(count: u64) -> impl Iterator<Item = NodeId> {
-    (1..=count).filter_map(NodeId::new)
-}
-
 /// Runs the partitions of a seed, and returns the nodes that were without a lease at some time. Without `forwards`,
 /// followers only redirect.
 ///
@@ -268,10 +182,7 @@ async fn play(seed: u64, forwards: bool) -> Outcome<BTreeSet<NodeId>> {
         while let Ok(Some(event)) = timeout_at(began + TICK * tick, queue.recv()).await {
             world.handle(event)?;
         }
-        for member in world.members.values_mut() {
-            member.replica.tick(member.began.elapsed());
-            member.settle()?;
-        }
+        world.members.values_mut().try_for_each(Member::tick)?;
         if tick.is_multiple_of(PERIOD_TICKS) {
             world.partition();
         }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`wire`] | requests and responses |
 //! | [`forward`] | the path of a command whose client cannot reach the leader |
+//! | [`identity`] | keeps different directories apart, and decides which one a node follows |
 //! | [`quic`] | a [`Transport`] over QUIC, for nodes |
 //! | `memory` | a [`Transport`] within one process, for tests |
 //! | `stream` | [`Stream`]: carries snapshots between servers |
@@ -18,6 +19,7 @@ use naming::NodeId;
 use prost::bytes::Bytes;
 
 pub mod forward;
+pub mod identity;
 mod memory;
 pub mod quic;
 mod stream;

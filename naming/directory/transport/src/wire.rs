@@ -42,6 +42,13 @@ impl Failure {
     }
 }
 
+impl Description {
+    /// Returns whether the server's release can have a replica of the shard.
+    pub fn can_read(&self, shard: &Shard) -> bool {
+        self.known_version.max(1) >= shard.version
+    }
+}
+
 impl Shard {
     /// The voters and learners, and the outgoing voters of a change of members. A node may occur twice.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
-use naming_directory_transport::Channel;
 use naming_directory_transport::wire::{FailureKind, Request, request, response};
+use naming_directory_transport::{Channel, Transport};
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
@@ -79,7 +79,7 @@ impl Client {
         body: impl Fn() -> request::Body,
     ) -> Result<Answer, Error> {
         let (began, waited) = (Instant::now(), self.0.settings.timeout);
-        let deadline = began + waited;
+        let (deadline, directory) = (began + waited, self.followed());
         let mut shard = self.shard(target, deadline).await?;
         let (call, tries, last) = (self.0.calls.open(), Tries::default(), "no answer".to_owned());
         let mut exchange = Exchange {
@@ -95,10 +95,15 @@ impl Client {
             last,
         };
         for attempt in 0.. {
+            self.still_follows(directory)?;
             let node = exchange.choose(&shard, whom, attempt);
             let sent = node.and_then(|node| Some((node, exchange.send(node, body())?)));
             // Servers may redirect in a circle, so each fourth redirect is followed after a pause.
             if let Some(answer) = exchange.wait(sent, attempt % 4 < 3).await {
+                self.still_follows(directory)?;
+                if matches!(answer.body, response::Body::Reply(_)) {
+                    self.0.fence.confirm(&shard.members);
+                }
                 if whom == Role::Leader && (attempt > 0 || shard.leader.is_none()) {
                     self.shards().set_leader(answer.shard, Some(answer.node));
                 }
@@ -194,7 +199,7 @@ impl Client {
     }
 
     fn transmit(&self, node: NodeId, request: &Request) -> bool {
-        self.0.transport.send(node, Channel::Request, request.encode_to_vec().into())
+        self.0.fence.send(node, Channel::Request, request.encode_to_vec().into())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Backups of the whole directory, one shard after the other.
 
 use naming::Name;
-use naming_directory::backup::{FORMAT, Part};
+use naming_directory::DirectoryId;
+use naming_directory::backup::{Part, header};
 use naming_directory_transport::wire::Malformed;
 
 use super::{Client, Snapshot};
@@ -11,6 +12,7 @@ use crate::Error;
 /// shard is in memory. Each shard contains everything that was acknowledged before the backup began.
 pub struct Backup {
     client: Client,
+    directory: DirectoryId,
     next: Next,
     /// The number of finished shards.
     shards: u32,
@@ -35,7 +37,8 @@ impl Backup {
     /// If the directory does not answer.
     pub async fn begin(client: Client) -> Result<Self, Error> {
         let first = client.snapshot(Name::root().as_name()).await?;
-        Ok(Self { client, next: Next::Header(Box::new(first)), shards: 0 })
+        let directory = client.followed().unwrap_or(DirectoryId::LEGACY);
+        Ok(Self { client, directory, next: Next::Header(Box::new(first)), shards: 0 })
     }
 
     /// The next part of the file. `None` after the last part: then the backup is complete, unless there was
@@ -47,7 +50,10 @@ impl Backup {
     pub async fn next(&mut self) -> Option<Result<Vec<u8>, Error>> {
         loop {
             let (part, next) = match std::mem::replace(&mut self.next, Next::Nothing) {
-                Next::Header(first) => (Some(Part::Header(FORMAT)), Next::Shard(first)),
+                Next::Header(first) => {
+                    self.next = Next::Shard(first);
+                    return Some(Ok(header(self.directory)));
+                }
                 Next::Shard(snapshot) => (Some(Part::Shard(snapshot.shard())), Next::Chunk(snapshot)),
                 Next::Chunk(mut snapshot) => match snapshot.next().await {
                     Ok(Some(chunk)) => (Some(Part::Chunk(chunk)), Next::Chunk(snapshot)),
@@ -75,6 +81,7 @@ impl Backup {
 
     async fn snapshot_from(&self, name: &Name) -> Result<Snapshot, Error> {
         let snapshot = self.client.snapshot(name.as_name()).await?;
+        self.client.still_follows(Some(self.directory))?;
         // Shards are never merged, so the next shard begins where this one ends.
         if snapshot.range().from() != name.as_name() {
             return Err(Malformed("a shard does not begin where the last one ends").into());

@@ -6,19 +6,24 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use naming::NodeId;
+use naming_directory::DirectoryId;
 use naming_directory_transport::wire::response::Body;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// The number of unread responses in a stream. Further responses are dropped, and the reader notices the gap.
 const STREAM_LEN: usize = 256;
 
+/// A response with its server, and the directory that the client followed when it arrived.
+type Arrived = (NodeId, Body, Option<DirectoryId>);
+
 struct Sink {
     asked: BTreeSet<NodeId>,
-    answers: mpsc::Sender<(NodeId, Body)>,
+    answers: mpsc::Sender<Arrived>,
 }
 
 pub(crate) struct Calls {
+    followed: watch::Receiver<Option<DirectoryId>>,
     next: AtomicU64,
     sinks: Mutex<HashMap<u64, Sink>>,
 }
@@ -28,15 +33,15 @@ pub(crate) struct Call<'a> {
     pub(crate) id: u64,
     /// The servers that did not answer a try in time. Further tries name them, so that followers forward a command.
     pub(super) silent: BTreeSet<NodeId>,
-    answers: mpsc::Receiver<(NodeId, Body)>,
+    answers: mpsc::Receiver<Arrived>,
     calls: &'a Calls,
 }
 
 impl Calls {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(followed: watch::Receiver<Option<DirectoryId>>) -> Self {
         // The ids must differ from those of an earlier run of this node.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { next: AtomicU64::new(now.as_micros() as u64), sinks: Mutex::default() }
+        Self { followed, next: AtomicU64::new(now.as_micros() as u64), sinks: Mutex::default() }
     }
 
     /// Opens a request. All its tries have the same id, so a late answer to an earlier try counts.
@@ -48,9 +53,10 @@ impl Calls {
 
     /// Takes a response. Returns whether an open request has asked this server.
     pub(crate) fn answer(&self, from: NodeId, id: u64, body: Body) -> bool {
+        let directory = *self.followed.borrow();
         let sinks = self.sinks();
         let sink = sinks.get(&id).filter(|sink| sink.asked.contains(&from));
-        sink.map(|sink| drop(sink.answers.try_send((from, body)))).is_some()
+        sink.map(|sink| drop(sink.answers.try_send((from, body, directory)))).is_some()
     }
 
     /// A number that is unique on this node.
@@ -71,9 +77,14 @@ impl Call<'_> {
         }
     }
 
-    /// The next response with its server. `None` if there is none by `until`.
+    /// The next response with its server. `None` if there is none by `until`. Skips responses of a directory that the client has left.
     pub(crate) async fn next(&mut self, until: Instant) -> Option<(NodeId, Body)> {
-        timeout_at(until, self.answers.recv()).await.ok()?
+        loop {
+            let (server, body, directory) = timeout_at(until, self.answers.recv()).await.ok()??;
+            if directory == *self.calls.followed.borrow() {
+                return Some((server, body));
+            }
+        }
     }
 }
 
@@ -94,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_counts_from_whom_was_asked() {
-        let (calls, done) = (Calls::new(), || Body::Done(Done {}));
+        let (calls, done) = (Calls::new(watch::channel(None).1), || Body::Done(Done {}));
         let mut call = calls.open();
         let id = call.id;
         [1, 3].into_iter().for_each(|number| call.expect(node(number)));

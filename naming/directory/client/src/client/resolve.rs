@@ -99,12 +99,23 @@ impl Client {
         let (mut events, mut places) = (Vec::new(), BTreeMap::new());
         let mut from = Some(prefix.to_name());
         while let Some(name) = from {
-            let listed = self.list_shard(prefix, name.as_name(), freshness).await?;
+            let listed = self.list_shard(prefix, name.as_name(), freshness, false).await?;
             events.extend(listed.events);
             places.insert(listed.shard, listed.position);
             from = listed.until.filter(|until| until.as_name().starts_with(prefix));
         }
         Ok((events, places))
+    }
+
+    /// Lists all registered nodes. A node whose lease has expired has two events: `NodeUp`, and then `NodeDown`.
+    /// Servers of earlier releases list only live nodes.
+    ///
+    /// # Errors
+    /// If the directory does not answer.
+    pub async fn registrations(&self, freshness: Freshness) -> Result<Vec<Event>, Error> {
+        // No split divides the nodes.
+        let prefix = naming::space::nodes();
+        Ok(self.list_shard(prefix.as_name(), prefix.as_name(), freshness, true).await?.events)
     }
 
     /// Lists the part of a prefix that is in the shard of `name`.
@@ -113,13 +124,21 @@ impl Client {
         prefix: NameRef<'_>,
         name: NameRef<'_>,
         freshness: Freshness,
+        with_down_nodes: bool,
     ) -> Result<ListedShard, Error> {
         let deadline = Instant::now() + self.0.settings.timeout;
         'anew: loop {
             let mut listed: Option<ListedShard> = None;
             let mut cursor = None::<Cursor>;
             loop {
-                let (shard, listing) = self.page(prefix, name, freshness, cursor.clone()).await?;
+                let list = wire::List {
+                    prefix: bytes_of(prefix),
+                    freshness: freshness.into(),
+                    cursor: cursor.clone(),
+                    limit: PAGE,
+                    with_down_nodes,
+                };
+                let (shard, listing) = self.page(name, list).await?;
                 let until = listing.until.as_ref().map(|until| name_of(until)).transpose()?;
                 let covers = name_of(&listing.from)?.as_name() <= name
                     && until.as_ref().is_none_or(|until| name < until.as_name());
@@ -157,14 +176,7 @@ impl Client {
         }
     }
 
-    async fn page(
-        &self,
-        prefix: NameRef<'_>,
-        name: NameRef<'_>,
-        freshness: Freshness,
-        cursor: Option<Cursor>,
-    ) -> Result<(ShardId, wire::Listing), Error> {
-        let list = wire::List { prefix: bytes_of(prefix), freshness: freshness.into(), cursor, limit: PAGE };
+    async fn page(&self, name: NameRef<'_>, list: wire::List) -> Result<(ShardId, wire::Listing), Error> {
         let asked = self.ask(Target::Name(name), Role::Any, || request::Body::List(list.clone())).await?;
         match asked.body {
             response::Body::Listing(listing) => Ok((asked.shard, listing)),

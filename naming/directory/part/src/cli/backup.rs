@@ -1,4 +1,4 @@
-//! Files with all that the directory knows: written of a running node, read for one that is to begin with them.
+//! `directory backup`: writes all that the directory knows to a file.
 
 use std::error::Error;
 use std::ffi::OsString;
@@ -8,11 +8,9 @@ use std::path::{Path, PathBuf};
 
 use naming_directory_server::backup::{self, BackupError};
 use node_part::admin::{Admin, say};
-use node_part::node::Node;
 use serde_json::json;
 
-use super::{RestoreOptions, print, show};
-use crate::{OpenError, store};
+use super::{print, show};
 
 /// Written aside and then given its name: what is under that is whole, whenever this ends.
 pub(super) fn take(admin: &Admin, path: &Path, json: bool) -> Result<(), Box<dyn Error>> {
@@ -85,31 +83,6 @@ fn name(part: &Path, path: &Path) -> Result<(), String> {
         let directory = directory.display();
         format!("{to} is whole, but may be gone after a power failure: {directory} cannot be synced: {error}")
     })
-}
-
-pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let mut node = match &options.config {
-        Some(path) => {
-            let file = node_part::config::File::open(path)?;
-            let document = file.document();
-            let node = Node::read(&document);
-            if document.errors() > 0 {
-                return Err(format!("{} has errors; `smartswitch check` shows them", path.display()).into());
-            }
-            node
-        }
-        None => Node::default(),
-    };
-    node.data = options.data.clone().or(node.data);
-    let data = store(node.data().ok_or(OpenError::NoPlace)?);
-    let unreadable = |error| format!("cannot read {}: {error}", options.file.display());
-    let file = File::open(&options.file).map_err(unreadable)?;
-    let shards = backup::restore(&data, node.id, &mut BufReader::new(file))?;
-    if json {
-        return print(&json!({ "data": data, "node": node.id.to_string(), "shards": shards }));
-    }
-    say(format_args!("{}: node {}, {}", data.display(), node.id, show::count(shards as usize, "shard")));
-    Ok(())
 }
 
 #[cfg(test)]

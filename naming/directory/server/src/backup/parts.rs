@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read};
 
+use naming_directory::DirectoryId;
 use naming_directory::backup::{FORMAT, Part};
 use naming_directory::frame::{self, HEADER_LEN, MAX_PAYLOAD_LEN};
 
@@ -11,14 +12,20 @@ use super::BackupError;
 pub(super) struct Parts<'a> {
     backup: &'a mut dyn Read,
     at: u64,
+    /// The directory of which the backup was taken.
+    pub(super) directory: DirectoryId,
 }
 
 impl<'a> Parts<'a> {
     /// Reads the header.
     pub(super) fn open(backup: &'a mut dyn Read) -> Result<Self, BackupError> {
-        let mut parts = Self { backup, at: 0 };
+        let mut parts = Self { backup, at: 0, directory: DirectoryId::LEGACY };
         match parts.read()? {
-            Some(Part::Header(FORMAT)) => Ok(parts),
+            Some(Part::Header(1)) => Ok(parts),
+            Some(Part::Header(FORMAT)) => match parts.next()? {
+                Part::Directory(directory) => Ok(Self { directory, ..parts }),
+                _ => Err(parts.damaged("missing identity of the directory")),
+            },
             Some(Part::Header(newer)) => Err(BackupError::NewerFormat(newer)),
             _ => Err(parts.damaged("not a backup of a directory")),
         }

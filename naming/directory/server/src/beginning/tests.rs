@@ -26,7 +26,7 @@ fn other() -> Founders {
 
 /// Node 1.
 fn beginning(founders: &[u64], peers: &[u64], written: Founders) -> Beginning {
-    let identity = Identity { node: node(1), store: store(1), founders: written, begun: false };
+    let identity = Identity { founders: written, ..Identity::new(node(1), store(1)) };
     Beginning::new(identity, &nodes(founders), &nodes(peers))
 }
 

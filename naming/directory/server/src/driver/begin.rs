@@ -3,7 +3,7 @@
 use naming::NodeId;
 use naming_directory::catalog::{Catalog, NameRange};
 use naming_directory::log::{Base, Log, Members, Record};
-use naming_directory::{Position, ShardId};
+use naming_directory::{DirectoryId, Position, ShardId};
 use naming_directory_transport::wire;
 
 use super::{Driver, End};
@@ -24,7 +24,12 @@ pub(super) fn begin(
     match &settings.begin {
         Begin::Join => Ok(None),
         Begin::Found(_) if !is_empty => Ok(None),
-        Begin::Found(voters) => found(store, voters.iter().copied(), settings).map(|_| None),
+        Begin::Found(voters) => {
+            // Founders that do not ask each other cannot agree on an id.
+            let own = DirectoryId::founded(store.identity().store.get());
+            store.record_directory(if voters.len() == 1 { own } else { DirectoryId::LEGACY })?;
+            found(store, voters.iter().copied(), settings).map(|_| None)
+        }
         Begin::Ask { founders, peers } => Ok(Some(Beginning::new(store.identity(), founders, peers))),
     }
 }
@@ -44,6 +49,12 @@ fn found(
 }
 
 impl Store {
+    /// Writes a new shard whose only member is this node.
+    pub(crate) fn create_alone(&self, shard: ShardId, state: &Catalog) -> Result<(), StoreError> {
+        let members = Members::of_voters([self.identity().node]);
+        self.create(shard, &Log::begin(Base { position: state.position(), members }), state)
+    }
+
     /// Writes a new shard. The state comes first, because a log without a state counts as damaged.
     pub(crate) fn create(&self, shard: ShardId, log: &Log, state: &Catalog) -> Result<(), StoreError> {
         self.keep_snapshot(shard, state)?;
@@ -79,7 +90,14 @@ impl Driver {
         let settings = &self.shared.settings;
         // A single founder has not written this yet.
         self.store.record_founders(founders)?;
+        // All founders compute the same id, unless one runs a release that knows no ids.
+        let directory = match self.shared.fence.followed() {
+            Some(DirectoryId::LEGACY) if founders.len() > 1 => DirectoryId::LEGACY,
+            _ => DirectoryId::founded(founders.values().fold(0, |id, store| id ^ store.get())),
+        };
+        self.store.record_directory(directory)?;
         let (log, state) = found(&self.store, founders.keys().copied(), settings)?;
+        self.shared.fence.found(directory);
         self.beginning = None;
         self.start(ShardId::FIRST, log, Some(state))
     }
@@ -93,7 +111,8 @@ impl Driver {
     /// Whether to accept Raft messages from a node. A node that may rely on lost promises of this one is
     /// refused.
     pub(super) fn accepts_from(&mut self, from: NodeId) -> bool {
-        self.beginning.as_mut().is_none_or(|beginning| beginning.accepts_from(from))
+        !self.membership.is_superseded()
+            && self.beginning.as_mut().is_none_or(|beginning| beginning.accepts_from(from))
     }
 
     /// The beginning of this store, for other nodes that are about to begin.
@@ -101,7 +120,8 @@ impl Driver {
         let Identity { store, founders, begun, .. } = self.store.identity();
         let founder =
             |(node, store): (&NodeId, &StoreId)| wire::Founder { node: node.get(), store: store.get() };
-        let founders = founders.iter().map(founder).collect();
+        // The founders of a superseded directory may join its successor with new stores.
+        let founders = founders.iter().filter(|_| !self.membership.is_superseded()).map(founder).collect();
         wire::Beginning { store: store.get(), begun, founders }
     }
 }

@@ -22,7 +22,7 @@ use crate::counters::count;
 
 /// The approximate limit for the length of a message.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// The limit for watches. Further ones are refused. A node has two, and all nodes may use the same member.
+/// The limit for watches. Further ones are refused. A node has a few, and all nodes may use the same member.
 const MAX_WATCHES: usize = 1 << 16;
 
 /// A node and the id of its request.

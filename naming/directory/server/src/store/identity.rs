@@ -1,4 +1,4 @@
-//! The identity of a store: its node, its id, its founders, and whether it ever had a shard. It is in a text
+//! The identity of a store: its node, its id, its founders, its directory, and whether it ever had a shard. It is in a text
 //! file beside RocksDB's files, so that it can be read first.
 //!
 //! ```text
@@ -8,6 +8,7 @@
 //! store 5d0c7a1e90b3f246
 //! founder 0000000000000001 5d0c7a1e90b3f246
 //! founder 0000000000000002 83e1c0aa5f1d7724
+//! directory ded1bab4cfae8562-0
 //! begun
 //! ```
 //! Unknown lines are ignored.
@@ -16,8 +17,10 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use naming::NodeId;
+use naming_directory::DirectoryId;
 
 use super::StoreError;
 use crate::random::random;
@@ -69,6 +72,23 @@ pub(crate) struct Identity {
     pub(crate) founders: Founders,
     /// Whether the store ever had a shard.
     pub(crate) begun: bool,
+    /// The directory that the store belongs to. Releases before 0.4.0 wrote none.
+    pub(crate) directory: Option<DirectoryId>,
+    /// The directory that the node follows, if the store's replicas are superseded.
+    pub(crate) successor: Option<DirectoryId>,
+}
+
+impl Identity {
+    /// Returns the identity of an empty store.
+    pub(crate) fn new(node: NodeId, store: StoreId) -> Self {
+        Self { node, store, founders: Founders::new(), begun: false, directory: None, successor: None }
+    }
+
+    /// Returns a generation of `source` that supersedes all those that this store knows of.
+    pub(crate) fn restored(&self, source: DirectoryId) -> DirectoryId {
+        let newest = self.successor.or(self.directory).filter(|known| known.supersedes(source));
+        newest.unwrap_or(source).restored(UNIX_EPOCH.elapsed().unwrap_or_default())
+    }
 }
 
 /// Reads the identity and checks the node and the format. Creates it if the directory is empty.
@@ -84,7 +104,7 @@ pub(super) fn check(path: &Path, node: NodeId) -> Result<Identity, StoreError> {
             if let Some(name) = name {
                 return Err(StoreError::NotEmpty { path: path.to_owned(), file: name.into() });
             }
-            let new = Identity { node, store: StoreId::draw(), founders: Founders::new(), begun: false };
+            let new = Identity::new(node, StoreId::draw());
             write(path, &new).map(|()| new)
         }
         Err(problem) => Err(io(problem)),
@@ -111,11 +131,13 @@ fn read(path: &Path, text: &str, node: NodeId) -> Result<Identity, StoreError> {
     };
     let founders = founders.map(|line| founder(line).ok_or_else(damaged)).collect::<Result<_, _>>()?;
     let begun = text.lines().any(|line| line == BEGUN);
+    let directory = |key| value(key).map(|text| DirectoryId::parse(text).ok_or_else(damaged)).transpose();
+    let (directory, successor) = (directory("directory")?, directory("successor")?);
     if let Some(store) = store {
-        return Ok(Identity { node, store, founders, begun });
+        return Ok(Identity { node, store, founders, begun, directory, successor });
     }
     // Earlier releases wrote no id.
-    let drawn = Identity { node, store: StoreId::draw(), founders, begun };
+    let drawn = Identity { node, store: StoreId::draw(), founders, begun, directory, successor };
     write(path, &drawn).map(|()| drawn)
 }
 
@@ -128,6 +150,8 @@ pub(super) fn write(path: &Path, identity: &Identity) -> Result<(), StoreError> 
     let mut text = format!("smartswitch directory\nformat {FORMAT}\nnode {}\n", identity.node);
     text += &format!("store {}\n", identity.store);
     text.extend(identity.founders.iter().map(|(node, store)| format!("founder {node} {store}\n")));
+    text.extend(identity.directory.map(|directory| format!("directory {directory}\n")));
+    text.extend(identity.successor.map(|successor| format!("successor {successor}\n")));
     if identity.begun {
         text += BEGUN;
         text.push('\n');

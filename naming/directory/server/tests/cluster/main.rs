@@ -12,6 +12,7 @@ mod fleet;
 mod format;
 mod forwarding;
 mod panics;
+mod records;
 mod releases;
 mod service;
 mod strangers;

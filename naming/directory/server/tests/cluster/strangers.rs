@@ -7,9 +7,10 @@ use std::time::Duration;
 use crate::support::{connect, has, name, node, publish};
 use fastrand::Rng;
 use naming::{NameRef, NodeId};
-use naming_directory::Bytes;
+use naming_directory::{Bytes, DirectoryId};
 use naming_directory_client::client;
 use naming_directory_server::{Begin, Server, Settings};
+use naming_directory_transport::identity::Stamp;
 use naming_directory_transport::wire::{Freshness, Request, request};
 use naming_directory_transport::{Channel, Network, Receive, Stream};
 use prost::Message;
@@ -33,6 +34,11 @@ impl Receive for Tapped {
         self.openings.lock().unwrap().push((from, opening.clone()));
         self.server.accept(from, opening, stream);
     }
+}
+
+/// Whether a message names another directory. That is a valid reason for a server to stop its replicas.
+fn names_another_directory(channel: Channel, message: &[u8]) -> bool {
+    matches!(Stamp::of_message(channel, message), Some(Stamp::Follows(id) | Stamp::Serves(id)) if id != DirectoryId::LEGACY)
 }
 
 /// Changes, adds or removes a few bytes.
@@ -103,6 +109,9 @@ async fn messages_with_any_bytes_changed_are_survived() {
         for _ in 0..3000 {
             let (from, channel, message) = of_kind[random.usize(..of_kind.len())];
             let message = changes(&mut random, message);
+            if names_another_directory(kind, &message) {
+                continue;
+            }
             // A change may make a valid request to delete the replica.
             let body = Request::decode(message.clone()).ok().and_then(|request| request.body);
             if kind == Channel::Raft || !matches!(body, Some(request::Body::Retire(_))) {
@@ -114,7 +123,11 @@ async fn messages_with_any_bytes_changed_are_survived() {
     for _ in 0..300 {
         let (from, opening) = &openings[random.usize(..openings.len())];
         let (mut near, far) = Stream::pair(|| false);
-        lone.accept(*from, changes(&mut random, opening), far);
+        let changed = changes(&mut random, opening);
+        if names_another_directory(Channel::Request, &changed) {
+            continue;
+        }
+        lone.accept(*from, changed, far);
         // Refused, or broken already.
         _ = near.send(changes(&mut random, opening)).await;
     }

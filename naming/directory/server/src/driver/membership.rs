@@ -1,0 +1,47 @@
+//! Keeps the store in step with the directory that the node follows. [`naming_directory_transport::identity`] has the rules.
+
+use std::collections::BTreeMap;
+
+use naming_directory::{DirectoryId, ShardId};
+use naming_directory_transport::identity::{Fence, Membership};
+
+use super::empty::is_empty;
+use super::{Driver, End};
+use crate::store::{Loaded, Store, StoreError};
+
+/// Compares a store that was just loaded with the followed directory. Removes the shards that must not run from `loaded`.
+pub(super) fn open(
+    store: &Store,
+    fence: &Fence,
+    loaded: &mut BTreeMap<ShardId, Loaded>,
+) -> Result<Membership, StoreError> {
+    let identity = store.identity();
+    let stored = identity.directory.or(identity.begun.then_some(DirectoryId::LEGACY));
+    let replicas = stored.filter(|_| loaded.values().any(|shard| shard.state.is_some()));
+    let membership = fence.open_store(Membership { followed: identity.successor.or(stored), replicas });
+    if membership.is_superseded() {
+        loaded.clear();
+    } else if replicas.is_none() && stored.is_some() && stored != membership.followed {
+        // The store has no names. The terms of its former replicas mean nothing in another directory.
+        for shard in std::mem::take(loaded).into_keys().chain(store.retired()?.into_keys()) {
+            store.forget(shard, None)?;
+        }
+        if identity.begun {
+            store.record_founders(&BTreeMap::new())?;
+        }
+    }
+    store.record_membership(membership)?;
+    Ok(membership)
+}
+
+impl Driver {
+    /// Ends this life if the node follows another directory now. Blocks only to write the node's first directory.
+    pub(super) fn check_membership(&mut self) -> Result<(), End> {
+        let has_replicas = self.replicas.values().any(|replica| !is_empty(replica));
+        let membership = self.shared.fence.report(has_replicas).ok_or(End::Moved)?;
+        if std::mem::replace(&mut self.membership, membership) != membership {
+            self.store.record_membership(membership).map_err(End::Failed)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! Starts a new generation of a directory from the replicas of one surviving node, without a quorum or a backup.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use naming::{Name, NodeId};
+use naming_directory::catalog::{ApplyError, Catalog, NameRange};
+use naming_directory::log::EntryKind;
+use naming_directory::{DirectoryId, Position, ShardId};
+
+use crate::store::{Loaded, Store, StoreError};
+
+/// An error while a directory is recovered.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum RecoveryError {
+    #[error("{path} has no replica: run this command on a node that was a voter, or restore a backup", path = .0.display())]
+    NoReplica(PathBuf),
+    #[error("cannot apply the replica's log: {0}")]
+    Log(#[from] ApplyError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The result of a recovery.
+#[derive(Debug)]
+pub struct Recovered {
+    /// The identity of the new generation.
+    pub directory: DirectoryId,
+    /// The number of shards that were recovered.
+    pub shards: usize,
+    /// The ranges of which the node had no replica. They begin as empty shards.
+    pub missing: Vec<NameRange>,
+    /// The folder to which the old store was moved.
+    pub old_store: PathBuf,
+}
+
+/// Replaces the store at `path` with one in which `node` is the only member of all shards. The old store is kept beside it.
+///
+/// # Errors
+/// If the store is in use, is damaged or has no replica, or if the new one cannot be written.
+pub fn recover(path: &Path, node: NodeId) -> Result<Recovered, RecoveryError> {
+    let io = |problem| StoreError::Io { path: path.to_owned(), problem };
+    if !path.try_exists().map_err(io)? {
+        return Err(RecoveryError::NoReplica(path.to_owned()));
+    }
+    // The open store keeps the node from starting meanwhile.
+    let old = Store::open(path, node)?;
+    let (states, missing) = cover(replay(old.load(0)?)?);
+    if states.is_empty() {
+        return Err(RecoveryError::NoReplica(path.to_owned()));
+    }
+    let directory = old.identity().restored(old.identity().directory.unwrap_or(DirectoryId::LEGACY));
+    // If the folder is a link to another disk, the new store belongs on that disk.
+    let path = path.canonicalize().map_err(io)?;
+    let draft = path.with_extension("recovering");
+    match fs::remove_dir_all(&draft) {
+        Err(problem) if problem.kind() != ErrorKind::NotFound => return Err(io(problem).into()),
+        _ => {}
+    }
+    let new = Store::open(&draft, node)?;
+    new.record_directory(directory)?;
+    for (shard, state) in &states {
+        new.create_alone(*shard, state)?;
+    }
+    // Epochs are log indexes, and the other shards refuse those that they have retired. So these logs begin at a high index.
+    for (index, range) in (directory.generation..).zip(&missing) {
+        let position = Position::new(1, index);
+        let is_first = range.contains(Name::root().as_name());
+        let shard = if is_first { ShardId::FIRST } else { ShardId::FIRST.split_off(position) };
+        new.create_alone(shard, &Catalog::new(range.clone(), position, 0))?;
+    }
+    new.join()?;
+    drop((new, old));
+    let old_store = path.with_extension(format!("before-{}", directory.generation));
+    swap(&path, &draft, &old_store).map_err(io)?;
+    Ok(Recovered { directory, shards: states.len(), missing, old_store })
+}
+
+fn swap(path: &Path, draft: &Path, old_store: &Path) -> io::Result<()> {
+    fs::rename(path, old_store)?;
+    fs::rename(draft, path)?;
+    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+/// Applies each log to its end. An entry may have been acknowledged although this node never heard that it was committed.
+fn replay(loaded: BTreeMap<ShardId, Loaded>) -> Result<BTreeMap<ShardId, Catalog>, ApplyError> {
+    let mut states = BTreeMap::new();
+    for (shard, Loaded { log, state }) in loaded {
+        let Some(mut state) = state else { continue };
+        for entry in log.entries_from(state.position().index + 1) {
+            if entry.kind == EntryKind::Members || entry.data.is_empty() {
+                state.skip(entry.position);
+            } else if let Some(child) = state.apply(entry.position, entry.data.clone())?.split {
+                states.entry(shard.split_off(entry.position)).or_insert(*child);
+            }
+        }
+        states.insert(shard, state);
+    }
+    Ok(states)
+}
+
+/// Returns states that do not overlap, and the gaps between them. A replica that has missed a split still has the names of both halves.
+fn cover(states: BTreeMap<ShardId, Catalog>) -> (Vec<(ShardId, Catalog)>, Vec<NameRange>) {
+    let mut states = Vec::from_iter(states);
+    states.sort_by_key(|(_, state)| state.range().from().to_name());
+    let (mut next, mut gaps) = (Some(Name::root()), Vec::new());
+    states.retain(|(_, state)| {
+        let from = state.range().from().to_name();
+        let Some(uncovered) = next.take_if(|next| *next <= from) else { return false };
+        if uncovered < from {
+            gaps.extend(NameRange::new(uncovered, Some(from)));
+        }
+        next = state.range().until().map(|until| until.to_name());
+        true
+    });
+    if let Some(uncovered) = next {
+        gaps.extend(NameRange::new(uncovered, None));
+    }
+    (states, gaps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_ends_up_in_exactly_one_shard() {
+        let range = |from: &str, until: Option<&str>| {
+            NameRange::new(from.parse().unwrap(), until.map(|until| until.parse().unwrap())).unwrap()
+        };
+        let held =
+            [(9, "/b", "/f"), (3, "/d", "/f"), (4, "/f", "/g"), (5, "/m", "/p")].map(|(id, from, until)| {
+                (ShardId(id), Catalog::new(range(from, Some(until)), Position::FIRST, 0))
+            });
+        let (states, gaps) = cover(held.into());
+        assert_eq!(Vec::from_iter(states.iter().map(|(shard, _)| shard.0)), [9, 4, 5]);
+        assert_eq!(gaps, [range("/", Some("/b")), range("/g", Some("/m")), range("/p", None)]);
+    }
+}

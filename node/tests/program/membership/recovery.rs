@@ -1,0 +1,106 @@
+//! Running nodes follow a recovered, restored or empty directory, and publish their disks again.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use super::{Site, three_voters, wait_for_origin};
+use crate::support::{Node, assert_has, smartswitch, wait};
+
+impl Site {
+    /// Runs `smartswitch directory` with the configuration of node `id`.
+    fn offline(&self, id: usize, words: &[&str], code: i32) -> String {
+        let config = self.home.join(format!("{id}.toml"));
+        smartswitch(&[&["directory"], words, &["--config", config.to_str().unwrap()]].concat(), code)
+    }
+
+    fn delete_directory(&self, id: usize) {
+        fs::remove_dir_all(self.home.join(format!("data-{id}/directory"))).unwrap();
+    }
+
+    /// Starts node 2 with a disk.
+    fn start_cache(&self) -> Node {
+        let disk = format!("disk = {:?}\ncapacity = '1GiB'", self.home.join("disk"));
+        self.start_sections(2, "", &disk)
+    }
+}
+
+fn wait_for_text(node: &Node, command: &str, text: &str) {
+    let says = || {
+        let output = node.command(command).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains(text).then_some(())
+    };
+    wait(&format!("`{text}` from `{command}`"), says);
+}
+
+fn cache_a_file(cache: &Node, voter: &Node) {
+    wait_for_origin(cache, 1, true);
+    cache.run("get folder-1/a --nodes all", 0);
+    wait_for_copy(voter);
+}
+
+fn wait_for_copy(voter: &Node) {
+    wait_for_text(voter, "directory ls /files", "seg=0");
+}
+
+#[test]
+fn a_survivor_starts_over_and_old_voters_serve_without_their_replicas() {
+    let site = Site::new();
+    let [mut first, mut second, third] = three_voters(&site);
+    assert_has(&site.offline(1, &["recover"], 1), &["in use by another process"]);
+    first.run("directory split /origin", 0);
+    second.stop(Signal::SIGKILL);
+    first.stop(Signal::SIGKILL);
+    assert_has(&site.offline(1, &["recover"], 0), &["2 recovered shards"]);
+    let (mut second, first) = (site.start(2), site.start(1));
+    for (id, old) in [(2, &second), (3, &third)] {
+        wait_for_text(old, "status", "has been superseded");
+        assert_has(&old.run("status", 1), &[&format!("data-{id}/directory")]);
+        assert_eq!(old.http("/healthz/content").0, 200);
+        wait_for_text(old, "directory ls /origin", "folder-1");
+    }
+    second.stop(Signal::SIGKILL);
+    assert_has(&site.offline(2, &["recover"], 0), &["2 recovered shards"]);
+    site.delete_directory(2);
+    assert_has(&site.offline(2, &["recover"], 1), &["has no replica"]);
+    let second = site.start(2);
+    wait_for_origin(&second, 1, true);
+    wait("the old voter's return", || {
+        first.command("directory add-node 2").output().unwrap().status.success().then_some(())
+    });
+}
+
+#[test]
+fn a_restored_directory_learns_what_was_cached_after_the_backup() {
+    let site = Site::new();
+    let (mut first, cache) = (site.start(1), site.start_cache());
+    wait_for_text(&first, "directory ls /published", "/published/0");
+    let backup = site.home.join("backup");
+    first.run(&format!("directory backup {}", backup.display()), 0);
+    cache_a_file(&cache, &first);
+    first.stop(Signal::SIGTERM);
+    site.delete_directory(1);
+    site.offline(1, &["restore", backup.to_str().unwrap()], 0);
+    let (first, _third) = (site.start(1), site.start(3));
+    wait_for_copy(&first);
+    wait_for_origin(&cache, 3, true);
+}
+
+#[test]
+fn long_an_empty_directory_learns_the_disks_and_so_does_one_that_has_removed_the_node() {
+    let site = Site::new();
+    let (mut first, mut cache) = (site.start(1), site.start_cache());
+    cache_a_file(&cache, &first);
+    first.stop(Signal::SIGTERM);
+    site.delete_directory(1);
+    let (first, _third) = (site.start(1), site.start(3));
+    wait_for_origin(&cache, 3, true);
+    wait_for_copy(&first);
+    wait_for_origin(&first, 2, true);
+
+    cache.stop(Signal::SIGTERM);
+    first.run("directory remove-node 2", 0);
+    assert_eq!(first.run("directory ls /files --json", 0).trim(), "[]");
+    let _cache = site.start_cache();
+    wait_for_copy(&first);
+}
