@@ -54,7 +54,8 @@ fn long_downloads_through_a_peer_outlast_upgrades_of_both_nodes() {
     release.set();
     downloads.into_iter().flatten().for_each(|download| Received::read(download).assert(200, file));
     (0..2).for_each(|node| wait_for_end(nodes[node].pid()));
-    assert!(origin.sent() < 4 * LENGTH + MIB, "{}", origin.sent());
+    // The old process has the filling file only in memory, so its second reader may fetch it again.
+    assert!(origin.sent() < 5 * LENGTH + MIB, "{}", origin.sent());
 }
 
 #[test]
