@@ -832,11 +832,18 @@ fn how_the_directory_spreads_is_read() {
     let shards = |text: &str| good(&format!("[directory]\n{text}")).directory.unwrap().shards;
     let default = shards("");
     assert_eq!((default, default.replicas, default.rebalance), (Shards::default(), 3, true));
-    let text =
-        "split_names = 0\naccept_shards = false\nrebalance = false\nreplicas = 5\nreplace_after_s = 0\n";
+    let text = "split_names = 0\naccept_shards = false\nrebalance = false\nreplicas = 5\nreplace_after_s = 0\nforget_after_s = 0\n";
     let (replicas, replace_after) = (5, None);
-    let expected = Shards { split_names: 0, accept: false, rebalance: false, replicas, replace_after };
+    let expected = Shards {
+        split_names: 0,
+        accept: false,
+        rebalance: false,
+        replicas,
+        replace_after,
+        forget_after: None,
+    };
     assert_eq!(shards(text), expected);
+    assert_eq!(shards("forget_after_s = 60").forget_after, Some(std::time::Duration::from_secs(60)));
     assert_eq!(shards("replace_after_s = 60").replace_after, Some(std::time::Duration::from_secs(60)));
 }
 

@@ -17,9 +17,11 @@ use naming_directory_transport::wire::member_change::Kind;
 
 use crate::{Client, Error, ShardId};
 
+mod departure;
 mod observe;
 mod survey;
 
+pub use departure::{HandOverError, hand_over};
 pub use naming_directory::balance::Step;
 use observe::Observer;
 

@@ -95,12 +95,15 @@ impl Kind for Names {
 enum Command {
     /// Ask the name directory, and add or remove its members.
     Directory(cli::DirectoryOptions),
+    /// Take a running node out of its fleet for good: hand over its votes, remove it, and stop it.
+    Leave(cli::leave::LeaveOptions),
 }
 
 impl Execute for Command {
     fn execute(self) -> Outcome {
         match self {
             Self::Directory(options) => cli::directory(&options),
+            Self::Leave(options) => cli::leave::leave(&options),
         }
     }
 }

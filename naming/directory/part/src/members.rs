@@ -1,8 +1,10 @@
 //! Adding and removing members of the directory, in all shards.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use naming::{Name, NameRef, NodeId, space};
+use naming::{NodeId, space};
+use naming_directory::balance::departure::Obstacle;
 use naming_directory::catalog::{Change, Event};
 use naming_directory::proto::refused::Reason;
 use naming_directory_client::{Client, Error, ShardId};
@@ -12,7 +14,9 @@ use tokio::time::{Instant, sleep};
 use crate::liveness::LEASE;
 
 /// How long a shard may take to change its members: a new one gets a snapshot of all the shard knows.
-const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+/// The time after which a voter without an answer counts as silent.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two checks whether a node is down.
 const LOOK: Duration = Duration::from_millis(500);
 
@@ -34,6 +38,8 @@ pub enum MembersError {
         "node {node} is the only member of shard {shard}, whose names would be lost: add another one first"
     )]
     Last { node: NodeId, shard: ShardId },
+    #[error(transparent)]
+    Unsafe(#[from] Obstacle),
     #[error(transparent)]
     Directory(#[from] Error),
 }
@@ -57,7 +63,7 @@ pub async fn add(
         Some(0) => return Err(MembersError::Alone { node }),
         Some(_) => {}
     }
-    let shards = shards(client).await?;
+    let shards = client.all_shards().await?;
     for shard in &shards {
         client.members(*shard).replace(replaced, node, PATIENCE).await?;
     }
@@ -71,32 +77,39 @@ pub async fn add(
 /// removed, too.
 ///
 /// # Errors
-/// If it is the last member, or the directory does not answer.
+/// If it is the last member, a shard would lose its quorum, or the directory does not answer.
 pub async fn remove(client: &Client, node: NodeId) -> Result<Vec<ShardId>, MembersError> {
-    let shards = shards(client).await?;
+    let shards = client.all_shards().await?;
     for shard in &shards {
-        if client.members(*shard).status().await?.voters == [node.get()] {
-            return Err(MembersError::Last { node, shard: *shard });
-        }
+        check_quorum_without(client, *shard, node).await?;
         client.members(*shard).remove(node, PATIENCE).await?;
     }
     forget(client, node).await?;
     Ok(shards)
 }
 
-/// All shards there are, as their leaders say.
-///
-/// # Errors
-/// If one has no leader.
-pub async fn shards(client: &Client) -> Result<Vec<ShardId>, Error> {
-    let (mut shards, mut from) = (Vec::new(), Some(Name::root()));
-    while let Some(name) = from {
-        let members = client.members_of(name.as_name()).await?;
-        let shard = members.status().await?;
-        shards.push(members.shard());
-        from = shard.until.as_ref().and_then(|until| Some(NameRef::from_bytes(until).ok()?.to_name()));
+/// Checks that a majority of a shard's other voters runs. Otherwise the removal of `node` could never be committed or undone.
+async fn check_quorum_without(client: &Client, shard: ShardId, node: NodeId) -> Result<(), MembersError> {
+    let status = client.members(shard).status().await?;
+    if !status.voters.contains(&node.get()) {
+        return Ok(());
     }
-    Ok(shards)
+    let others: BTreeSet<NodeId> =
+        status.voters.iter().filter_map(|voter| NodeId::new(*voter)).filter(|voter| *voter != node).collect();
+    if others.is_empty() {
+        return Err(MembersError::Last { node, shard });
+    }
+    let (mut unheard, deadline) = (others.clone(), Instant::now() + ANSWER_TIMEOUT);
+    loop {
+        client.describe_all(unheard.clone()).await.iter().for_each(|(voter, _)| _ = unheard.remove(voter));
+        let Some(&silent) = unheard.first().filter(|_| 2 * unheard.len() >= others.len()) else {
+            return Ok(());
+        };
+        if Instant::now() > deadline {
+            return Err(Obstacle::SilentVoter { shard, silent }.into());
+        }
+        sleep(LOOK).await;
+    }
 }
 
 /// How many addresses a node has, if it is registered and lives.
@@ -108,7 +121,7 @@ fn registered(nodes: &[Event], node: NodeId) -> Option<usize> {
 }
 
 /// Removes the registration of a node, and its copies and origins. A node that runs keeps them: it would register again at once.
-async fn forget(client: &Client, node: NodeId) -> Result<(), Error> {
+pub(super) async fn forget(client: &Client, node: NodeId) -> Result<(), Error> {
     let Some(index) = wait_until_down(client, node).await? else { return Ok(()) };
     match client.remove_node(node).await {
         // It never registered, or was forgotten before.
@@ -136,15 +149,24 @@ async fn forget(client: &Client, node: NodeId) -> Result<(), Error> {
 /// Waits for the lease of a node that has just stopped to expire. Returns a log index at which the node had no lease, or `None` if
 /// the node runs.
 async fn wait_until_down(client: &Client, node: NodeId) -> Result<Option<u64>, Error> {
-    let (name, deadline) = (space::node(node), Instant::now() + LEASE + LEASE / 2);
+    let deadline = Instant::now() + LEASE + LEASE / 2;
     loop {
-        let (events, positions) = client.list(name.as_name(), Freshness::Linearizable).await?;
-        if registered(&events, node).is_none() {
-            return Ok(positions.values().map(|position| position.index).max());
+        if let Some(index) = down_at(client, node).await? {
+            return Ok(Some(index));
         }
         if Instant::now() >= deadline || !client.describe_all([node].into()).await.is_empty() {
             return Ok(None);
         }
         sleep(LOOK).await;
     }
+}
+
+/// Returns the current log index if the node has no lease.
+pub(super) async fn down_at(client: &Client, node: NodeId) -> Result<Option<u64>, Error> {
+    let (events, positions) = client.list(space::node(node).as_name(), Freshness::Linearizable).await?;
+    Ok(positions
+        .values()
+        .map(|position| position.index)
+        .max()
+        .filter(|_| registered(&events, node).is_none()))
 }

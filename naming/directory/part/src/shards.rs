@@ -9,6 +9,8 @@ use node_part::config::Reader;
 const MAX_REPLICAS: u64 = 7;
 /// The longest time that a dead voter may keep its place: a month.
 const MAX_REPLACE_AFTER_S: u64 = 30 * 24 * 3600;
+/// The maximum of `forget_after_s`: a year.
+const MAX_FORGET_AFTER_S: u64 = 365 * 24 * 3600;
 
 /// How the directory divides itself, and spreads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +25,8 @@ pub struct Shards {
     pub replicas: usize,
     /// After which a voter that nobody hears of is replaced; `None`: never.
     pub replace_after: Option<Duration>,
+    /// The time after which a node that is down is removed; `None`: never.
+    pub forget_after: Option<Duration>,
 }
 
 impl Default for Shards {
@@ -34,6 +38,7 @@ impl Default for Shards {
             replicas: 3,
             // Longer than machines take to be restarted.
             replace_after: Some(Duration::from_secs(1800)),
+            forget_after: None,
         }
     }
 }
@@ -56,5 +61,9 @@ pub(super) fn shards(table: &mut Reader<'_, '_>) -> Shards {
         replicas: replicas.map_or(default.replicas, |replicas| replicas.value as usize),
         replace_after: replace_after
             .map_or(default.replace_after, |seconds| (seconds > 0).then(|| Duration::from_secs(seconds))),
+        forget_after: table
+            .integer("forget_after_s", 0..=MAX_FORGET_AFTER_S)
+            .map(|seconds| Duration::from_secs(seconds.value))
+            .filter(|after| !after.is_zero()),
     }
 }

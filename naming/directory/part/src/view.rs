@@ -192,7 +192,13 @@ pub struct Copies {
 
 /// Asks this node, its `peers`, and every member they name how their replicas are.
 pub async fn overview(client: &Client, node: NodeId, peers: impl IntoIterator<Item = NodeId>) -> Overview {
-    let (answers, silent) = client.describe_with_members(peers.into_iter().chain([node]).collect()).await;
+    let peers: Vec<NodeId> = peers.into_iter().chain([node]).collect();
+    // All replicas may have left the peers, so the members that the client knows are asked too.
+    let hints = client.hints(&wire::Describe::default());
+    let asked = hints.iter().flat_map(wire::Shard::members).chain(peers.iter().copied()).collect();
+    let (answers, mut silent) = client.describe_with_members(asked).await;
+    let members = || answers.values().flat_map(|answer| &answer.shards).flat_map(wire::Shard::members);
+    silent.retain(|node| peers.contains(node) || members().any(|member| member == *node));
     let told = answers.into_iter().map(|(node, answer)| (node, answer.shards)).collect();
     let (down, nodes) =
         registry::lookup(client).await.into_values().partition(|node| node.down_for_s.is_some());

@@ -20,7 +20,7 @@ pub fn next_step(view: &View, replicas: usize) -> Option<Step> {
             match learner {
                 Learner::Foreign => {}
                 Learner::Coming if view.here(*node) => return None,
-                Learner::Ready if view.here(*node) => {
+                Learner::Ready if view.accepts(*node) => {
                     if let Some(step) = settle(view, replicas, *id, shard, *node) {
                         return Some(step);
                     }
@@ -61,12 +61,12 @@ fn candidates<'a>(view: &'a View, shard: &'a Shard) -> impl Iterator<Item = Node
     let has = |node: &NodeId| {
         shard.voters.contains(node) || shard.learners.contains_key(node) || shard.strays.contains_key(node)
     };
-    let able = view.nodes.iter().filter(|(id, node)| node.accepts && view.here(**id));
-    able.map(|(id, _)| *id).filter(move |node| !has(node))
+    let able = view.nodes.keys().copied().filter(|node| view.accepts(*node) && !shard.too_old.contains(node));
+    able.filter(move |node| !has(node))
 }
 
 /// The best node to add, in place of `old` if given.
-fn best(view: &View, loads: &Loads, shard: &Shard, old: Option<NodeId>) -> Option<NodeId> {
+pub(super) fn best(view: &View, loads: &Loads, shard: &Shard, old: Option<NodeId>) -> Option<NodeId> {
     let pairs = |new: NodeId| score::pairs_after(view, &shard.voters, old, new);
     candidates(view, shard).min_by_key(|new| (pairs(*new), loads.replicas(*new), *new))
 }

@@ -19,6 +19,7 @@
 //! # Safety rules
 //!
 //! - A voter leaves only in the same change in which another one joins, so the number of voters never falls.
+//!   Only a [departure] can shrink a group.
 //! - A group is left alone while it changes its members, has no leader, or has no majority that its leader hears. Such a
 //!   group could not commit another change.
 //! - Only one replica moves at a time.
@@ -37,6 +38,7 @@ use naming::{NodeId, Rack};
 use crate::ShardId;
 
 mod decide;
+pub mod departure;
 mod score;
 #[cfg(test)]
 mod tests;
@@ -91,6 +93,8 @@ pub struct Shard {
     pub current: BTreeSet<NodeId>,
     /// Former members that still have a replica. They get no new one before they have deleted it.
     pub strays: BTreeMap<NodeId, Stray>,
+    /// Nodes whose release cannot read the shard's version. They get no replica of it.
+    pub too_old: BTreeSet<NodeId>,
 }
 
 /// The state of a learner.
@@ -140,7 +144,7 @@ pub enum Action {
         /// The voter that it replaces.
         instead_of: Option<NodeId>,
     },
-    /// Remove the learner.
+    /// Remove the learner, or a departing voter.
     Drop(NodeId),
     /// Tell the former member to delete its replica.
     Retire(NodeId),
@@ -180,7 +184,7 @@ impl std::fmt::Display for Action {
             Self::Promote { node, instead_of: Some(old) } => {
                 write!(f, "make node {node} a voter in place of {old}")
             }
-            Self::Drop(node) => write!(f, "remove the learner on node {node}"),
+            Self::Drop(node) => write!(f, "remove the member on node {node}"),
             Self::Retire(node) => write!(f, "delete the former replica on node {node}"),
         }
     }
@@ -189,6 +193,10 @@ impl std::fmt::Display for Action {
 impl View {
     fn here(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.standing == Standing::Here)
+    }
+
+    fn accepts(&self, node: NodeId) -> bool {
+        self.here(node) && self.nodes.get(&node).is_some_and(|node| node.accepts)
     }
 
     fn gone(&self, node: NodeId) -> bool {

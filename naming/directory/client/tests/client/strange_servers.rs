@@ -36,7 +36,7 @@ fn change() -> impl Strategy<Value = event::Change> {
             let addresses = address.into_iter().collect();
             Change::NodeUp(event::NodeUp { node, rack, addresses, epoch: 1 })
         }),
-        number().prop_map(|node| Change::NodeDown(event::NodeDown { node, epoch: 1 })),
+        number().prop_map(|node| Change::NodeDown(event::NodeDown { node, epoch: 1, down_ms: node })),
         (number(), 30..34_usize).prop_map(|(node, len)| {
             Change::Copy(event::Copy { node, digest: vec![7; len].into(), length: 1 })
         }),
@@ -103,7 +103,7 @@ fn resolution() -> impl Strategy<Value = wire::Resolution> {
         length: 1,
         holders: vec![holder],
     });
-    prop::option::of(copies).prop_map(|copies| wire::Resolution { copies })
+    prop::option::of(copies).prop_map(|copies| wire::Resolution { copies, known_version: 0 })
 }
 
 /// Some with a checksum that is right, by whoever wrote nonsense.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use node_part::admin::say;
 use serde::Serialize;
 
+use crate::registry::{Registered, age};
 use crate::split::Split;
 use crate::view::{Entry, Node, Overview, Resolved, Role, Shard, Told, What};
 
@@ -14,8 +15,10 @@ pub(super) struct MemberOfShards {
     id: String,
     /// Whether it answers, if it is a member or a peer.
     silent: bool,
-    /// If it is registered.
-    node: Option<Node>,
+    /// Its registration, if it lives.
+    node: Option<Registered>,
+    /// Its last registration, if its lease has expired.
+    down: Option<Registered>,
     leads: Vec<String>,
     votes: Vec<String>,
     learns: Vec<String>,
@@ -64,7 +67,10 @@ pub(super) fn members_of(overview: &Overview) -> Vec<MemberOfShards> {
         }
     }
     for node in &overview.nodes {
-        members.entry(&node.id).or_default().node = Some(node.clone());
+        members.entry(&node.node.id).or_default().node = Some(node.clone());
+    }
+    for node in &overview.down {
+        members.entry(&node.node.id).or_default().down = Some(node.clone());
     }
     for node in &overview.silent {
         members.entry(node).or_default().silent = true;
@@ -81,13 +87,21 @@ pub(super) fn members(members: &[MemberOfShards]) {
         let part: Vec<String> =
             part.map(|(verb, shards)| format!("{verb} {}", count(shards.len(), "shard"))).collect();
         let part = if part.is_empty() { "no member".to_owned() } else { part.join(", ") };
-        let place = member.node.as_ref().map_or_else(
-            || "not registered".to_owned(),
-            |node| format!("rack {}  {}", node.rack, addresses(node)),
-        );
+        let place = member
+            .node
+            .as_ref()
+            .or(member.down.as_ref())
+            .map_or_else(|| "not registered".to_owned(), registration);
         let silent = if member.silent { "  no answer" } else { "" };
         say(format_args!("node {}  {part}  {place}{silent}", member.id));
     }
+}
+
+fn registration(Registered { node, name, down_for_s }: &Registered) -> String {
+    let mut text = format!("rack {}  {}", node.rack, addresses(node));
+    text.extend(name.as_ref().map(|name| format!("  {name}")));
+    text.extend(down_for_s.map(|seconds| format!("  down for {}", age(seconds))));
+    text
 }
 
 pub(super) fn resolved(resolved: &Resolved) {
@@ -109,6 +123,9 @@ pub(super) fn entry(mark: &str, entry: &Entry) {
         What::Copy { node, digest, length } => format!("copy at {node}, {length} bytes, BLAKE3 {digest}"),
         What::CopyGone { node } => format!("no copy any more at {node}"),
         What::HolderRetired { node } => format!("no copies at all any more at {node}"),
+        What::Record { key, version, length } => {
+            format!("{}, version {version}, {length} bytes", key.escape_debug())
+        }
         What::Split => "these names and those behind are another shard's now".to_owned(),
     };
     say(format_args!("{mark}{}  {what}", entry.name));

@@ -25,7 +25,7 @@ fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         6 => (1..4_u64, 0..2_u8).prop_map(|(number, content)| copy(number, content)),
         3 => node().prop_map(|node| Change::CopyGone { node }),
-        1 => node().prop_map(|node| Change::NodeDown { node, epoch: 1 }),
+        1 => node().prop_map(|node| Change::NodeDown { node, epoch: 1, down_ms: 0 }),
         1 => node().prop_map(|node| Change::HolderRetired { node }),
         1 => Just(Change::Split),
     ]
