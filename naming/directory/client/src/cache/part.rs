@@ -136,7 +136,7 @@ impl Part {
             Change::HolderRetired { node } => self.copies.retire(node),
             // The owner of the part handles splits.
             Change::Split => {}
-            Change::NodeUp { .. } | Change::NodeDown { .. } => {}
+            Change::NodeUp { .. } | Change::NodeDown { .. } | Change::Record(_) => {}
         }
     }
 
