@@ -154,6 +154,9 @@ impl Group {
         }
         if self.leads() || self.may_campaign() {
             self.raw.tick();
+        } else if !self.may_vote() {
+            // This member starts no election, but it must still notice that its leader is silent.
+            self.raw.raft.election_elapsed += 1;
         }
         self.leave_joint();
         self.settle();
@@ -328,12 +331,14 @@ impl Group {
     /// it, or 0.
     ///
     /// # Errors
-    /// If the node is a member as far as it knows. With `through` also if it has later entries or hears a
-    /// leader, because it may be a member again.
+    /// Without `through`, if the node is a member as far as it knows. With `through`, if it has later entries
+    /// or hears a leader, because it may be a member again. Its own list of members does not count then:
+    /// a learner that has missed its removal would keep that list and its leader for ever.
     pub fn give_up(&self, through: u64) -> Result<Retired, Keeps> {
         let (is_member, last) = (self.members().all().contains(&self.config.id), self.log().last_index());
+        let is_led = if through == 0 { is_member } else { self.hears_leader() };
         match self.leader() {
-            Some(leader) if is_member || (through != 0 && self.hears_leader()) => Err(Keeps::Led(leader)),
+            Some(leader) if is_led => Err(Keeps::Led(leader)),
             _ if through != 0 && last > through => Err(Keeps::Later(last)),
             _ => Ok(self.retired()),
         }

@@ -694,6 +694,27 @@ proptest! {
 }
 
 #[test]
+fn a_learner_that_has_missed_its_removal_gives_up_its_replica() {
+    // The second learner is behind an earlier replica of its node, so it may not vote.
+    for retired in [Retired::default(), Retired { term: 1, last: Position::new(99, 99) }] {
+        let mut cluster = Cluster::new(&[1]);
+        cluster.add(2);
+        cluster.groups.get_mut(&id(2)).unwrap().config.retired = retired;
+        cluster.lead().change_members(&[MemberChange::AddLearner(id(2))]).unwrap();
+        let added = cluster.lead().status().last_index;
+        cluster.until(|cluster| cluster.groups[&id(2)].status().applied >= added);
+        let gives_up = |cluster: &Cluster| cluster.groups[&id(2)].give_up(added + 1).is_ok();
+        for _ in 0..100 {
+            cluster.tick();
+            assert!(!gives_up(&cluster), "it hears its leader");
+        }
+        cluster.cut.push(id(2));
+        cluster.lead().change_members(&[MemberChange::Remove(id(2))]).unwrap();
+        cluster.until(gives_up);
+    }
+}
+
+#[test]
 fn who_had_more_before_does_not_vote() {
     let mut candidate = open(1, &[1, 2], |_| {});
     let asks = loop {
