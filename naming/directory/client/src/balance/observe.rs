@@ -18,6 +18,8 @@ const MAX_LAG: u64 = 500;
 const ADOPT_AFTER: Duration = Duration::from_secs(30);
 /// A learner without progress for this long is stuck. A snapshot must arrive within this time.
 const STUCK_AFTER: Duration = Duration::from_secs(600);
+/// A learner may miss surveys for this long, because it answers late while it replays the log.
+const LEARNER_GRACE: Duration = Duration::from_secs(15);
 /// The minimal age of a stray replica. A younger one may belong to a new member.
 const STRAY_AFTER: Duration = Duration::from_secs(2);
 /// The pause before a node is told again to delete a replica.
@@ -29,6 +31,8 @@ pub(super) struct Observer {
     replace_after: Option<Duration>,
     /// The last time that any node heard of each node.
     heard: BTreeMap<NodeId, Duration>,
+    /// The time of each node's last answer to a survey, if that was within [`LEARNER_GRACE`].
+    answered: BTreeMap<NodeId, Duration>,
     racks: BTreeMap<NodeId, Rack>,
     learners: BTreeMap<(ShardId, NodeId), Seen>,
     /// Learners that this balancer added.
@@ -96,6 +100,8 @@ impl Observer {
     }
 
     fn hear(&mut self, survey: &Survey, leaders: &BTreeMap<ShardId, &wire::Shard>, now: Duration) {
+        self.answered.retain(|_, at| now.saturating_sub(*at) < LEARNER_GRACE);
+        self.answered.extend(survey.answers.keys().map(|id| (*id, now)));
         self.racks.extend(survey.registered.iter().map(|(id, rack)| (*id, rack.clone())));
         let active = leaders.values().flat_map(|leader| &leader.progress).filter(|progress| progress.active);
         let active = active.filter_map(|progress| NodeId::new(progress.node));
@@ -139,7 +145,10 @@ impl Observer {
         let learners = learners.into_iter().map(|learner| {
             let matched = told.progress.iter().find(|progress| progress.node == learner.get());
             let matched = matched.map_or(0, |progress| progress.matched);
-            (learner, self.learner(id, learner, matched, current.contains(&learner), now))
+            let state = self.learner(id, learner, matched, current.contains(&learner), now);
+            // The core drops a silent learner, but leaves a foreign one alone.
+            let is_late = !survey.answers.contains_key(&learner) && self.answered.contains_key(&learner);
+            (learner, if is_late { Learner::Foreign } else { state })
         });
         let too_old = survey.answers.iter().filter(|(_, answer)| !answer.can_read(told));
         Shard {
@@ -307,6 +316,19 @@ mod tests {
         assert_eq!(learner(&mut own, &survey, SECOND), Learner::Ready);
         assert_eq!(learner(&mut observer, &survey, 2 * STUCK_AFTER), Learner::Foreign);
         assert_eq!(learner(&mut observer, &survey, 2 * STUCK_AFTER + ADOPT_AFTER), Learner::Ready);
+    }
+
+    #[test]
+    fn a_learner_that_misses_a_survey_is_not_dropped_at_once() {
+        let (mut observer, mut survey) = (Observer::new(None), survey());
+        survey.answers.insert(id(4), wire::Description::default());
+        observer.view(&survey, SECOND);
+        observer.note(ShardId::FIRST, Action::Add(id(4)), SECOND);
+        leader(&mut survey).learners = vec![4];
+        survey.answers.remove(&id(4));
+        let mut step = |at| naming_directory::balance::next_step(&observer.view(&survey, at), 3);
+        assert!(step(2 * SECOND).is_none());
+        assert_eq!(step(SECOND + LEARNER_GRACE).map(|step| step.action), Some(Action::Drop(id(4))));
     }
 
     #[test]
