@@ -216,14 +216,12 @@ impl Beginning {
     /// Whether the node waits to be added, because it is not a founder or because a directory exists without
     /// it.
     fn joins(&self) -> bool {
-        let exists = || self.answers.values().any(|answer| answer.has_shards);
         let begun = |node: &NodeId| self.answers.get(node).is_some_and(|answer| answer.begun);
         match () {
             () if self.founders.is_empty() => true,
             // A single founder must not found a second directory.
-            () if self.is_alone() => exists(),
-            // The directory may have been restored on a node that is not a founder.
-            () => self.founders.iter().any(begun) || (self.written.is_empty() && exists()),
+            () if self.is_alone() => self.answers.values().any(|answer| answer.has_shards),
+            () => self.founders.iter().any(begun),
         }
     }
 

@@ -55,4 +55,4 @@ impl StoreError {
 
 /// The remedy for damage. A member without its promises must not vote under the same id.
 const REPLACE: &str = "delete only `directory` in this node's data folder, because `pki` beside it may hold the only copy of the CA's \
-    key; run `smartswitch directory remove-node` for this node on another one, and add this node again under another id";
+    key; run `smartswitch directory remove-node` for this node on another one, and add the node again under another id";
