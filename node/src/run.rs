@@ -151,7 +151,8 @@ impl StopSignals {
     }
 }
 
-/// Runs the parts and the admin server until their [`End`]. `explain` gets the words of the `ready:` line first.
+/// Runs the parts and the admin server until a stop signal, a failure or an upgrade. Calls `explain` with the list of services just
+/// before the `ready:` line is printed.
 async fn serve(
     reloader: &Arc<Reloader>,
     config: Config,

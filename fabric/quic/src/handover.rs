@@ -63,7 +63,7 @@ pub(crate) async fn request_relay(quic: &quinn::Connection, node: NodeId) -> Res
     quic.open_uni().await?.write_all(&node.get().to_be_bytes()).await
 }
 
-/// Returns the peer to which an old process wants a relay. `None` if the connection asks for none.
+/// Reads the id of the peer that this node's old process wants to reach through the new one. Returns `None` if no id arrives in time.
 pub(crate) async fn requested_relay(quic: &quinn::Connection) -> Option<NodeId> {
     let read = async {
         let mut id = [0; 8];

@@ -35,7 +35,7 @@ impl Endpoint {
         }
         let (addresses, within) = (peer.addresses(), Duration::from_millis(shared.config.dial_ms));
         let mut reach = Reach::Silent(addresses.first().copied());
-        // The last finding counts, so the best address comes last.
+        // Each result overwrites the previous one, so the preferred address is tried last.
         for address in addresses.into_iter().rev() {
             let dialer = shared.clone();
             let dial =

@@ -202,7 +202,7 @@ impl HdfsPart {
         }
         // The sender lives as long as the node.
         _ = draining.wait_for(|draining| *draining).await;
-        // The node has the deadline.
+        // There is no timeout here, because the node stops waiting for this part after its drain time.
         while listeners.join_next().await.is_some() {}
         Ok(())
     }

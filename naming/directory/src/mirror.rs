@@ -69,7 +69,7 @@ impl Mirror {
         file
     }
 
-    /// Reads the content of a file. Returns `None` if it is damaged, or has a later format.
+    /// Decodes the bytes of a mirror file. Returns `None` if the file is damaged, or has the format of a later release.
     pub fn decode(file: &[u8]) -> Option<Self> {
         let (frame::Frame { kind: FORMAT, payload }, []) = frame::read(file).ok()? else { return None };
         let (Records { records }, mut mirror) = (Records::decode(payload).ok()?, Self::default());

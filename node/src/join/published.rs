@@ -15,7 +15,7 @@ pub(super) fn issuer(directory: &Directory) -> Option<HostPort> {
     str::from_utf8(&directory.records().watch().borrow().get(KEY)?.value).ok()?.parse().ok()
 }
 
-/// Publishes the address once, so that two issuers do not overwrite each other without end.
+/// Writes this issuer's address to the directory, only once after each start. Otherwise two issuers would keep overwriting the record.
 ///
 /// After the first record, voters cannot return to a release without records. So an issuer that has not moved waits for another record.
 pub(super) async fn publish(directory: Arc<Directory>, address: HostPort, has_moved: bool) {

@@ -37,7 +37,7 @@ struct Member {
 }
 
 impl Member {
-    /// Waits for `done`, for the part's grace period or else `at_least`. Returns whether it was in time.
+    /// Waits for `done`. Returns `false` after a timeout, which is the longer of the part's grace period and `at_least`.
     async fn wait(&self, at_least: Duration, done: impl Future<Output = ()>) -> bool {
         timeout(self.part.grace().max(at_least) + MARGIN, done).await.is_ok()
     }

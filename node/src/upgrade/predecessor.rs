@@ -83,7 +83,7 @@ impl Predecessor {
         }
     }
 
-    /// Fails if a part waits that has run in the old process.
+    /// Fails if this process could not open a part that was running in the old process.
     pub(crate) fn check_parts(&self, registry: &Registry) -> Result<(), BoxError> {
         let is_needed = |name| self.offer.rollback.is_none() && self.offer.running_parts.contains(name);
         let parts = registry.describe();

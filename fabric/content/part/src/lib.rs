@@ -294,7 +294,7 @@ impl ContentPart {
         _ = draining.wait_for(|draining| *draining).await;
         let (answering, intercepted) = (self.listeners().close(), self.intercepted().close());
         if node_part::listen::handover::has_begun() {
-            // The new process does these chores.
+            // The new process runs these background tasks from now on.
             tasks.shutdown().await;
             // No replay will release the requests that still wait for one.
             self.neighbours.purges.open();

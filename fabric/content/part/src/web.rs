@@ -106,7 +106,7 @@ pub(crate) struct Web {
     pub(crate) sites: Arc<Sites>,
     /// Limits the bytes that other nodes get, also those of folders and HDFS.
     pub(crate) peer_limiter: Arc<Limiter>,
-    /// Each transfer that an upgrade would cut has a clone: uploads between nodes, and intercepted requests.
+    /// Counts the transfers that an upgrade would cut. Each upload between nodes and each intercepted request holds a reference.
     pub(crate) fragile: Arc<()>,
     pub(crate) purges: Arc<PurgeBarrier>,
     cache: Arc<Cache>,

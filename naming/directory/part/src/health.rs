@@ -102,7 +102,7 @@ impl Directory {
         self.registration.borrow().map(|registration| registration.until)
     }
 
-    fn has_lease(&self) -> bool {
+    pub(super) fn has_lease(&self) -> bool {
         self.lease_end().is_some_and(|end| Instant::now() < end)
     }
 

@@ -13,7 +13,7 @@ use naming_directory_client::ShardId;
 use naming_directory_transport::identity::Conflict;
 use naming_directory_transport::wire::event_of;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::{Directory, peers};
 
@@ -72,7 +72,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
 /// Selects the nodes to probe. A node without a lease asks any others, because they may know a successor of its directory.
 /// The leader of a restored directory asks the nodes that are down, because they may still follow the old one.
 fn to_probe(directory: &Directory) -> BTreeSet<NodeId> {
-    let has_lease = directory.registration.borrow().is_some_and(|lease| lease.until > Instant::now());
+    let has_lease = directory.has_lease();
     let leads_restored = directory.server.fence().followed().is_some_and(DirectoryId::is_restored)
         && directory.replicas.borrow().iter().any(|shard| shard.shard == ShardId::FIRST.0 && shard.leads);
     if has_lease && !leads_restored {

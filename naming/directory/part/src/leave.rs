@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::liveness::{self, LEASE};
-use crate::members::{self, PATIENCE};
+use crate::members::{self, CHANGE_TIMEOUT};
 use crate::{Directory, OpenError};
 
 /// The file in the data folder that keeps a node from starting after it has left.
@@ -128,7 +128,7 @@ pub(super) async fn leave(directory: Arc<Directory>) -> Result<Left, LeaveError>
 /// Returns the number of voters that remain in the smallest shard.
 async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
     let (client, node, marker) = (&directory.client, directory.node, directory.leaving.marker.clone());
-    hand_over(client, node, PATIENCE).await?;
+    hand_over(client, node, CHANGE_TIMEOUT).await?;
     let write = move || files::replace(&marker, MARKER_TEXT, Readers::All).map_err(|error| error.to_string());
     let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.to_string()));
     written.map_err(LeaveError::Marker)?;
@@ -142,7 +142,7 @@ async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
         sleep(POLL).await;
     }
     // The balancer may have chosen this node just before it began to refuse shards.
-    let voters = hand_over(client, node, PATIENCE).await?;
+    let voters = hand_over(client, node, CHANGE_TIMEOUT).await?;
     members::forget(client, node).await?;
     Ok(voters)
 }

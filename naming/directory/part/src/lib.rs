@@ -173,8 +173,9 @@ impl Directory {
         waits_for_disk: bool,
     ) -> Result<Self, OpenError> {
         let node = identity.id;
-        let leaving = leave::Leaving::open(&identity.data().ok_or(OpenError::NoPlace)?)?;
-        let path = store(identity.data().ok_or(OpenError::NoPlace)?);
+        let data = identity.data().ok_or(OpenError::NoPlace)?;
+        let leaving = leave::Leaving::open(&data)?;
+        let path = store(data.clone());
         let begin = beginning::begin(node, &config);
         let health = health::Health::new(config.found(node).is_some());
         others.push(health::clones::witness());
@@ -182,7 +183,7 @@ impl Directory {
 
         let thread = Thread::spawn().map_err(OpenError::Thread)?;
         thread.runtime().spawn(node_part::watchdog::watch_runtime("fabric"));
-        let (revocations, serve) = revocation::Revocations::open(&identity.data().ok_or(OpenError::NoPlace)?);
+        let (revocations, serve) = revocation::Revocations::open(&data);
         others.push(serve);
         let link = Link::open(node, None, others)?;
         let unconnected = fabric.clone().and_then(|fabric| {
@@ -218,7 +219,7 @@ impl Directory {
             link,
             thread,
             server,
-            records: Records::open(client.clone(), &identity.data().ok_or(OpenError::NoPlace)?),
+            records: Records::open(client.clone(), &data),
             client,
             replicas: watch::Sender::default(),
             nodes,

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::liveness::LEASE;
 
 /// How long a shard may take to change its members: a new one gets a snapshot of all the shard knows.
-pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time after which a voter without an answer counts as silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two checks whether a node is down.
@@ -65,7 +65,7 @@ pub async fn add(
     }
     let shards = client.all_shards().await?;
     for shard in &shards {
-        client.members(*shard).replace(replaced, node, PATIENCE).await?;
+        client.members(*shard).replace(replaced, node, CHANGE_TIMEOUT).await?;
     }
     if let Some(replaced) = replaced {
         forget(client, replaced).await?;
@@ -82,7 +82,7 @@ pub async fn remove(client: &Client, node: NodeId) -> Result<Vec<ShardId>, Membe
     let shards = client.all_shards().await?;
     for shard in &shards {
         check_quorum_without(client, *shard, node).await?;
-        client.members(*shard).remove(node, PATIENCE).await?;
+        client.members(*shard).remove(node, CHANGE_TIMEOUT).await?;
     }
     forget(client, node).await?;
     Ok(shards)

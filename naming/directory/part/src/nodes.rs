@@ -79,7 +79,7 @@ fn apply(nodes: &mut Nodes, seen: &Seen) -> bool {
     let (Seen::Listing { events, .. } | Seen::Changes { events, .. }) = seen;
     let mut changed = false;
     if let Seen::Listing { from, until, .. } = seen {
-        // A listing has all nodes of its range. Any other one has been removed meanwhile.
+        // A listing replaces all known nodes in its range of names. A node that it lacks has been removed from the directory.
         let range = |name| *from <= name && until.as_ref().is_none_or(|until| name < *until);
         nodes.retain(|node, _| !range(space::node(*node)));
         changed = true;

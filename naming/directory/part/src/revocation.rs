@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use fabric_quic::Builder;
 use naming::NodeId;
+use naming_directory::catalog::records::REVOCATION_PREFIX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -24,7 +25,6 @@ use crate::{Directory, Record, Serve, records};
 
 /// The folder with the unfinished revocations, in the data folder.
 pub const PENDING_FOLDER: &str = "revoking";
-const KEY_PREFIX: &str = "revoked/";
 /// Maximum number of ids in a list of revoked nodes. The directory has capacity for slightly fewer.
 const MAX_NODES: usize = 16_384;
 
@@ -162,5 +162,5 @@ async fn enforce(directory: &Directory) {
 }
 
 fn revoked(records: &BTreeMap<String, Record>) -> BTreeSet<NodeId> {
-    records.keys().filter_map(|key| key.strip_prefix(KEY_PREFIX)?.parse().ok()).collect()
+    records.keys().filter_map(|key| key.strip_prefix(REVOCATION_PREFIX)?.parse().ok()).collect()
 }

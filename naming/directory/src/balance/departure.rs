@@ -114,7 +114,8 @@ impl Departure {
         if !successor.iter().all(is_current) || !is_majority(remaining().filter(is_current).count()) {
             return Ok(Next::Wait);
         }
-        // A leader cannot remove itself. A voter that accepts no shards may be departing too, so it is the last choice.
+        // A leader cannot remove itself, so it transfers its leadership first. It prefers a voter that accepts shards, because
+        // any other voter may be departing too.
         let leads = shard.leader == Some(self.node);
         let next_leader = others().filter(is_current).min_by_key(|voter| !view.accepts(*voter));
         Ok(match (next_leader, successor) {

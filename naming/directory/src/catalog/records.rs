@@ -18,6 +18,8 @@ use crate::proto::{self, Record};
 
 /// The version of the state machine that added records.
 pub const SINCE_VERSION: u32 = 2;
+/// The key of a revocation is this prefix, followed by the id of the revoked node.
+pub const REVOCATION_PREFIX: &str = "revoked/";
 
 /// Returns the name that all records belong to. Only a listing or a watch of exactly this name has them, because clients
 /// of earlier releases fail on unknown events.
@@ -29,7 +31,7 @@ pub fn name() -> Name {
 impl Record {
     /// Returns whether the record revokes a node. Such a record never changes, so the node cannot undo it.
     pub fn is_revocation(&self) -> bool {
-        self.key.starts_with("revoked/")
+        self.key.starts_with(REVOCATION_PREFIX)
     }
 
     /// Returns whether the key, the version and the value are within their limits.

@@ -49,16 +49,12 @@ impl File {
 
     /// A configuration of one text. `name` is its name in messages.
     pub fn new(name: &str, text: &str) -> Self {
-        Self {
-            texts: vec![(name.to_owned(), text.to_owned())],
-            options: Vec::new(),
-            overlay: Overlay::default(),
-        }
+        Self::from_texts(vec![(name.to_owned(), text.to_owned())])
     }
 
     /// A configuration with the [texts](Self::texts) of another one.
     pub fn from_texts(texts: Vec<(String, String)>) -> Self {
-        Self { texts, ..Self::new("", "") }
+        Self { texts, options: Vec::new(), overlay: Overlay::default() }
     }
 
     /// Reads the file at `path`, and then `conf.d/*.toml` beside it in the order of their names.
@@ -73,7 +69,7 @@ impl File {
         for path in additions(&folder).map_err(failed)? {
             texts.push(read(&path, &mut left)?);
         }
-        Ok(Self { texts, options: Vec::new(), overlay: Overlay::default() })
+        Ok(Self::from_texts(texts))
     }
 
     /// Returns the name and the text of each file, without the overlay.

@@ -18,7 +18,7 @@ const MAX_LAG: u64 = 500;
 const ADOPT_AFTER: Duration = Duration::from_secs(30);
 /// A learner without progress for this long is stuck. A snapshot must arrive within this time.
 const STUCK_AFTER: Duration = Duration::from_secs(600);
-/// A learner may miss surveys for this long, because it answers late while it replays the log.
+/// Maximum time for which the balancer keeps a learner that does not answer. A learner answers late while it replays the Raft log.
 const LEARNER_GRACE: Duration = Duration::from_secs(15);
 /// The minimal age of a stray replica. A younger one may belong to a new member.
 const STRAY_AFTER: Duration = Duration::from_secs(2);
@@ -146,7 +146,7 @@ impl Observer {
             let matched = told.progress.iter().find(|progress| progress.node == learner.get());
             let matched = matched.map_or(0, |progress| progress.matched);
             let state = self.learner(id, learner, matched, current.contains(&learner), now);
-            // The core drops a silent learner, but leaves a foreign one alone.
+            // The balancer removes a learner that does not answer, unless it is `Foreign`. So a late learner gets that state.
             let is_late = !survey.answers.contains_key(&learner) && self.answered.contains_key(&learner);
             (learner, if is_late { Learner::Foreign } else { state })
         });

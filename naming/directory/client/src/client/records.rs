@@ -84,7 +84,7 @@ impl Client {
     /// # Errors
     /// If a member runs an earlier release, or last ran one and is down, or if the directory does not answer.
     pub async fn check_record_support(&self) -> Result<ShardId, RecordError> {
-        // The client may not know of a split yet. A listing finds the right shard.
+        // Reading the records updates the client's shard map, in case a split has moved them to another shard.
         self.records().await?;
         let members = self.members_of(records::name().as_name()).await?;
         let shard = members.status().await?;

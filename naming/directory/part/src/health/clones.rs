@@ -1,8 +1,10 @@
 //! Finds another machine that runs with this node's id and certificate, such as a copy of its disk image.
 //!
-//! The directory cannot tell both machines: its replies are messages, which go to the newest connection of an id. The reply to a call
-//! returns on the caller's own connection. So each process regularly calls a *witness* with a random number. A restart replaces one
-//! number with another. Only two processes that run at the same time alternate.
+//! Each process draws a random number at its start, and regularly sends it to another node, the *witness*. After a restart the witness
+//! sees only the new number. If two numbers alternate for one node id, two machines run with that id.
+//!
+//! The directory could warn only one of the two machines, because it replies on the newest connection of a node id. The witness
+//! replies on the connection of each request, and so reaches both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};

@@ -17,7 +17,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
-use super::{KEY_PREFIX, MAX_NODES, PENDING_FOLDER, RevokeError};
+use super::{MAX_NODES, PENDING_FOLDER, REVOCATION_PREFIX, RevokeError};
+use crate::members::CHANGE_TIMEOUT;
 use crate::records::Bytes;
 use crate::{Directory, RecordError};
 
@@ -25,8 +26,6 @@ use crate::{Directory, RecordError};
 const PAUSE: Duration = Duration::from_secs(2);
 /// How long a command waits for an attempt.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the successor of a voter may take to catch up.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) struct Pending {
     folder: PathBuf,
@@ -99,7 +98,7 @@ pub(super) async fn keep(directory: &Directory) {
 
 /// Carries a revocation out. Each step can be repeated.
 async fn attempt(directory: &Directory, node: NodeId) -> Result<(), BoxError> {
-    let (records, key) = (directory.records(), format!("{KEY_PREFIX}{node}"));
+    let (records, key) = (directory.records(), format!("{REVOCATION_PREFIX}{node}"));
     if records.get(&key).await?.is_none() {
         // While no record can be written, the balancer would only give the votes back.
         match directory.client.check_record_support().await {
@@ -122,7 +121,7 @@ async fn attempt(directory: &Directory, node: NodeId) -> Result<(), BoxError> {
 /// loses its vote too, and the balancer may add it again when it returns.
 async fn take_votes(client: &Client, node: NodeId) -> Result<(), HandOverError> {
     loop {
-        match hand_over(client, node, HAND_OVER_TIMEOUT).await {
+        match hand_over(client, node, CHANGE_TIMEOUT).await {
             Err(HandOverError::Unsafe(Obstacle::SilentVoter { shard, silent })) => {
                 tracing::warn!(%shard, "node {silent} is silent and loses its vote, so that revoking node {node} keeps the quorum");
                 client.members(shard).remove(silent, COMMAND_TIMEOUT).await?;

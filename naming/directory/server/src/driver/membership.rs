@@ -35,7 +35,8 @@ pub(super) fn open(
 }
 
 impl Driver {
-    /// Ends this life if the node follows another directory now. Blocks only to write the node's first directory.
+    /// Returns [`End::Moved`], which restarts the driver, if the node now follows another directory. Waits for the disk only when it
+    /// stores the node's first directory id.
     pub(super) fn check_membership(&mut self) -> Result<(), End> {
         let has_replicas = self.replicas.values().any(|replica| !is_empty(replica));
         let membership = self.shared.fence.report(has_replicas).ok_or(End::Moved)?;
