@@ -86,10 +86,8 @@ fn a_rolling_restart_fails_no_request() {
         fleet.start(member);
         fleet.catch_up();
     }
-    let newest = f64::from(naming_directory::catalog::VERSION);
-    fleet.wait("the newest version", |fleet| {
-        (fleet.metric(1, "smartswitch_directory_version") == newest).then_some(())
-    });
+    // Only the first record raises the version. Until then, the members can return to an earlier release.
+    fleet.wait("version 1", |fleet| (fleet.metric(1, "smartswitch_directory_version") == 1.0).then_some(()));
     let failed = load.check();
     assert_eq!(failed, [""; 0], "leaders hand over before they go");
     fleet.agree();
