@@ -4,8 +4,8 @@ CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/smartswitch
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 export ROCKSDB_LIB_DIR := $(shell ops/rocksdb --where)
 export ROCKSDB_STATIC := 1
-# cargo-deny and cargo-nextest, which `ops/setup test` installs.
-export PATH := $(CACHE)/tools/bin:$(PATH)
+# cargo-deny, cargo-nextest and helm, which `ops/setup test` installs.
+export PATH := $(CACHE)/tools/bin:$(PATH):$(CACHE)/helm/bin
 PREFIX ?= /usr/local
 JSON ?=
 NAMES ?=
@@ -27,7 +27,7 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package hdfs-jar quick test-without-root test test-one test-all test-pci test-releases soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env run demo top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -51,6 +51,11 @@ install: setup-build ## Build the program for production and install it to PREFI
 package: setup-build ## Build smartswitch.deb for Debian 12: the program as a service.
 	cargo build --release -p smartswitch
 	ops/package/build $(RELEASE)/smartswitch smartswitch.deb
+
+image: $(if $(SMARTSWITCH_BIN),,setup-run) ## Build smartswitch-image.tar, an OCI image for the Helm chart. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
+	@ops/setup image
+	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch --no-default-features)
+	ops/container/build $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) smartswitch-image.tar
 
 hdfs-jar: ## Build smartswitch-hdfs.jar, with which HDFS clients return to their node after a failure. Needs no Rust.
 	@ops/setup jar
@@ -81,6 +86,7 @@ test-all: check ## The same with the long tests: faults, upgrades, big jobs, the
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
 	cargo test --profile fast --quiet --workspace --features cluster-tests/bench --doc
 	cargo nextest run $(TESTS) --features cluster-tests/bench --ignore-default-filter
+	python3 -B cluster-tests/chart $(CARGO_TARGET_DIR)/fast/smartswitch
 	python3 -B cluster-tests/pci $(CARGO_TARGET_DIR)/fast/smartswitch
 	ops/linux-6.1
 	ops/fuzz 2
@@ -94,16 +100,24 @@ test-releases: setup-test ## Run this code beside the last release. RELEASES=all
 	released=$$(ops/releases $(RELEASES)) && \
 	  python3 -B cluster-tests/releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $$released
 
+test-kube: $(if $(SMARTSWITCH_BIN),,setup-run) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+	@ops/setup test-kube
+	$(if $(SMARTSWITCH_BIN),,cargo build $(SMALL))
+	python3 -B cluster-tests/chart $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch)
+	ops/container/build $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $(CACHE)/image/{test,base}.tar
+	PATH="$(CACHE)/kube/bin:$$PATH" python3 -B cluster-tests/kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
+
 soak: $(if $(SMARTSWITCH_BIN),,setup-test) ## Three nodes under load and faults for MINUTES=30. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
 	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)
 	python3 -B cluster-tests/soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
-check: setup-test ## Format, the linters of all languages, licenses and bans.
+check: setup-test ## Format, the linters of all languages, the Helm chart, licenses and bans.
 	cargo fmt --check
 	ops/lint
 	cargo clippy $(LINTS) --all-targets -- -D warnings
 	$(CORES_ARE_LIGHT)
 	cargo deny --all-features --log-level error check bans licenses
+	python3 -B cluster-tests/chart
 	promtool test rules ops/monitoring/tests.yml
 	cd ops/ansible && ansible-lint --offline --profile production -q
 

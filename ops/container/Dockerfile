@@ -1,4 +1,4 @@
-# A node without the packet path. From the root of the repository:
+# A node without the packet path. `make image` builds the same without Docker. From the root of the repository:
 #   docker build -f ops/container/Dockerfile --build-arg SMARTSWITCH_COMMIT="$(git rev-parse --short=8 HEAD)" -t smartswitch .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
@@ -10,7 +10,8 @@ RUN ROCKSDB_LIB_DIR="$(ops/rocksdb)" ROCKSDB_STATIC=1 cargo install --locked --n
  && strip /usr/local/bin/smartswitch
 
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
+# The Helm chart's scripts need curl and jq.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl jq && rm -rf /var/lib/apt/lists/*
 RUN useradd --uid 9311 --user-group --no-create-home smartswitch && install -d -o smartswitch -g smartswitch /var/lib/smartswitch
 COPY --from=build /usr/local/bin/smartswitch /usr/local/bin/
 COPY ops/container/node.toml /etc/smartswitch/

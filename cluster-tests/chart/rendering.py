@@ -1,0 +1,111 @@
+"""The manifests that values produce, and the values that the chart refuses."""
+
+import json
+import re
+import subprocess
+import tempfile
+import textwrap
+import tomllib
+import unittest
+from pathlib import Path
+
+CHART = Path(__file__).resolve().parents[2] / "ops/helm"
+ONLY_IMAGE = "--set=image=registry.example/smartswitch:1"
+ALL_VALUES = f"--values={CHART}/ci/all-values.yaml"
+
+# Wrong values, and a text that the refusal must have.
+REFUSALS = {
+    "image=": "`image` is required",
+    "image=https://registry.example/smartswitch": "image",
+    "registrys={a.example}": "registrys",
+    "registries={https://a.example}": "registries",
+    "registries={*}": "registries",
+    "clients={10.0.0.0/33}": "clients",
+    "ports.http=80": "http",
+    "ports.http=9311": "a port twice",
+    "cache.capacity=100MiB": "capacity",
+    "cache.parentDir=/var/../etc": "parentDir",
+    "cache.resources.limits.memory=1GiB": "memory",
+    "containerd.configPath=/etc/containerd/certs.d:/etc/docker/certs.d": "configPath",
+    "origins.hub.kind=huggingface": "url",
+    "origins.hub.url=https://a.example,origins.hub.kind=hub": "kind",
+    "origins.hub.url=https://a.example,origins.hub.port=9340": "a port twice",
+    "startupTaint.timeoutSeconds=0": "timeoutSeconds",
+}
+
+
+def helm(command: str, *options: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["helm", command, CHART, "--kube-version=1.34.0", *options], capture_output=True, text=True, check=False)
+
+
+def render(*options: str) -> str:
+    result = helm("template", "--name-template=smartswitch", *options)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+def configurations(manifests: str) -> list[str]:
+    """Returns the node.toml of the caches, and that of the directory."""
+    cache, directory = re.findall(r"node\.toml: \|\n((?: {4}.*\n|\n)+)", manifests)
+    return [textwrap.dedent(cache), textwrap.dedent(directory)]
+
+
+class Manifests(unittest.TestCase):
+    def test_lint(self) -> None:
+        for values in ONLY_IMAGE, ALL_VALUES:
+            result = helm("lint", "--strict", values)
+            self.assertEqual(result.returncode, 0, result.stdout)
+
+    def test_defaults_mirror_public_registries_without_cluster_rights(self) -> None:
+        manifests = render(ONLY_IMAGE)
+        cache, _ = map(tomllib.loads, configurations(manifests))
+        [origin] = cache["origin"]
+        self.assertIn("docker.io", origin["registries"])
+        self.assertTrue(origin["honor_max_age"])
+        self.assertFalse(cache["directory"]["accept_shards"])
+        self.assertGreater(cache["content"]["keep_free_percent"], 15)
+        self.assertNotIn("ClusterRole", manifests)
+
+    def test_options_add_and_remove_objects(self) -> None:
+        manifests = render(ALL_VALUES, "--set=containerd.enabled=false")
+        self.assertIn("kind: ServiceMonitor", manifests)
+        self.assertNotIn("kind: Secret", manifests)
+        self.assertNotIn("/etc/cri/hosts", manifests)
+
+    def test_text_and_numbers_reach_the_configuration_unchanged(self) -> None:
+        origin = {"url": "https://a.example/?a=1&b={{c}}", "drop_headers": ['a: "\\\n[node]'], "grace_s": 604800}
+        cache, _ = configurations(render(ONLY_IMAGE, f"--set-json=origins.web={json.dumps(origin)}"))
+        self.assertEqual(tomllib.loads(cache)["origin"][-1], {"name": "web", **origin})
+
+    def test_the_own_registry_is_exempt_unless_it_is_listed(self) -> None:
+        for values, exempt in {
+            "image=team/smartswitch:1": "docker.io",
+            "image=a.example:5000/smartswitch,registries={a.example}": "a.example:5000",
+            "image=a.b.example/smartswitch,registries={*.b.example}": "",
+            "image=a.example/smartswitch,origins.a.kind=registry,origins.a.url=https://user:secret@a.example/": "",
+        }.items():
+            self.assertEqual(re.findall(r'name: EXEMPT, value: "(.*)"', render(f"--set={values}")), [exempt], values)
+
+    def test_wrong_values_are_refused(self) -> None:
+        for values, text in REFUSALS.items():
+            with self.subTest(values):
+                result = helm("template", ONLY_IMAGE, f"--set={values}")
+                self.assertNotEqual(result.returncode, 0)
+                self.assertIn(text, result.stderr)
+
+
+class Configurations(unittest.TestCase):
+    binary = ""
+
+    def test_the_binary_accepts_them(self) -> None:
+        if not self.binary:
+            self.skipTest("no binary was given")
+        for values, pod, service in (ONLY_IMAGE, "10.0.0.1", "10.96.0.9"), (ALL_VALUES, "fd00::1", "fd01::9"):
+            variables = {"POD_IP": pod, "SMARTSWITCH_DIRECTORY_SERVICE_HOST": service, "NODE_NAME": "node1", "PASSWORD": "secret"}
+            for text in configurations(render(values)):
+                with tempfile.TemporaryDirectory() as folder:
+                    file = Path(folder, "node.toml")
+                    file.write_text(text)
+                    command = [self.binary, "check", "--text-only", "--json", str(file)]
+                    result = subprocess.run(command, env=variables, stdout=subprocess.PIPE, check=False)
+                self.assertEqual(json.loads(result.stdout)["problems"], [], text)

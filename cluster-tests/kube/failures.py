@@ -1,0 +1,100 @@
+"""Checks in which machines and pods fail. Nobody helps the release to recover."""
+
+import workloads
+from cluster import CONFIG_PATH, Machine
+from commands import TIMEOUT_S, get, run
+from expectations import eventually, expect
+from release import NAMESPACE, TAINT, VALUES, Release, admin, pods
+
+REPLACEMENTS = 5
+
+
+def expect_sharing(release: Release) -> None:
+    sample = release.origins.sample()
+    workloads.use(sample, release.machines)
+    release.origins.expect_one_copy(sample, "new content")
+
+
+def sharing_outlasts_replaced_machines(release: Release) -> None:
+    """Each new machine's pod exists before its kubelet starts, so only the startup taint makes it wait for the cache."""
+    release.ensure()
+    sample = release.origins.sample()
+    workloads.use(sample, release.machines)
+    for _ in range(REPLACEMENTS):
+        release.cluster.destroy(release.machines[0])
+        workloads.use(sample, [release.cluster.add(TAINT)])
+    release.origins.expect_one_copy(sample, f"old content, on {len(release.machines) + REPLACEMENTS} machines")
+    release.await_fleet()
+    expect_sharing(release)
+    # The command fails while the directory lists a departed machine.
+    eventually(lambda: release.in_directory("smartswitch", "status", "--all"), TIMEOUT_S)
+
+
+def published(machine: Machine) -> set[str]:
+    """Returns the names in the directory that mention the machine's cache."""
+    node = admin(machine, "/api/status")["directory"]["node"]
+    return {entry["name"] for entry in admin(machine, "/api/directory/ls?prefix=/") if node in str(entry)}
+
+
+def sharing_outlasts_deleted_pods(release: Release, selector: str) -> None:
+    release.ensure()
+    sample = release.origins.sample()
+    holder, *others = release.machines
+    workloads.use(sample, [holder])
+    before = published(holder)
+    run("kubectl", "delete", "pods", NAMESPACE, f"--selector={selector}")
+    release.ensure()
+
+    def is_published_again() -> None:
+        missing = before - published(holder)
+        expect(not missing, f"the new directory lacks {missing}")
+
+    eventually(is_published_again)
+    workloads.use(sample, others)
+    release.origins.expect_one_copy(sample, "old content")
+    expect_sharing(release)
+
+
+def sharing_outlasts_the_directory(release: Release) -> None:
+    sharing_outlasts_deleted_pods(release, "app.kubernetes.io/component=directory")
+
+
+def sharing_outlasts_a_restart_of_all_pods(release: Release) -> None:
+    sharing_outlasts_deleted_pods(release, "app.kubernetes.io/name=smartswitch")
+
+
+def a_frozen_cache_stops_no_pull(release: Release) -> None:
+    release.ensure()
+    machine, sample = release.machines[0], release.origins.sample()
+
+    def container() -> str:
+        [pod] = pods("cache", f"--field-selector=spec.nodeName={machine.name}")
+        return str(pod["status"]["containerStatuses"][0]["containerID"]).removeprefix("containerd://")
+
+    frozen, ctr = container(), ["ctr", "--namespace=k8s.io"]
+    machine.run(*ctr, "task", "kill", "--signal=SIGSTOP", frozen)
+    waiting = workloads.start(sample, [machine], hub="")
+    machine.run(*ctr, "content", "fetch", f"--hosts-dir={CONFIG_PATH}", "--tlscacert=/run/lab/ca.crt", "own.test/pause:1")
+    expect(frozen in machine.run(*ctr, "task", "list"), "a pull from the cache's own registry has waited for the cache's end")
+    workloads.finish(waiting)
+    eventually(lambda: expect(container() != frozen, "the frozen cache was not restarted"))
+
+
+def a_cache_that_cannot_start_stops_no_pull(release: Release) -> None:
+    """The caches crash after their pods have made them containerd's mirror. A new machine loses only the startup taint, by the timeout."""
+    cache = {"maxUnavailable": "100%", "env": [{"name": "SMARTSWITCH_LOG_FORMAT", "value": "wrong"}]}
+    release.apply(VALUES | {"cache": cache, "startupTaint": {"enabled": True, "timeoutSeconds": 10}})
+    machine = release.cluster.add(f"{TAINT},other:PreferNoSchedule")
+    machine.await_ready()
+
+    def all_crash() -> None:
+        states = [
+            status["lastState"] for pod in pods("cache") for status in pod["status"].get("containerStatuses", []) if not status["ready"]
+        ]
+        expect(sum("terminated" in state for state in states) == len(release.machines), f"not all caches crash: {states}")
+
+    eventually(all_crash, TIMEOUT_S)
+    workloads.finish(workloads.start(release.origins.sample(), release.machines, hub=""))
+    taints = [taint["key"] for taint in get("node", machine.name)["spec"].get("taints", [])]
+    expect(taints == ["other"], f"the new machine has the taints {taints}")
+    release.cluster.destroy(machine)

@@ -1,0 +1,140 @@
+"""Checks of the image, and of installing, testing, upgrading and uninstalling."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import workloads
+from cluster import CONFIG_PATH
+from commands import TIMEOUT_S, get, run
+from content import LAYER_BYTES, LAYERS, MAX_COPIES, PASSWORD, USER
+from expectations import Failure, eventually, expect
+from release import NAMESPACE, OPS, VALUES, Release, admin, pods
+
+USERS_HOSTS_FILE = '[host."https://own.test"]\ncapabilities = ["pull", "resolve"]\n'
+
+
+def the_image_matches_the_dockerfile(release: Release) -> None:
+    config = json.loads(run("skopeo", "inspect", "--config", f"oci-archive:{release.image}"))["config"]
+    built = {
+        f"USER {config['User']}",
+        f"ENTRYPOINT {json.dumps(config['Entrypoint'])}",
+        f"CMD {json.dumps(config['Cmd'])}",
+        f"EXPOSE {' '.join(sorted(config['ExposedPorts'])).replace('/tcp', '')}",
+        *(f"VOLUME {volume}" for volume in config["Volumes"]),
+        *(f"ENV {variable}" for variable in config["Env"] if not variable.startswith("PATH=")),
+    }
+    lines = (OPS / "container/Dockerfile").read_text().splitlines()
+    written = {line for line in lines if line.startswith(("USER", "ENTRYPOINT", "CMD", "EXPOSE", "VOLUME", "ENV"))}
+    expect(built == written, f"the image and the Dockerfile differ in {built ^ written}")
+    run("kubectl", "run", "alone", "--image=own.test/smartswitch:1")
+    eventually(lambda: run("kubectl", "exec", "alone", "--", "smartswitch", "status"), TIMEOUT_S)
+    run("kubectl", "delete", "pod", "alone", "--wait=false")
+
+
+def the_defaults_mirror_a_public_registry(release: Release) -> None:
+    release.ensure({})
+    sample = release.origins.sample()
+    workloads.finish(workloads.start(sample, release.machines, hub=""))
+    copies = release.origins.sent(*sample.layers) / (LAYERS * LAYER_BYTES)
+    expect(1 <= copies <= MAX_COPIES, f"the registry sent {copies:.2f} copies")
+    expect("PASSED" in release.test(), "`helm test --logs` shows no verdict")
+    racks = {node["name"]: node["rack"] for node in release.fleet()["nodes"]}
+    for machine in release.machines:
+        expect(racks[machine.name] == f"lab/zone{machine.number % 2}/{machine.name}", f"the racks are {racks}")
+    script = "id -u; grep CapEff /proc/1/status; findmnt -no OPTIONS / | cut -d, -f1"
+    rights = run("kubectl", "exec", NAMESPACE, "daemonset/smartswitch-cache", "--", "sh", "-c", script).split()
+    expect(rights == ["9311", "CapEff:", "0" * 16, "ro"], f"the cache runs with {rights}")
+
+
+def machines_share_images_and_models(release: Release) -> None:
+    release.ensure()
+    public, private = release.origins.sample(), release.origins.sample()
+    workloads.use(public, release.machines)
+    release.origins.expect_one_copy(public, "public")
+
+    login = ["--docker-server=private.test", f"--docker-username={USER}", f"--docker-password={PASSWORD}"]
+    run("kubectl", "create", "secret", "docker-registry", "login", *login)
+    first, *others = release.machines
+    pooled = f"{workloads.SERVICE}:9341"
+    workloads.finish(workloads.start(private, others, "private.test", pooled, "login"))
+    anonymous = workloads.start(private, [first], "private.test", hub="")
+    eventually(lambda: expect(bool(workloads.pull_errors(anonymous)), "a pull without a login was not refused"))
+    run("kubectl", "delete", "pod", *anonymous)
+    workloads.finish(workloads.start(private, [first], "private.test", pooled, "login"))
+    release.origins.expect_one_copy(private, "a private registry and pooled disks")
+
+
+def an_upgrade_fails_no_pull(release: Release) -> None:
+    release.ensure()
+
+    def identities() -> object:
+        ids = [admin(machine, "/api/status")["directory"]["node"] for machine in release.machines]
+        return ids, get("secret", "smartswitch-ca", NAMESPACE)["data"]
+
+    def pull() -> list[str]:
+        return workloads.start(release.origins.sample(is_slow=True), release.machines, hub="")
+
+    before = identities()
+    # Each kubelet has a second pull in its queue, so it is never idle.
+    rounds = [pull()]
+    with ThreadPoolExecutor() as executor:
+        upgrade = executor.submit(release.ensure, VALUES | {"image": "own.test/smartswitch:2"})
+        while not upgrade.done():
+            rounds.append(pull())
+            workloads.finish(rounds[-2])
+        upgrade.result()
+    workloads.finish(rounds[-1])
+    expect(all(pod["spec"]["containers"][0]["image"].endswith(":2") for pod in pods("cache")), "a cache has the old image")
+    expect(identities() == before, "the upgrade has changed the CA or a node's id")
+    print(f"     {sum(map(len, rounds))} pulls, and none failed")
+
+
+def expect_failed_test(release: Release, text: str) -> None:
+    try:
+        output = release.test()
+    except Failure as failure:
+        expect(text in str(failure), f"`helm test` does not say {text}: {failure}")
+    else:
+        raise Failure(f"`helm test` has passed: {output}")
+
+
+def helm_test_names_the_cause(release: Release) -> None:
+    """Also covers `existingSecret`, and a capacity beyond the free space."""
+    release.cluster.certificate("own-ca")
+    release.cluster.destroy(release.machines[0])
+    machine = release.cluster.add(config_path="")
+    machine.await_ready()
+    cache = {"nodeSelector": {"kubernetes.io/hostname": machine.name}, "capacity": "100%"}
+    release.apply({"existingSecret": "own-ca", "cache": cache})
+    ca = release.cluster.folder / "own-ca"
+    run("kubectl", "create", "secret", "tls", "own-ca", NAMESPACE, f"--cert={ca}.crt", f"--key={ca}.key")
+    eventually(lambda: expect(machine.name in [node["name"] for node in release.fleet()["nodes"]], "the cache has not joined"), TIMEOUT_S)
+    expect_failed_test(release, f'config_path = "{CONFIG_PATH}"')
+    used = int(machine.run("df", "--output=pcent", "/var/lib").split()[-1].rstrip("%"))
+    expect(70 < used < 85, f"{used} % of the disk are used")
+
+    machine.path(f"{CONFIG_PATH}/registry.k8s.io").mkdir()
+    machine.path(f"{CONFIG_PATH}/registry.k8s.io/hosts.toml").write_text(USERS_HOSTS_FILE)
+    expect_failed_test(release, "registry.k8s.io/hosts.toml does not name the cache")
+
+
+def uninstalling_leaves_nothing(release: Release) -> None:
+    users_file = f"{CONFIG_PATH}/quay.io/hosts.toml"
+    for machine in release.machines:
+        machine.path(users_file).parent.mkdir(parents=True)
+        machine.path(users_file).write_text(USERS_HOSTS_FILE)
+    release.ensure(release.values or VALUES)
+    release.test()
+    release.uninstall()
+    for machine in release.machines:
+        left = [*machine.path(CONFIG_PATH).iterdir(), *machine.path("/var/lib").glob("smartswitch*")]
+        expect([path.name for path in left] == ["quay.io"], f"{machine.name} has {left}")
+        expect(machine.path(users_file).read_text() == USERS_HOSTS_FILE, "the user's file has changed")
+
+    def no_objects() -> None:
+        kinds = "all,configmaps,secrets,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings"
+        left = [name for name in run("kubectl", "get", kinds, NAMESPACE, "--output=name").split() if "smartswitch" in name]
+        expect(not left, f"the cluster has {left}")
+
+    eventually(no_objects)
+    workloads.finish(workloads.start(release.origins.sample(), release.machines, hub=""))
