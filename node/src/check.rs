@@ -65,7 +65,7 @@ pub struct CheckOptions {
     #[arg(long, conflicts_with = "user")]
     text_only: bool,
     /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}], "notes": [...],
-    /// "memory": {"total", "caches", "buffers", "connections", "other"}}. Memory is in bytes.
+    /// "memory": {"total", "caches", "buffers", "connections", "other", "limit"}}. Memory is in bytes.
     #[arg(long)]
     pub json: bool,
 }
@@ -75,6 +75,7 @@ pub struct CheckOptions {
 /// # Errors
 /// If it cannot be read.
 pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
+    memory::detect_limit(!options.text_only)?;
     // clap requires one of them.
     let path = options.file.as_deref().or(options.config.as_deref()).unwrap_or(Path::new(""));
     let user = options.user.clone().or_else(|| Some(service::user_of(path)?.name));

@@ -12,7 +12,7 @@ use node_part::tls::Tls;
 
 use crate::admin::rights::Token;
 use crate::telemetry::Filter;
-use crate::{certificates, parts};
+use crate::{certificates, memory, parts};
 
 /// Configuration of a node that is started without a file: memcached on the loopback interface, and a directory of its own.
 const DEFAULT: &str = "[embedded]\n[directory]\n";
@@ -59,6 +59,7 @@ pub fn check_text(file: &File) -> Vec<Problem> {
 pub fn check(file: &File) -> Vec<Problem> {
     let document = file.document();
     Config::read(&document);
+    memory::check(&document);
     document.check_machine();
     certificates::check(&document);
     document.finish()

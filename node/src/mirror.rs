@@ -48,7 +48,7 @@ pub(crate) struct Mirrors {
     mirrors: Vec<Mirror>,
     listen: SocketAddr,
     clients: Vec<IpNet>,
-    memory: ByteSize,
+    memory: Option<ByteSize>,
     disk: PathBuf,
     capacity: ByteSize,
     revalidate: bool,
@@ -74,7 +74,7 @@ impl Mirrors {
             listen: options.listen.unwrap_or(default.listen),
             clients: clients.clone(),
             revalidate: *revalidate,
-            memory: options.memory.unwrap_or(ByteSize(default.memory)),
+            memory: options.memory,
             capacity: capacity.unwrap_or_else(|| default_capacity(usable_bytes(&disk))),
             disk,
         }))
@@ -85,8 +85,9 @@ impl Mirrors {
         let Self { listen, memory, capacity, .. } = self;
         let disk = quote(&self.disk.to_str().ok_or("--data: the path must be UTF-8")?.into());
         let clients: Vec<String> = loopback().iter().chain(&self.clients).map(ToString::to_string).collect();
+        let memory = memory.map(|size| format!("memory = '{size}'\n")).unwrap_or_default();
         let mut text = format!(
-            "[content]\nlisten = '{listen}'\nclients = {clients:?}\nmemory = '{memory}'\ndisk = {disk}\ncapacity = '{capacity}'\n"
+            "[content]\nlisten = '{listen}'\nclients = {clients:?}\n{memory}disk = {disk}\ncapacity = '{capacity}'\n"
         );
         let with_port = with_own_port(&self.mirrors);
         for mirror in &self.mirrors {
@@ -142,6 +143,7 @@ impl Mirrors {
             lines.push("Put a password into its mirror's URL at the client. One in .netrc would be sent for all mirrors of this host.".to_owned());
         }
         let Self { memory, capacity, disk, .. } = self;
+        let memory = memory.unwrap_or(ByteSize(content_part::Config::default_memory(true)));
         lines.push(format!("The cache has {memory} of memory, and {capacity} in {}.", disk.display()));
         if self.clients.is_empty() || self.listen.ip().is_loopback() {
             lines.push("Only this machine may read. For others, give both --listen 0.0.0.0:9340 and --clients NETWORK.".to_owned());
@@ -167,7 +169,8 @@ impl Mirrors {
 fn usable_bytes(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let files: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    fabric_store::space::usable(folder, &files.iter().map(String::as_str).collect::<Vec<_>>()).unwrap_or(0)
+    fabric_store::space::usable(folder, &files.iter().map(String::as_str).collect::<Vec<_>>(), None)
+        .unwrap_or(0)
 }
 
 /// Returns half of the `usable` bytes in whole GiB, from the least that a disk cache takes to the default.

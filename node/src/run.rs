@@ -59,6 +59,7 @@ fn run_after(
     systemd::inherit();
     listen::raise_open_files();
     tls::install_provider();
+    memory::detect_limit(true)?;
     let mirrors = Mirrors::new(options)?;
     let (file, problems) = configure(options, mirrors.as_ref(), predecessor.and_then(Predecessor::rollback))?;
     predecessor.iter().try_for_each(|old| old.take_over(&file, &problems, version))?;
@@ -66,7 +67,11 @@ fn run_after(
     let config = Config::read(&file.document());
     let tracer = telemetry.configure(&config.telemetry, &config.node.name, version)?;
 
-    let budget = Budget::new(memory::footprint(&file.document()).buffers);
+    let footprint = memory::footprint(&file.document());
+    if node_budget::limit::get().is_some() {
+        tracing::info!("{}", memory::describe(footprint));
+    }
+    let budget = Budget::new(footprint.buffers);
     let registry = Registry::new(config.node.name.clone(), version, started, budget.clone());
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
     let mut wiring = Wiring {
@@ -128,6 +133,7 @@ fn configure(
         return Err(format!("the configuration has errors\n{}", problems.join("\n")).into());
     }
     problems.iter().for_each(|problem| tracing::warn!("{problem:#}"));
+    Node::read(&file.document()).create_id()?;
     Ok((file, problems))
 }
 

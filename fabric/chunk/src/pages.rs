@@ -16,6 +16,7 @@ use std::thread;
 
 use bytes::Bytes;
 use memmap2::{Advice, MmapMut};
+use node_budget::limit;
 
 use crate::MAX_CHUNK;
 
@@ -86,7 +87,7 @@ impl AsMut<[u8]> for Pages {
 impl Drop for Pages {
     fn drop(&mut self) {
         let mut spare = spare();
-        if spare.len() < MAX_SPARE {
+        if spare.len() < limit::scaled_len(MAX_SPARE).max(2 * MIN_SPARE) {
             spare.extend(self.0.take());
         }
     }

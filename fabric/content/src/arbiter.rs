@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use fabric_chunk::placement::{hash, mix};
 use naming::{Name, NodeId};
+use node_budget::limit;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::time::Instant;
@@ -42,7 +43,7 @@ pub(crate) struct Arbiter {
 
 impl Arbiter {
     pub(crate) fn new() -> Self {
-        let trees = Cache::with_weighter(MAX_MEMBERS, ByMembers);
+        let trees = Cache::with_weighter(limit::scaled(MAX_MEMBERS), ByMembers);
         Self { trees: Mutex::new(trees), publishers: quick_cache::sync::Cache::new(MAX_PUBLISHERS) }
     }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use fabric_chunk::Keep;
 use naming::{Name, NameRef};
-use node_budget::{Budget, Lane};
+use node_budget::{Budget, Lane, limit};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -22,14 +22,20 @@ use crate::{Object, lock, publish};
 
 /// The number of [queues](Lane) in which readers wait for memory. A hash of the origin picks one, so a hanging origin delays few others.
 const LANES: usize = 8;
-/// The number of chunks that each kind of read may still load at once when the buffer budget is exhausted.
-pub(crate) const LANE_SLOTS: usize = 4;
 /// A lane may take this fraction of the budget.
 const LANE_DIVISOR: u64 = 4;
-/// The memory of the lanes' slots. Reads of this node's disk alone have a lane of their own.
-pub const LANE_BYTES: u64 = ((LANES + 1) * LANE_SLOTS * fabric_chunk::MAX_CHUNK) as u64;
 /// Names that are to be withdrawn, at most. Further ones are withdrawn when they are asked for again.
 const MAX_MISSING: usize = 4096;
+
+/// Returns the number of chunks that each kind of read may still load at once when the buffer budget is exhausted.
+pub(crate) fn lane_slots() -> usize {
+    (limit::capped(4 << 20, 256) >> 20) as usize
+}
+
+/// Returns the memory of the lanes' slots. Reads of this node's disk alone have a lane of their own.
+pub fn lane_bytes() -> u64 {
+    ((LANES + 1) * lane_slots() * fabric_chunk::MAX_CHUNK) as u64
+}
 
 /// A node's access to immutable content. Clones share everything.
 #[derive(Clone)]
@@ -71,7 +77,7 @@ impl Content {
             downloads: Arc::default(),
             tickets: Mutex::default(),
             lanes: std::array::from_fn(|_| {
-                Lane::new(&budget, LANE_SLOTS).with_share(budget.capacity() / LANE_DIVISOR)
+                Lane::new(&budget, lane_slots()).with_share(budget.capacity() / LANE_DIVISOR)
             }),
             budget,
             counts,

@@ -13,6 +13,7 @@ use std::time::Duration;
 use fabric_chunk::Stored;
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef};
+use node_budget::limit;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -159,7 +160,7 @@ impl Publisher {
         for name in names {
             match object_for(name.as_name()) {
                 Some(object) => _ = objects.entry(object.to_name()).or_default().insert(name),
-                None if self.gone.len() < MAX_GONE => _ = self.gone.insert(name),
+                None if self.gone.len() < limit::scaled_len(MAX_GONE) => _ = self.gone.insert(name),
                 None => {}
             }
         }
@@ -167,7 +168,7 @@ impl Publisher {
             let Some(stored) = self.store.list(object.as_name(), leaving.len() + 2).await else { return };
             let stays =
                 |chunk: &Stored| !leaving.contains(&chunk.name) && object_for(chunk.name.as_name()).is_some();
-            if !stored.iter().any(stays) && self.gone_objects.len() < MAX_GONE {
+            if !stored.iter().any(stays) && self.gone_objects.len() < limit::scaled_len(MAX_GONE) {
                 self.gone_objects.insert(object);
             }
         }

@@ -40,7 +40,7 @@ async fn main() {
     std::fs::create_dir(&arguments.folder).expect("the folder must be new, in an existing one");
     let count = arguments.gib * 1024;
     let capacity = (count * CHUNK) as u64 * 11 / 10 + (1 << 30);
-    let disks = vec![DiskSettings { path: arguments.folder.clone(), capacity }];
+    let disks = vec![DiskSettings::new(arguments.folder.clone(), capacity)];
     let store = Store::open(Settings { memory: 0, disks }).await.unwrap();
 
     let write = measure(count, write(&store, count)).await;

@@ -49,7 +49,7 @@ async fn main() {
     let Arguments { folder, objects, size, capacity_mib, large } = Arguments::parse();
     fs::create_dir(&folder).expect("the folder must be new, in an existing one");
     let capacity = capacity_mib.map_or(objects * (2 * size as u64 + 4096) + (1 << 30), |mib| mib << 20);
-    let disk = DiskSettings { path: folder.clone(), capacity };
+    let disk = DiskSettings::new(folder.clone(), capacity);
     let (settings, before) = (Settings { memory: 0, disks: vec![disk] }, resident("VmRSS:"));
     let store = Store::open(settings.clone()).await.unwrap();
     println!("empty:    {:.0} MiB of memory", (resident("VmRSS:") - before) / MIB);

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use naming::{Name, NameRef};
+use node_budget::limit;
 
 use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
@@ -46,8 +47,11 @@ const READ_MEMORY: u64 = 6 << 20;
 
 /// Returns the most memory that a disk of this capacity takes.
 pub(crate) fn max_memory(capacity: u64) -> u64 {
-    let threads =
-        queue::MAX_BYTES + write::MAX_MEMORY + eviction::MAX_MEMORY + leaving::MAX_BYTES + READ_MEMORY;
+    let threads = queue::max_bytes()
+        + write::max_memory()
+        + eviction::MAX_MEMORY
+        + limit::scaled(leaving::MAX_BYTES)
+        + READ_MEMORY;
     // The table of regions, and RocksDB's list of its files.
     let tables = capacity >> 16;
     threads + tables + index::max_memory(capacity) + pins::max_memory(capacity)

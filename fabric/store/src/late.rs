@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use naming::{Name, NameRef};
+use node_budget::limit;
 
 /// The memory for names. Other chunks reach the disk when they are fetched again.
 pub(crate) const MAX_BYTES: u64 = 4 << 20;
@@ -34,7 +35,7 @@ impl Names {
 
     pub(crate) fn insert(&mut self, name: Name) {
         let bytes = self.bytes + memory(&name);
-        if bytes <= MAX_BYTES && self.names.insert(name) {
+        if bytes <= limit::scaled(MAX_BYTES) && self.names.insert(name) {
             self.bytes = bytes;
         }
     }

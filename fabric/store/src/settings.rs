@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use node_budget::limit;
+
 use crate::policy::History;
 use crate::{disk, late, space};
 
@@ -26,7 +28,7 @@ impl Settings {
     pub fn disk_memory(&self) -> u64 {
         match self.disks.iter().map(|disk| disk::max_memory(disk.capacity)).sum() {
             0_u64 => 0,
-            drives => drives + History::max_memory(self.disk_capacity()) + late::MAX_BYTES,
+            drives => drives + History::max_memory(self.disk_capacity()) + limit::scaled(late::MAX_BYTES),
         }
     }
 }
@@ -39,15 +41,22 @@ pub struct DiskSettings {
     /// The bytes that the folder takes at most, index included. They are allocated at the start, as far as they are
     /// [usable](space::usable).
     pub capacity: u64,
+    /// The share of the filesystem that the allocation leaves free, in place of the default floor.
+    pub keep_free_percent: Option<u64>,
 }
 
 impl DiskSettings {
+    /// Returns settings with the default floor of free space.
+    pub fn new(path: PathBuf, capacity: u64) -> Self {
+        Self { path, capacity, keep_free_percent: None }
+    }
+
     /// Checks that the filesystem has the capacity.
     ///
     /// # Errors
     /// A warning of the form `problem; remedy`.
     pub fn check_space(&self) -> Result<(), String> {
-        space::check(&self.path, &disk::FILES, self.capacity)
+        space::check(&self.path, &disk::FILES, self.capacity, self.keep_free_percent)
     }
 }
 

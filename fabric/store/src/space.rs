@@ -18,15 +18,17 @@ const FLOOR_PERCENT: u64 = 5;
 const LOWERED_FLOOR: u64 = 2 << 30;
 
 /// Returns the bytes that a cache may take: what its `files` in `folder` take now, and the free space above the floor. The folder need
-/// not exist.
+/// not exist. `keep_free_percent` replaces the default floor.
 ///
 /// # Errors
 /// If the filesystem does not tell.
-pub fn usable(folder: &Path, files: &[&str]) -> io::Result<u64> {
+pub fn usable(folder: &Path, files: &[&str], keep_free_percent: Option<u64>) -> io::Result<u64> {
     let filesystem = statvfs(folder.ancestors().find(|path| path.exists()).unwrap_or(folder))?;
     let bytes = |blocks: u64| blocks.saturating_mul(filesystem.fragment_size());
     let available = bytes(filesystem.blocks_available()).saturating_add(used(folder, files));
-    Ok(available.saturating_sub(floor(bytes(filesystem.blocks()), available)))
+    let size = bytes(filesystem.blocks());
+    let floor = keep_free_percent.map_or(floor(size, available), |percent| size / 100 * percent);
+    Ok(available.saturating_sub(floor))
 }
 
 fn floor(size: u64, available: u64) -> u64 {
@@ -37,12 +39,17 @@ fn floor(size: u64, available: u64) -> u64 {
 ///
 /// # Errors
 /// A warning of the form `problem; remedy`.
-pub fn check(folder: &Path, files: &[&str], capacity: u64) -> Result<(), String> {
+pub fn check(
+    folder: &Path,
+    files: &[&str],
+    capacity: u64,
+    keep_free_percent: Option<u64>,
+) -> Result<(), String> {
     // A folder below a file is an error of its own.
     if !folder.ancestors().find(|path| path.exists()).is_some_and(Path::is_dir) {
         return Ok(());
     }
-    match usable(folder, files) {
+    match usable(folder, files, keep_free_percent) {
         Ok(usable) if usable < capacity => Err(format!(
             "`capacity` is {} MiB, but {} has only {} MiB for the cache, which leaves some space free; \
              lower `capacity`, or give the cache a larger disk",

@@ -132,7 +132,7 @@ fn plain() -> Wrap {
 
 /// Without memory, so that everything comes from disk.
 fn settings(folder: &Path) -> Settings {
-    Settings { memory: 0, disks: vec![DiskSettings { path: folder.to_owned(), capacity: CAPACITY }] }
+    Settings { memory: 0, disks: vec![DiskSettings::new(folder.to_owned(), CAPACITY)] }
 }
 
 fn name(number: usize) -> Name {
@@ -277,7 +277,7 @@ async fn pins_that_understate_their_length_do_not_stop_the_writer() {
 #[tokio::test]
 async fn a_list_of_several_pages_has_each_name_once() {
     let folder = TempDir::new().unwrap();
-    let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 1 << 30 }];
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 1 << 30)];
     let store = Store::open(Settings { memory: 0, disks }).await.unwrap();
     (0..5000).for_each(|number| store.put(name(number), Chunk::of(&b"a"[..]), Keep::Disk));
     until(&store, |status| status.counters.written == 5000).await;
@@ -479,7 +479,7 @@ async fn root_a_full_filesystem_is_used_as_far_as_it_goes() {
     run("mount --make-rprivate /");
     let path = folder.path().display();
     run(&format!("mount -t tmpfs -o size=120m none {path}"));
-    let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 10 * CAPACITY }];
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 10 * CAPACITY)];
     let settings = Settings { memory: 0, disks };
     let store = Store::open_with(settings.clone(), tuning(), plain()).await.unwrap();
     let status = store.status().disk.unwrap();
@@ -762,7 +762,7 @@ async fn chunks_in_memory_need_no_disk() {
 #[tokio::test]
 async fn a_capacity_of_a_few_regions_is_refused() {
     let folder = TempDir::new().unwrap();
-    let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 1 << 20 }];
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 1 << 20)];
     let refused = Store::open(Settings { memory: 0, disks }).await.err().unwrap();
     let text = refused.to_string();
     assert!(text.contains("needs at least 613416960 bytes"), "{text}");

@@ -31,7 +31,7 @@ fn chunk(number: usize) -> Chunk {
 }
 
 async fn open(folder: &Path) -> Store {
-    let disks = vec![DiskSettings { path: folder.to_owned(), capacity: CAPACITY }];
+    let disks = vec![DiskSettings::new(folder.to_owned(), CAPACITY)];
     Store::open(Settings { memory: 0, disks }).await.unwrap()
 }
 

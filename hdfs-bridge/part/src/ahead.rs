@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use fabric_content::{Object, OriginError};
 use naming::{Digest, Name};
+use node_budget::limit;
 use quick_cache::sync::Cache;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -69,8 +70,8 @@ impl ReadAhead {
             running: Semaphore::new(MAX_BLOCKS),
             // The other half is for the blocks that are read meanwhile.
             room: Arc::new(Semaphore::new((room / 2 / 1024) as usize)),
-            finished: Cache::new(MAX_REMEMBERED),
-            waiting: Cache::new(MAX_REMEMBERED),
+            finished: Cache::new(limit::scaled_len(MAX_REMEMBERED)),
+            waiting: Cache::new(limit::scaled_len(MAX_REMEMBERED)),
             fetched: AtomicU64::new(0),
             used: AtomicU64::new(0),
         }

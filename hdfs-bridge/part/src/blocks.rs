@@ -17,6 +17,7 @@ use hdfs_bridge::login::Account;
 use hdfs_bridge::proto::{Block, EncryptionKey, Token};
 use hdfs_bridge::token;
 use naming::Digest;
+use node_budget::limit;
 use quick_cache::sync::Cache;
 use subtle::ConstantTimeEq as _;
 
@@ -56,7 +57,11 @@ pub(crate) struct Known {
 
 impl Default for Blocks {
     fn default() -> Self {
-        Self { blocks: Cache::new(MAX_BLOCKS), keys: Cache::new(MAX_KEYS), data_node: Mutex::default() }
+        Self {
+            blocks: Cache::new(limit::scaled_len(MAX_BLOCKS)),
+            keys: Cache::new(limit::scaled_len(MAX_KEYS)),
+            data_node: Mutex::default(),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use fabric_content::chunk::Piece;
 use fabric_content::{Content, Object};
+use node_budget::limit;
 use quick_cache::sync::Cache;
 
 /// The longest read that counts. A longer one costs the DataNode more for its bytes than for its seek.
@@ -28,7 +29,7 @@ enum State {
 
 impl Default for Demand {
     fn default() -> Self {
-        Self(Cache::new(MAX_CHUNKS))
+        Self(Cache::new(limit::scaled_len(MAX_CHUNKS)))
     }
 }
 

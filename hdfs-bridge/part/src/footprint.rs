@@ -1,5 +1,6 @@
 //! The most memory that the bridge can take, beside that of the file cache.
 
+use node_budget::limit;
 use node_part::footprint::Footprint;
 use node_part::http::CONNECTION_BYTES;
 
@@ -16,5 +17,5 @@ const TABLE_BYTES: u64 = 256 << 20;
 pub(crate) fn of(config: &Config) -> Footprint {
     let web = config.web.map_or(0, |_| web::LIMITS.connections as u64 * CONNECTION_BYTES);
     let connections = CONNECTIONS.all as u64 * STREAM_BYTES + web;
-    Footprint { caches: 0, buffers: BUFFER_BYTES, connections, other: TABLE_BYTES }
+    Footprint { caches: 0, buffers: BUFFER_BYTES, connections, other: limit::scaled(TABLE_BYTES) }
 }

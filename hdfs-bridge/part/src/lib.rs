@@ -66,6 +66,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hdfs_bridge::placement::Placement;
 use naming::Rack;
+use node_budget::limit;
 use node_part::http::Server;
 use node_part::limits::Admission;
 use node_part::listen::{self, ListenError, Listener};
@@ -159,7 +160,7 @@ impl HdfsPart {
             faults: Faults::default(),
             ahead: ReadAhead::new(config.read_ahead, room),
             demand: Demand::default(),
-            placements: Cache::new(MAX_PLACEMENTS),
+            placements: Cache::new(limit::scaled_len(MAX_PLACEMENTS)),
             reports: Arc::new(Reports::new(config.namenode_addresses(), content.budget().clone())),
             config,
             content,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hdfs_bridge::bypass::Bypass;
+use node_budget::limit;
 use node_part::limits::Admission;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
@@ -113,7 +114,7 @@ impl Default for Counts {
             reads: AtomicU64::new(0),
             served_bytes: AtomicU64::new(0),
             bypassed: Default::default(),
-            files: Cache::new(MAX_FILES),
+            files: Cache::new(limit::scaled_len(MAX_FILES)),
         }
     }
 }

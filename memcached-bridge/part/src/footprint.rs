@@ -1,7 +1,7 @@
 //! The most memory that the built-in server and the pools can take.
 
 use memcached_bridge::coherence::agreement::MAX_HELD_BYTES;
-use memcached_proxy::{MAX_HELD_REPLIES, MAX_HELD_REQUESTS};
+use memcached_proxy::{MAX_HELD_REQUESTS, max_held_replies};
 use node_part::footprint::{Footprint, TLS_BYTES};
 
 use crate::config::{Config, Embedded};
@@ -47,7 +47,7 @@ fn pools(config: &Config, workers: u64) -> Footprint {
         Some(pool.cache?.0.saturating_mul(tables))
     });
     let shared = config.pools.iter().filter(|pool| pool.shared).count() as u64;
-    let held = if connections > 0 { (MAX_HELD_REPLIES + MAX_HELD_REQUESTS) as u64 } else { 0 };
+    let held = if connections > 0 { (max_held_replies() + MAX_HELD_REQUESTS) as u64 } else { 0 };
     Footprint {
         caches: caches.fold(0, u64::saturating_add),
         buffers: 0,

@@ -168,6 +168,11 @@ pub const MAX_HELD_REQUESTS: usize =
     clients::lookahead::MAX_LONG_READERS * clients::lookahead::MAX_READ_AHEAD;
 /// How long a client may leave its replies, or a request that it has begun to send, where they are, unless told.
 pub const MAX_STALL: Duration = Duration::from_secs(60);
+
+/// Returns [`MAX_HELD_REPLIES`], or less under a memory limit.
+pub fn max_held_replies() -> usize {
+    node_budget::limit::capped(MAX_HELD_REPLIES as u64, 16) as usize
+}
 /// Connections of a thread to a server of a pool, at most.
 pub const MAX_LANES: u8 = 64;
 /// Bytes that are read from a client at a time.

@@ -101,6 +101,20 @@ fn root_caches_take_their_share_and_leave_a_floor() {
 }
 
 #[test]
+fn root_the_file_cache_leaves_the_configured_share_free() {
+    let place = Place::with_drive();
+    let file = place.configure("64MiB", "100%");
+    // The second start returns space that the first one has allocated.
+    for percent in [20, 50] {
+        place.shell(&format!("sed -i '/^keep_free/d; /100%/a keep_free_percent = {percent}' node.toml"));
+        assert_serves(&Node::start_file(&file));
+        let drive = statvfs(&place.0.join("drive")).unwrap();
+        let free = 100 * drive.blocks_available() / drive.blocks();
+        assert!((percent..percent + 6).contains(&free), "{free} % in place of {percent} %");
+    }
+}
+
+#[test]
 fn root_a_dead_drive_is_reported_while_the_node_serves_from_memory() {
     let place = Place::with_drive();
     let file = place.configure("64MiB", "1GiB");

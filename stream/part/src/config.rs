@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use naming::Digest;
+use node_budget::limit;
 use node_part::config::values::{file, listen, loopback, networks, server_tls, size, tls};
 use node_part::config::{Document, Located, Reader};
 use node_part::tls::{ServerTls, Tls};
@@ -124,8 +125,8 @@ impl Config {
         let mut address = SocketAddr::from(([127, 0, 0, 1], 9092));
         let place = listen(&mut table, &mut address);
         let clients = networks(&mut table, "clients").map_or_else(loopback, |clients| clients.value);
-        let memory =
-            size(&mut table, "memory", 16 << 20..=u64::MAX).map_or(256 << 20, |memory| memory.value.0);
+        let memory = size(&mut table, "memory", 16 << 20..=u64::MAX)
+            .map_or(limit::capped(256 << 20, 8), |memory| memory.value.0);
         let brokers = table.parsed_list::<String>("brokers", "addresses such as \"k1:9092\"");
         let brokers = table.required("brokers", "[\"k1:9092\", \"k2:9092\"]", brokers);
         let brokers: Option<Vec<_>> = brokers.map(|all| all.value.into_iter().map(|one| one.value).collect());

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use fabric_store::{DiskSettings, Settings};
 use ipnet::IpNet;
+use node_budget::limit;
 use node_part::config::machine::on_drive;
 use node_part::config::values::{
     absolute, disks, fleet, integer, listen, loopback, name, networks, size, tls,
@@ -23,6 +24,8 @@ pub use web::{Proxy, WebOrigin};
 
 /// The least memory for chunks: readers need some of it for what they read next.
 const LEAST_MEMORY: u64 = 64 << 20;
+/// By default, a node accepts one connection for so many bytes of its memory limit.
+const LIMIT_PER_CONNECTION: u64 = 512 << 10;
 /// The least space on disk. Chunks leave the disk 64 MiB at a time.
 const LEAST_CAPACITY: u64 = 1 << 30;
 /// The least bandwidth limit, in bytes a second. Below it, a few chunks in a queue would exceed the timeouts of their readers.
@@ -81,8 +84,9 @@ impl Default for Config {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 9340)),
             clients: loopback(),
-            max_connections: 4096,
-            memory: 256 << 20,
+            max_connections: limit::get().map_or(u64::MAX, |bytes| bytes / LIMIT_PER_CONNECTION).min(4096)
+                as usize,
+            memory: Self::default_memory(false),
             disks: Vec::new(),
             tls: None,
             log_requests: false,
@@ -96,6 +100,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the default of `memory`. Under a memory limit, the queues and the index of a disk need a part of it.
+    pub fn default_memory(has_disk: bool) -> u64 {
+        limit::capped(256 << 20, if has_disk { 10 } else { 4 })
+    }
+
     /// Returns the bytes that the node can keep.
     pub(crate) fn capacity(&self) -> u64 {
         if self.disks.is_empty() { self.memory } else { self.store().disk_capacity() }
@@ -129,14 +138,14 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     }
     config.max_connections =
         integer(&mut table, "max_connections", 1..=1 << 20, config.max_connections as u64) as usize;
-    if let Some(memory) = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX) {
-        config.memory = memory.value.0;
-    }
+    let memory = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX);
+    let keep_free_percent = table.integer("keep_free_percent", 1..=90).map(|percent| percent.value);
     for (path, capacity) in disks(&mut table, LEAST_CAPACITY, "/var/lib/smartswitch/content") {
-        let disk = DiskSettings { path: path.clone(), capacity: capacity.0 };
+        let disk = DiskSettings { path: path.clone(), capacity: capacity.0, keep_free_percent };
         config.disks.push(disk.clone());
         table.advise("capacity", move || on_drive(&path, move |_| disk.check_space()).flatten());
     }
+    config.memory = memory.map_or(Config::default_memory(!config.disks.is_empty()), |memory| memory.value.0);
     config.http2 = table.boolean("http2").is_none_or(|offers| offers.value);
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
     config.peer_bandwidth = bandwidth(&mut table, "peer_bandwidth");

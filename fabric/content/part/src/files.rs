@@ -16,6 +16,7 @@ use fabric_store::Store;
 use naming::{Component, Digest, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
+use node_budget::limit;
 use prost::Message as _;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -134,8 +135,8 @@ impl Files {
             started: Instant::now(),
             served_bytes: Arc::default(),
             seen: name_table(DESCRIPTION_BYTES),
-            cut: Cache::new(MAX_FILES),
-            versions: Cache::new(MAX_FILES),
+            cut: Cache::new(limit::scaled_len(MAX_FILES)),
+            versions: Cache::new(limit::scaled_len(MAX_FILES)),
         })
     }
 

@@ -1,8 +1,9 @@
 //! The most memory that the file cache can take.
 
 use fabric_content::arbiter::TREE_BYTES;
-use fabric_content::content::LANE_BYTES;
+use fabric_content::content::lane_bytes;
 use fabric_content::read::EXTENT_BYTES;
+use node_budget::limit;
 use node_part::footprint::{Footprint, TLS_BYTES};
 use node_part::http::CONNECTION_BYTES;
 
@@ -16,6 +17,8 @@ const BUFFER_BYTES: u64 = 128 << 20;
 const TABLE_BYTES: u64 = RECORD_BYTES + EXTENT_BYTES + DESCRIPTION_BYTES + TREE_BYTES + (64 << 20);
 /// Buffers outside the budget: those that keep transfers with peers going when it is used up, and the store's pool of empty chunks.
 const SPARE_BYTES: u64 = 96 << 20;
+/// The part of [`SPARE_BYTES`] that does not shrink under a memory limit.
+const MIN_SPARE_BYTES: u64 = 16 << 20;
 /// The full tables of an HTTP origin's permissions.
 const ORIGIN_BYTES: u64 = 48 << 20;
 
@@ -35,10 +38,12 @@ pub(crate) fn of(config: &Config) -> Footprint {
     let to_origins = servers().next().is_some();
     let connection = CONNECTION_BYTES + TLS_BYTES * (u64::from(to_clients) + u64::from(to_origins));
     let disk = config.store().disk_memory();
+    let tables = limit::scaled(TABLE_BYTES + ORIGIN_BYTES * servers().count() as u64);
+    let spare = MIN_SPARE_BYTES + limit::scaled(SPARE_BYTES - MIN_SPARE_BYTES);
     Footprint {
         caches: config.memory,
         buffers: config.memory.saturating_add(BUFFER_BYTES),
         connections: config.max_connections as u64 * connection,
-        other: disk + LANE_BYTES + TABLE_BYTES + SPARE_BYTES + ORIGIN_BYTES * servers().count() as u64,
+        other: disk + lane_bytes() + tables + spare,
     }
 }

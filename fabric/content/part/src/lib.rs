@@ -274,6 +274,8 @@ impl ContentPart {
         tasks.spawn(calls.serve(Arc::clone(&self)));
         let follower = Arc::clone(&self);
         tasks.spawn(async move { follower.neighbours.follow(follower.files.published()).await });
+        let prober = Arc::clone(&self);
+        tasks.spawn(async move { prober.neighbours.watch_outages(prober.files.published()).await });
         if let Some(directory) = self.neighbours.directory().filter(|_| !self.config.disks.is_empty()) {
             tasks.spawn(republish::keep(Arc::clone(directory), self.content.clone(), self.store.clone()));
         }
@@ -302,12 +304,12 @@ impl ContentPart {
         answering.join_all().await;
         intercepted.join_all().await;
         tasks.shutdown().await;
-        if let Ok(endpoint) = self.neighbours.endpoint()
-            && node_part::listen::handover::has_begun()
-        {
+        // After a handover the store is read-only. It stays open then, because HDFS may still read from it.
+        if !node_part::listen::handover::has_begun() {
+            self.store.close().await;
+        } else if let Ok(endpoint) = self.neighbours.endpoint() {
             endpoint.finish_replies().await;
         }
-        self.store.close().await;
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Other nodes and the directory, as the content of this node uses them.
 
 mod addresses;
+mod outage;
 mod run;
 
 use std::cmp::Reverse;
@@ -42,6 +43,7 @@ use crate::purge_barrier::PurgeBarrier;
 use crate::trace;
 use crate::wire::{DISCARDS, SPANS, STATIONS, Serves, TREES};
 use addresses::Addresses;
+use outage::Outage;
 
 /// Origins that the node knows without asking: a thousand on each of a thousand nodes.
 const KNOWN_ORIGINS: Size = Size { names: 1 << 20, bytes: 256 << 20 };
@@ -49,9 +51,6 @@ const KNOWN_ORIGINS: Size = Size { names: 1 << 20, bytes: 256 << 20 };
 const PAUSE: Duration = Duration::from_secs(1);
 /// The pause between attempts to reach a node that is being upgraded.
 const UPGRADE_PAUSE: Duration = Duration::from_millis(200);
-/// How long a reader waits for the directory's list of holders, and how long readers do without it after that.
-const LOOKUP: Duration = Duration::from_millis(600);
-const LOOKUP_BACKOFF: Duration = Duration::from_secs(3);
 /// The estimate for a node without a connection. It allows for the handshake.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// How long a command waits for a listing.
@@ -87,8 +86,7 @@ pub(crate) struct Neighbours {
     rack: Rack,
     /// The origins of all nodes, once they are listed. Copies are looked up only when they are wanted.
     origins: OnceLock<Cache>,
-    /// When a lookup last failed.
-    lookup_failed_at: Mutex<Option<Instant>>,
+    outage: Outage,
     /// The time at which each peer last gave no run.
     run_refused_at: Mutex<HashMap<NodeId, Instant>>,
     /// MAC addresses at which nodes answer Interests, with the time of their answer.
@@ -102,7 +100,7 @@ impl Neighbours {
             directory,
             rack,
             purges: Arc::default(),
-            lookup_failed_at: Mutex::default(),
+            outage: Outage::default(),
             origins: OnceLock::new(),
             stations: Mutex::default(),
             run_refused_at: Mutex::default(),
@@ -119,6 +117,14 @@ impl Neighbours {
         if let Some(known) = self.mirror(origins).await {
             _ = self.origins.set(known);
         }
+    }
+
+    /// Notices the outages of the directory and their ends, with lookups of `probe`.
+    pub(crate) async fn watch_outages(&self, probe: &Name) {
+        let Some(directory) = &self.directory else { return };
+        let registration = directory.registration();
+        let has_lapsed = || registration.borrow().is_some_and(|lease| !lease.until.elapsed().is_zero());
+        self.outage.watch(has_lapsed, || self.look_up(directory.client(), probe)).await;
     }
 
     /// Waits for a copy of the directory's names below `prefix`, which stays up to date. `None` without a directory.
@@ -429,19 +435,12 @@ impl Directory for Neighbours {
             let Some(directory) = self.directory.as_ref().filter(|_| self.exist()) else {
                 return Ok(Vec::new());
             };
-            let failed_at = || self.lookup_failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-            if failed_at().is_none_or(|at| at.elapsed() >= LOOKUP_BACKOFF) {
-                let lookups = objects.iter().map(|object| self.look_up(directory.client(), object));
-                match timeout(LOOKUP, try_join_all(lookups)).await {
-                    Ok(found) => {
-                        return found
-                            .map(|found| found.concat())
-                            .map_err(|error| DirectoryError(error.to_string()));
-                    }
-                    Err(_) => *failed_at() = Some(Instant::now()),
-                }
+            let lookups = objects.iter().map(|object| self.look_up(directory.client(), object));
+            match self.outage.attempt(try_join_all(lookups)).await {
+                Some(Ok(found)) => Ok(found.concat()),
+                Some(Err(error)) => Err(DirectoryError(error.to_string())),
+                None => Err(DirectoryError("the directory does not answer".to_owned())),
             }
-            Err(DirectoryError("the directory does not answer".to_owned()))
         })
     }
 

@@ -14,7 +14,7 @@ use fabric_store::Store;
 use naming::NameRef;
 use naming::component::ComponentType;
 use naming_directory_part::Serve;
-use node_budget::{Lane, guarded};
+use node_budget::{Lane, guarded, limit};
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -83,7 +83,8 @@ impl Calls {
         let ContentPart { content, files, web, interests, .. } = &*part;
         let station = interests.as_ref().map(|interests| interests.station());
         let limiter = || Arc::clone(&web.peer_limiter);
-        let [for_chunks, for_origins] = [(); 2].map(|()| Lane::new(content.budget(), LANE_SLOTS));
+        let [for_chunks, for_origins] =
+            [(); 2].map(|()| Lane::new(content.budget(), limit::scaled_len(LANE_SLOTS)));
         let giver = Giver { content: content.clone(), lane: for_chunks };
         while let Some(served) = self.receiver.recv().await {
             match served {

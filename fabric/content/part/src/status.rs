@@ -14,6 +14,7 @@ use fabric_content::arbiter::TREE_BYTES;
 use fabric_content::{Counters, Object};
 use fabric_quic::Endpoint;
 use naming::{Name, NameRef};
+use node_budget::limit;
 use node_part::metrics::Metrics;
 use percent_encoding::percent_encode;
 use serde::{Deserialize, Serialize};
@@ -196,7 +197,7 @@ impl ContentPart {
         let trees = self.content.routes().map(|routes| Fill {
             table: "trees",
             bytes: routes.tree_bytes(),
-            capacity: TREE_BYTES,
+            capacity: limit::scaled(TREE_BYTES),
         });
         let index =
             self.store.index_memory().map(|(bytes, capacity)| Fill { table: "index", bytes, capacity });

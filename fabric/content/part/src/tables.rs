@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use naming::Name;
+use node_budget::limit;
 use node_part::metrics::Metrics;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -26,8 +27,9 @@ impl<V> Weighter<Name, V> for ByName {
     }
 }
 
-/// Creates a table of `capacity` bytes.
+/// Creates a table of `capacity` bytes, or a smaller one under a memory limit.
 pub(crate) fn name_table<V: Clone>(capacity: u64) -> NameTable<V> {
+    let capacity = limit::scaled(capacity);
     Cache::with_weighter((capacity / (ENTRY_BYTES + NAME_BYTES)) as usize, capacity, ByName)
 }
 

@@ -83,6 +83,7 @@ use fabric_store::Store;
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Reason, cookies, decision, seek};
+use node_budget::limit;
 use node_part::http::OnDemand;
 
 use crate::bandwidth::Limiter;
@@ -132,7 +133,7 @@ impl Web {
 
     pub(crate) fn fills(&self) -> [Fill; 2] {
         let bytes = self.cache.content.objects().table_bytes();
-        [self.cache.records.fill(), Fill { table: "extents", bytes, capacity: EXTENT_BYTES }]
+        [self.cache.records.fill(), Fill { table: "extents", bytes, capacity: limit::scaled(EXTENT_BYTES) }]
     }
 
     /// Drops idle records and extents from memory, if a disk can bring them back.

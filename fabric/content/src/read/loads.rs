@@ -13,7 +13,7 @@ use quick_cache::sync::Cache;
 use tokio::task::JoinHandle;
 
 use crate::chunk::{self, CHUNK_LEN, HEADER};
-use crate::content::LANE_SLOTS;
+use crate::content::lane_slots;
 use crate::{FetchedFrom, lock};
 
 /// Nothing is read ahead while so many loads run. The drive is busy then, and such chunks would be evicted before their use.
@@ -37,7 +37,7 @@ impl Loads {
     pub(super) fn new(store: Arc<dyn Store>, budget: &Budget) -> Arc<Self> {
         Arc::new(Self {
             store,
-            lane: Lane::new(budget, LANE_SLOTS),
+            lane: Lane::new(budget, lane_slots()),
             running: Mutex::default(),
             spent: Cache::new(MAX_COUNTED),
         })

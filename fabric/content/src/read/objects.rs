@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use fabric_chunk::{Chunk, Keep, Store};
-use node_budget::Budget;
+use node_budget::{Budget, limit};
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
@@ -36,7 +36,7 @@ struct ByCount;
 impl Weighter<Object, Tracked<Extents>> for ByCount {
     fn weight(&self, _: &Object, extents: &Tracked<Extents>) -> u64 {
         // The list of a huge object must still fit.
-        (LIST_WEIGHT + extents.value.count() as u64).min(MAX_EXTENTS / 2)
+        (LIST_WEIGHT + extents.value.count() as u64).min(limit::scaled(MAX_EXTENTS) / 2)
     }
 }
 
@@ -51,7 +51,7 @@ pub struct Objects {
 
 impl Objects {
     pub(crate) fn new(store: Arc<dyn Store>, counts: Arc<Counts>, budget: &Budget) -> Self {
-        let extents = Mutex::new(Cache::with_weighter(MAX_EXTENTS, ByCount));
+        let extents = Mutex::new(Cache::with_weighter(limit::scaled(MAX_EXTENTS), ByCount));
         Self { loads: Loads::new(Arc::clone(&store), budget), store, counts, extents }
     }
 

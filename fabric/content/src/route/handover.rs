@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use naming::{Name, NodeId};
+use node_budget::limit;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::task::coop::consume_budget;
@@ -56,7 +57,9 @@ impl Routes {
 
     /// Keeps the arbiters informed of all objects that are read from now on. Never returns.
     pub async fn hand_over(self: Arc<Self>) {
-        let holdings = self.holdings.get_or_init(|| Mutex::new(Cache::with_weighter(MAX_BYTES, ByMemory)));
+        let holdings = self
+            .holdings
+            .get_or_init(|| Mutex::new(Cache::with_weighter(limit::capped(MAX_BYTES, 256), ByMemory)));
         let mut informed = Vec::new();
         loop {
             let mut nodes = self.fabric.peers.epochs();

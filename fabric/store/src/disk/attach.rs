@@ -62,11 +62,15 @@ impl Disk {
     fn restore(&self, Storage { file, device }: &Storage) -> io::Result<()> {
         let (path, region) = (&self.settings.path, self.tuning.region);
         let wanted = self.wanted_regions();
-        let usable = file::regions_in(space::usable(path, &FILES)?, region).min(wanted);
+        let keep_free = self.settings.keep_free_percent;
+        let usable = file::regions_in(space::usable(path, &FILES, keep_free)?, region).min(wanted);
         let count = file::resize(file, region, usable)?;
         if count == 0 {
             self.has_no_space.store(true, Ordering::SeqCst);
-            return Err(io::Error::other("the filesystem is full"));
+            return Err(io::Error::other(match keep_free {
+                Some(_) => "the filesystem has no space beyond `keep_free_percent`",
+                None => "the filesystem is full",
+            }));
         }
         self.regions.reset(count.min(wanted));
         match self.open_index(&**device).and_then(|()| self.read_index(count)) {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use naming::{Name, NameRef};
+use node_budget::limit;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IterateBounds as _,
     LruCacheOptions, Options, PrefixRange, ReadOptions, WriteBatch, properties,
@@ -90,11 +91,15 @@ pub(super) fn is_damage(problem: &io::Error) -> bool {
 /// Returns the most memory that RocksDB takes for a store of this capacity.
 pub(super) fn max_memory(capacity: u64) -> u64 {
     // One write buffer is filled while another is written, and a write may exceed either.
-    cache_bytes(capacity) + 3 * WRITE_BUFFER as u64 + WORKING_MEMORY
+    cache_bytes(capacity) + 3 * write_buffer_bytes() + WORKING_MEMORY
 }
 
 fn cache_bytes(capacity: u64) -> u64 {
-    (capacity >> 13).clamp(CACHE.0, CACHE.1)
+    limit::capped((capacity >> 13).clamp(CACHE.0, CACHE.1), 128)
+}
+
+fn write_buffer_bytes() -> u64 {
+    limit::capped(WRITE_BUFFER as u64, 256)
 }
 
 impl Index {
@@ -494,7 +499,7 @@ fn options(capacity: u64) -> Options {
     options.set_max_bytes_for_level_base(2 * TABLE);
     options.set_compaction_readahead_size(256 << 10);
     options.set_max_manifest_file_size(WRITE_BUFFER);
-    options.set_write_buffer_size(WRITE_BUFFER);
+    options.set_write_buffer_size(write_buffer_bytes() as usize);
     options.set_max_total_wal_size(MAX_WAL);
     options.set_compression_type(DBCompressionType::None);
     options.set_max_background_jobs(2);

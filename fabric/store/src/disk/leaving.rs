@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use naming::Name;
+use node_budget::limit;
 use tokio::sync::Notify;
 
 /// The memory for names that wait to be taken. Beyond it, the oldest batch is lost: a node that is asked for its names says that it
@@ -50,7 +51,7 @@ impl Batches {
             Some(last) if is_gone(last) && is_gone(&leaving) => last.names.extend(leaving.names),
             _ => self.waiting.push_back(leaving),
         }
-        while self.bytes > MAX_BYTES && self.pop().is_some() {}
+        while self.bytes > limit::scaled(MAX_BYTES) && self.pop().is_some() {}
     }
 
     fn pop(&mut self) -> Option<Leaving> {

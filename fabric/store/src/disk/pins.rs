@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use naming::{Name, NameRef};
+use node_budget::limit;
 
 use super::Disk;
 use super::row::index_bytes;
@@ -21,7 +22,7 @@ const EXTRA_BYTES: u64 = 1024;
 
 /// Returns the memory for the table of a disk with this capacity.
 pub(super) fn max_memory(capacity: u64) -> u64 {
-    (capacity / 512).clamp(4 << 20, 64 << 20)
+    limit::capped((capacity / 512).clamp(4 << 20, 64 << 20), 128)
 }
 
 fn memory(prefix: &Name) -> u64 {

@@ -5,17 +5,24 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use naming::{Name, NameRef};
+use node_budget::limit;
 
 use crate::Chunk;
 
-/// The memory for new chunks that wait. When the disk is further behind, chunks are kept in memory only.
-const NEW_BYTES: u64 = 64 << 20;
-/// The memory for all changes. Removals and rescued chunks also find room while new chunks do not.
-pub(super) const MAX_BYTES: u64 = NEW_BYTES + (8 << 20);
 /// The memory that the tables need for a change, beside its name and its content.
 const OVERHEAD: u64 = 512;
 /// The changes for which the tables of an empty queue keep their memory.
 const IDLE_CHANGES: usize = 1024;
+
+/// Returns the memory for new chunks that wait. When the disk is further behind, chunks are kept in memory only.
+fn new_bytes() -> u64 {
+    limit::capped(64 << 20, 16)
+}
+
+/// Returns the memory for all changes. Removals and rescued chunks also find room while new chunks do not.
+pub(super) fn max_bytes() -> u64 {
+    new_bytes() + (8 << 20)
+}
 
 #[derive(Default)]
 pub(crate) struct Queue {
@@ -122,7 +129,7 @@ impl Queue {
     pub(crate) fn shed(&self) -> u64 {
         let (mut state, mut dropped) = (self.state(), 0);
         for _ in 0..state.order.len() {
-            if state.bytes <= MAX_BYTES {
+            if state.bytes <= max_bytes() {
                 break;
             }
             let Some((number, name)) = state.order.pop_back() else { break };
@@ -152,8 +159,8 @@ impl Queue {
 
     fn add(&self, mut state: MutexGuard<'_, State>, name: Name, change: Change) -> bool {
         let limit = match change {
-            Change::Put(_, Why::New | Why::Wrong) => NEW_BYTES,
-            Change::Put(_, Why::Hot) | Change::Remove => MAX_BYTES,
+            Change::Put(_, Why::New | Why::Wrong) => new_bytes(),
+            Change::Put(_, Why::Hot) | Change::Remove => max_bytes(),
             Change::Put(_, Why::Pinned) => u64::MAX,
         };
         let bytes = state.bytes + change.bytes() + entry_bytes(&name);

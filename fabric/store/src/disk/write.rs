@@ -8,6 +8,7 @@
 use std::io;
 
 use naming::Name;
+use node_budget::limit;
 
 use super::buffer::{BLOCK, Buffer};
 use super::checksums::Checksums;
@@ -16,10 +17,15 @@ use super::row::{RegionId, Row, index_bytes};
 use super::{Change, Disk, Why, file};
 use crate::{Chunk, MAX_CHUNK, space};
 
-/// The bytes that are written at once, if as many wait.
-const WRITE: usize = 4 << 20;
-/// The buffer, and the changes of one write with their rows.
-pub(super) const MAX_MEMORY: u64 = (WRITE + MAX_CHUNK + 2 * WRITE) as u64;
+/// Returns the bytes that are written at once, if as many wait.
+fn write_bytes() -> u64 {
+    limit::capped(4 << 20, 256)
+}
+
+/// Returns the memory of the buffer, and of the changes of one write with their rows.
+pub(super) fn max_memory() -> u64 {
+    3 * write_bytes() + MAX_CHUNK as u64
+}
 
 struct Writer<'a> {
     disk: &'a Disk,
@@ -40,11 +46,11 @@ struct Writer<'a> {
 
 /// Writes until the store is closed, and nothing waits.
 pub(super) fn run(disk: &Disk) {
-    let (buffer, rows) = (Buffer::new(BLOCK + WRITE + MAX_CHUNK), Vec::new());
+    let (buffer, rows) = (Buffer::new(BLOCK + write_bytes() as usize + MAX_CHUNK), Vec::new());
     let mut writer =
         Writer { disk, region: None, written: 0, allocated: 0, index: 0, buffer, filled: 0, rows, left: 0 };
     while disk.health.wait()
-        && let Some(taken) = disk.queue.take(WRITE as u64, !disk.regions.has_free())
+        && let Some(taken) = disk.queue.take(write_bytes(), !disk.regions.has_free())
     {
         let result = writer.write(&taken);
         disk.queue.done(&taken, result.is_err());

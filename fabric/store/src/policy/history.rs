@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use naming::NameRef;
+use node_budget::limit;
 
 use crate::Tier;
 
@@ -275,7 +276,8 @@ impl History {
 }
 
 fn buckets_for(chunks: u64) -> u64 {
-    (chunks * RECORDS_PER_CHUNK / WAYS as u64 / SHARDS).clamp(BUCKETS.0, BUCKETS.1)
+    let fitting = limit::capped(u64::MAX, 128) / SHARDS / size_of::<Bucket>() as u64;
+    (chunks * RECORDS_PER_CHUNK / WAYS as u64 / SHARDS).min(fitting).clamp(BUCKETS.0, BUCKETS.1)
 }
 
 fn ticks(from: Tick, to: Tick) -> u32 {

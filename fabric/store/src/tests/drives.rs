@@ -24,8 +24,7 @@ async fn count(store: &Store, origin: &str, files: usize) -> usize {
 
 /// Opens the folders `drives`. The one with the name `bad` has the faults.
 async fn open_drives(folder: &TempDir, drives: &[&str], faults: &Arc<Faults>, tuning: Tuning) -> Store {
-    let disks =
-        drives.iter().map(|drive| DiskSettings { path: folder.path().join(drive), capacity: CAPACITY });
+    let disks = drives.iter().map(|drive| DiskSettings::new(folder.path().join(drive), CAPACITY));
     let bad = faulty(faults);
     let wrap: Wrap = Arc::new(move |path, disk| if path.ends_with("bad") { bad(path, disk) } else { disk });
     Store::open_with(Settings { memory: 0, disks: disks.collect() }, tuning, wrap).await.unwrap()
@@ -102,7 +101,7 @@ async fn a_new_drive_hides_nothing_and_a_bad_one_costs_its_share() {
 async fn a_lower_capacity_keeps_the_pinned_chunks_that_fit_and_reports_no_others() {
     for (step, all_fit) in [(12, true), (2, false)] {
         let folder = TempDir::new().unwrap();
-        let disks = vec![DiskSettings { path: folder.path().to_owned(), capacity: 2 * CAPACITY }];
+        let disks = vec![DiskSettings::new(folder.path().to_owned(), 2 * CAPACITY)];
         let store = Store::open_with(Settings { memory: 0, disks }, tuning(), plain()).await.unwrap();
         fill(&store, 0..96).await;
         for number in (0..96).step_by(step) {

@@ -33,6 +33,7 @@ use std::time::Duration;
 use memcached_kernel::Mode;
 use memcached_server::store::MIN_MEMORY_BYTES;
 use memcached_server::store::disk::MIN_DISK_BYTES;
+use node_budget::limit;
 use node_part::config::values::{disk, fleet, integer, networks, size};
 use node_part::config::{Document, Reader, Span};
 
@@ -122,6 +123,11 @@ fn embedded(document: &Document<'_>, mut table: Reader<'_, '_>, places: &mut Pla
     // A small store without `max_item` takes smaller items.
     embedded.max_item.0 = embedded.max_item.0.min(embedded.memory.0 / 2);
     embedded.max_item = max_item.as_ref().map_or(embedded.max_item, |size| size.value);
+    if memory.is_none() {
+        // A memory limit must not make a valid `max_item` an error.
+        let fitting = limit::capped(embedded.memory.0, 4).max(2 * embedded.max_item.0);
+        embedded.memory.0 = embedded.memory.0.min(fitting);
+    }
     let least_share = MIN_DISK_BYTES.max(embedded.memory.0.saturating_mul(2));
     embedded.disk = disk(&mut table, MIN_DISK_BYTES, least_share, "/var/lib/smartswitch/keys");
     if let Some((folder, capacity)) = embedded.disk.clone() {

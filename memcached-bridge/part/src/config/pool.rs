@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use memcached_bridge::hashing::{Distribution, KeyHash};
 use memcached_proxy::MAX_LANES;
+use node_budget::limit;
 use node_part::config::values::{integer, loopback, name, networks, server_tls, size};
 use node_part::config::{ByteSize, Reader, Span};
 
@@ -49,7 +50,8 @@ pub(super) fn read(
         None => clients.or_else(|| Some(loopback())),
     };
     let hashes = KeyHash::ALL.map(|hash| (hash.name(), hash));
-    let cache = size(&mut table, "cache", 0..=u64::MAX).map_or(16 << 20, |size| size.value.0);
+    let cache =
+        size(&mut table, "cache", 0..=u64::MAX).map_or(limit::capped(16 << 20, 64), |size| size.value.0);
     let hash_tag = hash_tag(&mut table);
     let lease = Duration::from_millis(integer(&mut table, "lease_ms", 1..=60_000, 1000));
     let (shared, strict) = table.word("coherence", &COHERENCE).map_or((true, false), |word| word.value);

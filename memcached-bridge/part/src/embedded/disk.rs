@@ -70,7 +70,7 @@ pub enum DiskError {
 
 /// Checks that the filesystem has the capacity. The error is a warning of the form `problem; remedy`.
 pub(crate) fn check_space(folder: &Path, capacity: ByteSize) -> Result<(), String> {
-    space::check(folder, &[ITEMS], capacity.0)
+    space::check(folder, &[ITEMS], capacity.0, None)
 }
 
 /// The open file of a store.
@@ -326,7 +326,7 @@ fn allocate(folder: &Path, capacity: ByteSize) -> io::Result<(File, u64)> {
     }
     // Saved items stay, even if the filesystem is below its floor.
     let saved = if folder.join(INDEX).exists() { file.metadata()?.len() } else { 0 };
-    let (wanted, usable) = (capacity.0 / STEP, space::usable(folder, &[ITEMS])?.max(saved) / STEP);
+    let (wanted, usable) = (capacity.0 / STEP, space::usable(folder, &[ITEMS], None)?.max(saved) / STEP);
     let count = space::allocate(&file, 0, STEP, 0..wanted.min(usable))?;
     file.set_len(count * STEP)?;
     if count == 0 {

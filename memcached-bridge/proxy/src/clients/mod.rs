@@ -24,7 +24,7 @@ use crate::counters::{Outcome, RequestCounts};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Place};
 use crate::servers::backend::BackendId;
-use crate::{Action, MAX_HELD_REPLIES};
+use crate::{Action, max_held_replies};
 use client::{Client, ClientId, Commons, Flow, Reading, Transmit, Wait};
 use gather::{Gathers, HalfItem};
 
@@ -331,7 +331,7 @@ impl Clients {
     /// Closes clients while more is held for them than a thread may hold: first those with the most bytes for the longest
     /// time.
     pub(crate) fn limit_held(&mut self) {
-        while self.commons.held > MAX_HELD_REPLIES {
+        while self.commons.held > max_held_replies() {
             let cost =
                 |client: &Client| client.owed as u128 * (1 + client.progress.age(self.now).as_millis());
             let worst = self.table.iter().max_by_key(|(_, client)| cost(client)).map(|(id, _)| id);

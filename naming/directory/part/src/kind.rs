@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use node_budget::limit;
 use node_part::config::Document;
 use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
@@ -16,6 +17,8 @@ use crate::{Config, Directory, Serve, cli};
 /// RocksDB's write buffers (192 MiB) and cache (8), the log (160) and the recent changes (16) of one shard, the queue of messages (128),
 /// and the connections to other nodes.
 const DIRECTORY_BYTES: u64 = 544 << 20;
+/// The part of [`DIRECTORY_BYTES`] that does not shrink under a memory limit, in a node with replicas.
+const MIN_REPLICA_BYTES: u64 = 16 << 20;
 
 /// Returns the object through which a node configures and starts the name directory.
 pub fn new() -> Box<dyn Kind> {
@@ -64,10 +67,11 @@ impl Kind for Names {
     }
 
     fn footprint(&self, document: &Document<'_>) -> Footprint {
-        Footprint {
-            other: if document.has("directory") { DIRECTORY_BYTES } else { 0 },
-            ..Footprint::default()
-        }
+        let Some(config) = Config::read(document, Node::read(document).id) else {
+            return Footprint::default();
+        };
+        let fixed = if config.shards.accept { MIN_REPLICA_BYTES } else { 0 };
+        Footprint { other: fixed + limit::scaled(DIRECTORY_BYTES - fixed), ..Footprint::default() }
     }
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {

@@ -2,6 +2,7 @@
 
 use naming_directory::log::Entry;
 use naming_directory::replica::Replica;
+use node_budget::limit;
 
 use crate::settings::Settings;
 use crate::store::{MAX_WRITE_BUFFER_BYTES, Store};
@@ -33,6 +34,10 @@ pub(crate) fn measure<'a>(
     vec![
         Fill { table: "log", bytes: logs, capacity: shards * max_log },
         Fill { table: "changes", bytes: changes, capacity: shards * settings.history_bytes as u64 },
-        Fill { table: "write_buffers", bytes: store.write_buffer_bytes(), capacity: MAX_WRITE_BUFFER_BYTES },
+        Fill {
+            table: "write_buffers",
+            bytes: store.write_buffer_bytes(),
+            capacity: limit::scaled(MAX_WRITE_BUFFER_BYTES),
+        },
     ]
 }

@@ -12,6 +12,7 @@ use naming_directory::Bytes;
 use naming_directory_transport::identity::Fence;
 use naming_directory_transport::wire::{self, Failure, FailureKind, Request, response};
 use naming_directory_transport::{Channel, Receive, Stream, Transport};
+use node_budget::limit;
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, spawn_blocking};
@@ -56,7 +57,9 @@ impl Server {
         settings: Settings,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StoreError> {
-        let (queue, events) = driver::queue(MAX_WAITING);
+        // The queue must hold the longest message of a leader.
+        let bytes = limit::scaled_len(MAX_WAITING.bytes).max(16 << 20);
+        let (queue, events) = driver::queue(Limit { bytes, ..MAX_WAITING });
         let fence = Fence::new(transport);
         let shared = Arc::new(Shared {
             settings,

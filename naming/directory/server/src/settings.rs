@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use naming::NodeId;
 use naming_directory::group::Config;
+use node_budget::limit;
 
 /// The length of a tick. Short ticks make it unlikely that two followers miss their leader in the same tick.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
@@ -64,6 +65,7 @@ pub enum Begin {
 impl Settings {
     /// Settings for a network within a building. Followers notice the loss of their leader after 200 to 400 ms.
     pub fn new(node: NodeId, path: impl Into<PathBuf>, begin: Begin) -> Self {
+        let default = Config::new(node, 0);
         let group = Config {
             election_ticks: 20,
             heartbeat_ticks: 5,
@@ -72,7 +74,9 @@ impl Settings {
             read_timeout_ticks: 300,
             // A leader may send all unsent entries in one message.
             max_uncommitted_bytes: 8 << 20,
-            ..Config::new(node, 0)
+            snapshot_bytes: limit::scaled_len(default.snapshot_bytes),
+            retained_bytes: limit::scaled_len(default.retained_bytes),
+            ..default
         };
         Self {
             node,
@@ -80,7 +84,7 @@ impl Settings {
             begin,
             waits_for_disk: false,
             group,
-            history_bytes: 16 << 20,
+            history_bytes: limit::capped(16 << 20, 128) as usize,
             split_names: 1_000_000,
             accepts: true,
             trusts_clients: false,

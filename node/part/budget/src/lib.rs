@@ -6,12 +6,16 @@
 //! | module | contents |
 //! |---|---|
 //! | this one | the budget, its priorities and its reservations |
+//! | [`cgroup`] | finds the memory limit of a container or service |
 //! | `lane` | backpressure for work that cannot do without a large buffer |
+//! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | `pins` | counts the cached chunks that wait for slow clients |
 //!
 //! Caches are not counted here: each has a `memory` of its own.
 
+pub mod cgroup;
 mod lane;
+pub mod limit;
 mod pins;
 
 use std::sync::Arc;

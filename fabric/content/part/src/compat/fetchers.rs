@@ -7,6 +7,7 @@ use bytes::Bytes;
 use fabric_content::Peers;
 use fabric_quic::{Calls, IncomingCall};
 use naming::NodeId;
+use node_budget::limit;
 use quick_cache::sync::Cache;
 use tokio::sync::mpsc;
 
@@ -17,7 +18,7 @@ const MAX_FETCHERS: usize = 100_000;
 
 /// Names the first asker of a URL to all later ones. Without an answer, each node of an earlier release would go to the origin.
 pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, peers: Arc<dyn Peers>) {
-    let fetchers: Cache<Vec<u8>, NodeId> = Cache::new(MAX_FETCHERS);
+    let fetchers: Cache<Vec<u8>, NodeId> = Cache::new(limit::scaled_len(MAX_FETCHERS));
     while let Some(call) = calls.recv().await {
         let url = call.request().to_vec();
         fetchers.remove_if(&url, |fetcher| peers.rack(*fetcher).is_none());

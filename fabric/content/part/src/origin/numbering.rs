@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use naming::{Name, NameRef};
+use node_budget::limit;
 use quick_cache::unsync::Cache;
 
 /// Bits of a number.
@@ -19,7 +20,7 @@ pub(crate) struct Numbering(Mutex<Cache<Name, (u64, u64)>>);
 
 impl Default for Numbering {
     fn default() -> Self {
-        Self(Mutex::new(Cache::new(FILES)))
+        Self(Mutex::new(Cache::new(limit::scaled_len(FILES))))
     }
 }
 

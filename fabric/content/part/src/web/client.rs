@@ -16,7 +16,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use node_budget::{Budget, PIECE_BYTES, Priority};
+use node_budget::{Budget, PIECE_BYTES, Priority, limit};
 use node_part::BoxError;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
@@ -121,7 +121,7 @@ impl Client {
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
         let is_short = *is_metadata || method == Method::HEAD || seek::is_short_range(headers);
-        let has_room = self.budget.available(Priority::Speed) >= MIN_AVAILABLE;
+        let has_room = self.budget.available(Priority::Speed) >= limit::capped(MIN_AVAILABLE, 16);
         let stream = (may_multiplex && is_short && has_room)
             .then(|| Arc::clone(&self.streams).try_acquire_owned().ok())
             .flatten();

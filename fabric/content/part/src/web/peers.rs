@@ -11,7 +11,7 @@ use fabric_quic::{ChunkSender, IncomingStream};
 use fabric_web::{Sha256, fields};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use naming::{Digest, NodeId};
-use node_budget::Lane;
+use node_budget::{Lane, limit};
 use node_part::BoxError;
 use node_part::http::Peer;
 use opentelemetry::trace::FutureExt as _;
@@ -29,7 +29,7 @@ use crate::trace;
 
 /// Answers the requests of other nodes.
 pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
-    let uploads = Lane::new(web.cache.content.budget(), pipe::LANE_SLOTS);
+    let uploads = Lane::new(web.cache.content.budget(), limit::scaled_len(pipe::LANE_SLOTS));
     while let Some(stream) = streams.recv().await {
         tokio::spawn(serve_one(stream, Arc::clone(&web), uploads.clone()));
     }

@@ -11,6 +11,7 @@ use fabric_web::decision::Selection;
 use fabric_web::fields::{self, directive, has_directive};
 use fabric_web::{Record, Request, Rules, Sha256, registry};
 use naming::{Digest, Name};
+use node_budget::limit;
 use quick_cache::sync::Cache;
 
 /// Entries of each table. The least used ones are evicted.
@@ -74,9 +75,10 @@ impl Permits {
     pub(super) fn new(remember: Duration, rules: &Rules) -> Self {
         Self {
             remember,
-            permits: (!remember.is_zero()).then(|| Cache::new(MAX_PERMITS)),
-            repositories: (rules.is_registry && !remember.is_zero()).then(|| Cache::new(MAX_PERMITS)),
-            confirmations: (!rules.grace.is_zero()).then(|| Cache::new(MAX_CONFIRMATIONS)),
+            permits: (!remember.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            repositories: (rules.is_registry && !remember.is_zero())
+                .then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            confirmations: (!rules.grace.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_CONFIRMATIONS))),
             generation: AtomicU64::new(0),
         }
     }

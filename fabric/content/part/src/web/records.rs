@@ -11,6 +11,7 @@ use fabric_web::record::{self, DecodeError};
 use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
 use naming::component::ComponentType;
+use node_budget::limit;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
@@ -76,7 +77,7 @@ impl Records {
     pub(super) fn new(store: Store) -> Self {
         Self {
             store,
-            known: Cache::with_weighter(USUAL_KNOWN, KNOWN_BYTES, ByMemory),
+            known: Cache::with_weighter(limit::scaled_len(USUAL_KNOWN), limit::scaled(KNOWN_BYTES), ByMemory),
             writing: Mutex::default(),
             unshared: name_table(HINT_BYTES),
             expected: name_table(HINT_BYTES),
@@ -87,7 +88,7 @@ impl Records {
     pub(super) fn fill(&self) -> Fill {
         let bytes =
             self.known.weight() + self.unshared.weight() + self.expected.weight() + self.written.weight();
-        Fill { table: "records", bytes, capacity: RECORD_BYTES }
+        Fill { table: "records", bytes, capacity: limit::scaled(RECORD_BYTES) }
     }
 
     /// Returns the records of a URL or of a digest, the newest first.

@@ -16,7 +16,7 @@ use fabric_content::{Content, Directory as _, Fault, FetchedFrom, Route, Stripe}
 use fabric_web::{Sha256, decision, fields, outcome, write};
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
-use node_budget::Lane;
+use node_budget::{Lane, limit};
 use tokio::time::timeout;
 
 use super::error::UpstreamError;
@@ -63,7 +63,13 @@ impl Upstream {
         sites: Arc<Sites>,
         records: Arc<Records>,
     ) -> Self {
-        Self { pipes: Lane::new(content.budget(), pipe::LANE_SLOTS), content, neighbours, sites, records }
+        Self {
+            pipes: Lane::new(content.budget(), limit::scaled_len(pipe::LANE_SLOTS)),
+            content,
+            neighbours,
+            sites,
+            records,
+        }
     }
 
     /// Sends the client's `GET` or `HEAD` to the nearest source of its response.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use node_budget::limit;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Options,
 };
@@ -29,7 +30,7 @@ const CACHE: usize = 8 << 20;
 const INFO_LOGS: (usize, usize) = (3, 1 << 20);
 
 pub(super) fn open(path: &Path) -> Result<DB, StoreError> {
-    let cache = Cache::new_lru_cache(CACHE);
+    let cache = Cache::new_lru_cache(limit::scaled_len(CACHE));
     let families = [(META, STATE_BUFFER), (LOG, LOG_BUFFER), (STATE, STATE_BUFFER)]
         .map(|(name, buffer)| ColumnFamilyDescriptor::new(name, family(buffer, &cache)));
     DB::open_cf_descriptors(&database(), path.join("db"), families).map_err(|problem| {
@@ -65,7 +66,7 @@ fn family(buffer: usize, cache: &Cache) -> Options {
     blocks.set_block_cache(cache);
     let mut options = Options::default();
     options.set_block_based_table_factory(&blocks);
-    options.set_write_buffer_size(buffer);
+    options.set_write_buffer_size(limit::scaled_len(buffer));
     options.set_compression_type(DBCompressionType::None);
     options
 }

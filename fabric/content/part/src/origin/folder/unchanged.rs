@@ -13,6 +13,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::libc;
 use nix::sys::statfs::{self, FsType, fstatfs};
+use node_budget::limit;
 use quick_cache::sync::Cache;
 
 use super::relative;
@@ -50,7 +51,7 @@ struct Described {
 
 impl Unchanged {
     pub(super) fn new(folder: Arc<Path>) -> Self {
-        Self { folder, files: Cache::new(MAX_FILES) }
+        Self { folder, files: Cache::new(limit::scaled_len(MAX_FILES)) }
     }
 
     /// Notes the description of a file that is open for reading, if it lies on a local file system.

@@ -1,0 +1,84 @@
+//! The defaults follow a memory limit, and `check` says whether a configuration fits it.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use crate::support::{Node, SMARTSWITCH, agent, assert_has, fresh_directory, peak_resident_bytes, said};
+
+const MIB: u64 = 1 << 20;
+
+/// Writes the configuration of a file cache with a disk into `folder`. `more` continues `[content]`.
+fn configure(folder: &Path, more: &str) -> PathBuf {
+    let (file, listen) = (folder.join("node.toml"), "listen = '127.0.0.1:0'");
+    let text = format!(
+        "[node]\ndata = {folder:?}\n[admin]\n{listen}\n[directory]\n\
+         [content]\n{listen}\ndisk = {:?}\ncapacity = '1GiB'\n{more}\n[[origin]]\nname = 'files'\npath = {folder:?}\n",
+        folder.join("disk")
+    );
+    fs::write(&file, text).unwrap();
+    file
+}
+
+fn limited(limit: &str) -> Command {
+    let mut command = Command::new(SMARTSWITCH);
+    command.env("SMARTSWITCH_MEMORY_LIMIT", limit);
+    command
+}
+
+fn start(limit: &str, file: &Path) -> Node {
+    Node::start_by(limited(limit), &["--config", file.to_str().unwrap()], Stdio::inherit())
+}
+
+#[test]
+fn defaults_fit_each_limit_and_a_large_one_changes_nothing() {
+    let file = configure(&fresh_directory(), "");
+    for limit in [256, 300, 512, 1024, 2048, 4096, 8192] {
+        let report = said(limited(&format!("{limit}MiB")).arg("check").arg(&file), 0);
+        assert_has(&report, &[&format!("within the limit of {limit} MiB"), "no problems"]);
+    }
+    let [large, unlimited] = ["8GiB", "none"].map(|limit| {
+        let report = said(limited(limit).args(["check", "--json"]).arg(&file), 0);
+        serde_json::from_str::<Value>(&report).unwrap()["memory"].take()
+    });
+    assert_eq!(large["total"], unlimited["total"]);
+    assert_eq!(
+        [&unlimited["caches"], &unlimited["buffers"], &large["limit"]],
+        [256 * MIB, 384 * MIB, 8192 * MIB].map(Value::from).each_ref()
+    );
+    for wrong in ["256", "much"] {
+        assert_has(&said(limited(wrong).arg("check").arg(&file), 1), &["give a size of at least 16MiB"]);
+    }
+}
+
+#[test]
+fn settings_that_cannot_fit_get_a_warning_and_still_start() {
+    let folder = fresh_directory();
+    let file = configure(&folder, "memory = '1GiB'\n[embedded]\nlisten = '127.0.0.1:0'\nmax_item = '32MiB'");
+    let report = said(limited("128MiB").arg("check").arg(&file), 0);
+    assert_has(
+        &report,
+        &["the memory limit is 128 MiB", "caches (1088 MiB)", "which exceeds", "warnings: 1"],
+    );
+    assert_eq!(start("128MiB", &file).ask("get a\r\n"), "END\r\n");
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+fn long_a_file_that_is_larger_than_the_limit_is_served_within_it() {
+    let folder = fresh_directory();
+    File::create(folder.join("large")).unwrap().set_len(400 * MIB).unwrap();
+    let node = start("256MiB", &configure(&folder, ""));
+    let url = format!("http://{}/files/large", node.address("files http://"));
+    for start in (0..400).step_by(50).map(|start| start * MIB) {
+        let request = agent().get(&url).header("range", format!("bytes={start}-{}", start + 50 * MIB - 1));
+        let mut body = request.call().unwrap().into_body().into_reader();
+        assert_eq!(std::io::copy(&mut body, &mut std::io::sink()).unwrap(), 50 * MIB);
+    }
+    let peak = peak_resident_bytes(node.pid());
+    drop(node);
+    fs::remove_dir_all(folder).unwrap();
+    assert!(peak < 256 * MIB, "{} MiB", peak / MIB);
+}
