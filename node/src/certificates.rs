@@ -9,23 +9,37 @@ use node_part::metrics::Metrics;
 
 /// The warning begins this long before the end, but only in the last quarter of a certificate's life. Tools renew earlier than that.
 const NOTICE: Duration = Duration::from_secs(30 * 86_400);
-const REMEDY: &str = "renew it, and run `smartswitch reload`";
 
 /// A file with certificates, as it was when it was read.
 pub(crate) struct Certificate {
     file: NamedFile,
     ends: SystemTime,
     life: Duration,
-    /// Whether the node renews it by itself, without a reload.
-    is_automatic: bool,
+    renewal: Renewal,
+}
+
+/// The way in which a new certificate reaches the running node.
+#[derive(Clone, Copy, PartialEq)]
+enum Renewal {
+    /// The operator replaces the file, and reloads the node.
+    Reload,
+    /// The node watches the file, because it has `[fabric.signer]`.
+    Watched,
+    /// The node gets it from the issuer in `[join]`.
+    Issuer,
 }
 
 /// Reads the certificates of the sections that were read. Leaves out files that cannot be used: their probes report them.
 pub(crate) fn read(document: &Document<'_>) -> Vec<Certificate> {
     let place = |certificate: &Certificate| (certificate.file.path.clone(), certificate.file.section.clone());
     let mut certificates: Vec<_> = document.files().into_iter().filter_map(Certificate::read).collect();
-    for Certificate { file, is_automatic, .. } in &mut certificates {
-        *is_automatic = document.has("join") && file.section == "[fabric]" && file.key == "certificate";
+    let has_signer = document.files().iter().any(|file| file.section == "[fabric.signer]");
+    for Certificate { file, renewal, .. } in &mut certificates {
+        *renewal = match file.section.as_str() {
+            "[fabric]" | "[fabric.signer]" if has_signer => Renewal::Watched,
+            "[fabric]" if document.has("join") && file.key == "certificate" => Renewal::Issuer,
+            _ => Renewal::Reload,
+        };
     }
     certificates.sort_by_key(place);
     certificates.dedup_by_key(|certificate| place(certificate));
@@ -51,12 +65,12 @@ impl Certificate {
             _ => return None,
         };
         let life = decisive.not_after.duration_since(decisive.not_before).unwrap_or_default();
-        Some(Self { file, ends: decisive.not_after, life, is_automatic: false })
+        Some(Self { file, ends: decisive.not_after, life, renewal: Renewal::Reload })
     }
 
-    /// Reads the file again if the node renews it by itself.
+    /// Reads the file again if it takes effect without a reload.
     pub(crate) fn refresh(&mut self) {
-        if self.is_automatic
+        if self.renewal != Renewal::Reload
             && let Some(new) = Self::read(self.file.clone())
         {
             (self.ends, self.life) = (new.ends, new.life);
@@ -64,7 +78,11 @@ impl Certificate {
     }
 
     fn remedy(&self) -> &'static str {
-        if self.is_automatic { "`smartswitch status` says why it is not renewed" } else { REMEDY }
+        match self.renewal {
+            Renewal::Reload => "renew it, and run `smartswitch reload`",
+            Renewal::Watched => "renew the CA, and replace its files",
+            Renewal::Issuer => "`smartswitch status` says why it is not renewed",
+        }
     }
 
     fn warning(&self, now: SystemTime) -> Option<String> {

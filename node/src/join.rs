@@ -31,8 +31,9 @@ mod tokens;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The ports that `init` and `join` write into the configuration.
-const FABRIC_PORT: u16 = 6364;
+use naming_directory_part::FABRIC_PORT;
+
+/// The port that `init` and `join` write into `[join]`.
 const JOIN_PORT: u16 = 6365;
 /// The default of `certificate_life_s`.
 const CERTIFICATE_LIFE: Duration = Duration::from_secs(365 * 86_400);

@@ -9,5 +9,8 @@ fuzz_target!(|text: &str| {
     // Each file has its text as its name.
     let document = Document::parse_all(text.split('\x0c').map(|text| (text, text)));
     Node::read(&document);
+    if let Some(mut fabric) = document.table("fabric") {
+        fabric.address::<std::net::SocketAddr>("listen", 6364, "an address");
+    }
     assert!(document.finish().iter().all(|problem| problem.line <= problem.file.split('\n').count()));
 });

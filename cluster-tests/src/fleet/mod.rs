@@ -214,7 +214,7 @@ impl Fleet {
     pub fn client(&self) -> Place {
         let peers = NODES.map(|node| (NodeId::new(node).unwrap(), fabric(node).into())).collect();
         let listen = SocketAddrV4::new(address(CLIENT), 0).into();
-        Place { listen, files: self.files(CLIENT), peers }
+        Place { listen, files: self.files(CLIENT), signs_for: None, peers }
     }
 
     /// Starts a node, on the data it has, and waits until it is ready: it may wait for others then.

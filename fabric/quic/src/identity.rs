@@ -22,6 +22,7 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::node_name::{self, NoNode};
+use crate::pki::{Authority, PkiError};
 use crate::tcp;
 
 /// The protocol spoken inside TLS, with its version.
@@ -56,6 +57,10 @@ pub enum IdentityError {
         "the certificate in {} is for node {found}, but this is node {own}; use the files that `smartswitch pki node DIR --id {own}` makes, or run this node as {found}", path.display()
     )]
     OtherNode { path: PathBuf, found: NodeId, own: NodeId },
+    #[error(transparent)]
+    Signing(#[from] PkiError),
+    #[error("{} does not vouch for the certificates that the CA in {} signs: {reason}; give a valid CA with its chain, and add its root to `ca`", ca.display(), signer.display())]
+    UntrustedSigner { ca: PathBuf, signer: PathBuf, reason: String },
 }
 
 /// A node's certificate and key, and the authorities it believes.
@@ -79,15 +84,46 @@ impl Identity {
     /// # Errors
     /// [`IdentityError`] names the file and what to do.
     pub fn open(files: &Files) -> Result<Self, IdentityError> {
+        Self::new(files, certificates(&files.certificate)?, private_key(&files.key)?)
+    }
+
+    /// Makes a new key and a certificate for `node`, which exist only in memory. `files` has the certificate and the key of the CA
+    /// that signs, in place of the node's.
+    ///
+    /// # Errors
+    /// If the CA cannot sign, or if other nodes would not trust it.
+    pub fn sign(files: &Files, node: NodeId, lifetime: Duration) -> Result<Self, IdentityError> {
+        let Files { ca, certificate: signer, key: ca_key } = files;
+        let (chain, key) = Authority::from_files(signer, ca_key)?.issue_in_memory(node, lifetime)?;
+        if let Err(reason) =
+            verifier(ca, roots(ca)?)?.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())
+        {
+            return Err(IdentityError::UntrustedSigner {
+                ca: ca.clone(),
+                signer: signer.clone(),
+                reason: reason.to_string(),
+            });
+        }
+        // The secret must outlast the node's key, so that a restarted node can reset the connections of its previous process.
+        let ca_secret = hmac::Key::new(hmac::HMAC_SHA256, private_key(ca_key)?.secret_der());
+        let secret = hmac::sign(&ca_secret, node_name::dns_name(node).as_bytes());
+        Ok(Self {
+            secret: hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()),
+            ..Self::new(files, chain, key)?
+        })
+    }
+
+    fn new(
+        files: &Files,
+        chain: Vec<CertificateDer<'static>>,
+        secret_key: PrivateKeyDer<'static>,
+    ) -> Result<Self, IdentityError> {
         let Files { ca, certificate, key } = files;
-        let chain = certificates(certificate)?;
-        let secret_key = private_key(key)?;
         let node = node_name::of_certificate(&chain[0])
             .map_err(|reason| IdentityError::NoNode { path: certificate.clone(), reason })?;
 
         let roots = roots(ca)?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
-        let verifier = verifier.build().map_err(|error| unfit(ca, error))?;
+        let verifier = verifier(ca, Arc::clone(&roots))?;
         let checked = verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
         let expires = expiry(&chain).map_err(|error| unfit(certificate, error))?;
         if expires < SystemTime::now() {
@@ -204,6 +240,10 @@ fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring_provider::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
+}
+
+fn verifier(ca: &Path, roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, IdentityError> {
+    WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(|error| unfit(ca, error))
 }
 
 fn roots(path: &Path) -> Result<Arc<RootCertStore>, IdentityError> {

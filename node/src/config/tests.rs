@@ -313,7 +313,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
             "[embedded]\nlisten = \"127.0.0.1:9311\"\n[node]",
             "f:3:10: error: [admin] and [embedded] both listen on 127.0.0.1:9311",
         ),
-        ("[node]", "[admin]\nlisten = \"localhost\"\n[node]", "f:3:10: error: `listen` in [admin]: "),
+        ("[node]", "[admin]\nlisten = \"localhost:\"\n[node]", "f:3:10: error: `listen` in [admin]: "),
         (
             "[node]",
             "[admin]\nhosts = [\"node1.example:9311\"]\n[node]",

@@ -71,6 +71,13 @@ impl Machine {
         let config = absolute(options.config.clone().or_else(default_config).ok_or("give --config FILE")?)?;
         let file = if config.exists() { File::open(&config)? } else { File::new("", "") };
         let (existing, mut node) = (file.document().values(), Node::read(&file.document()));
+        if node.has_auto_id {
+            return Err(format!(
+                "{} has `id = \"auto\"`; remove it, because this command chooses the id",
+                config.display()
+            )
+            .into());
+        }
         let is_set = |key| existing.get("node").is_some_and(|node| node.get(key).is_some());
         let (data, rack) = (options.data.as_ref().map(absolute).transpose()?, options.rack.clone());
         for (key, differs) in [

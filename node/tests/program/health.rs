@@ -46,7 +46,7 @@ impl Site {
 }
 
 /// Repeats a command until it ends with `code` and prints `words`. Returns its output.
-fn wait_for(node: &Node, command: &str, code: i32, words: &str) -> String {
+pub(crate) fn wait_for(node: &Node, command: &str, code: i32, words: &str) -> String {
     let mut text = String::new();
     for _ in 0..360 {
         let output = node.command(command).output().unwrap();
@@ -99,6 +99,22 @@ fn nodes_that_disagree_about_a_pool_or_an_origin_are_named() {
     site.configure(2, listen, &sections(one, other));
     second.run("reload", 0);
     wait_for(&first, "status --all", 0, "origin `web` of node 2 differs from that of node 1 in: url");
+}
+
+#[test]
+fn long_the_last_of_300_pools_is_compared() {
+    let servers = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [one, other] = servers.each_ref().map(|server| server.local_addr().unwrap());
+    let pool = |number| {
+        format!(
+            "[[pool]]\nname = 'p{number:03}'\nlisten = '127.0.0.1:0'\nserver = [{{ name = '{one}' }}, {{ name = '{other}' }}]\n"
+        )
+    };
+    let (site, pools) = (Site::new(), String::from_iter((1..=300).map(pool)));
+    let first = Node::start_file(&site.configure(1, site.founder, &format!("{pools}auto_eject = false")));
+    let _second =
+        Node::start_file(&site.configure(2, free_address().unwrap(), &format!("{pools}auto_eject = true")));
+    wait_for(&first, "status --all", 1, "pool `p300` differs from that of node 1 in: auto_eject");
 }
 
 #[test]

@@ -5,11 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use naming::NodeId;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, SubjectPublicKeyInfo,
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, SubjectPublicKeyInfo,
 };
 use ring::rand::{SecureRandom, SystemRandom};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::ca_key::CaKey;
 use super::files::{self, Readers};
 use super::{Facts, PkiError, facts};
 use crate::identity::Files;
@@ -47,8 +49,10 @@ impl Validity {
 /// An authority in its directory.
 pub struct Authority {
     dir: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Issuer<'static, CaKey>,
     facts: Facts,
+    /// The certificates from this CA up to its root, without the root.
+    intermediates: Vec<CertificateDer<'static>>,
 }
 
 impl Authority {
@@ -83,19 +87,40 @@ impl Authority {
         if !certificate_file.exists() {
             return Err(PkiError::NoAuthority(dir.to_owned()));
         }
-        let unfit = |path: &Path, error: rcgen::Error| PkiError::Unfit {
-            path: path.to_owned(),
-            reason: error.to_string(),
+        Ok(Self { dir: dir.to_owned(), ..Self::from_files(&certificate_file, &key_file)? })
+    }
+
+    /// Opens the CA that has the key in `key_file`. Its certificate may be followed by its chain, or be part of a bundle of roots.
+    pub(crate) fn from_files(certificate_file: &Path, key_file: &Path) -> Result<Self, PkiError> {
+        let unfit = |path: &Path, reason| PkiError::Unfit { path: path.to_owned(), reason };
+        let (mut chain, key) = (facts::certificates(certificate_file)?, CaKey::read(key_file)?);
+        let public_key = key.subject_public_key_info();
+        let own = chain.iter().position(|(_, facts)| facts.public_key == public_key);
+        let own = own
+            .ok_or_else(|| unfit(key_file, format!("it is not the key of {}", certificate_file.display())))?;
+        let (der, facts) = chain[own].clone();
+        let issuer = Issuer::from_ca_cert_der(&der, key)
+            .map_err(|error| unfit(certificate_file, error.to_string()))?;
+        let below_root = chain.drain(own..).take_while(|(_, facts)| facts.subject != facts.issuer);
+        let intermediates = below_root.map(|(der, _)| der).collect();
+        Ok(Self { dir: certificate_file.with_file_name(""), issuer, facts, intermediates })
+    }
+
+    /// Makes a key and a certificate chain for a node, and writes no file. The certificate expires with the CA at the latest.
+    pub(crate) fn issue_in_memory(
+        &self,
+        node: NodeId,
+        lifetime: Duration,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), PkiError> {
+        let now = SystemTime::now();
+        let Ok(left) = self.facts.not_after.duration_since(now) else {
+            return Err(PkiError::CaExpired { dir: self.dir.clone(), at: self.facts.not_after });
         };
-        let facts = facts(&certificate_file)?.swap_remove(0);
-        let key = KeyPair::from_pem(&files::read(&key_file)?).map_err(|error| unfit(&key_file, error))?;
-        let pem = files::read(&certificate_file)?;
-        let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|error| unfit(&certificate_file, error))?;
-        if issuer.key().subject_public_key_info() != facts.public_key {
-            let reason = format!("it is not the key of {}", certificate_file.display());
-            return Err(PkiError::Unfit { path: key_file, reason });
-        }
-        Ok(Self { dir: dir.to_owned(), issuer, facts })
+        let key = KeyPair::generate().map_err(unmade)?;
+        let validity = Validity { from: now - SKEW, until: now + lifetime.min(left) };
+        let mut chain = vec![self.certificate(node, &[], validity, &key)?.into()];
+        chain.extend_from_slice(&self.intermediates);
+        Ok((chain, key.into()))
     }
 
     /// What is in its certificate.
@@ -120,7 +145,7 @@ impl Authority {
             return Err(PkiError::NodeExists { path: path.clone(), node });
         }
         let key = KeyPair::generate().map_err(unmade)?;
-        let certificate = self.certificate(node, names, validity, &key)?;
+        let certificate = self.certificate(node, names, validity, &key)?.pem();
         files::write_new(&files.key, &key.serialize_pem(), Readers::Owner)?;
         files::write_new(&files.certificate, &certificate, Readers::All)
             .inspect_err(|_| drop(std::fs::remove_file(&files.key)))?;
@@ -143,7 +168,7 @@ impl Authority {
             [] => facts(&files.certificate)?.swap_remove(0).names,
             names => names.to_vec(),
         };
-        let certificate = self.certificate(node, &kept, validity, &key)?;
+        let certificate = self.certificate(node, &kept, validity, &key)?.pem();
         files::replace(&files.certificate, &certificate, Readers::All)?;
         Ok(files)
     }
@@ -160,7 +185,8 @@ impl Authority {
         validity: Validity,
         public_key: &[u8],
     ) -> Result<String, PkiError> {
-        self.certificate(node, names, validity, &SubjectPublicKeyInfo::from_der(public_key).map_err(unmade)?)
+        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(unmade)?;
+        Ok(self.certificate(node, names, validity, &key)?.pem())
     }
 
     fn certificate(
@@ -169,7 +195,7 @@ impl Authority {
         names: &[String],
         validity: Validity,
         key: &impl PublicKeyData,
-    ) -> Result<String, PkiError> {
+    ) -> Result<Certificate, PkiError> {
         if validity.until > self.facts.not_after {
             return Err(PkiError::Outlives { dir: self.dir.clone(), ends: self.facts.not_after });
         }
@@ -182,7 +208,12 @@ impl Authority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(key, &self.issuer).map_err(unmade)?.pem())
+        let certificate = params.signed_by(key, &self.issuer).map_err(unmade)?;
+        // rcgen keeps only one value of each attribute, and no peer would find the CA by the resulting name.
+        if Facts::of(certificate.der()).is_some_and(|signed| signed.issuer != self.facts.subject) {
+            return Err(PkiError::RepeatedAttribute(self.facts.subject.clone()));
+        }
+        Ok(certificate)
     }
 }
 

@@ -54,6 +54,11 @@ impl Facts {
 /// # Errors
 /// If the file cannot be read, or holds no certificate.
 pub fn facts(path: &Path) -> Result<Vec<Facts>, PkiError> {
+    Ok(certificates(path)?.into_iter().map(|(_, facts)| facts).collect())
+}
+
+/// Like [`facts`], but also returns each certificate.
+pub(super) fn certificates(path: &Path) -> Result<Vec<(CertificateDer<'static>, Facts)>, PkiError> {
     let unfit = |reason: String| PkiError::Unfit { path: path.to_owned(), reason };
     let pem = std::fs::read(path).map_err(|source| PkiError::Unreadable { path: path.to_owned(), source })?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
@@ -63,7 +68,7 @@ pub fn facts(path: &Path) -> Result<Vec<Facts>, PkiError> {
             "it holds no certificate; give a PEM file with one, `-----BEGIN CERTIFICATE-----`".into(),
         ));
     }
-    certificates.iter().map(|certificate| of(certificate).map_err(unfit)).collect()
+    certificates.into_iter().map(|der| of(&der).map(|facts| (der, facts)).map_err(unfit)).collect()
 }
 
 fn of(der: &CertificateDer<'_>) -> Result<Facts, String> {

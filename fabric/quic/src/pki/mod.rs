@@ -15,10 +15,12 @@
 //! | module | what it is |
 //! |---|---|
 //! | `authority` | makes certificates |
+//! | `ca_key` | reads a CA's key, also one that another tool has made |
 //! | `facts` | says what is in one |
 //! | [`files`] | writes them |
 
 mod authority;
+mod ca_key;
 mod facts;
 pub mod files;
 
@@ -51,6 +53,12 @@ pub enum PkiError {
     Name(String),
     #[error("the authority in {} ends on {}, before the certificate would; give fewer days, or make a new authority", dir.display(), date(*.ends))]
     Outlives { dir: PathBuf, ends: SystemTime },
+    #[error("the CA in {} expired at {}; replace its certificate", dir.display(), date(*.at))]
+    CaExpired { dir: PathBuf, at: SystemTime },
+    #[error(
+        "the CA's subject `{0}` repeats an attribute, which is not supported; sign with an intermediate CA that has a simpler subject"
+    )]
+    RepeatedAttribute(String),
     #[error("a certificate cannot be valid for that long; give fewer days")]
     TooLong,
     #[error("no certificate could be made: {0}")]

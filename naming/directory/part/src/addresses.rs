@@ -10,12 +10,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use naming::{HostPort, NodeId};
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{Directory, Fabric};
 
 /// The pause between two lookups of a name.
 const PAUSE: Duration = Duration::from_secs(10);
+/// The pause while a lookup fails or the node has no lease, because a name may be about to appear or to move.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum number of addresses for a name. A dial tries them one after the other.
 const MAX_ADDRESSES: usize = 4;
 
@@ -102,7 +104,17 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             }
             publish(Addresses::new(&fabric, &lookups));
         }
-        _ = timeout(PAUSE, configured.changed()).await;
+        let has_failed = lookups.values().any(|lookup| lookup.error.is_some());
+        let retry = async {
+            sleep(RETRY_PAUSE).await;
+            while !has_failed && directory.has_lease() {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            () = retry => {}
+            _ = timeout(PAUSE, configured.changed()) => {}
+        }
     }
 }
 

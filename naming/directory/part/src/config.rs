@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use fabric_quic::Files;
+use fabric_quic::{Files, Identity};
 use naming::{HostPort, NodeId};
-use naming_directory_transport::quic::{Place, identity};
-use node_part::config::values::{absolute, file};
+use naming_directory_transport::quic::Place;
+use node_part::config::values::{absolute, file, integer};
 use node_part::config::{Document, Located, Reader, Span, machine};
 
 use crate::peers_file;
@@ -15,6 +16,12 @@ use crate::shards::{self, Shards};
 
 /// Members of a group at most: each entry goes to all of them.
 const MAX_FOUNDERS: usize = 7;
+/// The default port of `[fabric]`, for UDP and TCP.
+pub const FABRIC_PORT: u16 = 6364;
+/// The default and maximum lifetime of a certificate that the node signs for itself: a year.
+const CERTIFICATE_LIFE_S: u64 = 365 * 86_400;
+/// The minimum of that lifetime. It leaves time for a few attempts to renew.
+const MIN_CERTIFICATE_LIFE_S: u64 = 10;
 
 /// `[fabric]`
 #[derive(Clone, Debug, PartialEq)]
@@ -71,16 +78,19 @@ impl Config {
 }
 
 fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> Option<Fabric> {
-    let listen = table.parsed::<SocketAddr>("listen", "an address and a port, such as \"10.0.0.254:6364\"");
+    let listen = table.address::<SocketAddr>(
+        "listen",
+        FABRIC_PORT,
+        "an address and a port, such as \"10.0.0.254:6364\"",
+    );
     let listen = table.required("listen", "\"10.0.0.254:6364\"", listen);
-    let address =
-        table.parsed::<HostPort>("address", "where others reach this node, such as \"10.0.0.254:6364\"");
-    let files = [
-        ("ca", "\"/etc/smartswitch/pki/ca.crt\""),
-        ("certificate", "\"/etc/smartswitch/pki/0000000000000001.crt\""),
-        ("key", "\"/etc/smartswitch/pki/0000000000000001.key\""),
-    ]
-    .map(|(key, example)| file(&mut table, key, example));
+    let port = listen.as_ref().map_or(FABRIC_PORT, |listen| listen.value.port());
+    let address = table.address::<HostPort>(
+        "address",
+        port,
+        "where others reach this node, such as \"10.0.0.254:6364\"",
+    );
+    let credentials = credentials(document, &mut table, node);
     let peers = table.tables("peer", "[[fabric.peer]]");
     let mut known = BTreeMap::new();
     peers.into_iter().for_each(|table| peer(table, node, &mut known));
@@ -101,11 +111,9 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
         table.error(&listen.span, format!("others cannot reach {}", listen.value), remedy);
     }
     table.finish_with(|table| {
-        let (listen, [Some(ca), Some(certificate), Some(key)]) = (listen?.value, files) else { return None };
+        let (listen, (files, signs_for)) = (listen?.value, credentials?);
         let address = address.map_or(listen.into(), |address| address.value);
-        let place = Place { listen, files: Files { ca, certificate, key }, peers: known };
-        let probed = place.clone();
-        table.probe("certificate", move || identity(node, &probed));
+        let place = Place { listen, files, signs_for, peers: known };
         // The packet path brings addresses of its own.
         if !document.has("dataplane") {
             table.probe("listen", move || machine::own_address(listen));
@@ -114,11 +122,60 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
     })
 }
 
+/// Reads the values of [`Place::files`] and [`Place::signs_for`].
+fn credentials(
+    document: &Document<'_>,
+    table: &mut Reader<'_, '_>,
+    node: NodeId,
+) -> Option<(Files, Option<Duration>)> {
+    let ca = file(table, "ca", "\"/etc/smartswitch/pki/ca.crt\"");
+    let Some(mut signer) = table.table_in("fabric.", "signer") else {
+        let files = key_pair(table, ca, "0000000000000001")?;
+        let probed = files.clone();
+        table.probe("certificate", move || Identity::open(&probed)?.must_be(node));
+        return Some((files, None));
+    };
+    for key in ["certificate", "key"] {
+        if let Some(path) = table.text(key) {
+            table.error(
+                &path.span,
+                format!("[fabric.signer] replaces `{key}` in [fabric]"),
+                "remove one of them",
+            );
+        }
+    }
+    if document.has("join") {
+        table.error(
+            &signer.span,
+            "both [fabric.signer] and [join] provide the certificate",
+            "remove one of them",
+        );
+    }
+    let files = key_pair(&mut signer, ca, "ca");
+    let range = MIN_CERTIFICATE_LIFE_S..=CERTIFICATE_LIFE_S;
+    let lifetime = Duration::from_secs(integer(&mut signer, "certificate_life_s", range, CERTIFICATE_LIFE_S));
+    signer.finish_with(|signer| {
+        let probed = files.clone()?;
+        signer.probe("certificate", move || Identity::sign(&probed, node, lifetime));
+        Some((files?, Some(lifetime)))
+    })
+}
+
+/// Reads `certificate` and `key`. `example` is the stem of the file names that a remedy suggests.
+fn key_pair(table: &mut Reader<'_, '_>, ca: Option<PathBuf>, example: &str) -> Option<Files> {
+    let certificate = file(table, "certificate", &format!("\"/etc/smartswitch/pki/{example}.crt\""));
+    let key = file(table, "key", &format!("\"/etc/smartswitch/pki/{example}.key\""));
+    Some(Files { ca: ca?, certificate: certificate?, key: key? })
+}
+
 fn peer(mut table: Reader<'_, '_>, own: NodeId, known: &mut BTreeMap<NodeId, HostPort>) {
     let id = table.parsed::<NodeId>("id", "a node's id, such as \"2\"");
     let id = table.required("id", "\"2\"", id);
-    let address =
-        table.parsed::<HostPort>("address", "where the node is reached, such as \"10.0.2.254:6364\"");
+    let address = table.address::<HostPort>(
+        "address",
+        FABRIC_PORT,
+        "where the node is reached, such as \"10.0.2.254:6364\"",
+    );
     let address = table.required("address", "\"10.0.2.254:6364\"", address);
     if let Some(id) = &id {
         let problem = match id.value {
@@ -185,10 +242,12 @@ fn check(
     document: &Document<'_>,
 ) {
     let peers = config.fabric.as_ref().map(|fabric| &fabric.place.peers);
-    if config
-        .fabric
-        .as_ref()
-        .is_some_and(|fabric| fabric.place.peers.is_empty() && fabric.peers_file.is_none())
+    // The only voter has no other member to ask.
+    if config.shards.replicas > 1
+        && config
+            .fabric
+            .as_ref()
+            .is_some_and(|fabric| fabric.place.peers.is_empty() && fabric.peers_file.is_none())
     {
         let message =
             "without [[fabric.peer]] this node asks nobody whether it was a member, if its disk is lost";

@@ -116,8 +116,9 @@ pub(super) async fn leave(directory: Arc<Directory>) -> Result<Left, LeaveError>
         directory.server.set_leaving(false);
         phase.send_replace(Phase::Staying);
     })?;
-    let warnings =
-        warnings(voters, directory.shards.replicas, &fabric.place.files.ca.with_file_name("ca.key"));
+    // A node that signs for itself is not the only one with the CA's key.
+    let ca_key = fabric.place.signs_for.is_none().then(|| fabric.place.files.ca.with_file_name("ca.key"));
+    let warnings = warnings(voters, directory.shards.replicas, ca_key.as_deref());
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     tracing::info!("the node has left the fleet");
     // The node drains as for any stop. A process may always signal itself.
@@ -147,14 +148,14 @@ async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
     Ok(voters)
 }
 
-fn warnings(voters: usize, replicas: usize, ca_key: &Path) -> Vec<String> {
+fn warnings(voters: usize, replicas: usize, ca_key: Option<&Path>) -> Vec<String> {
     let mut warnings = Vec::new();
     if voters < replicas.min(3) {
         warnings.push(
             "the directory has fewer than three voters, and survives the loss of none; add a node".to_owned(),
         );
     }
-    if ca_key.exists() {
+    if let Some(ca_key) = ca_key.filter(|path| path.exists()) {
         warnings.push(format!(
             "this machine has the CA's key, {}; copy its folder before you erase the machine. Until another node has that folder \
              and issues certificates, no node can join or renew its certificate (see docs/joining.md#move-the-issuer)",

@@ -9,6 +9,7 @@
 //! | `beginning` | with a new store: what others know of this node |
 //! | `identity` | finds the successor of a lost directory, and reports conflicts between directories |
 //! | `connection` | the way to other nodes, tried again until it opens |
+//! | `signer` | renews a certificate that the node signs for itself |
 //! | `addresses` | resolves the DNS names in `[fabric]` |
 //! | [`revocation`] | locks revoked nodes out |
 //! | `nodes` | which nodes live and where they are, as the directory says |
@@ -49,6 +50,7 @@ pub mod records;
 pub mod registry;
 pub mod revocation;
 mod shards;
+mod signer;
 pub mod split;
 mod status;
 pub mod view;
@@ -79,7 +81,7 @@ use node_part::{BoxError, Draining, GRACE, Part};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub use config::{Config, Fabric};
+pub use config::{Config, FABRIC_PORT, Fabric};
 pub use liveness::Registration;
 pub use naming_directory::DirectoryId;
 pub use naming_directory_transport::quic::Serve;
@@ -133,6 +135,8 @@ pub struct Directory {
     /// How it talks with others; may come while it runs.
     fabric: watch::Sender<Option<Fabric>>,
     unconnected: Mutex<connection::Unconnected>,
+    /// The reason why the node cannot sign a new certificate for itself.
+    signer_fault: watch::Sender<Option<String>>,
     addresses: watch::Sender<addresses::Addresses>,
     revocations: revocation::Revocations,
     link: Link,
@@ -214,6 +218,7 @@ impl Directory {
             leaving,
             fabric,
             unconnected: Mutex::new(unconnected),
+            signer_fault: watch::Sender::default(),
             addresses: watch::Sender::default(),
             revocations,
             link,
@@ -300,6 +305,7 @@ impl Directory {
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(connection::keep(Arc::clone(&self)));
+        tasks.spawn(signer::keep(Arc::clone(&self)));
         tasks.spawn(addresses::keep(Arc::clone(&self)));
         tasks.spawn(revocation::keep(Arc::clone(&self)));
         tasks.spawn(beginning::keep(Arc::clone(&self)));
@@ -379,6 +385,7 @@ impl Part for Directory {
     fn faults(&self) -> Vec<String> {
         let mut faults = self.revocation_faults();
         faults.extend(self.addresses.borrow().fault.clone());
+        faults.extend(self.signer_fault.borrow().clone());
         faults.extend(self.identity_fault());
         faults.extend(self.records.faults());
         faults

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use crate::stream::MAX_CHUNK_BYTES;
 use crate::{Broken, Channel, Opening, Receive, Transport};
@@ -24,8 +25,10 @@ const SNAPSHOT: Streams = Streams::new(5, "directory-snapshot").max_chunk_bytes(
 pub struct Place {
     /// The UDP address that the node listens on.
     pub listen: SocketAddr,
-    /// The node's certificate and key.
+    /// The node's certificate and key. With `signs_for`, they are those of a CA.
     pub files: Files,
+    /// The lifetime of the certificates that the node signs for itself, if it does.
+    pub signs_for: Option<Duration>,
     /// The known addresses of other nodes. The link's owner resolves the DNS names among them.
     pub peers: BTreeMap<NodeId, HostPort>,
 }
@@ -104,11 +107,11 @@ impl Link {
     }
 }
 
-/// Reads the certificate of `node`.
-///
-/// # Errors
-/// If other nodes would not believe it.
-pub fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
+/// Reads or signs the certificate of `node`.
+fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
+    if let Some(lifetime) = place.signs_for {
+        return Ok(Identity::sign(&place.files, node, lifetime)?);
+    }
     let identity = Identity::open(&place.files)?;
     identity.must_be(node)?;
     Ok(identity)

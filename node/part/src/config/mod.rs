@@ -7,12 +7,14 @@
 //! |---|---|
 //! | [`reader`] | tables, key by key |
 //! | [`values`] | kinds of values that several parts have: names, sizes, networks, files |
+//! | `address` | addresses without a port |
 //! | [`problem`] | problems and their remedies |
 //! | `file`, `merge`, `variables` | a file with its `conf.d`, and environment variables |
 //! | [`machine`] | files, folders and addresses that a configuration needs |
 //! | [`size`], `capacity` | byte sizes, and shares of a filesystem |
 //! | [`difference`] | what a changed file changes |
 
+mod address;
 mod capacity;
 pub mod difference;
 mod file;

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::address;
 use super::capacity::Capacity;
 use super::machine::{NamedFile, Probe};
 use super::problem::{Problems, nearest};
@@ -165,6 +166,35 @@ impl<'a, 't> Reader<'a, 't> {
         expected: &str,
     ) -> Option<Located<T>> {
         self.read(key, expected, parse)
+    }
+
+    /// Like [`parsed`](Self::parsed), but parses the text that `rewrite` returns.
+    pub(crate) fn rewritten<T: FromStr<Err: Display>>(
+        &mut self,
+        key: &'static str,
+        expected: &str,
+        rewrite: impl FnOnce(&str) -> String,
+    ) -> Option<Located<T>> {
+        self.read(key, expected, |value| parse(&DeValue::String(rewrite(text(value)?).into())))
+    }
+
+    /// Reads `HOST:PORT`, or a host alone. An IP address of either version may be in brackets.
+    pub fn address<T: FromStr<Err: Display>>(
+        &mut self,
+        key: &'static str,
+        default_port: u16,
+        expected: &str,
+    ) -> Option<Located<T>> {
+        let mut lacks_brackets = false;
+        let address = self.rewritten(key, expected, |text| {
+            lacks_brackets = address::lacks_brackets(text, default_port);
+            address::normalize(text, default_port)
+        })?;
+        if lacks_brackets {
+            let message = format!("`:{default_port}` in `{key}` is read as a part of the IPv6 address");
+            self.warn(&address.span, message, format!("write \"[ADDRESS]:{default_port}\""));
+        }
+        Some(address)
     }
 
     /// Reads a number of bytes, such as `"64MiB"` or `4096`.

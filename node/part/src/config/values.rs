@@ -74,7 +74,7 @@ pub fn size(
 /// Reads `listen` into `address`, which holds the default. Returns where the key stands.
 pub fn listen(table: &mut Reader<'_, '_>, address: &mut SocketAddr) -> Option<Span> {
     let listen =
-        table.parsed::<SocketAddr>("listen", &format!("an address and a port, such as \"{address}\""))?;
+        table.address("listen", address.port(), &format!("an address and a port, such as \"{address}\""))?;
     *address = listen.value;
     Some(listen.span)
 }

@@ -8,7 +8,8 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 14] = [
+const GUIDES: [(&str, &str); 15] = [
+    ("docs/mounted-ca.md", include_str!("../../../../docs/mounted-ca.md")),
     ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
     ("docs/rack.md", include_str!("../../../../docs/rack.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),

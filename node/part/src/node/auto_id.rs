@@ -1,0 +1,74 @@
+//! `id = "auto"`: a random id that the node stores in its data folder at its first start.
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::str::FromStr;
+
+use naming::NodeId;
+use naming::node::NoNodeId;
+
+const FILE_NAME: &str = "node-id";
+
+/// The value of `id` in `[node]`.
+pub(super) enum IdSetting {
+    Fixed(NodeId),
+    Auto,
+}
+
+impl FromStr for IdSetting {
+    type Err = NoNodeId;
+
+    fn from_str(text: &str) -> Result<Self, NoNodeId> {
+        if text == "auto" { Ok(Self::Auto) } else { text.parse().map(Self::Fixed) }
+    }
+}
+
+/// Returns the stored id, or `None` before the first start.
+pub(super) fn load(data: &Path) -> Result<Option<NodeId>, String> {
+    let path = data.join(FILE_NAME);
+    let name = path.display();
+    match fs::read_to_string(&path) {
+        Ok(text) => text.trim().parse().map(Some).map_err(|_| {
+            format!(
+                "{name} does not contain a node id; restore it, or empty its folder to start as a new node"
+            )
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("cannot read {name}: {error}; give the file to the node's user")),
+    }
+}
+
+/// Stores a random id, unless the folder has one.
+pub(super) fn create(data: &Path) -> Result<(), String> {
+    if load(data)?.is_some() {
+        return Ok(());
+    }
+    store(data, random()).map_err(|error| {
+        format!(
+            "cannot store the node's id in {}: {error}; check the folder's owner and its disk",
+            data.display()
+        )
+    })
+}
+
+pub(super) fn random() -> NodeId {
+    loop {
+        if let Some(id) = NodeId::new(RandomState::new().hash_one(())) {
+            return id;
+        }
+    }
+}
+
+/// A crash leaves either the whole file or none.
+fn store(data: &Path, id: NodeId) -> io::Result<()> {
+    let path = data.join(FILE_NAME);
+    let temporary = path.with_extension("new");
+    fs::create_dir_all(data)?;
+    let mut file = File::create(&temporary)?;
+    writeln!(file, "{id}")?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    File::open(data)?.sync_all()
+}
