@@ -68,7 +68,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Shard {{ $labels.shard }} of the directory has no leader and takes no changes."
-          action: "Start the nodes that are down: `smartswitch directory status` lists them. If a majority lost its data, run restore.yml."
+          action: "Start the nodes that are down: `smartswitch directory status` lists them. If a majority lost its data, follow docs/recovery.md."
 
       - alert: SmartSwitchShardWithFewCopies
         expr: max by (shard) (smartswitch_directory_voters) < 3 and on () count(up{job="smartswitch"}) >= 3
@@ -176,7 +176,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Nodes disagree about {{ $labels.kind }} {{ $labels.name }}, so clients may read overwritten values."
-          action: "`smartswitch status --all` names the nodes and the keys. Configure them alike, and reload them."
+          action: "`smartswitch status --all` names the nodes and the settings that differ. Configure the nodes alike, and reload them."
 
       - alert: SmartSwitchPoolNotCached
         expr: max by (pool, member) (smartswitch_pool_blocked_by_member) > 0

@@ -10,14 +10,16 @@ use naming::Digest;
 use serde::{Deserialize, Serialize};
 
 /// The most bytes of an encoded report. A report within the limits below always fits.
-pub const MAX_BYTES: usize = 64 << 10;
+pub const MAX_BYTES: usize = MAX_BASE_BYTES + MAX_SETTINGS_BYTES;
+/// Maximum size of a report without settings. Release 0.3.0 accepts no larger one.
+const MAX_BASE_BYTES: usize = 64 << 10;
 /// The most bytes of a text, and of the name of a service or a reason.
 const MAX_TEXT_BYTES: usize = 200;
 const MAX_KEY_BYTES: usize = 24;
 /// Maximum size of a problem with its remedy.
 const MAX_PROBLEM_BYTES: usize = 480;
-/// Maximum size of all settings as JSON. That is enough for about 100 pools.
-const MAX_SETTINGS_BYTES: usize = 38 << 10;
+/// Maximum size of all settings as JSON. That is enough for about 1,000 pools.
+const MAX_SETTINGS_BYTES: usize = 384 << 10;
 const MAX_PROBLEMS: usize = 8;
 const MAX_SERVICES: usize = 8;
 const MAX_REASONS: usize = 24;
@@ -42,6 +44,8 @@ pub struct Report {
     pub transfers: Vec<Transfer>,
     /// The digests of the settings that other nodes should have too.
     pub settings: Vec<Setting>,
+    /// Whether some settings did not fit into the report.
+    pub omits_settings: bool,
     /// The node's use of the shared configuration. `None` if its release has none.
     pub config: Option<SharedConfig>,
 }
@@ -164,7 +168,8 @@ impl Report {
 
     /// Cuts all texts and lists to their limits.
     pub fn bounded(self) -> Self {
-        let Self { name, version, uptime_ms, problems, traffic, mut transfers, settings, config } = self;
+        let Self { name, version, uptime_ms, problems, traffic, mut transfers, settings, config, .. } = self;
+        let (all_settings, settings) = (settings.len(), Setting::bounded(settings));
         let text = |text: String| shorten(&text, MAX_TEXT_BYTES);
         let service = |(name, traffic): (String, Traffic)| {
             let reasons = traffic.bypasses.iter().take(MAX_REASONS);
@@ -182,7 +187,8 @@ impl Report {
                 .take(MAX_PROBLEMS)
                 .map(|text| shorten(text, MAX_PROBLEM_BYTES))
                 .collect(),
-            settings: Setting::bounded(settings),
+            omits_settings: self.omits_settings || settings.len() < all_settings,
+            settings,
             traffic: traffic.into_iter().take(MAX_SERVICES).map(service).collect(),
             transfers: transfers.iter().take(MAX_TRANSFERS).map(transfer).collect(),
             config: config.map(SharedConfig::bounded),
@@ -260,7 +266,8 @@ mod tests {
             problems: (0..40).map(text).collect(),
             traffic: (0..40).map(|number| (text(number), traffic.clone())).collect(),
             transfers: (0..40).map(transfer).collect(),
-            settings: vec![Setting::new("pool", "web", "auto_eject", &true); 999],
+            settings: vec![Setting::new("pool", "web", "auto_eject", &true); 9999],
+            omits_settings: false,
             config: Some(SharedConfig {
                 version: max,
                 failed: Some(max),
@@ -272,6 +279,8 @@ mod tests {
         let received = Report::decode(&serde_json::to_vec(&report).unwrap()).unwrap();
         assert_eq!(received, Report::decode(&encoded).unwrap(), "the receiver applies the limits, too");
         assert_eq!((received.transfers.len(), received.transfers[0].length), (MAX_TRANSFERS, 39));
+        assert!(received.omits_settings);
+        assert!(Report { settings: Vec::new(), ..report }.encode().len() <= MAX_BASE_BYTES);
     }
 
     #[test]

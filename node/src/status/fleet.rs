@@ -73,7 +73,7 @@ pub struct Fleet {
     pub traffic: BTreeMap<String, Traffic>,
     /// The transfers under way that have the most readers.
     pub transfers: Vec<Tree>,
-    /// The differences between nodes that may be intended.
+    /// The differences between nodes that may be intended, and the nodes that were compared only in part.
     #[serde(default)]
     pub notes: Vec<String>,
 }
@@ -148,10 +148,14 @@ impl Fleet {
     }
 
     /// Describes the nodes that are down or silent by their registrations in the directory.
-    pub fn with_registrations(mut self, mut registry: BTreeMap<NodeId, Registered>) -> Self {
+    pub fn with_registrations(
+        mut self,
+        mut registry: BTreeMap<NodeId, Registered>,
+        is_revoked: impl Fn(NodeId) -> bool,
+    ) -> Self {
         for member in self.nodes.iter_mut().filter(|member| member.health <= Health::Silent) {
-            if let Some(registered) = member.id.parse().ok().and_then(|id: NodeId| registry.remove(&id)) {
-                member.add_registration(registered);
+            if let Ok(node) = member.id.parse::<NodeId>() {
+                member.add_registration(registry.remove(&node).unwrap_or_default(), is_revoked(node));
             }
         }
         self
@@ -167,16 +171,20 @@ fn label(node: NodeId, name: &str) -> String {
 }
 
 impl Member {
-    fn add_registration(&mut self, Registered { node, name, down_for_s }: Registered) {
+    fn add_registration(&mut self, Registered { node, name, down_for_s }: Registered, is_revoked: bool) {
         if let Some(name) = name {
             self.name = name;
         }
         self.addresses = node.addresses;
         self.down_for_s = down_for_s.filter(|_| self.health == Health::Down);
         let Some(problem) = self.problems.first_mut() else { return };
+        if is_revoked {
+            "it was revoked".clone_into(problem);
+        }
         problem.extend(self.addresses.first().map(|address| format!("; its address is {address}")));
         if let Some(seconds) = self.down_for_s {
-            let remedy = format!("start it, or run `smartswitch directory remove-node {}`", self.id);
+            let start = if is_revoked { "" } else { "start it, or " };
+            let remedy = format!("{start}run `smartswitch directory remove-node {}`", self.id);
             *problem += &format!("; it has been down for {}: {remedy}", age(seconds));
         }
     }

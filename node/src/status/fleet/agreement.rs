@@ -23,12 +23,14 @@ struct Difference {
 }
 
 /// Adds a problem to the report of each node that differs in a pool or a route. Returns notes about origins that differ. Those are no
-/// problems, because a local section may replace a shared one on purpose.
+/// problems, because a local section may replace a shared one on purpose. A further note names the nodes with too many settings.
 pub(super) fn compare(answers: &mut [(NodeId, Rack, Answer)]) -> Vec<String> {
     let mut differences = differences(answers);
     let mut origins = BTreeMap::<(String, String, String), Vec<String>>::new();
+    let mut incomplete = Vec::new();
     for (node, _, answer) in answers {
         let Answer::Report(report) = answer else { continue };
+        incomplete.extend(report.omits_settings.then(|| label(*node, &report.name)));
         let mut problems = Vec::new();
         for ((kind, name), Difference { aspects, others }) in differences.remove(node).unwrap_or_default() {
             let aspects = list(&aspects, "; ");
@@ -48,13 +50,25 @@ pub(super) fn compare(answers: &mut [(NodeId, Rack, Answer)]) -> Vec<String> {
                  it alike on all nodes, and reload them; if it belongs to one rack, {separate}"
             ));
         }
-        report.problems.extend(problems.into_iter().take(MAX_SHOWN));
+        report.problems.extend(abridge(problems.into_iter()));
     }
-    let mut notes = origins.iter().map(|((section, others, aspects), nodes)| {
+    let mut notes = abridge(origins.iter().map(|((section, others, aspects), nodes)| {
         format!("{section} of {} differs from that of {others} in: {aspects}", list(nodes, ", "))
-    });
-    let mut shown: Vec<String> = notes.by_ref().take(MAX_SHOWN).collect();
-    shown.extend((notes.len() > 0).then(|| format!("{} more differences are not listed", notes.len())));
+    }));
+    if !incomplete.is_empty() {
+        notes.push(format!(
+            "not all pools, routes and origins of {} are compared, because there are too many; the metric \
+             `smartswitch_setting_digest` covers all of them",
+            list(&incomplete, ", ")
+        ));
+    }
+    notes
+}
+
+/// Returns the first [`MAX_SHOWN`] messages, and a line that counts the rest.
+fn abridge(mut messages: impl ExactSizeIterator<Item = String>) -> Vec<String> {
+    let mut shown: Vec<String> = messages.by_ref().take(MAX_SHOWN).collect();
+    shown.extend((messages.len() > 0).then(|| format!("{} more differences are not listed", messages.len())));
     shown
 }
 
@@ -131,6 +145,19 @@ mod tests {
         assert!(
             problem.starts_with("route `web` differs from that of node 2, node 3, node 4 and 2 more in: x.")
         );
+    }
+
+    #[test]
+    fn settings_and_differences_beyond_the_limits_are_mentioned() {
+        let answer = |(node, pools): (NodeId, u32)| {
+            let settings =
+                (0..pools).map(|pool| Setting::new("pool", &pool.to_string(), "x", &pools)).collect();
+            (node, Rack::default(), Answer::Report(Report { settings, ..Report::default() }.bounded()))
+        };
+        let fleet =
+            Fleet::new(NodeId::FIRST, (1..).filter_map(NodeId::new).zip([10, 9999]).map(answer).collect());
+        assert_eq!(fleet.nodes[0].problems[MAX_SHOWN..], ["2 more differences are not listed"]);
+        assert!(fleet.notes[0].starts_with("not all pools, routes and origins of node 2 are compared"));
     }
 
     #[test]

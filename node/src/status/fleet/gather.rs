@@ -23,8 +23,10 @@ use tokio::time::Instant;
 use super::{Answer, Fleet};
 use crate::reload::Reloader;
 
-/// An empty request, answered by a [`Report`]. The number is part of the protocol between nodes.
+/// Requests a node's [`Report`]. The number is part of the protocol between nodes.
 const REPORTS: Calls = Calls::new(30, "node-reports").max_bytes(1 << 10, report::MAX_BYTES).concurrent(64);
+/// The request for a report with settings. Release 0.3.0 sends an empty request, and would refuse so large a reply.
+const WITH_SETTINGS: &[u8] = b"settings";
 /// Nodes that are asked at a time.
 const CONCURRENCY: usize = 128;
 /// How long a node may take to answer.
@@ -73,7 +75,9 @@ impl Gatherer {
             answers.push((self.node, self.rack.clone(), Answer::Report(self.own_report(&reloader))));
             let ttl = MIN_TTL.max(TTL_PER_NODE * answers.len() as u32);
             let registrations = self.registrations(&answers).await;
-            let fleet = Fleet::new(self.node, answers).with_registrations(registrations);
+            let is_revoked =
+                |node| self.directory.borrow().iter().any(|directory| directory.is_revoked(node));
+            let fleet = Fleet::new(self.node, answers).with_registrations(registrations, is_revoked);
             let json = Bytes::from(serde_json::to_vec(&fleet).unwrap_or_default());
             *last = Some((json.clone(), Instant::now() + ttl));
             json
@@ -124,7 +128,7 @@ async fn ask(directory: &Directory, node: NodeId, deadline: Instant) -> Answer {
     if Instant::now() > deadline {
         return Answer::Silent("not asked, because too many other nodes were silent".to_owned());
     }
-    match endpoint.call(node, &REPORTS, Bytes::new(), TIMEOUT).await {
+    match endpoint.call(node, &REPORTS, WITH_SETTINGS.into(), TIMEOUT).await {
         Ok(bytes) => Report::decode(&bytes)
             .map_or_else(|_| Answer::Silent("its report is malformed".to_owned()), Answer::Report),
         Err(CallError { reason: CallFailure::Stream(StreamError::Refused(Refusal::Channel)), .. }) => {
@@ -141,8 +145,12 @@ impl Incoming {
             let reloader = Arc::clone(&reloader);
             tokio::spawn(async move {
                 while let Some(call) = calls.recv().await {
+                    let mut report = reloader.registry.report();
+                    if call.request().is_empty() {
+                        report.settings.clear();
+                    }
                     // The other node may have gone.
-                    _ = call.reply(reloader.registry.report().encode().into());
+                    _ = call.reply(report.encode().into());
                 }
             });
         }

@@ -38,6 +38,7 @@ fn answer(number: u64, seconds: u64) -> (NodeId, Rack, Answer) {
         uptime_ms: seconds * 1000,
         problems: Vec::new(),
         settings: Vec::new(),
+        omits_settings: false,
         config: None,
         traffic: services.map(|(name, traffic)| (name.to_owned(), traffic)).into(),
         transfers: vec![Transfer { id: 1, label, length, position, bytes_per_s: 900 << 20, sources }],

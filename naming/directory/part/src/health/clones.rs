@@ -149,6 +149,26 @@ mod tests {
     }
 
     #[test]
+    fn in_any_order_of_calls_only_processes_that_alternate_are_clones() {
+        for order in 0..3u32.pow(8) {
+            let calls = Vec::from_iter((0..8).map(|call| b'1' + (order / 3u32.pow(call) % 3) as u8));
+            let text = String::from_utf8_lossy(&calls);
+            for (index, answer) in answers(&text).bytes().enumerate() {
+                let (earlier, caller) = (&calls[..index], calls[index]);
+                if answer == b'-' {
+                    assert!(
+                        !matches!(earlier, [.., own, other] if *own == caller && *other != caller),
+                        "{text}"
+                    );
+                } else {
+                    let mut since_start = earlier.iter().skip_while(|call| **call != caller);
+                    assert!(answer != caller && since_start.any(|call| *call == answer), "{text}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn both_clones_learn_the_other_address_until_one_stops() {
         assert_eq!(answers("1121211111"), "---21222--");
     }
