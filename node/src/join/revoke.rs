@@ -4,10 +4,13 @@ use naming::NodeId;
 use naming_directory_part::revocation::Enforcement;
 use node_part::admin::{Admin, say};
 use node_part::kind::Outcome;
+use node_part::terminal::say_error;
 
 use super::tokens::Listing;
+use crate::upgrade::ask::UNKNOWN_ROUTE;
 
-pub(super) fn revoke(admin: &Admin, node: NodeId, force: bool) -> Outcome {
+/// Succeeds once the revocation is saved, as scripts for release 0.3.0 expect. With `strict`, it must also be in force.
+pub(super) fn revoke(admin: &Admin, node: NodeId, force: bool, strict: bool) -> Outcome {
     // Only the issuer has a ledger. It also knows nodes that have never run, or were removed.
     let ledger: Option<Listing> = admin.get("/api/join/tokens", &[]).ok();
     let has_joined = ledger.as_ref().is_some_and(|ledger| ledger.has_node(node));
@@ -16,10 +19,22 @@ pub(super) fn revoke(admin: &Admin, node: NodeId, force: bool) -> Outcome {
         say(format_args!("node {node} gets no further certificate"));
     }
     let query = [("node", node.to_string()), ("force", (force || has_joined).to_string())];
-    let enforcement = admin
-        .post("/api/directory/revoke-node", &query)
-        .map_err(|error| format!("cannot lock node {node} out: {error}"))?;
-    let outcome = report(node, &enforcement);
+    let enforced = match admin.post("/api/directory/revoke-node", &query) {
+        Ok(enforcement) => report(node, &enforcement),
+        Err(error) => {
+            let mut cause = error.to_string();
+            if ledger.is_some() && cause.starts_with(UNKNOWN_ROUTE) {
+                "the issuer runs a release before 0.4.0; repeat the command after its upgrade"
+                    .clone_into(&mut cause);
+            }
+            let failure: Outcome = Err(format!("cannot lock node {node} out: {cause}").into());
+            if !has_joined {
+                return failure;
+            }
+            // The renewals have ended, which is all that release 0.3.0 did.
+            failure
+        }
+    };
     match ledger.map(|ledger| ledger.valid_token_of(node)) {
         Some(Some(token)) => {
             say(format_args!("its token can still add new nodes; run `smartswitch token revoke {token}`"));
@@ -29,7 +44,13 @@ pub(super) fn revoke(admin: &Admin, node: NodeId, force: bool) -> Outcome {
             "if its machine has a join token, revoke that too; if it has the CA's key, replace the CA"
         )),
     }
-    outcome
+    match enforced {
+        Err(error) if !strict => {
+            say_error(format_args!("smartswitch: warning: {error}"));
+            Ok(())
+        }
+        enforced => enforced,
+    }
 }
 
 /// Prints where the revocation is in force. Fails if a running node still accepts the revoked one.
@@ -38,7 +59,7 @@ fn report(node: NodeId, enforcement: &Enforcement) -> Outcome {
     if let Some(reason) = pending {
         let later =
             "This node has saved the revocation and keeps trying. `smartswitch status` shows it until then.";
-        return Err(format!("node {node} is not locked out yet: {reason}\n{later}").into());
+        return Err(format!("node {node} is not locked out yet: {reason}. {later}").into());
     }
     let all = confirmed.len() + older.len() + behind.len() + silent.len();
     say(format_args!("node {node} is locked out by {} of {all} nodes", confirmed.len()));
@@ -62,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_fails_while_a_running_node_accepts_the_revoked_one() {
+    fn a_revocation_is_not_in_force_while_a_running_node_accepts_the_revoked_one() {
         let (one, none) = (|| vec!["2".to_owned()], Enforcement::default);
         let succeeds = |enforcement| report(NodeId::FIRST, &enforcement).is_ok();
         assert!(succeeds(Enforcement { silent: one(), ..none() }));

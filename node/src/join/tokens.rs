@@ -79,12 +79,15 @@ enum TokenCommand {
         /// The token, or its id. Nodes that have joined with it stay.
         #[arg(value_name = "TOKEN", required_unless_present = "node", conflicts_with = "node")]
         token: Option<String>,
-        /// The node. This cannot be undone. Exits with 1 while a running node still accepts it.
+        /// The node. This cannot be undone.
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
         /// Revoke the node although the fleet does not list it.
         #[arg(long, conflicts_with = "token")]
         force: bool,
+        /// Exit with 1 while a running node still accepts the revoked one. Otherwise that is only a warning.
+        #[arg(long, conflicts_with = "token")]
+        strict: bool,
     },
 }
 
@@ -155,7 +158,9 @@ pub(super) fn token(options: &TokenOptions) -> Outcome {
                 false => show(&listing),
             }
         }
-        TokenCommand::Revoke { node: Some(node), force, .. } => super::revoke::revoke(&admin, *node, *force)?,
+        TokenCommand::Revoke { node: Some(node), force, strict, .. } => {
+            super::revoke::revoke(&admin, *node, *force, *strict)?
+        }
         TokenCommand::Revoke { token, .. } => {
             // A secret must not go into a URL.
             let token = token.clone().unwrap_or_default();

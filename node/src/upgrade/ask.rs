@@ -26,7 +26,7 @@ Exit codes:
 /// The exit code for [`UpgradeError::NeedsRestart`].
 const NEEDS_RESTART: u8 = 3;
 /// The beginning of the answer of earlier releases to an unknown route.
-const UNKNOWN_ROUTE: &str = "this node has no part in";
+pub(crate) const UNKNOWN_ROUTE: &str = "this node has no part in";
 
 /// Options of `upgrade`.
 #[derive(Debug, Args)]

@@ -46,12 +46,21 @@ fn long_a_revocation_waits_for_the_quorum_and_holds_without_a_directory() {
     drop((voter, absent));
 
     let revoke = format!("token revoke --force --node {}", stolen.id());
+    assert_has(&asked.run(&revoke, 0), &["warning", "is not locked out yet"]);
+    let revoke = format!("{revoke} --strict");
     assert_has(&asked.run(&revoke, 1), &["is not locked out yet"]);
     wait_status(&asked, "is pending");
     drop(asked);
     let (voter, asked) = (first.start(), second.start());
     wait_status(&thief, REVOKED);
     wait_until("the issuer's list", || json(&voter, "token list").to_string().contains("revoked"));
+    wait_until("the end of its lease", || {
+        voter
+            .http("/api/fleet")
+            .1
+            .contains(&format!(": run `smartswitch directory remove-node {}`", stolen.id()))
+    });
+    assert_has(&voter.run(&format!("status --all --find {}", stolen.id()), 1), &["it was revoked"]);
     stolen.refuses(&["join", &token], "was revoked");
     assert_has(
         &voter.run(&revoke, 0),
