@@ -30,6 +30,7 @@
 //! | [`random`] | a small seeded generator |
 //! | `routed` | racks with networks of their own behind a router, whose nodes are their switches (feature `directory`) |
 //! | [`scratch`] | a directory that goes when it is no longer needed |
+//! | [`upgrade`] | the processes that `smartswitch upgrade` starts |
 //! | [`wait`] | waiting for a condition, with a deadline |
 
 pub mod admin;
@@ -58,6 +59,7 @@ pub mod rack;
 #[cfg(feature = "directory")]
 pub mod routed;
 pub mod scratch;
+pub mod upgrade;
 pub mod wait;
 pub mod wire;
 

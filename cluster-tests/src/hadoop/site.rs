@@ -28,6 +28,8 @@ pub struct Site {
     node: Option<Process>,
     /// MiB for blocks in the node's memory, from its next start on.
     pub memory: u64,
+    /// Whether the node caches on disk too, from its next start on.
+    pub has_disk: bool,
     /// Further lines of `[hdfs]`, from the node's next start on.
     pub settings: &'static str,
     admin: AdminClient,
@@ -55,7 +57,16 @@ impl Site {
         let scratch = Scratch::new(name).unwrap();
         let admin = AdminClient::here(SocketAddrV4::new(BRIDGE, 9311));
         let hadoop = Hadoop::new(scratch.path());
-        Self { hadoop, node: None, memory, settings: "", admin, shells: 0, _scratch: scratch }
+        Self {
+            hadoop,
+            node: None,
+            memory,
+            has_disk: false,
+            settings: "",
+            admin,
+            shells: 0,
+            _scratch: scratch,
+        }
     }
 
     /// Prepares the addresses, and starts the servers and a node.
@@ -101,9 +112,13 @@ impl Site {
         let addresses: Vec<String> = namenodes.iter().map(ToString::to_string).collect();
         let web: Vec<String> =
             namenodes.iter().zip(9870..).map(|(at, port)| format!("{}:{port}", at.ip())).collect();
+        let disk = match self.has_disk {
+            true => format!("disk = {:?}\ncapacity = \"1GiB\"\n", self.hadoop.folder().join("disk")),
+            false => String::new(),
+        };
         let text = format!(
             "[admin]\nlisten = \"{BRIDGE}:9311\"\nallow = [\"10.88.0.0/24\"]\n\
-            [content]\nmemory = \"{}MiB\"\n\
+            [content]\nmemory = \"{}MiB\"\n{disk}\
             [hdfs]\ncluster = \"test\"\nnamenodes = {addresses:?}\n\
             web = \"{BRIDGE}:14000\"\nweb_namenodes = {web:?}\nexclude = [\"/**/*.uncached\"]\n\
             listen = \"{BRIDGE}:8020\"\ndata = \"{BRIDGE}:9866\"\nclients = [\"10.88.0.0/24\"]\n{}",

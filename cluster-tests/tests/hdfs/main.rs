@@ -7,6 +7,7 @@ mod jobs;
 mod kerberos;
 mod locality;
 mod silence;
+mod upgrade;
 mod web;
 
 use std::net::SocketAddr;

@@ -5,6 +5,7 @@ mod operating;
 mod reading;
 mod tap;
 mod unattended;
+mod upgrade;
 mod uplink;
 mod views;
 mod wire;

@@ -53,3 +53,46 @@ pub(super) fn send(mut channel: &UnixStream, message: &impl Serialize) -> io::Re
 pub(super) fn receive<T: DeserializeOwned>(channel: &UnixStream) -> io::Result<T> {
     Ok(T::deserialize(&mut serde_json::Deserializer::from_reader(channel.take(MAX_BYTES)))?)
 }
+
+#[cfg(test)]
+mod tests {
+    use test_kit::random::Random;
+
+    use super::*;
+
+    /// The messages of release 0.4.0, which later releases must understand too.
+    const OFFER: &str = r#"{"binary":"/a","lacks_ebpf":true,"running_parts":["b"],"known_problems":["c"],"rollback":[["d","e"]]}"#;
+    const PROGRESS: [&str; 5] = [
+        r#"{"started":{"pid":7}}"#,
+        r#"{"checked":{"version":"0.4.0"}}"#,
+        r#""serving""#,
+        r#"{"failed":{"failed":"a"}}"#,
+        r#"{"failed":{"needs_restart":"a"}}"#,
+    ];
+
+    /// Returns a channel whose other end has sent `bytes`, and has closed.
+    fn channel_with(bytes: &[u8]) -> UnixStream {
+        let (mut sender, receiver) = UnixStream::pair().unwrap();
+        sender.write_all(bytes).unwrap();
+        receiver
+    }
+
+    fn assert_framing<T: DeserializeOwned + Serialize>(message: &str, random: &mut Random) {
+        let (following, mut unread) = (random.bytes(8), Vec::new());
+        let mut channel = channel_with(&[message.as_bytes(), &following].concat());
+        assert_eq!(serde_json::to_string(&receive::<T>(&channel).unwrap()).unwrap(), message);
+        channel.read_to_end(&mut unread).unwrap();
+        assert_eq!(unread, following);
+
+        let truncated = channel_with(&message.as_bytes()[..random.below(message.len())]);
+        assert_eq!(receive::<T>(&truncated).err().unwrap().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn a_message_is_read_exactly_to_its_end_and_a_truncated_one_means_a_dead_process() {
+        for mut random in (0..200).map(Random::new) {
+            assert_framing::<Offer>(OFFER, &mut random);
+            assert_framing::<Progress>(random.choose(&PROGRESS), &mut random);
+        }
+    }
+}

@@ -1,13 +1,16 @@
 //! `smartswitch upgrade`: the listeners, the failures of the new process, and the messages to systemd.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::process::{Command, Stdio};
 use std::thread;
 
-use crate::support::upgrade::{Successor, wait_for_end};
+use cluster_tests::upgrade::Successor;
+
+use crate::support::upgrade::wait_for_end;
 use crate::support::{DEADLINE, Node, SMARTSWITCH, assert_has, fresh_directory, is_served, write_config};
 
 const CONFIG: &str = "[admin]\nlisten = '127.0.0.1:0'\n[embedded]\nlisten = '127.0.0.1:0'\n";
@@ -43,6 +46,31 @@ fn an_upgrade_refuses_no_client_and_keeps_the_items_on_disk() {
     );
     assert!(is_served(UnixStream::connect(&path).unwrap()) && created() == before);
     fs::remove_file(path).and(fs::remove_dir_all(folder)).unwrap();
+}
+
+#[test]
+fn items_on_disk_have_every_write_that_was_acknowledged_during_an_upgrade() {
+    let folder = fresh_directory();
+    let config = format!("{CONFIG}disk = {folder:?}\ncapacity = '256MiB'");
+    let node = Node::start_file(&write_config("upgrade-writes", &config));
+    let (mut client, mut reply, mut acknowledged) = (node.connect(), [0; 8], 0u64);
+    assert_eq!(node.ask("set a 0 0 1\r\n0\r\n"), "STORED\r\n");
+    let _successor = thread::scope(|scope| {
+        let upgrade = scope.spawn(|| node.upgrade());
+        while !upgrade.is_finished() {
+            let request = format!("set a 0 0 10\r\n{:010}\r\n", acknowledged + 1);
+            // The old process closes this connection, and no later write may hide a lost one.
+            if client.write_all(request.as_bytes()).and_then(|()| client.read_exact(&mut reply)).is_err() {
+                break;
+            }
+            assert_eq!(&reply, b"STORED\r\n");
+            acknowledged += 1;
+        }
+        upgrade.join().unwrap()
+    });
+    let stored: u64 = node.ask("get a\r\n").lines().nth(1).unwrap().parse().unwrap();
+    assert!((acknowledged..=acknowledged + 1).contains(&stored), "{stored} after {acknowledged} writes");
+    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]

@@ -42,20 +42,21 @@ fn long_downloads_through_a_peer_outlast_upgrades_of_both_nodes() {
     let (file, release) = (random(2, LENGTH), Flag::new());
     let origin = Origin::start(move |request| match request.target.as_str() {
         "/uncacheable" => Reply::new(200, file).with("cache-control", "no-store"),
-        "/filling" => request.file("1", file).hold(2 * MIB, release),
         _ => request.file("1", file),
     });
-    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let slow = Origin::start(move |request| request.file("1", file).hold(2 * MIB, release));
+    let nodes = Nodes::start_each([&(origin.section("web", "") + &slow.section("slow", "")), ""]);
     nodes.shell.write("folder-0/file", file);
     get(&nodes.url(0, "web/cached"), &[]).assert(200, file);
-    let downloads = ["web/cached", "web/filling", "web/uncacheable", "folder-0/file"]
+    let downloads = ["web/cached", "slow/filling", "web/uncacheable", "folder-0/file"]
         .map(|path| [0, 1].map(|node| begin("GET", &nodes.url(node, path), &[], b"").unwrap()));
     let _successors = [0, 1, 1].map(|node| nodes[node].upgrade());
     release.set();
     downloads.into_iter().flatten().for_each(|download| Received::read(download).assert(200, file));
     (0..2).for_each(|node| wait_for_end(nodes[node].pid()));
-    // The old process has the filling file only in memory, so its second reader may fetch it again.
-    assert!(origin.sent() < 5 * LENGTH + MIB, "{}", origin.sent());
+    assert!(origin.sent() < 3 * LENGTH + MIB, "{}", origin.sent());
+    // The old process cannot write the filling file to disk, so the later of its two readers may fetch it again.
+    assert!(slow.sent() < 2 * LENGTH + MIB, "{}", slow.sent());
 }
 
 #[test]

@@ -16,8 +16,10 @@ use crate::shared::{Shared, guard};
 const MAX_CONNECTIONS: usize = 64;
 /// How long a connection without requests is kept.
 const IDLE: Duration = Duration::from_secs(60);
-/// The pause after a failed dial.
-const BACKOFF: Duration = Duration::from_secs(10);
+/// The pause after the first failed dial. A peer that starts or is upgraded opens its TCP port shortly after its UDP port.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// Maximum pause after a failed dial.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// A request waits for a dial for half of QUIC's dial timeout, and for so many round trips more.
 const ROUND_TRIPS: u32 = 8;
 
@@ -40,6 +42,8 @@ struct State {
 #[derive(Debug)]
 struct Fallback {
     reason: String,
+    /// The time of the first failure.
+    since: Instant,
     dial_at: Instant,
     /// Whether an earlier connection has carried a reply since. Only further connections fail then.
     is_partial: bool,
@@ -82,9 +86,12 @@ impl Pool {
         guard(&self.state).idle.clear();
     }
 
+    /// Pauses dials for as long as they have been failing. So the pause doubles, however many dials fail at once.
     fn fall_back(&self, reason: String) {
-        guard(&self.state).fallback =
-            Some(Fallback { reason, dial_at: Instant::now() + BACKOFF, is_partial: false });
+        let (mut state, now) = (guard(&self.state), Instant::now());
+        let since = state.fallback.as_ref().map_or(now, |fallback| fallback.since);
+        let dial_at = now + (now - since).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        state.fallback = Some(Fallback { reason, since, dial_at, is_partial: false });
     }
 }
 
@@ -99,7 +106,7 @@ pub(super) async fn take(shared: &Arc<Shared>, connection: &Arc<Connection>) -> 
         match &mut state.fallback {
             Some(fallback) if Instant::now() < fallback.dial_at => return None,
             Some(fallback) => {
-                fallback.dial_at = Instant::now() + BACKOFF;
+                fallback.dial_at = Instant::now() + MAX_BACKOFF;
                 false
             }
             None => true,

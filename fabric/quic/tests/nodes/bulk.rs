@@ -61,6 +61,22 @@ async fn a_peer_that_refuses_tcp_or_is_silent_there_replies_over_quic() {
 }
 
 #[tokio::test]
+async fn a_peer_that_opens_its_tcp_port_late_is_dialed_again_soon() {
+    let (a, mut b) = pair(&Ca::new(), config());
+    assert_echo(&a, &b, 1).await;
+    b.serve_tcp().await;
+    // The limit counts attempts and not time, so a loaded machine cannot exceed it.
+    for _ in 0..200 {
+        assert_echo(&a, &b, 1).await;
+        if a.count("bulk_over_tcp") > 0 {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    panic!("replies still use QUIC: {:?}", a.endpoint.tcp_fallbacks());
+}
+
+#[tokio::test]
 async fn a_port_that_is_taken_is_reported() {
     let mut b = Ca::new().node(2);
     let _other = TcpListener::bind(b.address()).await.unwrap();
