@@ -33,7 +33,7 @@ impl Mirror {
         self.records.get(key)
     }
 
-    /// Takes a record from the directory with the id `directory`, unless the mirror has a later one. Returns whether it changed.
+    /// Takes a record from the directory with the tag `directory`, unless the mirror has a later one. Returns whether it changed.
     pub fn merge(&mut self, record: &Record, directory: u64) -> bool {
         match self.get(&record.key) {
             Some(own) if own == record || is_later(own, record, directory) => return false,

@@ -30,6 +30,13 @@ fn has_pinned(nodes: &Nodes, names: &[&str]) -> bool {
     pinned.filter_map(|file| file["name"].as_str()).eq(names.iter().copied())
 }
 
+/// Stops node 0, and replaces its directory by the file `old.backup`.
+fn restore_old_backup(nodes: &mut Nodes) {
+    nodes.stop(0);
+    let restore = format!("'{}' directory restore old.backup --config 0.toml", crate::support::SMARTSWITCH);
+    nodes.shell.run(&format!("rm -r data-0/directory && {restore}"));
+}
+
 #[test]
 fn long_a_returning_node_purges_and_pins_what_it_has_missed() {
     let origin = origin();
@@ -79,11 +86,30 @@ fn long_an_old_backup_does_not_undo_a_purge() {
     nodes.shell.run(&nodes.command(0, "directory backup old.backup"));
     nodes.stop(1);
     nodes.shell.assert_fails(&nodes.command(0, "forget web/leaked"), CATCHES_UP);
-    nodes.stop(0);
-    let binary = crate::support::SMARTSWITCH;
-    nodes
-        .shell
-        .run(&format!("rm -r data-0/directory && '{binary}' directory restore old.backup --config 0.toml"));
+    restore_old_backup(&mut nodes);
     (0..2).for_each(|node| nodes.resume(node));
+    wait("the replay", || has_pinned(&nodes, &["kept"]).then_some(()));
+}
+
+#[test]
+fn long_a_returning_node_does_not_undo_a_purge_that_followed_a_restore() {
+    let origin = origin();
+    let mut nodes = Nodes::start(&origin.section("web", ""));
+    ["web/kept", "web/leaked"].iter().for_each(|path| pin(&nodes, path));
+    nodes.shell.run(&nodes.command(0, "directory backup old.backup"));
+    // Node 1 gets a higher version of the record than the restored directory will have.
+    for name in ["first", "second", "third"] {
+        nodes.shell.run(&nodes.command(0, &format!("forget web/{name}")));
+    }
+    wait("the mirror", || {
+        nodes.shell.run("grep -c third data-1/records || true").starts_with('1').then_some(())
+    });
+    nodes.stop(1);
+    restore_old_backup(&mut nodes);
+    nodes.shell.run("rm data-0/records");
+    nodes.resume(0);
+    let forget = nodes.command(0, "forget web/leaked 2>&1 || true");
+    wait("the purge", || nodes.shell.run(&forget).contains(CATCHES_UP).then_some(()));
+    nodes.resume(1);
     wait("the replay", || has_pinned(&nodes, &["kept"]).then_some(()));
 }

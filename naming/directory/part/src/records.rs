@@ -113,7 +113,7 @@ impl Records {
         // A restored directory must not compare the version with an outdated record.
         self.seed(Some(key)).await?;
         let version = expected_version.saturating_add(1);
-        let record = proto::Record { key: key.to_owned(), version, value, directory: self.directory_id() };
+        let record = proto::Record { key: key.to_owned(), version, value, directory: self.directory_tag() };
         self.client.put_record(proto::PutRecord { expected_version, record: Some(record.clone()) }).await?;
         self.merge(&[record]);
         let mut saved = self.watch();
@@ -139,18 +139,19 @@ impl Records {
     }
 
     fn missing_from(&self, listed: &[proto::Record]) -> Vec<proto::PutRecord> {
-        self.known.borrow().mirror.missing_from(listed, self.directory_id())
+        self.known.borrow().mirror.missing_from(listed, self.directory_tag())
     }
 
     fn merge(&self, records: &[proto::Record]) {
-        let directory = self.directory_id();
+        let directory = self.directory_tag();
         self.known.send_if_modified(|known| {
             records.iter().fold(false, |changed, record| known.mirror.merge(record, directory) | changed)
         });
     }
 
-    fn directory_id(&self) -> u64 {
-        self.client.identity().borrow().map_or(0, |identity| identity.id)
+    /// Returns a number that differs for each directory, and for each restore of it.
+    fn directory_tag(&self) -> u64 {
+        self.client.identity().borrow().map_or(0, |identity| identity.id ^ identity.generation)
     }
 }
 
