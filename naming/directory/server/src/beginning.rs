@@ -42,7 +42,7 @@
 //! - it accepts messages only from nodes that answered and do not have it as a voter;
 //! - it never votes: a node that asks for its vote has it as a voter.
 //!
-//! A founder that finds a directory of other founders waits to be added to it.
+//! A founder that finds a directory of other founders, or a restored one, waits to be added to it.
 //!
 //! The rules cannot find out whether a silent or outdated member has the node as a voter. Once a leader has
 //! filled such a node, it has everything that was acknowledged, but its votes in the leader's term and later
@@ -168,6 +168,11 @@ impl Beginning {
             }
         }
         self.step()
+    }
+
+    /// Makes the node wait to be added, even if it is configured as a founder.
+    pub(crate) fn give_up_founding(&mut self) {
+        self.founders.clear();
     }
 
     /// Notes that these founders are recorded on the disk.

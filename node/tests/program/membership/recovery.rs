@@ -104,3 +104,21 @@ fn long_an_empty_directory_learns_the_disks_and_so_does_one_that_has_removed_the
     let _cache = site.start_cache();
     wait_for_copy(&first);
 }
+
+#[test]
+fn emptied_founders_join_a_directory_that_another_node_has_restored() {
+    let site = Site::new();
+    let mut first = site.start(1);
+    wait_for_text(&first, "directory ls /origin", "folder-1");
+    let backup = site.home.join("backup");
+    first.run(&format!("directory backup {}", backup.display()), 0);
+    first.stop(Signal::SIGTERM);
+    site.delete_directory(1);
+    site.offline(1, &["restore", backup.to_str().unwrap()], 0);
+    let first = site.start(1);
+    let _founders = [(2, 3), (3, 2)].map(|(id, other)| {
+        let peer = format!("[[fabric.peer]]\nid = '{other}'\naddress = '{}'", site.addresses[other - 1]);
+        site.start_with(id, &format!("founders = ['2', '3']\n{peer}"))
+    });
+    [2, 3].into_iter().for_each(|id| wait_for_origin(&first, id, true));
+}

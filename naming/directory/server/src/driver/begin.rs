@@ -70,6 +70,10 @@ impl Driver {
         answers: Vec<(NodeId, wire::Description)>,
     ) -> Result<Option<Waiting>, End> {
         let Some(beginning) = &mut self.beginning else { return Ok(None) };
+        // A restore replaces the founders' directory, also if it ran on a node that is not a founder.
+        if self.shared.fence.followed().is_some_and(DirectoryId::is_restored) {
+            beginning.give_up_founding();
+        }
         let mut step = beginning.round(&answers);
         if let Step::Record(founders) = step {
             self.store.record_founders(&founders).map_err(End::Failed)?;
