@@ -120,6 +120,19 @@ def lose_all_voters(hosts: list[Host]) -> None:
         return_old_voter(host)
 
 
+def lose_all_voters_without_backup(hosts: list[Host]) -> None:
+    (found,) = GUIDE["Start an empty directory"]
+    (rejoin,) = GUIDE["Old voters return"]
+    lost = voters(hosts)
+    (survivor,) = set(hosts) - set(lost)
+    for host in lost:
+        host.crash()
+    survivor.follow(found, OWN_ID=survivor.id)
+    wait("the empty directory", lambda: voters([survivor]))
+    for host in lost:
+        host.follow(rejoin)
+
+
 def lose_the_quorum(hosts: list[Host]) -> None:
     """One of the two lost voters returns, and the other is removed."""
     recover, remove = GUIDE["The quorum is lost, and a voter survives"]
@@ -140,7 +153,7 @@ def main(binary: str) -> None:
     subprocess.run(["env", "COMPRESSION=none", ROOT / "ops/package/build", binary, LAB / "smartswitch.deb"], check=True)
     hosts = [Host(number) for number in range(1, 5)]
     try:
-        for step in (found_fleet, lose_a_disk, lose_all_voters, lose_the_quorum):
+        for step in (found_fleet, lose_a_disk, lose_all_voters, lose_all_voters_without_backup, lose_the_quorum):
             step(hosts)
             wait_whole(hosts)
             hosts[0].run("test -s /var/lib/smartswitch/pki/ca.key; smartswitch token create")
