@@ -29,6 +29,10 @@ class WrongAnswer(Exception):
     """An answer that no fault excuses. Other exceptions are failed requests, which a fault may cause."""
 
 
+class Cut(ConnectionError):
+    """A response that ended before its Content-Length."""
+
+
 class Client:
     pause_s = 0.5
 
@@ -99,7 +103,7 @@ class Client:
                 body = b"".join(pieces)
                 check(start, body, response)
             if response.length:
-                raise ConnectionError(f"{path}: cut after {len(body)} bytes")
+                raise Cut(f"{path}: cut after {len(body)} bytes")
             if len(body) != end - start:
                 raise WrongAnswer(f"{path} {headers}: complete with {len(body)} bytes")
             return len(body)
@@ -128,7 +132,13 @@ class Client:
                 is_excused = origin == "folder" or "stale-if-error" in response.getheader("Cache-Status", "")
                 raise (ConnectionError if is_excused else WrongAnswer)(f"{path}{index}: old version, {response.getheader('Cache-Status')}")
 
-        return self.download(f"{path}{index}", lengths[index], check)
+        try:
+            return self.download(f"{path}{index}", lengths[index], check)
+        except Cut:
+            # If the file was replaced during the download, the origin no longer has the bytes that the node lacks.
+            if versions[-1] < began:
+                raise
+            return self.download_changing(origin, path, lengths, lag_s)
 
 
 class LargeFiles(Client):
