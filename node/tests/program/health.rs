@@ -102,19 +102,23 @@ fn nodes_that_disagree_about_a_pool_or_an_origin_are_named() {
 }
 
 #[test]
-fn long_the_last_of_300_pools_is_compared() {
-    let servers = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [one, other] = servers.each_ref().map(|server| server.local_addr().unwrap());
-    let pool = |number| {
-        format!(
-            "[[pool]]\nname = 'p{number:03}'\nlisten = '127.0.0.1:0'\nserver = [{{ name = '{one}' }}, {{ name = '{other}' }}]\n"
-        )
+fn long_settings_beyond_64_kib_are_compared() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = server.local_addr().unwrap();
+    // A route has a digest for each pool, so a few sections with long names make a large report.
+    let sections = |pool_of_last_route: u32| {
+        String::from_iter((1..=20).map(|number| {
+            let pool = if number == 20 { pool_of_last_route } else { number };
+            format!(
+                "[[pool]]\nname = 'p{number:060}'\nlisten = '127.0.0.1:0'\nserver = [{{ name = '{server}' }}]\n\
+                 [[route]]\nname = 'r{number:060}'\nlisten = '127.0.0.1:0'\npool = 'p{pool:060}'\n"
+            )
+        }))
     };
-    let (site, pools) = (Site::new(), String::from_iter((1..=300).map(pool)));
-    let first = Node::start_file(&site.configure(1, site.founder, &format!("{pools}auto_eject = false")));
-    let _second =
-        Node::start_file(&site.configure(2, free_address().unwrap(), &format!("{pools}auto_eject = true")));
-    wait_for(&first, "status --all", 1, "pool `p300` differs from that of node 1 in: auto_eject");
+    let site = Site::new();
+    let first = Node::start_file(&site.configure(1, site.founder, &sections(19)));
+    let _second = Node::start_file(&site.configure(2, free_address().unwrap(), &sections(20)));
+    wait_for(&first, "status --all", 1, "020` differs from that of node 1");
 }
 
 #[test]
