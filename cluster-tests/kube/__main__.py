@@ -34,11 +34,13 @@ CHECKS: dict[str, Callable[[Release], None]] = {
     "sharing": lifecycle.machines_share_images_and_models,
     "directory": failures.sharing_outlasts_the_directory,
     "restart": failures.sharing_outlasts_a_restart_of_all_pods,
+    "unreachable": failures.a_cache_without_its_registry_stops_no_pull,
     "freeze": failures.a_frozen_cache_stops_no_pull,
     "replace": failures.sharing_outlasts_replaced_machines,
     "upgrade": lifecycle.an_upgrade_fails_no_pull,
     "uninstall": lifecycle.uninstalling_leaves_nothing,
-    # This one is last, because it leaves a machine without `config_path`.
+    # These two are last, because they leave too few machines, and one without `config_path`.
+    "dead-machine": failures.a_dead_machine_blocks_nothing,
     "helm-test": lifecycle.helm_test_names_the_cause,
 }
 

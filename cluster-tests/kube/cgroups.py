@@ -7,6 +7,9 @@ from pathlib import Path
 
 from expectations import Failure, eventually
 
+# The weight of four threads, one for each machine. By default the whole cluster would count as one thread, and starve beside a build.
+CPU_SHARES = 4096
+
 
 def own() -> dict[str, Path]:
     """Returns this process's cgroup in each hierarchy, such as "cpu,cpuacct"."""
@@ -34,6 +37,8 @@ def inside(name: str) -> Iterator[None]:
     try:
         for hierarchy, parent in parents.items():
             (parent / name).mkdir()
+            if "cpu" in hierarchy.split(","):
+                (parent / name / "cpu.shares").write_text(str(CPU_SHARES))
             if hierarchy == "cpuset":
                 for file in "cpuset.cpus", "cpuset.mems":
                     (parent / name / file).write_text((parent / file).read_text())

@@ -18,7 +18,7 @@ from expectations import eventually, expect
 
 CONTROL = "10.88.0.100"
 CONFIG_PATH = "/etc/containerd/certs.d"
-ORIGIN_HOSTS = ["registry.k8s.io", "own.test", "private.test", "hub.test", "data.test"]
+ORIGIN_HOSTS = ["registry.k8s.io", "own.test", "blocked.test", "private.test", "hub.test", "data.test"]
 
 
 class Machine:
@@ -91,10 +91,14 @@ class Cluster:
         self.machines.append(machine)
         return machine
 
-    def destroy(self, machine: Machine) -> None:
-        """Ends a machine without warning, with its disk. Its Node object is then deleted, as a cloud provider does it."""
+    def power_off(self, machine: Machine) -> None:
+        """Ends a machine without warning, with its disk. Its Node object stays."""
         run("ip", "link", "delete", machine.name)
         os.kill(machine.init, signal.SIGKILL)
         machine.process.wait()
         self.machines.remove(machine)
+
+    def destroy(self, machine: Machine) -> None:
+        """Powers a machine off, and deletes its Node object, as a cloud provider does it."""
+        self.power_off(machine)
         run("kubectl", "delete", "node", machine.name)

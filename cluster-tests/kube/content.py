@@ -19,7 +19,8 @@ OCI = "application/vnd.oci.image."
 USER, PASSWORD = "puller", "secret"
 LAYERS = 3
 LAYER_BYTES = 4 << 20
-MODEL_BYTES = 20 << 20
+# One segment of pooled disks. For a longer file they abandon a response, which would outweigh so small a model.
+MODEL_BYTES = 16 << 20
 MAX_COPIES = 1.2
 
 

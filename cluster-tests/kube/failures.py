@@ -31,9 +31,9 @@ def sharing_outlasts_replaced_machines(release: Release) -> None:
 
 
 def published(machine: Machine) -> set[str]:
-    """Returns the names in the directory that mention the machine's cache."""
+    """Returns the HTTP objects that the machine's cache has published, without their versions."""
     node = admin(machine, "/api/status")["directory"]["node"]
-    return {entry["name"] for entry in admin(machine, "/api/directory/ls?prefix=/") if node in str(entry)}
+    return {entry["name"].split("/v=")[0] for entry in admin(machine, "/api/directory/ls?prefix=/web") if entry.get("node") == node}
 
 
 def sharing_outlasts_deleted_pods(release: Release, selector: str) -> None:
@@ -61,6 +61,27 @@ def sharing_outlasts_the_directory(release: Release) -> None:
 
 def sharing_outlasts_a_restart_of_all_pods(release: Release) -> None:
     sharing_outlasts_deleted_pods(release, "app.kubernetes.io/name=smartswitch")
+
+
+def a_dead_machine_blocks_nothing(release: Release) -> None:
+    """The directory's machine dies, and nobody deletes its Node object."""
+    release.ensure({"cleanup": {"timeoutSeconds": 30}})
+    [directory] = pods("directory")
+    [machine] = [machine for machine in release.machines if machine.name == directory["spec"]["nodeName"]]
+    release.cluster.power_off(machine)
+    run("kubectl", "wait", NAMESPACE, "pod", directory["metadata"]["name"], "--for=condition=Ready=false", f"--timeout={TIMEOUT_S}s")
+    release.await_fleet()
+    release.test()
+    release.uninstall()
+    run("kubectl", "delete", "node", machine.name)
+
+
+def a_cache_without_its_registry_stops_no_pull(release: Release) -> None:
+    release.ensure()
+    machine = release.machines[0]
+    workloads.finish(workloads.start(release.origins.sample(), [machine], "blocked.test", hub=""))
+    bypasses = admin(machine, "/api/status")["traffic"]["files"]["bypasses"]
+    expect("unreachable" in bypasses, f"the cache has not tried the registry: {bypasses}")
 
 
 def a_frozen_cache_stops_no_pull(release: Release) -> None:

@@ -8,7 +8,7 @@ from cluster import CONFIG_PATH
 from commands import TIMEOUT_S, get, run
 from content import LAYER_BYTES, LAYERS, MAX_COPIES, PASSWORD, USER
 from expectations import Failure, eventually, expect
-from release import NAMESPACE, OPS, VALUES, Release, admin, pods
+from release import CACHE, NAMESPACE, OPS, VALUES, Release, admin, pods
 
 USERS_HOSTS_FILE = '[host."https://own.test"]\ncapabilities = ["pull", "resolve"]\n'
 
@@ -78,7 +78,7 @@ def an_upgrade_fails_no_pull(release: Release) -> None:
     # Each kubelet has a second pull in its queue, so it is never idle.
     rounds = [pull()]
     with ThreadPoolExecutor() as executor:
-        upgrade = executor.submit(release.ensure, VALUES | {"image": "own.test/smartswitch:2"})
+        upgrade = executor.submit(release.ensure, VALUES | {"image": "own.test/smartswitch:2", "cache": CACHE})
         while not upgrade.done():
             rounds.append(pull())
             workloads.finish(rounds[-2])
@@ -101,7 +101,6 @@ def expect_failed_test(release: Release, text: str) -> None:
 def helm_test_names_the_cause(release: Release) -> None:
     """Also covers `existingSecret`, and a capacity beyond the free space."""
     release.cluster.certificate("own-ca")
-    release.cluster.destroy(release.machines[0])
     machine = release.cluster.add(config_path="")
     machine.await_ready()
     cache = {"nodeSelector": {"kubernetes.io/hostname": machine.name}, "capacity": "100%"}

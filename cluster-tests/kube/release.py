@@ -13,14 +13,17 @@ OPS = Path(__file__).resolve().parents[2] / "ops"
 NAMESPACE = "--namespace=smartswitch"
 TIMEOUT = f"--timeout={TIMEOUT_S}s"
 TAINT = "smartswitch/not-ready:NoSchedule"
+CACHE: dict[str, object] = {"resources": {"limits": {"memory": "256Mi"}}}
 # The values of most checks, beyond the image and the origins' CA.
 VALUES: dict[str, object] = {
     "registries": ["private.test"],
     "origins": {
         "hub": {"url": "https://hub.test/", "kind": "huggingface", "honor_max_age": True},
         "pooled": {"url": "https://data.test/", "pool_disks": "site", "port": 9341},
+        # No proxy listens there, so only containerd can reach this registry.
+        "blocked": {"url": "https://blocked.test/", "kind": "registry", "proxy": "http://127.0.0.1:3128"},
     },
-    "cache": {"resources": {"limits": {"memory": "256Mi"}}},
+    "cache": CACHE | {"maxUnavailable": "100%"},
     "directory": {"forgetAfterSeconds": 60},
     "startupTaint": {"enabled": True},
 }

@@ -1,11 +1,12 @@
 """Users' pods, which pull an image and read a model."""
 
 import json
+from urllib.parse import urlsplit
 
 from cluster import Machine
 from commands import TIMEOUT_S, get, run
 from content import Sample
-from expectations import Failure, eventually, expect
+from expectations import Failure, expect
 
 SERVICE = "http://smartswitch.smartswitch.svc"
 HUB = f"{SERVICE}:9340/hub"
@@ -14,8 +15,9 @@ HUB = f"{SERVICE}:9340/hub"
 def start(sample: Sample, machines: list[Machine], registry: str = "registry.k8s.io", hub: str = HUB, login: str = "") -> list[str]:
     """Creates a pod for each machine, and returns their names. With an empty `hub`, they only pull the image."""
     # The Service refuses connections until kube-proxy has learned that the cache is ready. A download that has begun is not repeated.
-    url = hub + sample.model_path
-    script = f"until nc {url.split('/')[2].replace(':', ' ')} -w 2 </dev/null; do sleep 1; done; wget -qO- {url} | sha256sum | grep {sample.model_sha256}"
+    address = urlsplit(hub)
+    script = f"until nc -w 2 {address.hostname} {address.port} </dev/null; do sleep 1; done; "
+    script += f"wget -qO- {hub}{sample.model_path} | sha256sum | grep {sample.model_sha256}"
     container = {"name": "app", "image": f"{registry}/{sample.name}:1", "command": ["busybox", "sh", "-c", script] if hub else ["true"]}
     spec = {"restartPolicy": "Never", "containers": [container], "imagePullSecrets": [{"name": login}] if login else []}
     pods = [
@@ -38,14 +40,13 @@ def pull_errors(pods: list[str]) -> list[str]:
 
 def finish(pods: list[str]) -> None:
     """Waits until the pods have succeeded, and deletes them. A failed pull counts even if the kubelet's next attempt succeeds."""
-
-    def phases() -> dict[str, str]:
-        return {pod["metadata"]["name"]: pod["status"]["phase"] for pod in get("pods")["items"] if pod["metadata"]["name"] in pods}
-
-    eventually(lambda: expect(set(phases().values()) <= {"Succeeded", "Failed"}, f"some of {pods} have not ended"), TIMEOUT_S)
-    for pod, phase in phases().items():
-        if phase == "Failed":
-            raise Failure(f"{pod} has failed: {run('kubectl', 'logs', pod)}")
+    run(
+        "kubectl", "wait", "pods", *pods, "--for=jsonpath={.status.containerStatuses[0].state.terminated.reason}", f"--timeout={TIMEOUT_S}s"
+    )
+    for pod in get("pods")["items"]:
+        name = pod["metadata"]["name"]
+        if name in pods and pod["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"]:
+            raise Failure(f"{name} has failed: {run('kubectl', 'logs', name)}")
     errors = pull_errors(pods)
     expect(not errors, f"pulls have failed: {errors}")
     run("kubectl", "delete", "pods", "--wait=false", *pods)

@@ -21,6 +21,9 @@ volumeMounts:
 {{- if not $image }}
 {{- $image = empty (include "smartswitch.exemptRegistry" .) | ternary .Values.image "registry.k8s.io/e2e-test-images/busybox:1.36.1-1" }}
 {{- end }}
+{{- /* With a toleration for all taints, the pod could land on a dead machine. */}}
+{{- $tolerations := .Values.directory.tolerations | default list }}
+{{- range .Values.cache.tolerations }}{{ if .key }}{{ $tolerations = append $tolerations . }}{{ end }}{{ end }}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -32,7 +35,9 @@ metadata:
     kubectl.kubernetes.io/default-container: verdict
 spec:
   {{- include "smartswitch.pod" . | nindent 2 }}
-  {{- include "smartswitch.besideCache" . | nindent 2 }}
+  {{- set (pick .Values.cache "nodeSelector" "affinity") "tolerations" $tolerations | toYaml | nindent 2 }}
+  hostNetwork: true
+  automountServiceAccountToken: false
   restartPolicy: Never
   initContainers:
     - name: before
