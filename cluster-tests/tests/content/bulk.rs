@@ -42,7 +42,7 @@ fn chunks_and_bodies_travel_on_a_few_lasting_tcp_connections() {
 }
 
 #[test]
-fn quic_carries_the_bytes_while_tcp_is_blocked() {
+fn long_quic_carries_the_bytes_while_tcp_is_blocked() {
     let site = Site::with("bulk-blocked", &[NEAR, FAR]);
     let _web = site.start_web("");
     let notes = || site.admin(FAR).status().unwrap()["parts"].to_string();

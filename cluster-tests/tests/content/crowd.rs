@@ -73,6 +73,6 @@ fn a_file_from_an_http_origin_enters_each_zone_once() {
 }
 
 #[test]
-fn a_file_from_a_folder_enters_each_zone_once() {
+fn long_a_file_from_a_folder_enters_each_zone_once() {
     enters_each_zone_once(Origin::Folder);
 }

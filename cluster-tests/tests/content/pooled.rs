@@ -40,7 +40,7 @@ fn stored(site: &Site, nodes: &[u64]) -> usize {
 }
 
 #[test]
-fn each_segment_is_stored_once_and_a_lost_owner_costs_its_share() {
+fn long_each_segment_is_stored_once_and_a_lost_owner_costs_its_share() {
     let (mut site, _web) = start("content-pooled");
     let (file, all) = (site.file("a.bin", FILE), 2 * FILE / MIB);
     for node in OWNERS {

@@ -118,7 +118,7 @@ fn clients_get_the_same_bytes_from_the_bridge() {
 }
 
 #[test]
-fn encrypted_transfers_stay_encrypted() {
+fn long_encrypted_transfers_stay_encrypted() {
     let encrypted = [("dfs.encrypt.data.transfer", "true")];
     let aes = [("dfs.encrypt.data.transfer.cipher.suites", "AES/CTR/NoPadding")];
     let mut site = Site::start("hdfs-encrypted", MEMORY, &encrypted);

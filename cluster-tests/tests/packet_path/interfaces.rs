@@ -192,7 +192,7 @@ fn add_refused_link(rack: &Rack) {
 
 /// The driver loses buffers each time that it fails to open a port.
 #[test]
-fn a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on() {
+fn long_a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on() {
     let rack = rack(Driver::AfXdp);
     let (client, server) = (rack.client(0), &rack.server(0).host);
     let is_final = || troubles(&rack).contains("too few packet buffers");

@@ -92,7 +92,7 @@ fn input_firewall(switching: Option<Switching>, verdict: &str) {
 }
 
 #[test]
-fn a_router_passes_a_client_that_its_firewall_rejects() {
+fn long_a_router_passes_a_client_that_its_firewall_rejects() {
     input_firewall(None, "reject with icmp type admin-prohibited");
 }
 
@@ -119,7 +119,7 @@ fn lost_replies(switching: Option<Switching>) {
 }
 
 #[test]
-fn the_packet_path_passes_a_client_whose_replies_do_not_return() {
+fn long_the_packet_path_passes_a_client_whose_replies_do_not_return() {
     lost_replies(Some(DPDK));
 }
 
@@ -178,7 +178,7 @@ fn check_warns_of_a_forward_chain_that_filters() {
 }
 
 #[test]
-fn the_end_of_an_interception_resets_downloads_and_an_orderly_close_does_not() {
+fn long_the_end_of_an_interception_resets_downloads_and_an_orderly_close_does_not() {
     for signal in [Signal::SIGTERM, Signal::SIGKILL, Signal::SIGHUP] {
         let mut site = Site::start(None);
         // Without this, the server's reset might end the connections.

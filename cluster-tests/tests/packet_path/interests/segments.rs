@@ -157,7 +157,7 @@ fn versions_grow_and_a_replaced_one_stays_readable() {
 }
 
 #[test]
-fn a_deleted_file_takes_all_its_versions_with_it() {
+fn long_a_deleted_file_takes_all_its_versions_with_it() {
     let site = Site::start();
     let face = &site.face;
     for (name, len) in [("small", 100), ("large", MIB + 1)] {
