@@ -72,6 +72,8 @@ def a_dead_machine_blocks_nothing(release: Release) -> None:
     run("kubectl", "wait", NAMESPACE, "pod", directory["metadata"]["name"], "--for=condition=Ready=false", f"--timeout={TIMEOUT_S}s")
     release.await_fleet()
     release.test()
+    run("kubectl", "rollout", "restart", "deployment/smartswitch-directory", NAMESPACE)
+    run("kubectl", "rollout", "status", "deployment/smartswitch-directory", NAMESPACE, f"--timeout={TIMEOUT_S}s")
     release.uninstall()
     run("kubectl", "delete", "node", machine.name)
 
@@ -102,9 +104,10 @@ def a_frozen_cache_stops_no_pull(release: Release) -> None:
 
 
 def a_cache_that_cannot_start_stops_no_pull(release: Release) -> None:
-    """The caches crash after their pods have made them containerd's mirror. A new machine loses only the startup taint, by the timeout."""
+    """The caches crash after they have become the mirror, also for their own image. The timeout removes only the startup taint."""
     cache = {"maxUnavailable": "100%", "env": [{"name": "SMARTSWITCH_LOG_FORMAT", "value": "wrong"}]}
-    release.apply(VALUES | {"cache": cache, "startupTaint": {"enabled": True, "timeoutSeconds": 10}})
+    own_image = {"registries": ["own.test"], "imagePullPolicy": "Always"}
+    release.apply(VALUES | own_image | {"cache": cache, "startupTaint": {"enabled": True, "timeoutSeconds": 10}})
     machine = release.cluster.add(f"{TAINT},other:PreferNoSchedule")
     machine.await_ready()
 

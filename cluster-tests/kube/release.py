@@ -48,17 +48,17 @@ class Release:
     def machines(self) -> list[Machine]:
         return self.cluster.machines
 
-    def apply(self, values: dict[str, object]) -> None:
-        """Installs or upgrades the release, without waiting for its pods."""
+    def apply(self, values: dict[str, object], *flags: str) -> None:
+        """Installs or upgrades the release."""
         required = {"image": "own.test/smartswitch:1", "originCAs": (self.cluster.folder / "ca.crt").read_text()}
-        options = [NAMESPACE, "--create-namespace", "--values=-"]
+        options = [NAMESPACE, "--create-namespace", "--values=-", *flags]
         run("helm", "upgrade", "--install", "smartswitch", OPS / "helm", *options, stdin=json.dumps(required | values))
         self.values = values
 
     def ensure(self, values: dict[str, object] = VALUES) -> None:
         """Brings the release to these values, and waits until it works."""
         if values != self.values:
-            self.apply(values)
+            self.apply(values, "--wait", TIMEOUT)
         for workload in "deployment/smartswitch-directory", "daemonset/smartswitch-cache":
             run("kubectl", "rollout", "status", workload, NAMESPACE, TIMEOUT)
         self.await_fleet()

@@ -24,7 +24,9 @@ metadata: {{- include "smartswitch.metadata" $component | nindent 2 }}
 spec:
   # Each pod founds a directory of its own, so there must be only one.
   replicas: 1
-  strategy: {type: Recreate}
+  # Recreate would wait forever for an old pod on a dead machine.
+  strategy:
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   selector:
     matchLabels: {{- include "smartswitch.selector" $component | nindent 6 }}
   template:
