@@ -108,7 +108,7 @@ fn long_a_returning_node_does_not_undo_a_purge_that_followed_a_restore() {
     restore_old_backup(&mut nodes);
     nodes.shell.run("rm data-0/records");
     nodes.resume(0);
-    let forget = nodes.command(0, "forget web/leaked 2>&1 || true");
+    let forget = nodes.command(0, "forget web/leaked") + " 2>&1 || true";
     wait("the purge", || nodes.shell.run(&forget).contains(CATCHES_UP).then_some(()));
     nodes.resume(1);
     wait("the replay", || has_pinned(&nodes, &["kept"]).then_some(()));
