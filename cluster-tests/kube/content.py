@@ -19,8 +19,8 @@ OCI = "application/vnd.oci.image."
 USER, PASSWORD = "puller", "secret"
 LAYERS = 3
 LAYER_BYTES = 4 << 20
-# One segment of pooled disks. For a longer file they abandon a response, which would outweigh so small a model.
-MODEL_BYTES = 16 << 20
+# Three segments of pooled disks.
+MODEL_BYTES = 48 << 20
 MAX_COPIES = 1.2
 
 
