@@ -1,6 +1,6 @@
 //! Passes listeners from one process of a node to the next. Clients that connect in between wait, and are not refused.
 //!
-//! At a restart the listeners come from [systemd](crate::systemd). At an upgrade the old process sends them over a Unix socket: one byte
+//! At a restart the listeners come from [systemd]. At an upgrade the old process sends them over a Unix socket: one byte
 //! with each descriptor, and then a byte without one. The next process finds its listeners among them by their address.
 
 use std::io::{self, IoSlice, IoSliceMut};
