@@ -19,7 +19,7 @@ OCI = "application/vnd.oci.image."
 USER, PASSWORD = "puller", "secret"
 LAYERS = 3
 LAYER_BYTES = 4 << 20
-# Three segments of pooled disks.
+# Pooled disks split a file into segments of 16 MiB, so this model has three.
 MODEL_BYTES = 48 << 20
 MAX_COPIES = 1.2
 

@@ -104,7 +104,7 @@ def a_frozen_cache_stops_no_pull(release: Release) -> None:
 
 
 def a_cache_that_cannot_start_stops_no_pull(release: Release) -> None:
-    """The caches crash after they have become the mirror, also for their own image. The timeout removes only the startup taint."""
+    """Pulls succeed while all caches crash, even pulls of the cache's image. The startup taint times out, and other taints stay."""
     cache = {"maxUnavailable": "100%", "env": [{"name": "SMARTSWITCH_LOG_FORMAT", "value": "wrong"}]}
     own_image = {"registries": ["own.test"], "imagePullPolicy": "Always"}
     release.apply(VALUES | own_image | {"cache": cache, "startupTaint": {"enabled": True, "timeoutSeconds": 10}})

@@ -1,7 +1,8 @@
 //! Partial partitions: each node reaches only some members, and must keep its registration.
 //!
-//! The nodes run the real [`Client`] on a paused clock. Three of them also have a real `Replica`, and route requests as
-//! the product does. In each period, one follower loses its link to the leader. Every node without a replica keeps its link
+//! Each simulated node runs the production directory [`Client`] in simulated time.
+//! Three nodes also run a Raft replica, and route requests like a directory server.
+//! In each period, one follower loses its link to the leader. Every node without a replica keeps its link
 //! to only one of the two other members. Links break in one or both directions, and messages get lost, repeated and delayed.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,8 @@
 //! Passes listeners from one process of a node to the next. Clients that connect in between wait, and are not refused.
 //!
-//! At a restart the listeners come from [systemd]. At an upgrade the old process sends them over a Unix socket: one byte
-//! with each descriptor, and then a byte without one. The next process finds its listeners among them by their address.
+//! During a restart, [systemd] keeps the listening sockets open. During an upgrade, the old process sends them over a Unix socket.
+//! Each message has one byte and one file descriptor. A message without a descriptor ends the list.
+//! The new process matches the sockets to its configuration by their addresses.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
