@@ -90,7 +90,8 @@ impl ShardMap {
 
     /// All nodes that may know the shards.
     pub(crate) fn contacts(&self) -> BTreeSet<NodeId> {
-        let members = self.shards.values().flat_map(|shard| shard.members.iter().copied());
+        let members =
+            self.shards.values().flat_map(|shard| shard.members.iter().copied().chain(shard.leader));
         self.seeds.iter().copied().chain(self.introducer).chain(members).collect()
     }
 

@@ -138,7 +138,7 @@ impl Client {
             }
             // The shard was split. The caller must divide the request.
             FailureKind::WrongShard => {
-                self.shards().forget(shard);
+                self.refresh_in_background();
                 Attempt::Answered(body)
             }
             FailureKind::Busy => later(false),

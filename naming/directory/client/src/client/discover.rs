@@ -65,7 +65,10 @@ impl Client {
         .cloned()
     }
 
-    /// Asks all known nodes for their shards, in the background. Helps when the known members are outdated.
+    /// Asks all known nodes for their shards, in the background. Helps when the known members or names of a shard are outdated.
+    ///
+    /// The newest answer wins. If the client forgot the shard instead, it would take the first answer, and a near node with an outdated
+    /// description would mislead it each time.
     pub(crate) fn refresh_in_background(&self) {
         if self.0.refreshing.swap(true, Ordering::Relaxed) {
             return;

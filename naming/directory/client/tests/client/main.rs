@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
+mod outdated_maps;
 mod scripted;
 mod splits;
 mod strange_servers;

@@ -21,6 +21,7 @@ const LATENCY: Duration = Duration::from_millis(20);
 #[derive(Default)]
 struct Server {
     client: OnceLock<Client>,
+    refusal: FailureKind,
     /// The shards that have retired a holder.
     retired: Mutex<Vec<u64>>,
 }
@@ -45,7 +46,7 @@ impl Transport for Server {
                 Some(response::Body::Description(wire::Description { shards, ..Default::default() }))
             }
             Some(request::Body::Resolve(_)) => {
-                let kind = FailureKind::WrongShard.into();
+                let kind = self.refusal.into();
                 Some(response::Body::Failure(wire::Failure { kind, ..Default::default() }))
             }
             Some(request::Body::Command(proto::Command {
@@ -66,8 +67,8 @@ impl Transport for Server {
     }
 }
 
-fn start() -> (Arc<Server>, Client) {
-    let server = Arc::<Server>::default();
+fn start(refusal: FailureKind) -> (Arc<Server>, Client) {
+    let server = Arc::new(Server { refusal, ..Server::default() });
     let client = Client::new(NodeId::new(9).unwrap(), server.clone(), Settings::new(NodeId::new(1)));
     server.client.get_or_init(|| client.clone());
     (server, client)
@@ -79,7 +80,7 @@ async fn resolve(client: &Client) -> Error {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_is_retired_in_all_shards_while_another_request_is_refused() {
-    let (server, client) = start();
+    let (server, client) = start(FailureKind::NoReplica);
     // The refusal arrives while the first shard retires the holder, and makes the client forget that shard.
     let refused = async {
         sleep(LATENCY * 5 / 2).await;
@@ -92,6 +93,6 @@ async fn a_holder_is_retired_in_all_shards_while_another_request_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lasting_refusal_is_not_reported_as_a_silent_server() {
-    let error = resolve(&start().1).await;
+    let error = resolve(&start(FailureKind::WrongShard).1).await;
     assert!(!matches!(error, Error::NoServer { .. }), "{error}");
 }
