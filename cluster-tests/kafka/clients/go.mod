@@ -1,11 +1,12 @@
 module smartswitch/kafka
 
-go 1.26.0
+// The Go of Debian 12 builds this client. Later releases of franz-go need a newer one.
+go 1.19
 
-require github.com/twmb/franz-go v1.22.0
+require github.com/twmb/franz-go v1.15.3
 
 require (
-	github.com/klauspost/compress v1.20.0 // indirect
-	github.com/pierrec/lz4/v4 v4.1.30 // indirect
-	github.com/twmb/franz-go/pkg/kmsg v1.14.0 // indirect
+	github.com/klauspost/compress v1.16.7 // indirect
+	github.com/pierrec/lz4/v4 v4.1.18 // indirect
+	github.com/twmb/franz-go/pkg/kmsg v1.7.0 // indirect
 )
