@@ -2,28 +2,50 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Returns an address of the loopback interface with a port that is free over TCP and UDP. No other call in this process returns it.
-///
-/// The port is below those that the kernel gives to outgoing connections, because one of those could be taken again before the program
-/// binds it.
+/// These are below the ports that the kernel gives to outgoing connections, one of which could take a port before the program binds it.
+const PORTS: Range<u16> = 20_000..32_768;
+
+/// Returns an address of the loopback interface with a port that is free over TCP and UDP. Until this process ends, no other call
+/// returns it, in this process or in another. So a test may bind it late, or stop and start a server on it.
 ///
 /// # Errors
 /// If there is none.
 pub fn free_address() -> io::Result<SocketAddrV4> {
-    const PORTS: std::ops::Range<u32> = 20_000..32_768;
-    static CALLS: AtomicU32 = AtomicU32::new(0);
-    // Each process begins somewhere else.
-    let start = std::process::id().wrapping_mul(61);
-    let mut outcome = Err(io::ErrorKind::AddrInUse.into());
-    for _ in PORTS {
-        let offset = start.wrapping_add(CALLS.fetch_add(1, Ordering::Relaxed)) % PORTS.len() as u32;
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, (PORTS.start + offset) as u16);
-        outcome = TcpListener::bind(address).and_then(|_tcp| UdpSocket::bind(address)).map(|_udp| address);
-        if outcome.is_ok() {
-            break;
+    // Each process begins somewhere else, so that it does not meet the clients of a test that has just ended.
+    let start = std::process::id() as usize * 61 % PORTS.len();
+    for port in PORTS.cycle().skip(start).take(PORTS.len()) {
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        match reserve(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            outcome => return outcome.map(|()| address),
         }
     }
-    outcome
+    Err(io::ErrorKind::AddrInUse.into())
+}
+
+/// The reservation is an abstract Unix socket. Like a port, it belongs to a network namespace, and the kernel frees it with its process.
+fn reserve(address: SocketAddrV4) -> io::Result<()> {
+    let name = SocketAddr::from_abstract_name(format!("smartswitch-test-port-{}", address.port()))?;
+    let reservation = UnixDatagram::bind_addr(&name)?;
+    TcpListener::bind(address)?;
+    UdpSocket::bind(address)?;
+    std::mem::forget(reservation);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_stays_reserved_while_nobody_listens_on_it() {
+        let address = free_address().unwrap();
+        assert_eq!(reserve(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_ne!(free_address().unwrap(), address);
+        TcpListener::bind(address).unwrap();
+    }
 }
