@@ -30,7 +30,10 @@ pub(super) struct Layout {
 
 impl Layout {
     pub(super) fn of(order: &Order) -> Self {
-        let keys = order.keys();
+        Self::new(order.keys(), order.keys_per_get())
+    }
+
+    fn new(keys: Keys, items: usize) -> Self {
         let start = "VALUE ".len();
         Self {
             line: format!("VALUE {} 0 {}\r\n", keys.key(0), keys.value_bytes).into_bytes(),
@@ -38,7 +41,7 @@ impl Layout {
             digits: start + "v00000-".len()..start + Keys::KEY_BYTES,
             value: [&keys.value(0)[..], b"\r\n"].concat(),
             value_bytes: keys.value_bytes,
-            items: order.keys_per_get(),
+            items,
         }
     }
 
@@ -195,12 +198,19 @@ mod tests {
     use crate::load::testing::reply;
     use proptest::prelude::*;
 
-    fn order(items: usize, value_bytes: usize) -> Order {
-        Order::zipf_of_several(Keys { count: 50, value_bytes }, items, 0.99, 3)
+    /// What the reader knows of an order. A whole order takes long to draw.
+    struct Shape {
+        keys: Keys,
+        items: usize,
     }
 
-    fn read(order: &Order, pieces: &[&[u8]]) -> Result<Vec<u64>, Unexpected> {
-        let (layout, mut reader, mut ended) = (Layout::of(order), ReplyReader::default(), Vec::new());
+    fn order(items: usize, value_bytes: usize) -> Shape {
+        Shape { keys: Keys { count: 50, value_bytes }, items }
+    }
+
+    fn read(order: &Shape, pieces: &[&[u8]]) -> Result<Vec<u64>, Unexpected> {
+        let layout = Layout::new(order.keys, order.items);
+        let (mut reader, mut ended) = (ReplyReader::default(), Vec::new());
         for piece in pieces {
             reader.read(&layout, piece, |fingerprint| ended.push(fingerprint))?;
         }
@@ -213,8 +223,8 @@ mod tests {
         for wrong in [&b"SERVER_ERROR Host is down\r\n"[..], b"END\r\n", b"E", b"VALUE v00008-00000000x"] {
             assert!(read(&one, &[wrong]).is_err(), "{}", String::from_utf8_lossy(wrong));
         }
-        assert!(read(&two, &[&reply(two.keys(), &[7])]).is_err(), "one key of two");
-        assert!(read(&one, &[&reply(one.keys(), &[7, 8])]).is_err(), "two keys for one");
+        assert!(read(&two, &[&reply(two.keys, &[7])]).is_err(), "one key of two");
+        assert!(read(&one, &[&reply(one.keys, &[7, 8])]).is_err(), "two keys for one");
         assert!(
             read(&one, &[b"VALUE v00008-000000007 0 8\r\nv00008-1\r\nEND\r\n"]).is_err(),
             "another's value"
@@ -224,7 +234,7 @@ mod tests {
     #[test]
     fn a_large_value_is_compared_as_a_whole_now_and_then() {
         let order = order(1, 4096);
-        let mut wrong = reply(order.keys(), &[7]);
+        let mut wrong = reply(order.keys, &[7]);
         wrong[2000] ^= 1;
         let replies = wrong.repeat(THOROUGH_ONE_IN as usize);
         assert!(read(&order, &[&replies[..wrong.len()]]).is_ok());
@@ -239,7 +249,7 @@ mod tests {
             cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
         ) {
             let order = order(3, value_bytes);
-            let bytes: Vec<u8> = gets.iter().flat_map(|indices| reply(order.keys(), indices)).collect();
+            let bytes: Vec<u8> = gets.iter().flat_map(|indices| reply(order.keys, indices)).collect();
             let mut ends: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len())).collect();
             ends.push(bytes.len());
             ends.sort_unstable();
@@ -255,7 +265,7 @@ mod tests {
         #[test]
         fn no_byte_can_be_wrong(at in any::<prop::sample::Index>(), flip in 1_u8.., value_bytes in 1_usize..80) {
             let order = order(2, value_bytes);
-            let right = reply(order.keys(), &[7, 31]);
+            let right = reply(order.keys, &[7, 31]);
             let mut wrong = right.clone();
             wrong[at.index(right.len())] ^= flip;
             let right = read(&order, &[&right]);

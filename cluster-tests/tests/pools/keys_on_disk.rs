@@ -112,13 +112,14 @@ impl Node {
 
 #[test]
 fn items_outlive_a_restart_and_no_old_one_comes_back_after_a_kill() {
-    for seed in seeds(3) {
+    for seed in seeds(test_kit::size::sized(1, 3)) {
         let (mut node, mut random) = (Node::start(&format!("keys-{seed}"), None), Random::new(seed));
         (0..KEYS).for_each(|key| node.set(key));
         assert_eq!(node.read_all(), Found { hits: KEYS, misses: 0 }, "seed {seed}");
         for round in 0..4 {
             node.work(&mut random, 3000);
-            if random.one_in(2) {
+            // The first two rounds have one restart of each kind.
+            if round == 0 || round > 1 && random.one_in(2) {
                 node.service.stop(Duration::from_secs(60)).unwrap();
                 node.restart();
                 let found = node.read_all();

@@ -42,20 +42,20 @@ HF_TOKEN = {"HF_TOKEN": TOKEN}
 AWS_KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": "made-up", "AWS_REGION": "eu-west-1"}
 
 ROWS = [
-    *(Row(f"skopeo-{mirror.name}", mirror, images.skopeo, IMAGE) for mirror in PUBLIC_REGISTRIES),
-    *(Row(f"containerd-{mirror.name}", mirror, images.containerd, IMAGE) for mirror in PUBLIC_REGISTRIES),
-    Row("containerd-baggage", DOCKER_HUB, images.containerd_with_baggage, IMAGE),
+    *(Row(f"skopeo-{mirror.name}", mirror, images.skopeo, IMAGE, is_long=mirror != DOCKER_HUB) for mirror in PUBLIC_REGISTRIES),
+    *(Row(f"containerd-{mirror.name}", mirror, images.containerd, IMAGE, is_long=mirror != DOCKER_HUB) for mirror in PUBLIC_REGISTRIES),
+    Row("containerd-baggage", DOCKER_HUB, images.containerd_with_baggage, IMAGE, is_long=True),
     Row("like-docker-baggage", DOCKER_HUB, images.like_docker, IMAGE),
     # The node has the password. Its clients have none, and the firewall keeps them from the token server.
     *(Row(f"skopeo-{mirror.name}", mirror, images.skopeo, IMAGE, stranger=images.gets_no_operator_token) for mirror in PRIVATE_REGISTRIES),
-    *(Row(f"containerd-{mirror.name}", mirror, images.containerd, IMAGE) for mirror in PRIVATE_REGISTRIES),
+    *(Row(f"containerd-{mirror.name}", mirror, images.containerd, IMAGE, is_long=True) for mirror in PRIVATE_REGISTRIES),
     Row("hub-snapshot", HUB, HuggingfaceHub(), "team/{}"),
     Row("hub-main", HUB, HuggingfaceHub(by_file=True), "team/{}", is_long=True),
-    Row("hub-second-start", HUB, HuggingfaceHub(by_file=True, starts=2), "team/{}"),
+    Row("hub-second-start", HUB, HuggingfaceHub(by_file=True, starts=2), "team/{}", is_long=True),
     # The hub tells all users to send a token (hub-docs, rate-limits.md).
-    Row("hub-token", HUB, HuggingfaceHub(), "team/{}", HF_TOKEN),
-    Row("hub-empty-file", HUB, HuggingfaceHub("empty"), "empty/{}"),
-    Row("hub-tree-folder", HUB, HuggingfaceHub("plants"), "plants/{}"),
+    Row("hub-token", HUB, HuggingfaceHub(), "team/{}", HF_TOKEN, is_long=True),
+    Row("hub-empty-file", HUB, HuggingfaceHub("empty"), "empty/{}", is_long=True),
+    Row("hub-tree-folder", HUB, HuggingfaceHub("plants"), "plants/{}", is_long=True),
     # Only the hub can tell who may read a gated file.
     Row("hub-gated", HUB, HuggingfaceHub("gated"), "gated/{}", HF_TOKEN, "Server error '(503|522)", models.gets_no_gated_file),
     Row("hub-javascript", HUB, models.javascript, "team/{}"),
@@ -63,7 +63,7 @@ ROWS = [
     Row("pip-own-index", Mirror("pypi=https://python.corp.example/simple/", PACKAGES), packages.pip, is_long=True),
     Row("uv", PYPI, packages.uv),
     Row("npm", Mirror("registry.npmjs.org", "kind = 'npm'"), packages.npm),
-    Row("npm-own-registry", Mirror("npm=npm.corp.example", "kind = 'npm'"), packages.npm),
+    Row("npm-own-registry", Mirror("npm=npm.corp.example", "kind = 'npm'"), packages.npm, is_long=True),
     Row("cargo", Mirror("index.crates.io", f"{PACKAGES}\nlinks = ['https://static.crates.io']"), packages.cargo),
     Row("go", Mirror("proxy.golang.org", f"{PACKAGES}\nfollow = ['storage.googleapis.com']"), packages.go),
     Row("maven", Mirror("repo.maven.apache.org/maven2", PACKAGES), packages.maven),

@@ -7,20 +7,22 @@
 mod history;
 mod world;
 
+use test_kit::size::sized;
+
 use crate::route::{Reads, Rule};
 use history::History;
 use world::{Faults, Shape, World};
 
 /// Things that happen before everything is mended.
 const EVENTS: usize = 6000;
-/// Seeds of every day.
+/// The number of seeds at full size.
 const SEEDS: u64 = 150;
 
 fn seeds() -> Vec<u64> {
     let given = |name: &str| std::env::var(name).ok().map(|seed| seed.parse::<u64>().unwrap());
     match given("PROXY_SEED") {
         Some(seed) => vec![seed],
-        None => (1..=given("PROXY_SEEDS").unwrap_or(SEEDS)).collect(),
+        None => (1..=given("PROXY_SEEDS").unwrap_or(sized(30, SEEDS))).collect(),
     }
 }
 
@@ -116,8 +118,12 @@ fn without_doubts_a_refill_brings_old_values_back() {
         world.heal();
         world.history.check().is_err()
     };
-    // Few seeds have the order of events that the rule is for. The search ends at the first.
-    let seed = (1..=10 * SEEDS).find(|seed| is_wrong(*seed)).expect("a seed that needs the rule");
+    // Few seeds have the order of events that the rule is for. The search begins with one that is known, and ends at the first.
+    let seed = [582]
+        .into_iter()
+        .chain(1..=10 * SEEDS)
+        .find(|seed| is_wrong(*seed))
+        .expect("a seed that needs the rule");
     println!("seed {seed}");
 }
 

@@ -191,7 +191,6 @@ mod tests {
     fn a_module_that_fails_says_why() {
         let error = |select: &str| run(select, &["a"]).unwrap_err().to_string();
         assert!(error("(unreachable)").contains("unreachable"));
-        assert!(error("(loop $on (br $on)) (i64.const 0)").contains("fuel"));
         assert!(error("(drop (memory.grow (i32.const 2000))) (i64.const 0)").contains("grow"));
         assert!(error("(i64.const -1)").contains("no answer"));
         let load = |text: &str| Operator::load(&wat::parse_str(text).unwrap()).err().unwrap().to_string();
@@ -199,6 +198,17 @@ mod tests {
         let import = load("(module (import \"wasi\" \"open\" (func)))");
         assert_eq!(import, "it imports `wasi.open`; a module gets nothing but records");
         assert!(Operator::load(b"text").is_err());
+    }
+
+    #[test]
+    fn an_endless_loop_runs_out_of_fuel() {
+        // The trial run of `load` has no records.
+        let select = "(loop $on (br_if $on (local.get $length))) (i64.const 0)";
+        let operator = Operator::load(&module(select)).unwrap();
+        let mut run = operator.start();
+        run.fuel /= test_kit::size::sized(1000, 1);
+        let error = run.select(&[Record::default()]).unwrap_err();
+        assert!(error.to_string().contains("fuel"), "{error}");
     }
 
     proptest! {

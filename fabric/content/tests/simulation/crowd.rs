@@ -10,6 +10,7 @@ use fabric_content::read::Intent;
 use fabric_content::{Content, OriginError};
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
+use test_kit::size::sized;
 use tokio::time::{Instant, sleep};
 
 use crate::world::{CHUNK_TIME, Faults, MAX_CHUNKS, Node, World, id, is_content_of};
@@ -213,8 +214,8 @@ fn check(racks: usize, seeds: u64) -> (u64, u64) {
 
 #[test]
 fn a_crowd_needs_little_more_than_one_transfer() {
-    check(10, 10);
-    check(100, 2);
+    check(10, sized(3, 10));
+    check(100, sized(1, 2));
 }
 
 #[test]

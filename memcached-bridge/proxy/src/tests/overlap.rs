@@ -138,7 +138,7 @@ fn requests(random: &mut Random, key: &str, may_be_large: bool) -> String {
 /// A client cannot tell the route from one server, and each server that has a key has what the client wrote: it got each write once.
 #[test]
 fn a_route_over_shared_servers_is_like_one_server() {
-    for seed in 1..=400 {
+    for seed in 1..=test_kit::size::sized(100, 400) {
         let random = &mut Random(seed);
         let to = destination(random);
         let pools: Vec<Vec<usize>> = (0..4).map(|_| some(random)).collect();

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
 use directory_simulation::overload::{Recovery, Scenario, run};
+use test_kit::size::sized;
 
 fn recovery(seed: u64, nodes: u64, drops_expired: bool) -> Recovery {
     let recovery = run(Scenario { seed, nodes, drops_expired }).unwrap();
@@ -12,7 +13,7 @@ fn recovery(seed: u64, nodes: u64, drops_expired: bool) -> Recovery {
 
 #[test]
 fn a_thousand_nodes_join_and_recover_from_a_starved_member() {
-    for seed in 0..3 {
+    for seed in 0..sized(1, 3) {
         let Recovery {
             joined_s, request_rates: [before, during, after], survivors, recovered_s, live, ..
         } = recovery(seed, 1000, true);

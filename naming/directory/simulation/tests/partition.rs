@@ -2,10 +2,11 @@
 
 use directory_simulation::partition::run;
 use directory_simulation::restore;
+use test_kit::size::sized;
 
 #[test]
 fn a_node_that_reaches_one_follower_keeps_its_lease() {
-    for seed in 0..50 {
+    for seed in 0..sized(10, 50) {
         let lapsed = run(seed, true);
         assert!(lapsed.as_ref().is_ok_and(|lapsed| lapsed.is_empty()), "seed {seed}: {lapsed:?}");
     }
@@ -18,7 +19,7 @@ fn leases_lapse_if_followers_only_redirect() {
 
 #[test]
 fn all_nodes_follow_a_restored_directory_and_then_an_empty_one() {
-    for seed in 0..50 {
+    for seed in 0..sized(10, 50) {
         restore::run(seed, true).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }

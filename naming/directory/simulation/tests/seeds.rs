@@ -1,12 +1,12 @@
-//! Some hundreds of runs; `simulate-directory` does thousands.
+//! Up to some hundreds of runs; `simulate-directory` does thousands.
 
 use directory_simulation::{Broken, many, run};
-
-const SEEDS: u64 = 300;
+use test_kit::size::sized;
 
 #[test]
 fn everything_holds() {
-    let report = many(0..SEEDS, Broken::Nothing).unwrap_or_else(|failure| {
+    let seeds = sized(60, 300);
+    let report = many(0..seeds, Broken::Nothing).unwrap_or_else(|failure| {
         panic!("{failure}\nagain: SEED={} cargo run -p directory-simulation", failure.seed)
     });
     println!("{report:#?}");
@@ -18,7 +18,7 @@ fn everything_holds() {
         ("installed snapshots", report.snapshots_installed, 1),
         ("steps of the balancer", report.balanced, 3),
     ] {
-        assert!(count >= least * SEEDS, "{what}: {count} in {SEEDS} runs");
+        assert!(count >= least * seeds, "{what}: {count} in {seeds} runs");
     }
     for (what, count) in [
         ("crashes that lost records", report.lost_records),
@@ -30,7 +30,7 @@ fn everything_holds() {
         ("splits", report.splits),
         ("replicas given up", report.retired),
     ] {
-        assert!(count >= SEEDS / 10, "{what}: {count} in {SEEDS} runs");
+        assert!(count >= seeds / 10, "{what}: {count} in {seeds} runs");
     }
 }
 

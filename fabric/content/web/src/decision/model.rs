@@ -396,8 +396,9 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
 #[test]
 fn nobody_gets_bytes_that_the_origin_would_not_have_given() {
     let mut outcomes = BTreeMap::new();
-    (0..2000).for_each(|seed| run(seed, &mut outcomes));
+    let seeds = test_kit::size::sized(500, 2000);
+    (0..seeds).for_each(|seed| run(seed, &mut outcomes));
     for outcome in ["hit", "by name", "revalidated", "partial", "stale", "miss", "bypass"] {
-        assert!(outcomes.get(outcome).is_some_and(|count| *count > 1000), "{outcomes:?}");
+        assert!(outcomes.get(outcome).is_some_and(|count| u64::from(*count) > seeds / 2), "{outcomes:?}");
     }
 }
