@@ -88,9 +88,7 @@ impl Site {
 
     /// Writes a file with random bytes into the origins.
     pub(crate) fn file(&self, name: &str, len: usize) -> Arc<Vec<u8>> {
-        let mut random = Random::new(len as u64);
-        let bytes: Vec<u8> =
-            (0..len.div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).take(len).collect();
+        let bytes = Random::new(len as u64).bytes(len);
         // Readers must not find half of it.
         std::fs::write(self.path("new"), &bytes).unwrap();
         std::fs::rename(self.path("new"), self.path("files").join(name)).unwrap();
@@ -157,6 +155,6 @@ pub(crate) fn take(reader: &mut BodyReader<'static>, len: usize) -> Vec<u8> {
 #[track_caller]
 pub(crate) fn assert_same(read: &[u8], file: &[u8]) {
     assert_eq!(read.len(), file.len(), "the length is wrong");
-    let differs = read.iter().zip(file).position(|(one, other)| one != other);
-    assert_eq!(differs, None, "the first wrong byte");
+    let first_difference = || read.iter().zip(file).position(|(one, other)| one != other);
+    assert!(read == file, "the first wrong byte is at {:?}", first_difference());
 }

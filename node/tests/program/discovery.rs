@@ -190,11 +190,7 @@ fn long_nodes_compare_a_list_only_after_all_could_have_it() {
     );
     let node = Node::start_file(&write_config("discovery-digest", &text));
     let has_digest = || node.http("/metrics").1.contains("aspect=\"server names");
-    wait("the digest of the list", || {
-        // The digest takes as long as `wait` allows for quick questions.
-        thread::sleep(std::time::Duration::from_millis(5));
-        has_digest().then_some(())
-    });
+    wait("the digest of the list", || has_digest().then_some(()));
     dns.change(&addresses(&[1, 2]));
     wait_servers(&node, &servers.names(&[1, 2]));
     assert!(!has_digest());

@@ -22,6 +22,8 @@ use serde_json::Value;
 
 pub const SMARTSWITCH: &str = env!("CARGO_BIN_EXE_smartswitch");
 pub const DEADLINE: Duration = Duration::from_secs(20);
+/// The deadline of [`wait`]. Some conditions need a lease to end, or several timers of a node.
+const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// A node on free ports of the loopback interface, stopped when dropped.
 pub struct Node {
@@ -230,14 +232,16 @@ pub fn is_served(mut client: impl Read + Write) -> bool {
 }
 
 /// Asks again and again until there is an answer. Who is asked may need the processor; and a virtual machine may stand still
-/// for long, which is why questions are counted, not time.
+/// for long, which is why only the pauses count toward the deadline.
 pub fn wait<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let pause = Duration::from_millis(1);
-    for _ in 0..DEADLINE.as_millis() / pause.as_millis() {
+    let mut slept = Duration::ZERO;
+    while slept < MAX_WAIT {
         if let Some(answer) = ask() {
             return answer;
         }
+        let pause = (slept / 4).clamp(Duration::from_millis(1), Duration::from_millis(20));
         std::thread::sleep(pause);
+        slept += pause;
     }
     panic!("waited in vain for {what}");
 }

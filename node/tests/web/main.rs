@@ -45,9 +45,7 @@ const MD5: &str = "0f343b0931126a20f133d67c2b018a3b";
 
 /// Returns a body that does not compress. Each seed gives another body.
 fn random(seed: u64, length: usize) -> &'static [u8] {
-    let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
-    let states = std::iter::successors(next(&seed), next);
-    states.map(|state| (state >> 56) as u8).take(length).collect::<Vec<_>>().leak()
+    test_kit::random::Random::new(seed).bytes(length).leak()
 }
 
 /// Runs `read` for both nodes. The first read must cost the origin one body of `length` bytes, the second less than 1 % of that.
