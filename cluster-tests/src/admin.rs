@@ -30,7 +30,7 @@ impl AdminClient {
     pub fn get(&self, path: &str) -> Result<String, RackError> {
         let url = format!("http://{}{path}", self.address);
         let fetch = || {
-            let config = ureq::Agent::config_builder().timeout_global(Some(Duration::from_secs(5))).build();
+            let config = ureq::Agent::config_builder().timeout_global(Some(wait::DEADLINE)).build();
             ureq::Agent::new_with_config(config).get(&url).call()?.body_mut().read_to_string()
         };
         let body = self.host.as_ref().map_or_else(fetch, |host| host.run(fetch));

@@ -10,8 +10,7 @@ use nix::sys::signal::Signal;
 use crate::RackError;
 use crate::memcached::TcpClient;
 use crate::rack::{Process, find_program, smartswitch_binary};
-
-const START_DEADLINE: Duration = Duration::from_secs(10);
+use crate::wait::DEADLINE;
 
 /// A program that listens on a TCP port of the loopback interface. It is killed when this is dropped, and when the
 /// thread that started it ends.
@@ -133,7 +132,7 @@ impl Service {
     /// A number out of its `stats`, such as `cmd_get`; `None` if there is none of that name.
     ///
     /// # Errors
-    /// [`RackError::Io`] if it does not answer within two seconds.
+    /// [`RackError::Io`] if it does not answer.
     pub fn stat(&self, name: &str) -> Result<Option<u64>, RackError> {
         let ask = || TcpClient::connect(self.address)?.ask_text("stats\r\n", "END\r\n");
         let stats = ask().map_err(RackError::io(format!("ask {} for its stats", self.address)))?;
@@ -149,10 +148,17 @@ fn start(
     program: &Path,
     arguments: &[String],
 ) -> Result<Process, RackError> {
-    let mut process = Process::start(name, directory, &mut tied(program, arguments)?)?;
-    process.wait_ready("a connection", START_DEADLINE, |_| {
+    let mut command = tied(program, arguments)?;
+    // Otherwise the nodes of all tests would share the data of this machine's own node.
+    command.env("STATE_DIRECTORY", directory.join(format!("{name}.data")));
+    let mut process = Process::start(name, directory, &mut command)?;
+    process.wait_ready("a connection", DEADLINE, |_| {
         TcpStream::connect_timeout(&address.into(), Duration::from_millis(100)).is_ok()
     })?;
+    // A node binds its listeners one after the other, and serves them only when it has all.
+    if smartswitch_binary().is_ok_and(|node| node == program) {
+        process.wait_line("ready:", DEADLINE)?;
+    }
     Ok(process)
 }
 
@@ -200,7 +206,9 @@ mod tests {
         server.restart().unwrap();
         let mut client = TcpClient::connect(server.address()).unwrap();
         server.pause().unwrap();
+        client.set_deadline(Duration::from_millis(200)).unwrap();
         assert!(client.ask(b"get a\r\n", |reply| !reply.is_empty()).is_err(), "paused");
+        client.set_deadline(DEADLINE).unwrap();
         server.resume();
         assert_eq!(client.ask(b"", |reply| reply.ends_with(b"END\r\n")).unwrap(), b"END\r\n");
     }

@@ -4,6 +4,9 @@ use crate::RackError;
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// The deadline for anything that is expected to happen. It only ends a test that has failed, so it is far longer than a busy machine needs.
+pub const DEADLINE: Duration = Duration::from_secs(30);
+
 /// Polls `condition` until it gives a value, at first every millisecond, then every 20.
 ///
 /// # Errors

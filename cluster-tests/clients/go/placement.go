@@ -6,6 +6,7 @@ import (
 	"log"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/bradfitz/gomemcache/memcache"
 )
@@ -16,6 +17,7 @@ func main() {
 		servers[at] = server[:strings.LastIndexByte(server, ':')]
 	}
 	client := memcache.New(servers...)
+	client.Timeout = 30 * time.Second
 	keys, err := os.ReadFile(os.Getenv("MEMCACHED_KEYS"))
 	if err != nil {
 		log.Fatal(err)

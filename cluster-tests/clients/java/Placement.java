@@ -14,7 +14,7 @@ import net.spy.memcached.MemcachedClient;
  */
 public final class Placement {
     public static void main(String[] arguments) throws Exception {
-        var factory = new ConnectionFactoryBuilder().setOpTimeout(5000).setDaemon(true);
+        var factory = new ConnectionFactoryBuilder().setOpTimeout(30000).setDaemon(true);
         if ("ketama".equals(System.getenv("MEMCACHED_PLACEMENT"))) {
             factory.setLocatorType(Locator.CONSISTENT).setHashAlg(DefaultHashAlgorithm.KETAMA_HASH);
         }

@@ -6,7 +6,7 @@ use warnings;
 use Cache::Memcached;
 
 my @servers = map { /^(.*):(\d+)$/ ? [$1, $2] : die } split / /, $ENV{MEMCACHED_SERVERS};
-my $client = Cache::Memcached->new({servers => \@servers});
+my $client = Cache::Memcached->new({servers => \@servers, connect_timeout => 30, select_timeout => 30});
 open my $keys, '<', $ENV{MEMCACHED_KEYS} or die $!;
 while (my $key = <$keys>) {
     chomp $key;

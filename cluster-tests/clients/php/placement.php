@@ -14,7 +14,7 @@ function memcached(string $setting, array $servers): Memcached
         'prefix' => [Memcached::OPT_LIBKETAMA_COMPATIBLE => true, Memcached::OPT_PREFIX_KEY => 'app:'],
         'crc' => [Memcached::OPT_HASH => Memcached::HASH_CRC],
     ][$setting];
-    $client->setOptions($options);
+    $client->setOptions($options + [Memcached::OPT_CONNECT_TIMEOUT => 30000, Memcached::OPT_POLL_TIMEOUT => 30000]);
     foreach ($servers as [$host, $port, $weight]) {
         $client->addServer($host, (int) $port, (int) $weight);
     }
@@ -28,7 +28,7 @@ function memcache(string $setting, array $servers): Memcache
     ini_set('memcache.hash_function', $function);
     $client = new Memcache();
     foreach ($servers as [$host, $port, $weight]) {
-        $client->addServer($host, (int) $port, true, (int) $weight);
+        $client->addServer($host, (int) $port, true, (int) $weight, 30);
     }
     return $client;
 }

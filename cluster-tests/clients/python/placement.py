@@ -19,7 +19,7 @@ def pymemcache(**options):
 def python_memcached():
     import memcache
 
-    return memcache.Client([(f"{host}:{port}", int(weight)) for host, port, weight in SERVERS])
+    return memcache.Client([(f"{host}:{port}", int(weight)) for host, port, weight in SERVERS], socket_timeout=30)
 
 
 def pylibmc(**behaviors):

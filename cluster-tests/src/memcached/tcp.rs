@@ -1,12 +1,10 @@
 //! A memcached client over TCP.
 
 use super::command::{Command, Encoding, Outcome, decode, encode};
+use crate::wait::DEADLINE;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
 use std::time::Duration;
-
-/// How long a request may take.
-const REPLY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// One connection. A server takes a connection that began in text for text and meta commands only.
 #[derive(Debug)]
@@ -18,12 +16,20 @@ impl TcpClient {
     /// Connects.
     ///
     /// # Errors
-    /// What the kernel says, within two seconds.
+    /// What the kernel says.
     pub fn connect(to: SocketAddrV4) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&to.into(), REPLY_DEADLINE)?;
+        let stream = TcpStream::connect_timeout(&to.into(), DEADLINE)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(REPLY_DEADLINE))?;
+        stream.set_read_timeout(Some(DEADLINE))?;
         Ok(Self { stream })
+    }
+
+    /// Changes how long the client waits for each part of a reply.
+    ///
+    /// # Errors
+    /// If `deadline` is zero.
+    pub fn set_deadline(&mut self, deadline: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(deadline))
     }
 
     /// Sends a request and reads until `complete` says that its reply is whole.

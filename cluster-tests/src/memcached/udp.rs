@@ -1,6 +1,7 @@
 //! A memcached client over UDP.
 
 use super::command::{Command, Encoding, Outcome, decode, encode};
+use crate::wait::DEADLINE;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddrV4, UdpSocket};
@@ -8,8 +9,6 @@ use std::time::{Duration, Instant};
 
 /// Request id, sequence number, datagram count, reserved: each 16 bits.
 const FRAME: usize = 8;
-/// How long a request may take unless told otherwise.
-const REPLY_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The id in the frame header that ties replies to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -63,7 +62,7 @@ impl UdpClient {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
         socket.connect(to)?;
         let next_id = socket.local_addr()?.port();
-        Ok(Self { socket, next_id, deadline: REPLY_DEADLINE, replies: HashMap::new() })
+        Ok(Self { socket, next_id, deadline: DEADLINE, replies: HashMap::new() })
     }
 
     /// Changes how long [`execute`](UdpClient::execute) and [`ask`](UdpClient::ask) wait.

@@ -8,9 +8,6 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// How long a process may take to stop.
-const PAUSE_DEADLINE: Duration = Duration::from_secs(5);
-
 /// A running child. Its output goes to two files, `<name>.out` and `<name>.err`.
 #[derive(Debug)]
 pub struct Process {
@@ -123,7 +120,7 @@ impl Process {
     pub fn pause(&mut self) -> Result<(), RackError> {
         self.signal(Signal::SIGSTOP);
         let id = self.id();
-        wait::until_true(format!("{} to stop", self.name), PAUSE_DEADLINE, || is_stopped(id))
+        wait::until_true(format!("{} to stop", self.name), wait::DEADLINE, || is_stopped(id))
     }
 
     /// Lets it run on after a [`pause`](Process::pause) (SIGCONT).

@@ -3,14 +3,10 @@
 use super::host::Host;
 use super::process::Process;
 use super::{MEMCACHED_PORT, VIP};
-use crate::RackError;
 use crate::memcached::{TcpClient, values};
+use crate::{RackError, wait};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-
-/// How long a server may take to start.
-const SERVER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Keys asked for in one command.
 const KEYS_AT_ONCE: usize = 50;
@@ -44,7 +40,7 @@ impl Server {
                 "4096",
             ],
         )?;
-        process.wait_ready("an answer", SERVER_DEADLINE, |_| self.ask("stats\r\n").is_ok())?;
+        process.wait_ready("an answer", wait::DEADLINE, |_| self.ask("stats\r\n").is_ok())?;
         *self.process() = Some(process);
         Ok(())
     }

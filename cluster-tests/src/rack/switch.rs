@@ -3,13 +3,9 @@
 use super::host::Host;
 use super::ip_batch;
 use super::process::Process;
-use crate::RackError;
 use crate::config::NodeConfig;
+use crate::{RackError, wait};
 use std::path::PathBuf;
-use std::time::Duration;
-
-/// How long a switch may take until it is ready.
-const SWITCH_DEADLINE: Duration = Duration::from_secs(20);
 
 /// How DPDK reaches the switch's links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -89,7 +85,7 @@ fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackEr
     let mut command = host.command(&binary.to_string_lossy())?;
     command.args(["run", "--config"]).arg(file);
     let mut process = Process::start("smartswitch", &host.directory, &mut command)?;
-    process.wait_line("ready:", SWITCH_DEADLINE)?;
+    process.wait_line("ready:", wait::DEADLINE)?;
     Ok(process)
 }
 

@@ -7,9 +7,6 @@ use std::time::Duration;
 use super::frame::UdpView;
 use crate::rack::{Host, LINK, Process};
 use crate::{RackError, wait};
-
-/// How long tcpdump may take to listen.
-const LISTEN_DEADLINE: Duration = Duration::from_secs(10);
 /// The head of a file and of a frame in it (libpcap's savefile format).
 const FILE_HEAD: usize = 24;
 const FRAME_HEAD: usize = 16;
@@ -33,9 +30,8 @@ impl Capture {
         let mut command = host.command("tcpdump")?;
         command.args(["-i", LINK, "-Q", "in", "-U", "--immediate-mode", "-B", "8192", "-n", "-Z", "root"]);
         let mut tcpdump = Process::start(&name, &host.directory, command.arg("-w").arg(&file).arg(filter))?;
-        tcpdump.wait_ready("its start", LISTEN_DEADLINE, |tcpdump| {
-            tcpdump.log_tail().contains("listening on")
-        })?;
+        tcpdump
+            .wait_ready("its start", wait::DEADLINE, |tcpdump| tcpdump.log_tail().contains("listening on"))?;
         Ok(Self { _tcpdump: tcpdump, file })
     }
 

@@ -24,10 +24,12 @@ mod site;
 mod soak;
 
 use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster_tests::fleet::id;
+use cluster_tests::fleet::{PATIENCE, id};
 use site::{DIRECTORY, FAR, MIB, NEAR, ORIGIN, Site, assert_same, take};
 
 /// A reader may lose so much time to a fault. Busy machines need most of it.
@@ -196,36 +198,39 @@ fn long_reads_go_on_while_the_directory_is_away_for_a_minute() {
 fn no_reply_has_bytes_of_two_versions() {
     let site = Site::with("content-versions", &[NEAR]);
     let write = |version: u64| {
-        let words = std::iter::repeat_n(version.to_le_bytes(), 6 * MIB / 8);
-        std::fs::write(site.path("new"), words.flatten().collect::<Vec<u8>>()).unwrap();
+        std::fs::write(site.path("new"), version.to_le_bytes().repeat(6 * MIB / 8)).unwrap();
         std::fs::rename(site.path("new"), site.path("files/a.bin")).unwrap();
     };
     write(0);
     site.read(NEAR, "files/a.bin");
-    let until = Instant::now() + Duration::from_secs(4);
-    let versions = |node: u64| {
-        let mut seen = std::collections::BTreeSet::new();
-        while Instant::now() < until {
+    let began = Instant::now();
+    let has_seen_a_change = AtomicBool::new(false);
+    // The race goes on for four seconds, and until a reader has seen two versions.
+    let goes_on =
+        || began.elapsed() < if has_seen_a_change.load(Relaxed) { Duration::from_secs(4) } else { PATIENCE };
+    let read_versions = |node: u64| {
+        let mut first = None;
+        while goes_on() {
             // The node may cut a reply when the file changes.
             let Some(read) = site.try_read(node, "files/a.bin") else { continue };
             let version = *read.first_chunk::<8>().unwrap();
-            assert!(read.chunks(8).all(|word| word == version), "node {node} mixed two versions");
-            seen.insert(u64::from_le_bytes(version));
+            assert!(read == version.repeat(read.len() / 8), "node {node} mixed two versions");
+            has_seen_a_change.fetch_or(*first.get_or_insert(version) != version, Relaxed);
         }
-        seen
     };
     let last = thread::scope(|scope| {
-        let readers = [ORIGIN, NEAR].map(|node| scope.spawn(move || versions(node)));
+        for node in [ORIGIN, NEAR] {
+            scope.spawn(move || read_versions(node));
+        }
         let mut version = 0;
-        while Instant::now() < until {
+        while goes_on() {
             version += 1;
             write(version);
             thread::sleep(Duration::from_millis(100));
         }
-        let seen = readers.map(|reader| reader.join().unwrap());
-        assert!(seen.iter().any(|seen| seen.len() > 1), "{seen:?}");
         version
     });
+    assert!(has_seen_a_change.load(Relaxed), "no reader saw two versions");
     // A new version is seen after five seconds at the latest.
     site.wait("the last version", |site| {
         let read = site.try_read(NEAR, "files/a.bin")?;

@@ -1,6 +1,6 @@
 //! Servers that die: their keys go to the others, and come home when they are back. Reloads move keys, too.
 
-use crate::support::{get, heat, pool_client, set, smart};
+use crate::support::{IN_TIME, get, heat, pool_client, set, smart};
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, TcpClient, UdpClient};
 use cluster_tests::rack::{Driver, MEMCACHED_PORT, NODE_ADDRESS, Rack, smartswitch_binary};
 use cluster_tests::wait;
@@ -9,8 +9,6 @@ use std::thread;
 use std::time::Duration;
 
 const KEYS: usize = 60;
-/// Three lost probes, 200 ms apart, and time for a new ring; many times over.
-const NOTICED: Duration = Duration::from_secs(10);
 
 /// What tells them apart comes first: FNV-1a hardly mixes the last bytes of a key.
 fn names() -> Vec<String> {
@@ -27,7 +25,7 @@ fn stores(udp: &mut UdpClient, key: &str) -> bool {
     udp.set_deadline(Duration::from_millis(100));
     let item = Item::new(0, "moved");
     let stored = udp.execute(Encoding::Text, key.as_bytes(), &Command::Set(item)).unwrap();
-    udp.set_deadline(Duration::from_secs(1));
+    udp.set_deadline(IN_TIME);
     stored == Some(Outcome::Done)
 }
 
@@ -41,11 +39,11 @@ fn ejects(break_it: impl Fn(&Rack) + Sync, mend_it: impl Fn(&Rack) + Sync) {
         let lost = &before[0];
 
         break_it(&rack);
-        wait::until_true("the keys of the dead server to go to others", NOTICED, || {
+        wait::until_true("the keys of the dead server to go to others", IN_TIME, || {
             stores(&mut udp, &lost[0])
         })
         .unwrap();
-        lost.iter().for_each(|key| assert!(stores(&mut udp, key), "{key}"));
+        lost.iter().for_each(|key| set(&mut udp, key, b"moved"));
         for key in lost {
             assert_eq!(get(&mut udp, key).as_deref(), Some(&b"moved"[..]), "{key}");
         }
@@ -58,7 +56,7 @@ fn ejects(break_it: impl Fn(&Rack) + Sync, mend_it: impl Fn(&Rack) + Sync) {
         }
 
         mend_it(&rack);
-        wait::until_true("the server to get its keys back", NOTICED, || {
+        wait::until_true("the server to get its keys back", IN_TIME, || {
             // Absent there after a restart, old there after a cut: only a new value says that it is home.
             stores(&mut udp, &lost[0])
                 && rack.server(0).ask(&format!("get {}\r\n", lost[0])).unwrap().contains("moved")
@@ -98,17 +96,17 @@ fn a_server_that_hung_is_emptied_before_it_is_used_again() {
         // These writes wait in the server's socket.
         lost.iter().for_each(|key| assert!(!stores(&mut udp, key), "{key}"));
         let down = || rack.admin().metrics().unwrap().sum("smartswitch_pool_server_alive") == 1.0;
-        wait::until_true("the server to be down", NOTICED, down).unwrap();
+        wait::until_true("the server to be down", IN_TIME, down).unwrap();
         rack.server(0).resume();
         let mut first = None;
         udp.set_deadline(Duration::from_millis(100));
-        wait::until_true("the server to be back", NOTICED, || {
+        wait::until_true("the server to be back", IN_TIME, || {
             first = udp.execute(Encoding::Text, lost[0].as_bytes(), &Command::Get).unwrap();
             first.is_some()
         })
         .unwrap();
         assert_eq!(first, Some(Outcome::Absent));
-        udp.set_deadline(Duration::from_secs(1));
+        udp.set_deadline(IN_TIME);
         for key in &lost {
             assert_eq!(get(&mut udp, key), None, "{key}");
         }
@@ -168,7 +166,7 @@ fn change_servers(rack: &Rack, serves_tcp: bool) {
             assert_eq!(get(&mut udp, &key).as_deref(), Some(value.as_bytes()), "{key}");
         }
         if let Some(tcp) = &mut tcp {
-            wait::until_true("TCP to find all keys", NOTICED, || {
+            wait::until_true("TCP to find all keys", IN_TIME, || {
                 let reply = tcp.ask(get_all.as_bytes(), |reply| reply.ends_with(b"END\r\n")).unwrap();
                 String::from_utf8(reply).unwrap().matches(&value).count() == KEYS
             })

@@ -58,13 +58,13 @@ fn troubles(rack: &Rack) -> String {
 
 /// Waits until the status and the log name a trouble.
 fn wait_trouble(rack: &Rack, text: &str) {
-    wait::until_true(text, 4 * IN_TIME, || troubles(rack).contains(text) && rack.switch_log().contains(text))
+    wait::until_true(text, IN_TIME, || troubles(rack).contains(text) && rack.switch_log().contains(text))
         .unwrap();
 }
 
 pub(crate) fn wait_ping(host: &Host, address: impl ToString) {
     let arguments = ["-c", "1", "-W", "0.2", &address.to_string()];
-    wait::until("an answer to a ping", 4 * IN_TIME, || host.exec("ping", &arguments).ok()).unwrap();
+    wait::until("an answer to a ping", IN_TIME, || host.exec("ping", &arguments).ok()).unwrap();
 }
 
 /// Gets a key often enough for the kernel's program to redirect most of the gets.
@@ -134,7 +134,7 @@ fn a_port_works_again_when_its_interface_is_created_anew() {
         rack.remove_link(server).unwrap();
         rack.add_link(server).unwrap();
         wait_ping(server, client.address);
-        wait::until_true("the end of the trouble", 4 * IN_TIME, || troubles(&rack) == "[]").unwrap();
+        wait::until_true("the end of the trouble", IN_TIME, || troubles(&rack) == "[]").unwrap();
         exchange(connect(client, server, server.address));
         let in_kernel = || {
             let metrics = rack.admin().get("/metrics").unwrap();
@@ -143,7 +143,7 @@ fn a_port_works_again_when_its_interface_is_created_anew() {
             metrics.lines().find(is_redirect).map(str::to_owned)
         };
         // The server's probes have failed meanwhile.
-        wait::until_true("a live server", 4 * IN_TIME, || {
+        wait::until_true("a live server", IN_TIME, || {
             rack.admin().metrics().unwrap().sum("server_alive") > 0.0
         })
         .unwrap();
@@ -177,11 +177,11 @@ fn long_a_busy_port_opens_again_any_number_of_times() {
         });
         wait_trouble(&rack, "port `sw1` lost its interface");
         rack.add_link(client).unwrap();
-        wait::until_true("the end of the trouble", 4 * IN_TIME, || troubles(&rack) == "[]").unwrap();
+        wait::until_true("the end of the trouble", IN_TIME, || troubles(&rack) == "[]").unwrap();
     }
     wait_ping(client, rack.client(1).address);
     exchange(connect(client, rack.client(1), rack.client(1).address));
-    wait::until_true("the end of the old sockets", 4 * IN_TIME, || xdp_sockets(&rack) == sockets).unwrap();
+    wait::until_true("the end of the old sockets", IN_TIME, || xdp_sockets(&rack) == sockets).unwrap();
 }
 
 /// Gives `sw1` a new interface that the driver refuses: XDP takes no `veth` with such an MTU.
@@ -197,7 +197,7 @@ fn long_a_port_that_has_lost_too_many_buffers_stays_closed_and_the_others_go_on(
     let (client, server) = (rack.client(0), &rack.server(0).host);
     let is_final = || troubles(&rack).contains("too few packet buffers");
     let wait_for = |text: &str| {
-        wait::until_true(text, 4 * IN_TIME, || is_final() || troubles(&rack).contains(text)).unwrap();
+        wait::until_true(text, IN_TIME, || is_final() || troubles(&rack).contains(text)).unwrap();
     };
     let is_attempted = |_: &u32| {
         rack.remove_link(client).unwrap();

@@ -1,7 +1,7 @@
 //! Many clients, few keys, all of them hot, servers that pause: every outcome must be explained by one register per
 //! key. `SEEDS=100` runs more seeds than the few of every day, `SEEDS=7..8` one of them again.
 
-use crate::support::{pause_for, seeds, smart};
+use crate::support::{pause_for, seeds, smart, until_enough_hits};
 use cluster_tests::linearizability::{Route, Workload, check};
 use cluster_tests::memcached::Encoding;
 use cluster_tests::rack::{Driver, MEMCACHED_PORT, NODE_ADDRESS, Rack};
@@ -70,21 +70,9 @@ fn pauses(rack: &Rack, seed: u64) {
     }
 }
 
-/// Seeds beyond those asked for, at most, until the cache was really tested.
-const MORE_SEEDS: usize = 10;
-
 fn linearizable(driver: Driver, seeds: Range<u64>) {
     let rack = hot_rack(driver, 2);
-    let mut hits: f64 =
-        seeds.clone().map(|seed| run(&rack, &workload(&rack, seed), || pauses(&rack, seed))).sum();
-    // On a busy machine paused servers and slow clients leave little time for hits: more seeds make up for it.
-    for seed in (seeds.end..).take(MORE_SEEDS) {
-        if hits > 100.0 {
-            return;
-        }
-        hits += run(&rack, &workload(&rack, seed), || pauses(&rack, seed));
-    }
-    assert!(hits > 100.0, "only {hits} hits: the cache was not tested");
+    until_enough_hits(seeds, |seed| run(&rack, &workload(&rack, seed), || pauses(&rack, seed)) as u64);
 }
 
 #[test]

@@ -5,12 +5,13 @@ use cluster_tests::RackError;
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient};
 use cluster_tests::rack::{Driver, Host, LINK, MEMCACHED_PORT, Rack, RackBuilder, SwitchProgram};
 use cluster_tests::random::Random;
+use cluster_tests::wait;
 use cluster_tests::wire::{Capture, Ethernet, FrameSender, Mac, ethertype};
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -53,21 +54,23 @@ fn jumbo_frames_over_a_bridge() {
 
 fn passes(rack: &Rack, memcached: SocketAddrV4) {
     let done = AtomicBool::new(false);
-    let served = thread::scope(|scope| {
-        let load = scope.spawn(|| rack.client(0).run(|| load(memcached, &done)));
+    let served = AtomicUsize::new(0);
+    thread::scope(|scope| {
+        scope.spawn(|| rack.client(0).run(|| load(memcached, &done, &served)));
         // Ends the load also when a check panics.
         let _end = EndOnDrop(&done);
         let (here, there) = (rack.client(1), rack.host("other"));
         ping(here, &there.address.to_string());
         ping(here, &rack.server(0).host.address.to_string());
         ping(here, &there.address6.to_string());
-        tcp(here, there);
         vlan(here, there);
         here.run(|| frames_are_exact(here, there));
-        drop(_end);
-        load.join().unwrap()
+        wait::until_true("100 memcached requests beside other traffic", IN_TIME, || {
+            tcp(here, there);
+            served.load(Ordering::Relaxed) > 100
+        })
+        .unwrap();
     });
-    assert!(served > 100, "only {served} memcached requests beside the other traffic");
 }
 
 struct EndOnDrop<'a>(&'a AtomicBool);
@@ -79,21 +82,19 @@ impl Drop for EndOnDrop<'_> {
 }
 
 /// Datagrams may be lost beside a TCP transfer that takes all there is; wrong answers may not be given.
-fn load(memcached: SocketAddrV4, done: &AtomicBool) -> usize {
+fn load(memcached: SocketAddrV4, done: &AtomicBool, served: &AtomicUsize) {
     let mut udp = UdpClient::connect(memcached).unwrap();
     udp.set_deadline(Duration::from_millis(100));
-    let mut served = 0;
     while !done.load(Ordering::Relaxed) {
-        let key = format!("load-{}", served % 50).into_bytes();
+        let key = format!("load-{}", served.load(Ordering::Relaxed) % 50).into_bytes();
         let item = Item::new(0, vec![b'l'; 500]);
         let stored = udp.execute(Encoding::Text, &key, &Command::Set(item.clone())).unwrap();
         let got = udp.execute(Encoding::Text, &key, &Command::Get).unwrap();
         let value = Outcome::Value { item, cas: None };
         assert!(stored.as_ref().is_none_or(|stored| *stored == Outcome::Done), "{stored:?}");
         assert!(stored.is_none() || got.as_ref().is_none_or(|got| *got == value), "{got:?}");
-        served += usize::from(stored.is_some()) + usize::from(got.is_some());
+        served.fetch_add(usize::from(stored.is_some()) + usize::from(got.is_some()), Ordering::Relaxed);
     }
-    served
 }
 
 /// Megabytes over TCP, compared byte by byte.
@@ -165,9 +166,20 @@ fn frames_are_exact(here: &Host, there: &Host) {
     }
     let got = arrived
         .wait_for("all frames", IN_TIME, |frames| (frames.len() >= sent.len()).then(|| frames.to_vec()));
-    for (number, (got, sent)) in got.unwrap().iter().zip(&sent).enumerate() {
+    // When the receiving kernel handles several frames in one batch, it hands those of IP to tcpdump before the others.
+    let mut got = got.unwrap();
+    for frames in [&mut got, &mut sent] {
+        frames.sort_by_key(|frame| is_ip(frame));
+    }
+    for (number, (got, sent)) in got.iter().zip(&sent).enumerate() {
         assert_eq!(got, sent, "frame {number}");
     }
+}
+
+fn is_ip(frame: &[u8]) -> bool {
+    let kind_at = |at: usize| u16::from_be_bytes([frame[at], frame[at + 1]]);
+    let kind = if kind_at(12) == ethertype::VLAN { kind_at(16) } else { kind_at(12) };
+    [ethertype::IPV4, ethertype::IPV6].contains(&kind)
 }
 
 fn jumbo(rack: &Rack, memcached: SocketAddrV4) {
@@ -180,7 +192,6 @@ fn jumbo(rack: &Rack, memcached: SocketAddrV4) {
     tcp(here, there);
     rack.client(0).run(|| {
         let mut udp = UdpClient::connect(memcached).unwrap();
-        udp.set_deadline(Duration::from_secs(2));
         let set = Command::Set(Item::new(0, vec![b'j'; 8000]));
         assert_eq!(udp.execute(Encoding::Text, b"jumbo", &set).unwrap(), Some(Outcome::Done));
         let got = udp.execute(Encoding::Text, b"jumbo", &Command::Get).unwrap();

@@ -56,7 +56,7 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
             cluster_tests::memcached::TcpClient::connect(at(&far_address)).ok()
         })
         .unwrap();
-        wait::until_true("hits at both nodes", 4 * IN_TIME, || {
+        wait::until_true("hits at both nodes", IN_TIME, || {
             heat(&rack, &mut udp, "k");
             let before = far_hits();
             (0..20).for_each(|_| _ = tcp.ask(b"get k\r\n", |reply| reply.ends_with(b"END\r\n")).unwrap());

@@ -37,7 +37,7 @@ pub(crate) const GO: Language = Language {
     packages: "golang-go golang-github-bradfitz-gomemcache-dev",
 };
 pub(crate) const JAVA: Language = Language {
-    command: &["java", "-cp", "/usr/share/java/spymemcached.jar"],
+    command: &["java", "-XX:TieredStopAtLevel=1", "-cp", "/usr/share/java/spymemcached.jar"],
     packages: "default-jdk-headless libspymemcached-java",
 };
 pub(crate) const PERL: Language =

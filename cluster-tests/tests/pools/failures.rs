@@ -16,8 +16,6 @@ const CLIENTS: usize = 8;
 const REPLY_TIMEOUT_MS: u64 = 200;
 /// Three requests without a reply, or a probe, or all keys of a server without a reply one after the other; many times over.
 const IN_TIME: Duration = Duration::from_secs(40);
-/// How often something that is to be quick may take too long, as others may have the processor.
-const TRIES: usize = 5;
 
 fn pool(name: &str, auto_eject: bool) -> Proxied {
     // The cache is off, so that each request reaches a server.
@@ -100,25 +98,21 @@ fn survives(
 }
 
 #[test]
-fn a_node_that_is_killed_and_started_again_serves_within_a_second() {
-    let mut pool = pool("restarted", true);
+fn a_node_that_is_killed_and_started_again_serves_at_once() {
+    // A node that waited for a lease or for a probe would miss the client's deadline.
+    let mut pool =
+        Proxied::start("restarted", 3, "cache = 0\nlease_ms = 60000\nprobe_interval_ms = 60000").unwrap();
     fill(&pool);
-    let mut took = Vec::new();
-    while took.len() < TRIES && took.last().is_none_or(|last| *last >= Duration::from_secs(1)) {
-        let mut before = TcpClient::connect(pool.address()).unwrap();
-        assert_eq!(before.execute(Encoding::Text, b"0-key", &Command::Get).unwrap(), value());
-        pool.node.kill();
-        assert!(before.execute(Encoding::Text, b"0-key", &Command::Get).is_err());
-        let killed = Instant::now();
-        pool.node.restart().unwrap();
-        let mut client = TcpClient::connect(pool.address()).unwrap();
-        for key in 0..KEYS {
-            let outcome = client.execute(Encoding::Text, name(key).as_bytes(), &Command::Get).unwrap();
-            assert_eq!(outcome, value(), "{}", name(key));
-        }
-        took.push(killed.elapsed());
+    let mut before = TcpClient::connect(pool.address()).unwrap();
+    assert_eq!(before.execute(Encoding::Text, b"0-key", &Command::Get).unwrap(), value());
+    pool.node.kill();
+    assert!(before.execute(Encoding::Text, b"0-key", &Command::Get).is_err());
+    pool.node.restart().unwrap();
+    let mut client = TcpClient::connect(pool.address()).unwrap();
+    for key in 0..KEYS {
+        let outcome = client.execute(Encoding::Text, name(key).as_bytes(), &Command::Get).unwrap();
+        assert_eq!(outcome, value(), "{}", name(key));
     }
-    assert!(took.iter().any(|took| *took < Duration::from_secs(1)), "{took:?}");
 }
 
 /// What tells them apart comes first: FNV-1a hardly mixes the last bytes of a key.

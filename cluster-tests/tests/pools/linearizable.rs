@@ -6,11 +6,12 @@ use std::net::SocketAddrV4;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::seeds;
+use crate::support::{seeds, until_enough_hits};
 use cluster_tests::linearizability::{CallId, Recorder, Route, Workload, check};
 use cluster_tests::memcached::{Encoding, Outcome, TcpClient};
 use cluster_tests::proxied::Proxied;
 use cluster_tests::random::Random;
+use test_kit::size::sized;
 
 /// Shorter than a paused server's pause, so that leases end while it is away.
 const LEASE_MS: u64 = 100;
@@ -54,29 +55,27 @@ pub(crate) fn run(workload: &Workload, meanwhile: impl FnOnce(&Recorder)) -> Vec
     report.errors
 }
 
-/// The test is about what the node answers itself.
-fn assert_hits(pool: &Proxied, runs: usize) {
-    let metrics = pool.admin().metrics().unwrap();
-    let hits = metrics.sum("hits");
-    println!("{hits} hits in {runs} runs; {} fills", metrics.sum("fills_installed"));
-    assert!(hits > 100.0 * runs as f64, "only {hits} hits in {runs} runs: the cache was not tested");
+/// Runs seeds until the node has answered enough requests itself, which is what the test is about.
+fn run_seeds(mut pool: Proxied, count: u64, mut run_seed: impl FnMut(&mut Proxied, u64)) {
+    let admin = pool.admin();
+    let hits = || admin.metrics().unwrap().sum("hits") as u64;
+    until_enough_hits(seeds(count), |seed| {
+        let before = hits();
+        run_seed(&mut pool, seed);
+        hits() - before
+    });
 }
 
 #[test]
 fn while_all_is_well() {
-    let pool = hot_pool("linearizable-well");
-    let seeds = seeds(2);
-    for seed in seeds.clone() {
+    run_seeds(hot_pool("linearizable-well"), sized(1, 2), |pool, seed| {
         assert_eq!(run(&workload(pool.address(), seed), |_| ()), Vec::<String>::new(), "seed {seed}");
-    }
-    assert_hits(&pool, seeds.count());
+    });
 }
 
 #[test]
 fn while_servers_are_paused() {
-    let mut pool = hot_pool("linearizable-paused");
-    let seeds = seeds(3);
-    for seed in seeds.clone() {
+    run_seeds(hot_pool("linearizable-paused"), sized(1, 3), |pool, seed| {
         let workload = workload(pool.address(), seed);
         let mut random = Random::new(seed);
         run(&workload, |_| {
@@ -89,17 +88,14 @@ fn while_servers_are_paused() {
                 server.resume();
             }
         });
-    }
-    assert_hits(&pool, seeds.count());
+    });
 }
 
 #[test]
 fn while_servers_are_killed_and_restarted() {
-    let mut pool = hot_pool("linearizable-killed");
-    let seeds = seeds(3);
-    for seed in seeds.clone() {
+    run_seeds(hot_pool("linearizable-killed"), sized(1, 3), |pool, seed| {
         let workload = workload(pool.address(), seed);
-        let held: Vec<Vec<String>> = held(&pool, &workload.key_names());
+        let held: Vec<Vec<String>> = held(pool, &workload.key_names());
         let mut random = Random::new(seed);
         run(&workload, |recorder| {
             for _ in 0..4 {
@@ -114,8 +110,7 @@ fn while_servers_are_killed_and_restarted() {
                 losses.into_iter().for_each(|loss| recorder.returned(loss, Outcome::Done));
             }
         });
-    }
-    assert_hits(&pool, seeds.count());
+    });
 }
 
 /// Which of `keys` each server has, by asking the pool to store them. They are deleted again.

@@ -7,17 +7,15 @@ use std::net::SocketAddrV4;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use cluster_tests::loopback::{Service, free_address, tied};
 use cluster_tests::memcached::TcpClient;
 use cluster_tests::rack::{Process, find_program, run, smartswitch_binary};
 use cluster_tests::scratch::Scratch;
+use cluster_tests::wait::DEADLINE;
 
 use crate::clients::{GO, JAVA, Language, PERL, PHP, PYTHON, RUBY};
 
-/// The time for a memcached to start.
-const DEADLINE: Duration = Duration::from_secs(20);
 /// Keys that are stored with each setting.
 const KEYS: usize = 200;
 const WEIGHTS: [u32; 4] = [1, 2, 1, 4];
@@ -131,6 +129,8 @@ fn finds_keys_of(language: &Language, script: &str, settings: &[Setting]) {
         language.run(script, &variables, scratch.path());
         let listen = free_address().unwrap();
         write!(config, "[[pool]]\nname = 'pool{number}'\nlisten = '{listen}'\n{}\n", setting.pool).unwrap();
+        // The test is about placement, so a server that gets no CPU time for a while must keep its keys.
+        config += "auto_eject = false\nconnect_timeout_ms = 30000\nreply_timeout_ms = 30000\n";
         for (server, weight) in servers.iter().zip(weights) {
             write!(config, "[[pool.server]]\nname = '{}'\nweight = {weight}\n", server.address()).unwrap();
         }
@@ -209,7 +209,7 @@ mod twemproxy {
                 let (listen, name) = (free_address().unwrap(), format!("{distribution}-{hash}"));
                 write!(yaml, "{name}:\n  listen: {listen}\n  hash: {hash}\n  distribution: {distribution}\n")
                     .unwrap();
-                write!(yaml, "  timeout: 5000\n  servers:\n   - {}\n", lines.join("\n   - ")).unwrap();
+                write!(yaml, "  timeout: 30000\n  servers:\n   - {}\n", lines.join("\n   - ")).unwrap();
                 pools.push((listen, (0..KEYS).map(|key| format!("{name}/{key}")).collect::<Vec<_>>()));
             }
         }

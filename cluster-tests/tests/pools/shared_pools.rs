@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::linearizable::{run, workload};
-use crate::support::seeds;
+use crate::support::{seeds, until_enough_hits};
 use cluster_tests::fleet::{Fleet, PATIENCE, address, id};
 use cluster_tests::linearizability::{Route, Workload};
 use cluster_tests::loopback::Service;
@@ -15,6 +15,7 @@ use cluster_tests::memcached::TcpClient;
 use cluster_tests::rack::Process;
 use cluster_tests::random::Random;
 use nix::sys::signal::Signal;
+use test_kit::size::sized;
 
 const NODES: [u64; 3] = [1, 2, 3];
 const LEASE: Duration = Duration::from_millis(200);
@@ -132,6 +133,9 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
     const VALUE: usize = 200_000;
     // One in each rack.
     const NODES: [u64; 3] = [1, 3, 5];
+    const READERS: [u64; 2] = [3, 5];
+    // A value is fetched again in the last eighth of its lease. That must be enough for a busy machine, too.
+    const LONG_LEASE: Duration = Duration::from_secs(8);
     let mut fleet = Fleet::prepare_racks("shared-spine", false).unwrap();
     let logs = fleet.path("servers");
     std::fs::create_dir(&logs).unwrap();
@@ -146,8 +150,9 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
             node,
             &format!(
                 "[proxy]\nthreads = 1\nkernel_path = \"auto\"\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nhot_threshold = 2\n\
-                 [[pool.server]]\nname = \"mc\"\naddress = \"{server}\"\n",
-                at(node)
+                 lease_ms = {}\n[[pool.server]]\nname = \"mc\"\naddress = \"{server}\"\n",
+                at(node),
+                LONG_LEASE.as_millis()
             ),
         );
         fleet.start(node);
@@ -155,28 +160,36 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
     fleet.wait("the server", |_| TcpClient::connect(server).ok());
     set(1, "hot", &"v".repeat(VALUE));
     let count = |node, counter| count(&fleet, node, counter);
-    let read = |node: u64, length: Duration| {
-        fleet.host(node).run(|| {
-            let (until, mut client) = (Instant::now() + length, TcpClient::connect(at(node)).unwrap());
-            while Instant::now() < until {
-                let reply = client.ask(b"get hot\r\n", |reply| reply.ends_with(b"\r\nEND\r\n")).unwrap();
-                assert!(reply.len() > VALUE);
-            }
-        });
+    let mut clients = READERS.map(|node| fleet.host(node).run(|| TcpClient::connect(at(node)).unwrap()));
+    let mut read_at_each_node = || {
+        for client in &mut clients {
+            let reply = client.ask(b"get hot\r\n", |reply| reply.ends_with(b"\r\nEND\r\n")).unwrap();
+            assert!(reply.len() > VALUE);
+        }
     };
-    for node in [3, 5] {
-        fleet.wait("a cached value", |_| {
-            read(node, Duration::from_millis(100));
-            (count(node, "hits") > 0).then_some(())
-        });
-        let (before, fills, hits) = (fleet.uplinks(), count(node, "fills_installed"), count(node, "hits"));
-        read(node, Duration::from_secs(5));
-        let (after, rack) = (fleet.uplinks(), (node / 2) as usize);
-        let received = (after[rack].received - before[rack].received) as usize;
-        let (fills, hits) = (count(node, "fills_installed") - fills, count(node, "hits") - hits);
-        // Five leases, each of which ends a little early.
-        assert!(received < 9 * VALUE, "node {node}: {received} bytes, {fills} fills, {hits} hits");
-        assert!(hits > 500, "node {node}: {hits} hits");
+    fleet.wait("a cached value", |_| {
+        read_at_each_node();
+        READERS.iter().all(|node| count(*node, "hits") > 0).then_some(())
+    });
+    let totals = |node: u64| {
+        let received = fleet.uplinks()[(node / 2) as usize].received;
+        [received, count(node, "fills_installed"), count(node, "hits")]
+    };
+    let before = READERS.map(totals);
+    let began = Instant::now();
+    let mut rounds = 0;
+    while rounds < 600 || began.elapsed() < LONG_LEASE {
+        read_at_each_node();
+        rounds += 1;
+    }
+    for (node, before) in READERS.into_iter().zip(before) {
+        let after = totals(node);
+        let [received, fills, hits] = std::array::from_fn(|index| after[index] - before[index]);
+        let leases = began.elapsed().div_duration_f64(LONG_LEASE).ceil() as u64;
+        let report = format!("node {node}: {received} bytes, {fills} fills, {hits} hits");
+        // Each lease ends a little early.
+        assert!((VALUE as u64..leases * VALUE as u64 * 9 / 5).contains(&received), "{report}");
+        assert!(hits > 500, "{report}");
     }
 
     // This thread is on the spine, so the kernel of the node's rack answers it. A recalled lease ends that.
@@ -223,50 +236,56 @@ fn a_write_waits_one_lease_for_a_node_that_does_not_answer() {
     assert!(shared.servers.iter().all(|server| server.stat("curr_items").is_ok()));
 }
 
-/// With the binary of an earlier release in `SMARTSWITCH_OLD_BIN`, the nodes are of both releases, and change them when they restart.
 #[test]
 fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
-    for seed in seeds(3) {
-        let mut shared = Shared::prepare(&format!("shared-{seed}"), LEASE, "");
-        NODES.iter().for_each(|node| start(&mut shared.fleet, *node, *node == 1 + seed % 3));
-        let workload = Workload {
-            clients: 12,
-            commands: 500,
-            write_one_in: 12,
-            rest: Duration::from_millis(15),
-            flush_one_in: 400,
-            routes: NODES.map(|node| Route::Tcp(at(node))).to_vec(),
-            ..workload(at(1), seed)
-        };
-        let mut random = Random::new(seed);
-        run(&workload, |_| {
-            for _ in 0..5 {
-                let node = random.choose(&NODES);
-                let others = NODES.iter().filter(|other| **other != node);
-                let length = Duration::from_millis(random.below(600) as u64);
-                match random.below(4) {
-                    0 => {
-                        shared.fleet.pause(node);
-                        thread::sleep(length);
-                        shared.fleet.resume(node);
-                    }
-                    1 => {
-                        others.for_each(|other| shared.fleet.cut(node, *other));
-                        thread::sleep(length);
-                        shared.fleet.heal();
-                    }
-                    how => {
-                        shared.fleet.stop(node, if how == 2 { Signal::SIGKILL } else { Signal::SIGTERM });
-                        thread::sleep(length);
-                        start(&mut shared.fleet, node, random.one_in(2));
-                    }
+    until_enough_hits(seeds(sized(1, 3)), run_with_faults);
+}
+
+/// Checks one history while nodes are paused, cut off and restarted. Returns the number of hits.
+///
+/// With the binary of an earlier release in `SMARTSWITCH_OLD_BIN`, the nodes are of both releases, and change them when they restart.
+fn run_with_faults(seed: u64) -> u64 {
+    let mut shared = Shared::prepare(&format!("shared-{seed}"), LEASE, "");
+    NODES.iter().for_each(|node| start(&mut shared.fleet, *node, *node == 1 + seed % 3));
+    let workload = Workload {
+        clients: 12,
+        commands: 500,
+        write_one_in: 12,
+        rest: Duration::from_millis(15),
+        flush_one_in: 400,
+        routes: NODES.map(|node| Route::Tcp(at(node))).to_vec(),
+        ..workload(at(1), seed)
+    };
+    let mut random = Random::new(seed);
+    // A node's counters start again with the node.
+    let mut earlier_hits = 0;
+    run(&workload, |_| {
+        for _ in 0..5 {
+            let node = random.choose(&NODES);
+            let others = NODES.iter().filter(|other| **other != node);
+            let length = Duration::from_millis(random.below(600) as u64);
+            match random.below(4) {
+                0 => {
+                    shared.fleet.pause(node);
+                    thread::sleep(length);
+                    shared.fleet.resume(node);
                 }
-                thread::sleep(Duration::from_millis(random.below(600) as u64));
+                1 => {
+                    others.for_each(|other| shared.fleet.cut(node, *other));
+                    thread::sleep(length);
+                    shared.fleet.heal();
+                }
+                how => {
+                    earlier_hits += count(&shared.fleet, node, "hits");
+                    shared.fleet.stop(node, if how == 2 { Signal::SIGKILL } else { Signal::SIGTERM });
+                    thread::sleep(length);
+                    start(&mut shared.fleet, node, random.one_in(2));
+                }
             }
-        });
-        let hits: u64 = NODES.iter().map(|node| count(&shared.fleet, *node, "hits")).sum();
-        assert!(hits > 100, "seed {seed}: {hits} hits");
-    }
+            thread::sleep(Duration::from_millis(random.below(600) as u64));
+        }
+    });
+    earlier_hits + NODES.iter().map(|node| count(&shared.fleet, *node, "hits")).sum::<u64>()
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Long enough for anything that works.
-pub(crate) const IN_TIME: Duration = Duration::from_secs(5);
+pub(crate) const IN_TIME: Duration = wait::DEADLINE;
 
 /// The seeds that `SEEDS` asks for (`100` or `7..8`), the first `default` ones unless it does.
 pub(crate) fn seeds(default: u64) -> Range<u64> {
@@ -22,6 +22,23 @@ pub(crate) fn seeds(default: u64) -> Range<u64> {
         Some((from, to)) => from.parse().unwrap()..to.parse().unwrap(),
         None => 1..asked.parse::<u64>().unwrap() + 1,
     }
+}
+
+/// Runs the seeds, and then further ones until the node has answered 100 requests from its cache for each seed that was asked for.
+/// A history with few hits says little about the cache, and a slow machine gets fewer hits out of a lease.
+///
+/// `run` checks the history of one seed, and returns its hits.
+pub(crate) fn until_enough_hits(seeds: Range<u64>, mut run: impl FnMut(u64) -> u64) {
+    const MAX_FURTHER_SEEDS: u64 = 10;
+    let enough = 100 * (seeds.end - seeds.start);
+    let mut hits = 0;
+    for seed in seeds.start..seeds.end + MAX_FURTHER_SEEDS {
+        hits += run(seed);
+        if seed + 1 >= seeds.end && hits > enough {
+            return;
+        }
+    }
+    panic!("only {hits} hits: the cache was not tested");
 }
 
 /// Pings `address` from `host`; panics if no answer comes.
@@ -126,7 +143,7 @@ pub(crate) fn heat(rack: &Rack, udp: &mut UdpClient, key: &str) {
     let hits = |rack: &Rack| rack.admin().metrics().unwrap().sum("hits");
     let before = hits(rack);
     // A fill has 100 ms until it is tried again, which on a busy machine takes more than one try.
-    wait::until_true(format!("{key} to be cached"), 4 * IN_TIME, || {
+    wait::until_true(format!("{key} to be cached"), IN_TIME, || {
         (0..20).for_each(|_| drop(get(udp, key)));
         hits(rack) > before
     })

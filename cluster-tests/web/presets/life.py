@@ -11,11 +11,11 @@ from pathlib import Path
 from clients import Machine
 from hosts.files import FILLER_MIB
 from internet import Internet
-from nodes import Mirror, Node, peers_like
+from nodes import CAPACITY_MIB, Mirror, Node, peers_like
 from report import Report
 from rows import ROWS, Row
 from samples import PAYLOAD_BYTES, sample_for
-from sandbox import CommandFailed, Failure, Sandbox, expect, wait
+from sandbox import CommandFailed, Failure, Sandbox, expect
 
 # The bytes that an origin may send for a sample that is not cached.
 ONE_COPY = range(PAYLOAD_BYTES, PAYLOAD_BYTES * 105 // 100)
@@ -25,6 +25,8 @@ NO_COPY = range(PAYLOAD_BYTES // 100)
 MEMORY_TURN_MIB = 288
 # Filler between two looks at the disk.
 STEP_MIB = 32
+# Maximum filler for one turn of the disk.
+MAX_TURN_MIB = 8 * CAPACITY_MIB
 FILLER = Mirror("http://filler.example")
 
 # Does something with a row's sample, and returns the word for the row's cell.
@@ -126,10 +128,9 @@ class Life:
 
     def fill_until_evicted(self, path: str) -> None:
         """Turns the disk over, until it has lost the filler at `path`. All older chunks have then had their turn."""
-
-        def is_evicted_after_step() -> bool:
+        for _ in range(MAX_TURN_MIB // STEP_MIB):
             self.fill(STEP_MIB)
             listing = self.node.run(self.node.command(f"ls {FILLER.name}"))
-            return not re.search(rf"100 % cached  {Path(path).name}$", listing, re.MULTILINE)
-
-        wait("the disk to turn over", is_evicted_after_step)
+            if not re.search(rf"100 % cached  {Path(path).name}$", listing, re.MULTILINE):
+                return
+        raise Failure(f"the disk has not turned over after {MAX_TURN_MIB} MiB")
