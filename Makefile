@@ -2,21 +2,25 @@
 SHELL := /bin/bash
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/smartswitch
 export CARGO_TARGET_DIR ?= $(CACHE)/target
-export ROCKSDB_LIB_DIR := $(shell ops/rocksdb --where)
-export ROCKSDB_STATIC := 1
-# cargo-deny, cargo-nextest and helm, which `ops/setup test` installs.
+# cargo-deny, cargo-nextest and helm, which `ops/setup` installs.
 export PATH := $(CACHE)/tools/bin:$(PATH):$(CACHE)/helm/bin
+# Most tests wait for other processes for much of their time.
+export NEXTEST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 PREFIX ?= /usr/local
 JSON ?=
 NAMES ?=
 ONLY ?=
 MINUTES ?= 30
 
-# `make run` serves over kernel sockets, which needs no DPDK.
-SMALL := --profile fast -p smartswitch --no-default-features
-RUN := cargo run $(SMALL) --
-# Lints and tests share a profile and a choice of features, so that each dependency is built once.
-TESTS := --cargo-profile fast --workspace
+# The node that `make run`, the demo and the tests share.
+FAST := $(CARGO_TARGET_DIR)/fast/smartswitch
+# Cargo chooses the features of dependencies by the packages and targets of a command. With `--workspace` and one small test, it chooses
+# those of `make test`, which then compiles no crate again.
+BUILD := ops/cargo build --profile fast --workspace --bin smartswitch --test example
+# For hosts and images that lack the libraries of DPDK.
+BUILD_WITHOUT_DPDK := $(BUILD) --no-default-features
+BUILD_RELEASE := ops/cargo build --release -p smartswitch
+NEXTEST := ops/cargo nextest run --cargo-profile fast --workspace
 WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot_/)
 # The tests do not build the benchmarks, so the lints ask for them.
 LINTS := --profile fast --workspace --features cluster-tests/bench
@@ -25,36 +29,43 @@ CORES := naming fabric-chunk fabric-content fabric-dataplane fabric-interests fa
 CORES_ARE_LIGHT := ! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-proto|librocksdb-sys|memcached-kernel|memcached-packet) '
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
-PROGRAMS = cargo build --release -p smartswitch -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
+PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 
-.PHONY: help env run demo top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env build run demo top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
-run: setup-run ## Build and run a node: memcached on 127.0.0.1:11211, the folder docs on http://127.0.0.1:9340/.
-	cargo build $(SMALL)
+build: setup-run ## Build the node for `run`, `demo` and the tests. It includes DPDK if that can be installed.
+	@ops/rocksdb --unoptimized >/dev/null
+	@if pkg-config --atleast-version=22.11 libdpdk 2>/dev/null; then \
+	  ops/step 'Build the node' $(BUILD); \
+	else \
+	  ops/step 'Build the node without DPDK' $(BUILD_WITHOUT_DPDK); \
+	fi
+
+run: build ## Build and run a node: memcached on 127.0.0.1:11211, the folder docs on http://127.0.0.1:9340/.
 	@echo 'This is one node. To see three nodes share a download, try: make demo' >&2
-	@echo 'This build is only lightly optimized. For measurements and production, use: make install' >&2
-	$(RUN) run --serve docs
+	@echo 'This build is hardly optimized. For measurements and production, use: make install' >&2
+	$(FAST) run --serve docs
 
-demo: setup-run ## Build as for `run`, start three nodes on this machine, and show that they share one download.
-	$(RUN) demo
+demo: build ## Build as for `run`, start three nodes on this machine, and show that they share one download.
+	$(FAST) demo
 
-top: setup-run ## Show live rates of the node on this machine.
-	$(RUN) top
+top: build ## Show live rates of the node on this machine.
+	$(FAST) top
 
 install: setup-build ## Build the program for production and install it to PREFIX (/usr/local).
-	cargo build --release -p smartswitch
+	$(BUILD_RELEASE)
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(CARGO_TARGET_DIR)/release/smartswitch
 
 package: setup-build ## Build smartswitch.deb for Debian 12: the program as a service.
-	cargo build --release -p smartswitch
+	$(BUILD_RELEASE)
 	ops/package/build $(RELEASE)/smartswitch smartswitch.deb
 
-image: $(if $(SMARTSWITCH_BIN),,setup-run) ## Build smartswitch-image.tar, an OCI image for the Helm chart. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
+image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, an OCI image for the Helm chart. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
 	@ops/setup image
-	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch --no-default-features)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE) --no-default-features)
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) smartswitch-image.tar
 
 hdfs-jar: ## Build smartswitch-hdfs.jar, with which HDFS clients return to their node after a failure. Needs no Rust.
@@ -69,65 +80,64 @@ quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 	cargo test --profile quick --quiet --tests $(CORES:%=-p %) -- --skip ::long_
 
 test-without-root: setup-test ## Clippy, and the tests of all crates that need no root.
-	cargo clippy $(LINTS) --all-targets -- -D warnings
-	cargo nextest run $(TESTS) -E '$(WITHOUT_ROOT)'
+	ops/cargo clippy $(LINTS) --all-targets -- -D warnings
+	$(NEXTEST) --tests -E '$(WITHOUT_ROOT)'
 
-test: check ## Everything that a change must pass: `check`, and all tests but the long ones. Needs root.
-	cargo nextest run $(TESTS)
+test: setup-test build ## All tests but the long ones. Needs root.
+	@ops/step 'Build the tests' $(NEXTEST) --tests --no-run
+	@ops/step 'Run the tests' $(NEXTEST) --tests
 
 # With `-p` in place of `--workspace`, cargo would choose other features, and build many dependencies again.
 test-one: setup-test ## Run the tests with ONLY in their names: those of the test binary BINARY, or else unit tests.
-	cargo nextest run $(TESTS) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
+	$(NEXTEST) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
 
-test-all: check ## The same with the long tests: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
-	@ops/setup test-all
-	cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
-	cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTS) --quiet --no-deps
-	cargo test --profile fast --quiet --workspace --features cluster-tests/bench --doc
-	cargo nextest run $(TESTS) --features cluster-tests/bench --ignore-default-filter
-	python3 -B cluster-tests/chart $(CARGO_TARGET_DIR)/fast/smartswitch
-	python3 -B cluster-tests/pci $(CARGO_TARGET_DIR)/fast/smartswitch
-	ops/linux-6.1
-	ops/fuzz 2
+test-all: check setup-test-all ## `check`, and all tests at full size, with the long ones: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
+	@ops/step 'Run clippy with all features' ops/cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
+	@ops/step 'Run clippy without DPDK' ops/cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
+	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
+	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
+	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
+	@ops/step "Check the chart's configurations" python3 -B cluster-tests/chart $(FAST)
+	@ops/step 'Run the package on PCI NICs' python3 -B cluster-tests/pci $(FAST)
+	@ops/step 'Run the eBPF programs on Linux 6.1' ops/linux-6.1
+	@ops/step 'Fuzz the parsers' ops/fuzz 2
 
 test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ONLY=bond for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
-	$(if $(SMARTSWITCH_BIN),,cargo build --profile fast -p smartswitch)
-	python3 -B cluster-tests/pci $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $(ONLY:%=--only %)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD))
+	python3 -B cluster-tests/pci $(or $(SMARTSWITCH_BIN),$(FAST)) $(ONLY:%=--only %)
 
 test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
-	$(if $(SMARTSWITCH_BIN),,cargo build $(SMALL))
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	released=$$(ops/releases $(RELEASES)) && \
-	  python3 -B cluster-tests/releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $$released
+	  python3 -B cluster-tests/releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released
 
-test-kube: $(if $(SMARTSWITCH_BIN),,setup-run) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
 	@ops/setup test-kube
-	$(if $(SMARTSWITCH_BIN),,cargo build $(SMALL))
-	python3 -B cluster-tests/chart $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch)
-	ops/container/build $(or $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast/smartswitch) $(CACHE)/image/{test,base}.tar
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
+	python3 -B cluster-tests/chart $(or $(SMARTSWITCH_BIN),$(FAST))
+	ops/container/build $(or $(SMARTSWITCH_BIN),$(FAST)) $(CACHE)/image/{test,base}.tar
 	PATH="$(CACHE)/kube/bin:$$PATH" python3 -B cluster-tests/kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
 
 soak: $(if $(SMARTSWITCH_BIN),,setup-test) ## Three nodes under load and faults for MINUTES=30. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
-	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B cluster-tests/soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
-check: setup-test ## Format, the linters of all languages, the Helm chart, licenses and bans.
-	cargo fmt --check
-	ops/lint
-	cargo clippy $(LINTS) --all-targets -- -D warnings
+check: setup-check ## Format, the linters of all languages, the Helm chart, licenses and bans.
+	@ops/step 'Check the format' cargo fmt --check
+	@ops/lint
+	@ops/step 'Run clippy' ops/cargo clippy $(LINTS) --all-targets -- -D warnings
 	$(CORES_ARE_LIGHT)
-	cargo deny --all-features --log-level error check bans licenses
-	python3 -B cluster-tests/chart
-	promtool test rules ops/monitoring/tests.yml
-	cd ops/ansible && ansible-lint --offline --profile production -q
+	@ops/step 'Check licenses and bans' cargo deny --all-features --log-level error check bans licenses
+	@ops/step 'Check the Helm chart' python3 -B cluster-tests/chart
+	@ops/step 'Check the alerts' promtool test rules ops/monitoring/tests.yml
 
 rack: setup-test ## Build one rack in network namespaces that a person can play in. Needs root.
 	$(PROGRAMS)
 	$(RELEASE)/rack
 
 lab: setup-lab ## Deploy three racks with Ansible, to Debian hosts on this machine that a person can play with. Needs root.
-	cargo build --profile fast -p smartswitch --no-default-features
-	ops/lab/hosts 3 ops/lab/play $(CARGO_TARGET_DIR)/fast/smartswitch
+	$(BUILD_WITHOUT_DPDK)
+	ops/lab/hosts 3 ops/lab/play $(FAST)
 
 fabric: setup-test ## Build three racks that share their files, with slow links between them, to play with. Needs root.
 	$(PROGRAMS)
@@ -156,11 +166,11 @@ ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
 endif
 
 bench-seeks: setup-test ## The origin's bytes for clients that leave a range early, beside direct access.
-	cargo build --release -p smartswitch
+	$(BUILD_RELEASE)
 	python3 -B cluster-tests/seeks.py $(RELEASE)/smartswitch
 
 bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
-	$(if $(SMARTSWITCH_BIN),,cargo build --release -p smartswitch)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B cluster-tests/jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON))
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE for scripts.
@@ -173,16 +183,15 @@ bench-stream: setup-bench ## Kafka through nodes beside direct access, and the b
 
 .PHONY: metrics
 metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports. Needs root.
-	SMARTSWITCH_WRITE_METRICS=1 cargo nextest run $(TESTS) -E 'test(/^metrics_page::/)'
+	SMARTSWITCH_WRITE_METRICS=1 $(NEXTEST) --tests -E 'test(/^metrics_page::/)'
 
-env: ## Print the settings for cargo in your own shell: eval "$(make env)"
-	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(CACHE)/tools/bin:$$PATH"'
+env: ## Print the settings for cargo in your own shell, with the optimized RocksDB: eval "$(make env)"
+	@rocksdb=$$(ops/rocksdb) && \
+	  echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="'"$$rocksdb"'" ROCKSDB_STATIC=1 PATH="$(CACHE)/tools/bin:$$PATH"'
 
 fuzz: setup-test ## Fuzz every parser for SECONDS_EACH=60, or the one that TARGET names.
 	@ops/fuzz $(or $(SECONDS_EACH),60) $(TARGET)
 
-# Installs what is missing to run, build, test or bench, and prepares the build.
+# Installs what is missing for a purpose.
 setup-%:
 	@ops/setup $*
-	@ops/claim "$(CARGO_TARGET_DIR)"
-	@ops/rocksdb >/dev/null

@@ -18,7 +18,7 @@ pub enum RackError {
         package: &'static str,
     },
     /// The switch program was not built.
-    #[error("no switch at {}: run `cargo build -p smartswitch --profile fast`, or name one in SMARTSWITCH_BIN", path.display())]
+    #[error("no switch at {}: run `make build`, or name one in SMARTSWITCH_BIN", path.display())]
     NoSwitch {
         /// Where it was looked for.
         path: PathBuf,

@@ -3,7 +3,7 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN ops/setup run
+RUN ops/setup sockets
 # For `--version`: the image is built without .git.
 ARG SMARTSWITCH_COMMIT
 RUN ROCKSDB_LIB_DIR="$(ops/rocksdb)" ROCKSDB_STATIC=1 cargo install --locked --no-default-features --path node --root /usr/local \

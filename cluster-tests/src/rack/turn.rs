@@ -1,4 +1,5 @@
-//! One rack at a time on this machine: most racks take every core. Those in nextest's group `pairs` may stand beside each other.
+//! One rack at a time on this machine, so that nothing disturbs a benchmark, and the racks of one process do not share their names.
+//! The racks of nextest may stand side by side: each has its own process, and `.config/nextest.toml` says which must run alone.
 
 use crate::{RackError, wait};
 use std::fs::File;
@@ -19,8 +20,8 @@ impl Turn {
         let path = std::env::temp_dir().join("cluster-tests.lock");
         let what = format!("lock {}", path.display());
         let lock = File::options().create(true).append(true).open(&path).map_err(RackError::io(what))?;
-        let is_paired = std::env::var_os("NEXTEST_TEST_GROUP").is_some_and(|group| group == "pairs");
-        let try_lock = if is_paired { File::try_lock_shared } else { File::try_lock };
+        let is_nextest = std::env::var_os("NEXTEST").is_some();
+        let try_lock = if is_nextest { File::try_lock_shared } else { File::try_lock };
         wait::until_true("another rack to be taken down", TURN_DEADLINE, || try_lock(&lock).is_ok())?;
         Ok(Self { _lock: lock })
     }

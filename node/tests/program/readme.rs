@@ -8,7 +8,7 @@
 //!
 //! **How.** A command must succeed, or print a `ready:` line. Such a server runs until the next one starts, and then gets Ctrl-C. All
 //! commands run in namespaces with only a loopback interface, where changes to `/etc`, `/run` and `/var/lib` vanish. Nothing is built:
-//! `cargo run` is the binary under test, and `make` only checks targets that do more than run it. `ops/try-install` tries `cargo install`.
+//! `make` runs the binary under test, and only checks the targets that do more than that. `ops/try-install` tries `cargo install`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -34,14 +34,10 @@ const ISOLATE: &str = "mount --make-rprivate /; ip link set lo up; mount -t tmpf
 const STAND_INS: [(&str, &str); 2] = [
     (
         "make",
-        r#"case $1 in run | demo | help) only=--assume-old=setup-run ;; *) only=--dry-run ;; esac
-        exec /usr/bin/make -C "$CLONE" "$only" "$@""#,
+        r#"case $1 in run | demo | help) only=--assume-old=build ;; *) only=--dry-run ;; esac
+        exec /usr/bin/make -C "$CLONE" "$only" FAST=smartswitch "$@""#,
     ),
-    (
-        "cargo",
-        r#"case $1 in build | install) exit ;; run) ;; *) exit 1 ;; esac
-        while [ "$1" != -- ]; do shift; done; shift; exec smartswitch "$@""#,
-    ),
+    ("cargo", r#"[ "$1" = install ]"#),
 ];
 
 #[derive(Debug, PartialEq)]
