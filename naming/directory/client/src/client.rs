@@ -144,7 +144,7 @@ impl Client {
         let shard = self.shard(target, deadline).await?.id;
         match self.execute_at(shard, action, deadline).await? {
             Outcome::Refused(proto::Refused { reason: Some(reason @ Reason::WrongShard(_)) }) => {
-                self.refresh_in_background();
+                self.follow_split();
                 if self.pause_before_retry(deadline).await { Ok(None) } else { Err(Error::Refused(reason)) }
             }
             Outcome::Refused(proto::Refused { reason: Some(reason) }) => Err(Error::Refused(reason)),

@@ -138,7 +138,7 @@ impl Client {
             }
             // The shard was split. The caller must divide the request.
             FailureKind::WrongShard => {
-                self.refresh_in_background();
+                self.follow_split();
                 Attempt::Answered(body)
             }
             FailureKind::Busy => later(false),

@@ -65,26 +65,38 @@ impl Client {
         .cloned()
     }
 
-    /// Asks all known nodes for their shards, in the background. Helps when the known members or names of a shard are outdated.
-    ///
-    /// The newest answer wins. If the client forgot the shard instead, it would take the first answer, and a near node with an outdated
-    /// description would mislead it each time.
+    /// Asks all known nodes for their shards, in the background. Helps when the known members are outdated.
     pub(crate) fn refresh_in_background(&self) {
         if self.0.refreshing.swap(true, Ordering::Relaxed) {
             return;
         }
         let client = self.clone();
         tokio::spawn(async move {
-            let until = Instant::now() + client.0.settings.timeout / 4;
-            let (mut call, contacts) = (client.0.calls.open(), client.shards().contacts());
-            let body = || request::Body::Describe(Describe::default());
-            let asked = contacts.iter().filter(|node| client.send(&call, **node, ShardId(0), body(), until));
-            for _ in 0..asked.count() {
-                let Some((_, body)) = call.next(until).await else { break };
-                client.learn(body);
-            }
+            client.refresh().await;
             client.0.refreshing.store(false, Ordering::Relaxed);
         });
+    }
+
+    /// Learns in the background of a split that a server has reported. A refresh that is under way may have begun before the split.
+    ///
+    /// The client does not forget the shard meanwhile. It would then take the first answer, and a near node with an outdated description
+    /// would mislead it each time.
+    pub(crate) fn follow_split(&self) {
+        let client = self.clone();
+        tokio::spawn(async move { client.refresh().await });
+    }
+
+    /// Asks all known nodes for their shards. The newest description of each shard wins.
+    async fn refresh(&self) {
+        let until = Instant::now() + self.0.settings.timeout / 4;
+        let mut call = self.0.calls.open();
+        let contacts = self.shards().contacts();
+        let body = || request::Body::Describe(Describe::default());
+        let asked = contacts.iter().filter(|node| self.send(&call, **node, ShardId(0), body(), until));
+        for _ in 0..asked.count() {
+            let Some((_, body)) = call.next(until).await else { break };
+            self.learn(body);
+        }
     }
 
     /// Asks these nodes for their shards and hints, and notes the answers. Also returns them.

@@ -145,7 +145,7 @@ impl Client {
                 let same = listed.as_ref().is_none_or(|listed| listed.shard == shard);
                 if !(covers && same) {
                     // The shard was split.
-                    self.refresh_in_background();
+                    self.follow_split();
                     if self.pause_before_retry(deadline).await {
                         continue 'anew;
                     }

@@ -1,5 +1,7 @@
 //! A shard was split, and the node that answers first does not know it yet.
 
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use naming_directory_transport::wire::{self, FailureKind, Freshness, Request, Re
 use naming_directory_transport::{Channel, Receive as _, Transport};
 use prost::Message as _;
 use prost::bytes::Bytes;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::scripted::{name, proper};
 
@@ -30,6 +32,8 @@ enum Outdated {
 struct Nodes {
     client: OnceLock<Client>,
     outdated: Outdated,
+    /// How many further requests for a description get lost on their way to the distant node.
+    losses: AtomicU32,
 }
 
 fn border() -> Bytes {
@@ -82,6 +86,10 @@ impl Nodes {
 impl Transport for Nodes {
     fn send(&self, to: NodeId, _: Channel, message: Bytes) -> bool {
         let request = Request::decode(message).unwrap();
+        let may_get_lost = to.get() == DISTANT && matches!(request.body, Some(request::Body::Describe(_)));
+        if may_get_lost && self.losses.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
+            return true;
+        }
         let response = Response { id: request.id, body: self.answer(to.get(), &request) };
         let latency = Duration::from_millis(if to.get() == NEAR { 1 } else { 20 });
         let client = self.client.get().unwrap().clone();
@@ -93,14 +101,16 @@ impl Transport for Nodes {
     }
 }
 
+fn client(outdated: Outdated, losses: u32) -> Client {
+    let nodes = Arc::new(Nodes { client: OnceLock::new(), outdated, losses: losses.into() });
+    let settings = Settings::new([NEAR, DISTANT].into_iter().filter_map(NodeId::new));
+    let client = Client::new(NodeId::new(9).unwrap(), nodes.clone(), settings);
+    nodes.client.get_or_init(|| client).clone()
+}
+
 /// Returns a client for each source of the outdated description.
 fn clients() -> [Client; 2] {
-    [Outdated::Hint, Outdated::Replica].map(|outdated| {
-        let nodes = Arc::new(Nodes { client: OnceLock::new(), outdated });
-        let settings = Settings::new([NEAR, DISTANT].into_iter().filter_map(NodeId::new));
-        let client = Client::new(NodeId::new(9).unwrap(), nodes.clone(), settings);
-        nodes.client.get_or_init(|| client).clone()
-    })
+    [Outdated::Hint, Outdated::Replica].map(|outdated| client(outdated, 0))
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,4 +140,11 @@ async fn a_command_is_executed_by_the_new_shard() {
     for client in clients() {
         client.split(name("/z").as_name()).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_description_is_requested_again_at_the_next_refusal() {
+    let began = Instant::now();
+    client(Outdated::Hint, 2).resolve(&[name("/z").as_name()], Freshness::Linearizable).await.unwrap();
+    assert!(began.elapsed() < Duration::from_millis(500), "{:?} of simulated time", began.elapsed());
 }
