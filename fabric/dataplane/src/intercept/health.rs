@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
-use super::MAX_PATHS;
+use super::{MAX_PATHS, Rules};
 
 /// Reports of SYNs without a connection that cause a bypass. One is not enough: it may come after its connection was accepted.
 const STRIKES: u32 = 2;
@@ -92,7 +92,8 @@ impl Health {
     }
 
     /// Takes the packets that were seen since the last review, and returns the clients that bypass the node from now on.
-    pub fn review(&mut self, sightings: &[(Path, Sighting)], now: Instant) -> Bypass {
+    /// `rules` are those that hold now.
+    pub fn review(&mut self, sightings: &[(Path, Sighting)], rules: &Rules, now: Instant) -> Bypass {
         let of = |kind| sightings.iter().filter(move |(_, seen)| *seen == kind).map(|(path, _)| *path);
         for path in of(Sighting::Attempt).collect::<HashSet<_>>() {
             let count = self.strikes.get(&path).map_or(0, |(count, _)| *count);
@@ -103,7 +104,8 @@ impl Health {
             }
         }
         self.accepted.drain().chain(of(Sighting::Reset)).for_each(|path| _ = self.strikes.remove(&path));
-        self.strikes.retain(|_, (_, last)| now < *last + FORGET);
+        // A node accepts no connections for a server that it has stopped intercepting, so those SYNs say nothing about the path.
+        self.strikes.retain(|path, (_, last)| rules.contains(*path) && now < *last + FORGET);
         let lost = self.strikes.extract_if(|_, (count, last)| *count == STRIKES && now >= *last + HANDSHAKE);
         for (path, _) in Vec::from_iter(lost) {
             self.fail(path, Cause::NotDelivered, now);
@@ -121,7 +123,12 @@ mod tests {
         Path { client: [10, 0, 1, client].into(), server: "10.0.9.1:80".parse().unwrap() }
     }
 
-    /// Each word has the events of one second: `s` for a SYN, `r` for a reset, `a` for an accepted connection.
+    fn rules() -> Rules {
+        Rules([(path(1).server, vec!["10.0.1.0/24".parse().unwrap()])].into())
+    }
+
+    /// Each word has the events of one second: `s` for a SYN, `r` for a reset, `a` for an accepted connection, and `d` if the server is
+    /// down, and so not intercepted.
     fn is_bypassed_after(seconds: &str) -> bool {
         let (mut health, mut now) = (Health::default(), Instant::now());
         for events in seconds.split(' ') {
@@ -136,9 +143,10 @@ mod tests {
             }
             health.accept(path(2));
             now += Duration::from_secs(1);
-            assert_eq!(health.review(&sightings, now).cause(path(2)), None);
+            let rules = if events.contains('d') { Rules::default() } else { rules() };
+            assert_eq!(health.review(&sightings, &rules, now).cause(path(2)), None);
         }
-        health.review(&[], now).cause(path(1)).is_some()
+        health.review(&[], &rules(), now).cause(path(1)).is_some()
     }
 
     #[test]
@@ -155,11 +163,19 @@ mod tests {
     }
 
     #[test]
+    fn syns_that_meet_the_end_of_an_interception_cause_no_bypass() {
+        for healthy in ["s sd -", "sd sd d -", "s d s -"] {
+            assert!(!is_bypassed_after(healthy), "{healthy}");
+        }
+        assert!(is_bypassed_after("sd s s -"));
+    }
+
+    #[test]
     fn a_client_recovers_alone_and_only_from_its_own_cause() {
         let (mut health, now) = (Health::default(), Instant::now());
         (0..200).for_each(|client| health.fail(path(client), Cause::NoReturn, now));
         assert!(!health.accept(path(1)) && health.recover(path(2), Cause::NoReturn));
-        let bypass = health.review(&[], now);
+        let bypass = health.review(&[], &rules(), now);
         assert_eq!([1, 2, 200].map(|client| bypass.cause(path(client))), [Some(Cause::NoReturn), None, None]);
     }
 }

@@ -138,7 +138,7 @@ impl Interceptor {
                 rules.0.extend((passes && !clients.is_empty()).then(|| (address, clients.clone())));
             }
         }
-        let bypass = self.review(netfilter.is_some());
+        let bypass = self.review(&rules, netfilter.is_some());
         let host_interface =
             self.0.workers.get().and_then(|workers| if_nametoindex(&*workers.interface).ok());
         let machine = Machine { bridges, is_router, host_interface };
@@ -161,7 +161,7 @@ impl Interceptor {
     }
 
     /// Collects the sightings of the kernel and the workers, and returns the clients that bypass the node.
-    fn review(&self, has_tables: bool) -> Bypass {
+    fn review(&self, rules: &Rules, has_tables: bool) -> Bypass {
         let of_kernel = if has_tables { queries::sightings() } else { Ok(Vec::new()) };
         let mut sightings = of_kernel
             .inspect_err(|error| tracing::warn!(%error, "the sets of nftables cannot be read"))
@@ -169,7 +169,7 @@ impl Interceptor {
         sightings.extend(
             self.0.workers.get().into_iter().flat_map(|workers| &workers.inboxes).flat_map(Inbox::sightings),
         );
-        lock(&self.0.health).review(&sightings, Instant::now().into_std())
+        lock(&self.0.health).review(&sightings, rules, Instant::now().into_std())
     }
 
     /// Gives the rules to the workers, and resets the connections that they no longer divert.
