@@ -27,21 +27,25 @@ fn transfer(crowd: &mut Crowd, readers: &[usize], fault: Fault) -> Transfer {
     transfer
 }
 
-fn shares_the_upload(origin: Origin) {
+fn shares_the_upload(origin: Origin, origin_copies: f64) {
     let mut crowd = start(&RACKS, origin);
     let transfer = transfer(&mut crowd, &ALL, Fault::None);
     assert!(transfer.most_sent() <= 3.0 * COPY, "a node sent more than three copies");
-    assert!(transfer.sent[ORIGIN] <= COPY, "the origin sent more than one copy");
+    assert!(
+        transfer.sent[ORIGIN] <= origin_copies * COPY,
+        "the origin sent more than {origin_copies} copies"
+    );
 }
 
 #[test]
 fn nodes_share_the_upload_of_a_file_from_an_http_origin() {
-    shares_the_upload(Origin::Http);
+    shares_the_upload(Origin::Http, 1.0);
 }
 
 #[test]
 fn nodes_share_the_upload_of_a_file_from_a_folder() {
-    shares_the_upload(Origin::Folder);
+    // A folder also sends the chunks that are in flight when a stripe moves away from its node. The simulation has the same bound.
+    shares_the_upload(Origin::Folder, 1.1);
 }
 
 #[test]

@@ -219,7 +219,9 @@ fn long_packets_visit_the_function_of_another_node_of_the_rack() {
     // Only the other rack has the function now.
     walls[other - 2].kill();
     wait_served_by(&rack, None);
-    assert!(!rack.client(0).run(|| is_answered(&mut UdpClient::connect(server).unwrap())));
+    let mut udp = rack.client(0).run(|| UdpClient::connect(server).unwrap());
+    udp.set_deadline(Duration::from_secs(1));
+    assert!(!is_answered(&mut udp));
     wait::until_true("one place", PATIENCE, || places() == 1).unwrap();
     nodes[chosen - 2] = start(chosen as u32, "r1");
     wait_served_by(&rack, Some(chosen));

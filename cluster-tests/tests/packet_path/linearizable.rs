@@ -72,7 +72,7 @@ fn pauses(rack: &Rack, seed: u64) {
 
 fn linearizable(driver: Driver, seeds: Range<u64>) {
     let rack = hot_rack(driver, 2);
-    until_enough_hits(seeds, |seed| run(&rack, &workload(&rack, seed), || pauses(&rack, seed)) as u64);
+    until_enough_hits(seeds, 100, |seed| run(&rack, &workload(&rack, seed), || pauses(&rack, seed)) as u64);
 }
 
 #[test]

@@ -100,8 +100,7 @@ fn survives(
 #[test]
 fn a_node_that_is_killed_and_started_again_serves_at_once() {
     // A node that waited for a lease or for a probe would miss the client's deadline.
-    let mut pool =
-        Proxied::start("restarted", 3, "cache = 0\nlease_ms = 60000\nprobe_interval_ms = 60000").unwrap();
+    let mut pool = Proxied::start("restarted", 3, "lease_ms = 60000\nprobe_interval_ms = 60000").unwrap();
     fill(&pool);
     let mut before = TcpClient::connect(pool.address()).unwrap();
     assert_eq!(before.execute(Encoding::Text, b"0-key", &Command::Get).unwrap(), value());

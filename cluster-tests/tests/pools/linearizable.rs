@@ -59,7 +59,7 @@ pub(crate) fn run(workload: &Workload, meanwhile: impl FnOnce(&Recorder)) -> Vec
 fn run_seeds(mut pool: Proxied, count: u64, mut run_seed: impl FnMut(&mut Proxied, u64)) {
     let admin = pool.admin();
     let hits = || admin.metrics().unwrap().sum("hits") as u64;
-    until_enough_hits(seeds(count), |seed| {
+    until_enough_hits(seeds(count), 100 * count, |seed| {
         let before = hits();
         run_seed(&mut pool, seed);
         hits() - before

@@ -167,6 +167,7 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
             assert!(reply.len() > VALUE);
         }
     };
+    let first_read = Instant::now();
     fleet.wait("a cached value", |_| {
         read_at_each_node();
         READERS.iter().all(|node| count(*node, "hits") > 0).then_some(())
@@ -185,10 +186,10 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
     for (node, before) in READERS.into_iter().zip(before) {
         let after = totals(node);
         let [received, fills, hits] = std::array::from_fn(|index| after[index] - before[index]);
-        let leases = began.elapsed().div_duration_f64(LONG_LEASE).ceil() as u64;
+        // A value is fetched again before its lease ends, but not before the last quarter.
+        let max_fetches = first_read.elapsed().div_duration_f64(LONG_LEASE * 3 / 4) as usize;
         let report = format!("node {node}: {received} bytes, {fills} fills, {hits} hits");
-        // Each lease ends a little early.
-        assert!((VALUE as u64..leases * VALUE as u64 * 9 / 5).contains(&received), "{report}");
+        assert!((VALUE..max_fetches * VALUE + VALUE * 3 / 4).contains(&(received as usize)), "{report}");
         assert!(hits > 500, "{report}");
     }
 
@@ -238,7 +239,8 @@ fn a_write_waits_one_lease_for_a_node_that_does_not_answer() {
 
 #[test]
 fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
-    until_enough_hits(seeds(sized(1, 3)), run_with_faults);
+    let count = sized(1, 3);
+    until_enough_hits(seeds(count), 100 * count, run_with_faults);
 }
 
 /// Checks one history while nodes are paused, cut off and restarted. Returns the number of hits.

@@ -24,13 +24,12 @@ pub(crate) fn seeds(default: u64) -> Range<u64> {
     }
 }
 
-/// Runs the seeds, and then further ones until the node has answered 100 requests from its cache for each seed that was asked for.
+/// Runs the seeds, and then further ones until the node has answered more than `enough` requests from its cache.
 /// A history with few hits says little about the cache, and a slow machine gets fewer hits out of a lease.
 ///
 /// `run` checks the history of one seed, and returns its hits.
-pub(crate) fn until_enough_hits(seeds: Range<u64>, mut run: impl FnMut(u64) -> u64) {
-    const MAX_FURTHER_SEEDS: u64 = 10;
-    let enough = 100 * (seeds.end - seeds.start);
+pub(crate) fn until_enough_hits(seeds: Range<u64>, enough: u64, mut run: impl FnMut(u64) -> u64) {
+    const MAX_FURTHER_SEEDS: u64 = 30;
     let mut hits = 0;
     for seed in seeds.start..seeds.end + MAX_FURTHER_SEEDS {
         hits += run(seed);

@@ -1,7 +1,10 @@
 //! Files over HTTP, as readers and scripts see them.
 
+use std::process::Command;
+
 use crate::support::pair::Pair;
 use crate::support::{Node, agent, assert_has, fresh_directory, said, smartswitch, write_config};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 /// Status, body, and a header of a reply.
@@ -50,7 +53,10 @@ fn a_second_node_serves_the_files_of_the_first() {
 }
 
 #[test]
-fn a_folder_is_served_without_a_configuration() {
+fn root_a_folder_is_served_without_a_configuration() {
+    // The port for files is fixed, and the node of `make run` may have it.
+    unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    said(Command::new("ip").args(["link", "set", "lo", "up"]), 0);
     let folder = fresh_directory().join("here");
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("a<b>.txt"), "hello").unwrap();

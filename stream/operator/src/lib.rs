@@ -205,9 +205,14 @@ mod tests {
         // The trial run of `load` has no records.
         let select = "(loop $on (br_if $on (local.get $length))) (i64.const 0)";
         let operator = Operator::load(&module(select)).unwrap();
-        let mut run = operator.start();
-        run.fuel /= test_kit::size::sized(1000, 1);
+        let mut run = Run { fuel: 1_000_000, ..operator.start() };
         let error = run.select(&[Record::default()]).unwrap_err();
+        assert!(error.to_string().contains("fuel"), "{error}");
+    }
+
+    #[test]
+    fn long_a_module_that_never_returns_is_not_loaded() {
+        let error = Operator::load(&module("(loop $on (br $on)) (i64.const 0)")).err().unwrap();
         assert!(error.to_string().contains("fuel"), "{error}");
     }
 
