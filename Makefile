@@ -88,7 +88,7 @@ test: setup-test build ## All tests but the long ones. Needs root.
 	@ops/step 'Run the tests' $(NEXTEST) --tests
 
 # With `-p` in place of `--workspace`, cargo would choose other features, and build many dependencies again.
-test-one: setup-test ## Run the tests with ONLY in their names: those of the test binary BINARY, or else unit tests.
+test-one: setup-test $(if $(BINARY),build) ## Run the tests with ONLY in their names: those of the test binary BINARY, or else unit tests.
 	$(NEXTEST) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
 
 test-all: check setup-test-all ## `check`, and all tests at full size, with the long ones: faults, upgrades, big jobs, the code of the benchmarks. Needs root.

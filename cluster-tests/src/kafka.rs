@@ -1,4 +1,4 @@
-//! A real Kafka broker, its tools, and clients in several languages. `ops/setup test` installs them.
+//! A real Kafka broker, its tools, and clients in several languages. `ops/setup test-all` installs them.
 
 use std::path::Path;
 use std::process::Command;
@@ -93,7 +93,7 @@ pub fn client(file: &str, arguments: &[&str], input: &str) -> Result<String, Rac
 /// [`RackError::Missing`] if its language is not installed.
 pub fn client_in(namespace: Option<&str>, file: &str) -> Result<Command, RackError> {
     let clients = cache().join("kafka-clients");
-    let source = clients.join("sources").join(file);
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/clients").join(file);
     let mut command = match source.extension().and_then(|extension| extension.to_str()) {
         Some("py") => command(namespace, "python3")?,
         Some("js") => command(namespace, "node")?,
