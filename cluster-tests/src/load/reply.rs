@@ -198,7 +198,7 @@ mod tests {
     use crate::load::testing::reply;
     use proptest::prelude::*;
 
-    /// What the reader knows of an order. A whole order takes long to draw.
+    /// The two facts of an [`Order`] that the reader needs. Drawing a whole order for each case would be slow.
     struct Shape {
         keys: Keys,
         items: usize,

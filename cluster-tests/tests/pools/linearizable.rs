@@ -55,7 +55,7 @@ pub(crate) fn run(workload: &Workload, meanwhile: impl FnOnce(&Recorder)) -> Vec
     report.errors
 }
 
-/// Runs seeds until the node has answered enough requests itself, which is what the test is about.
+/// Runs `count` seeds, and further ones until the node has served 100 cache hits for each of those `count` seeds.
 fn run_seeds(mut pool: Proxied, count: u64, mut run_seed: impl FnMut(&mut Proxied, u64)) {
     let admin = pool.admin();
     let hits = || admin.metrics().unwrap().sum("hits") as u64;

@@ -129,7 +129,7 @@ fn finds_keys_of(language: &Language, script: &str, settings: &[Setting]) {
         language.run(script, &variables, scratch.path());
         let listen = free_address().unwrap();
         write!(config, "[[pool]]\nname = 'pool{number}'\nlisten = '{listen}'\n{}\n", setting.pool).unwrap();
-        // The test is about placement, so a server that gets no CPU time for a while must keep its keys.
+        // On a busy machine a server may answer late. A timeout or an ejection would look like a wrongly placed key.
         config += "auto_eject = false\nconnect_timeout_ms = 30000\nreply_timeout_ms = 30000\n";
         for (server, weight) in servers.iter().zip(weights) {
             write!(config, "[[pool.server]]\nname = '{}'\nweight = {weight}\n", server.address()).unwrap();

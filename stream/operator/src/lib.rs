@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn an_endless_loop_runs_out_of_fuel() {
-        // The trial run of `load` has no records.
+        // The module loops only if it gets records, so it passes the trial run with which `load` checks it.
         let select = "(loop $on (br_if $on (local.get $length))) (i64.const 0)";
         let operator = Operator::load(&module(select)).unwrap();
         let mut run = Run { fuel: 1_000_000, ..operator.start() };

@@ -1,4 +1,4 @@
-//! Up to some hundreds of runs; `simulate-directory` does thousands.
+//! Checks the invariants in 60 seeded runs, or in 300 at full size. `simulate-directory` runs thousands.
 
 use directory_simulation::{Broken, many, run};
 use test_kit::size::sized;

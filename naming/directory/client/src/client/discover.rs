@@ -77,10 +77,11 @@ impl Client {
         });
     }
 
-    /// Learns in the background of a split that a server has reported. A refresh that is under way may have begun before the split.
+    /// Refreshes the shard map in the background, after a server has reported a split. It always starts a new refresh, because a running
+    /// one may have begun before the split.
     ///
-    /// The client does not forget the shard meanwhile. It would then take the first answer, and a near node with an outdated description
-    /// would mislead it each time.
+    /// The old shard stays in the map meanwhile. If it were removed, the client would accept the first description that arrives, and a
+    /// near node with an outdated one would mislead it each time.
     pub(crate) fn follow_split(&self) {
         let client = self.clone();
         tokio::spawn(async move { client.refresh().await });

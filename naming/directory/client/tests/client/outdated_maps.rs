@@ -32,7 +32,7 @@ enum Outdated {
 struct Nodes {
     client: OnceLock<Client>,
     outdated: Outdated,
-    /// How many further requests for a description get lost on their way to the distant node.
+    /// The number of `Describe` requests to the distant node that are still to be dropped.
     losses: AtomicU32,
 }
 
