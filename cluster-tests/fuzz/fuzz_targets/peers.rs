@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use libfuzzer_sys::fuzz_target;
-use memcached_bridge::coherence::agreement::{Agreement, Message, Outbox, Peer, Settings, View};
+use memcached_bridge::coherence::agreement::{Agreement, Message, Mode, Outbox, Peer, Settings, View};
 use memcached_bridge::coherence::{CoherenceLimits, Tracking};
 use naming::NodeId;
 
@@ -30,7 +30,7 @@ fuzz_target!(|data: &[u8]| {
     let tracking = Tracking::new("web", limits, None);
     let (mut now, mut out) = (Nanos(1 << 30), Outbox::new());
     // With the run 0, the numbers that answers have to repeat are small.
-    let settings = Settings { node: nodes[0], run: 0, host: 0, is_strict: false };
+    let settings = Settings { node: nodes[0], run: 0, host: 0, mode: Mode::Fabric };
     let mut agreement = Agreement::new(&tracking, settings, now).expect("a shared pool");
     // The last node is not in the directory.
     let peers = nodes[..3].iter().map(|node| (*node, Peer { is_home: true, zone: node.get() / 2 })).collect();

@@ -51,7 +51,12 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
     rack.client(0).run(|| {
         // Both cache the same key at a time.
         let mut udp = pool_client(&rack);
-        set(&mut udp, "k", b"v");
+        // The first write of a new fleet waits for longer than a client over UDP does.
+        wait::until_true("the first write", IN_TIME, || {
+            let client = cluster_tests::memcached::TcpClient::connect(at(&NODE_ADDRESS.to_string()));
+            client.is_ok_and(|mut client| client.ask_text("set k 0 0 1\r\nv\r\n", "STORED\r\n").is_ok())
+        })
+        .unwrap();
         let mut tcp = wait::until("the other node", IN_TIME, || {
             cluster_tests::memcached::TcpClient::connect(at(&far_address)).ok()
         })
@@ -73,11 +78,11 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
         let workload = Workload {
             seed,
             clients: 9,
-            commands: 300,
-            keys: 4,
-            write_one_in: 10,
+            commands: 600,
+            keys: 2,
+            write_one_in: 70,
             patience: Duration::from_millis(500),
-            rest: Duration::from_millis(8),
+            rest: Duration::from_millis(4),
             expiring_one_in: 0,
             flush_one_in: 0,
             encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],

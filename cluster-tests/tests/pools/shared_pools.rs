@@ -1,10 +1,12 @@
 //! Three nodes that serve the same pool: no client of any of them sees an older value than another client before, while nodes are killed,
 //! paused and cut off. `SEEDS=100` runs more seeds than the few of every day.
 
+mod uncounted;
+
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddrV4, TcpStream};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crate::linearizable::{run, workload};
 use crate::support::{seeds, until_enough_hits};
@@ -108,6 +110,25 @@ fn get(node: u64, key: &str) -> String {
     reply.lines().nth(1).unwrap_or_default().to_owned()
 }
 
+/// Overwrites the key `a` so many times through one node, and reads it often enough through another to keep it hot.
+fn assert_writes_are_seen(writer: u64, reader: u64, writes: u32) {
+    let [mut writer, mut reader] = [writer, reader].map(|node| {
+        let stream = TcpStream::connect(at(node)).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        BufReader::new(stream)
+    });
+    let ask = |client: &mut BufReader<TcpStream>, request: &str| {
+        client.get_mut().write_all(request.as_bytes()).unwrap();
+        client.lines().next().unwrap().unwrap()
+    };
+    for flags in 1..=writes {
+        assert_eq!(ask(&mut writer, &format!("set a {flags} 0 1\r\nv\r\n")), "STORED");
+        for _ in 0..200 {
+            assert_eq!(ask(&mut reader, "mg a f\r\n"), format!("HD f{flags}"));
+        }
+    }
+}
+
 /// The node reads on while a write waits for other nodes, so it sees the end of the stream before it has executed the writes.
 #[test]
 fn waiting_writes_are_executed_after_their_client_has_stopped_sending() {
@@ -158,7 +179,15 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
         fleet.start(node);
     }
     fleet.wait("the server", |_| TcpClient::connect(server).ok());
-    set(1, "hot", &"v".repeat(VALUE));
+    let request = format!("set hot 0 0 {VALUE}\r\n{}\r\n", "v".repeat(VALUE));
+    let mut direct = TcpClient::connect(server).unwrap();
+    assert_eq!(direct.ask_text(&request, "\r\n").unwrap(), "STORED\r\n");
+    for has_marker in [true, false] {
+        fleet.wait("the marker of the new fleet to come and go", |_| {
+            (direct.ask_text("me smartswitch:writer\r\n", "\r\n").unwrap().starts_with("ME ") == has_marker)
+                .then_some(())
+        });
+    }
     let count = |node, counter| count(&fleet, node, counter);
     let mut clients = READERS.map(|node| fleet.host(node).run(|| TcpClient::connect(at(node)).unwrap()));
     let mut read_at_each_node = || {
@@ -249,12 +278,19 @@ fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
 fn run_with_faults(seed: u64) -> u64 {
     let mut shared = Shared::prepare(&format!("shared-{seed}"), LEASE, "");
     NODES.iter().for_each(|node| start(&mut shared.fleet, *node, *node == 1 + seed % 3));
+    // A new fleet caches nothing at first.
+    set(1, "a", "v");
+    NODES.iter().for_each(|node| shared.wait_hit(*node, "a"));
+    let hits = |fleet: &Fleet| NODES.iter().map(|node| count(fleet, *node, "hits")).sum::<u64>();
+    let first_hits = hits(&shared.fleet);
+    // Keys with more writes or fewer reads would not be leased.
     let workload = Workload {
         clients: 12,
-        commands: 500,
-        write_one_in: 12,
-        rest: Duration::from_millis(15),
-        flush_one_in: 400,
+        commands: 1000,
+        keys: 3,
+        write_one_in: 80,
+        rest: Duration::from_millis(6),
+        flush_one_in: 800,
         routes: NODES.map(|node| Route::Tcp(at(node))).to_vec(),
         ..workload(at(1), seed)
     };
@@ -287,7 +323,7 @@ fn run_with_faults(seed: u64) -> u64 {
             thread::sleep(Duration::from_millis(random.below(600) as u64));
         }
     });
-    earlier_hits + NODES.iter().map(|node| count(&shared.fleet, *node, "hits")).sum::<u64>()
+    earlier_hits + hits(&shared.fleet) - first_hits
 }
 
 #[test]
@@ -369,19 +405,20 @@ fn long_a_node_that_reaches_no_voter_but_its_readers_lets_nobody_read_an_old_val
     [4, 5].iter().for_each(|node| shared.wait_hit(*node, "a"));
     NODES.iter().for_each(|voter| shared.fleet.cut(4, *voter));
     shared.fleet.wait("the end of the registration", |fleet| is_given_up(fleet, 4));
-    for value in (1..30).map(|value| value.to_string()) {
-        shared.wait_hit(5, "a");
-        set(4, "a", &value);
-        assert_eq!(get(5, "a"), value);
-    }
+    assert_writes_are_seen(4, 5, 30);
+    shared.fleet.heal();
+    shared.wait_hit(5, "a");
 }
 
 #[test]
 fn the_status_names_a_node_that_keeps_the_pool_from_being_cached() {
     let mut shared = Shared::start("shared-refusing");
     shared.fleet.configure(4, &NODES, "");
-    shared.fleet.add_sections(4, &pool(4, &shared.servers, LEASE, "cache = 0"));
+    shared.fleet.add_sections(4, &pool(4, &shared.servers, LEASE, ""));
     shared.fleet.start(4);
+    // A node gives no promises around the time of a flush, and its clock may differ from the servers' by a minute.
+    let flush = format!("flush_all {}\r\n", UNIX_EPOCH.elapsed().unwrap().as_secs() + 59);
+    assert_eq!(TcpClient::connect(at(4)).unwrap().ask_text(&flush, "\r\n").unwrap(), "OK\r\n");
     let fault = format!("pool web caches no hot keys, because node {} ({}:6364) refuses", id(4), address(4));
     let is_reported = |fleet: &Fleet| fleet.admin(1).status().unwrap()["parts"].to_string().contains(&fault);
     shared.fleet.wait("the fault", |fleet| {

@@ -73,6 +73,11 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 self.install(&fill, reply, context.now());
                 self.give_token_back(&fill, reply, context);
             }
+            Some(Purpose::CheckMarker(_)) => {
+                let Purpose::CheckMarker(fill) = self.upstream.close(id) else { return };
+                self.marker_checked(fill, body, context);
+            }
+            Some(Purpose::StoreMarker) => _ = self.upstream.close(id),
             Some(Purpose::Token { .. }) => {
                 if let Purpose::Token { key, cas, keeps_cas: true } = self.upstream.close(id)
                     && body.starts_with(b"CLIENT_ERROR")
@@ -84,7 +89,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             Some(Purpose::Probe { server }) => {
                 let server = *server;
                 self.upstream.close(id);
-                self.probe_answered(server);
+                self.probe_answered(server, context.now());
             }
             Some(Purpose::Flush { server, write }) => {
                 let (server, write) = (*server, *write);
@@ -192,10 +197,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let mut budget = EXPIRY_BUDGET;
         while let Some(purpose) = self.upstream.expire(now, &mut budget) {
             match purpose {
-                Purpose::Fill(_) => self.counters.fills_lost += 1,
+                Purpose::Fill(_) | Purpose::CheckMarker(_) => self.counters.fills_lost += 1,
                 Purpose::Probe { server } | Purpose::Flush { server, .. } => self.probe_lost(server),
                 // The gathered request has a deadline of its own.
-                Purpose::Part { .. } | Purpose::Token { .. } | Purpose::Free => {}
+                Purpose::Part { .. } | Purpose::Token { .. } | Purpose::StoreMarker | Purpose::Free => {}
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use fabric_dataplane::function::{Burst, Context};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::time::Nanos;
+use memcached_bridge::coherence::marker;
 use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::hot::kernel::Value;
 use memcached_bridge::hot::{Fill, Filled, KeyBytes, Source, Wanted, refresh_window};
@@ -73,7 +74,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let (Some(cache), tracking) = (&mut self.cache, self.state.tracking()) else { return };
         if tracking.adopt(&wanted, now + refresh_window(cache.lease), &mut cache.table, now) {
             self.share(&wanted.key, hash, now);
-        } else if self.servers.may_ask(server)
+        } else if cache.holds_values
+            && self.servers.may_ask(server)
             && let Some(fill) = tracking.begin_fill(wanted, cache.lease, now)
         {
             self.send_fill(fill, server, context);
@@ -93,16 +95,56 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     fn send_fill(&mut self, fill: Fill, server: MemberIndex, context: &mut dyn Context<P>) {
-        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, self.servers.mac(server)) else {
-            return;
-        };
-        let sent = self.send_upstream(server, id, &[b"mg ", &fill.key, b" v f c t k\r\n"], context);
-        if !sent {
-            self.upstream.close(id);
-            return;
+        if self.state.coherence().checks_marker() {
+            self.ask_server(server, &[marker::CHECK], Purpose::CheckMarker(fill), context);
+        } else {
+            self.request_value(fill, server, context);
         }
-        self.upstream.assign(id, Purpose::Fill(fill));
-        self.counters.fills_sent += 1;
+    }
+
+    /// Sends the fill that has waited for this reply to [`marker::CHECK`].
+    pub(super) fn marker_checked(&mut self, fill: Fill, reply: &[u8], context: &mut dyn Context<P>) {
+        self.state.coherence().note_marker_reply(reply, context.now());
+        let server = self.ring.locate(&fill.key);
+        if self.source(server) == fill.source {
+            self.request_value(fill, server, context);
+        }
+    }
+
+    /// Stores the marker on all servers, if that is due.
+    pub(super) fn renew_marker(&mut self, context: &mut dyn Context<P>) {
+        if self.state.coherence().take_marker_renewal(context.now()) {
+            for server in self.servers.indexes() {
+                self.ask_server(server, &[marker::STORE], Purpose::StoreMarker, context);
+            }
+        }
+    }
+
+    fn request_value(&mut self, fill: Fill, server: MemberIndex, context: &mut dyn Context<P>) {
+        let key = fill.key.clone();
+        if self.ask_server(server, &[b"mg ", &key, b" v f c t k\r\n"], Purpose::Fill(fill), context) {
+            self.counters.fills_sent += 1;
+        }
+    }
+
+    /// Sends a request of the node itself. Returns whether it was sent.
+    fn ask_server(
+        &mut self,
+        server: MemberIndex,
+        parts: &[&[u8]],
+        purpose: Purpose,
+        context: &mut dyn Context<P>,
+    ) -> bool {
+        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, self.servers.mac(server)) else {
+            return false;
+        };
+        let is_sent = self.send_upstream(server, id, parts, context);
+        if is_sent {
+            self.upstream.assign(id, purpose);
+        } else {
+            self.upstream.close(id);
+        }
+        is_sent
     }
 
     /// Puts the reply to a fill into the cache.
@@ -166,18 +208,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) -> bool {
         let server = self.ring.locate(&key);
-        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, self.servers.mac(server)) else {
-            return false;
-        };
         let mut line = [0; MAX_MARK_STALE_LEN];
         let mut out = Fixed::new(&mut line);
         render::mark_stale(&mut out, &key, cas, keeps_cas);
-        let sent = out.finish().is_some_and(|len| self.send_upstream(server, id, &[&line[..len]], context));
-        if sent {
-            self.upstream.assign(id, Purpose::Token { key, cas, keeps_cas });
-        } else {
-            self.upstream.close(id);
-        }
-        sent
+        let Some(len) = out.finish() else { return false };
+        self.ask_server(server, &[&line[..len]], Purpose::Token { key, cas, keeps_cas }, context)
     }
 }

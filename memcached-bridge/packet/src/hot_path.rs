@@ -110,6 +110,7 @@ impl Cache {
         state.tracking().cache.resize(limits.capacity_bytes);
         Self {
             table: HotTable::new(limits.capacity_bytes),
+            holds_values: limits.capacity_bytes > 0,
             hot_threshold: limits.hot_threshold,
             lease: limits.lease,
             hottest: Hottest::new(SHOWN_HOT_KEYS),

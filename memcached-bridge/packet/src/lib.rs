@@ -65,6 +65,7 @@ use fabric_dataplane::fragments::Fragments;
 use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict, WorkerId};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
+use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::Ring;
 use memcached_bridge::hot::kernel::Values;
@@ -119,6 +120,8 @@ pub struct MemcachedSwitch<P> {
 /// The worker's part of the hot-key cache.
 struct Cache {
     table: HotTable,
+    /// `false` if the pool only tracks its writes for other nodes.
+    holds_values: bool,
     hot_threshold: u16,
     lease: Duration,
     /// The walk for the keys that are shown.
@@ -180,7 +183,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Adopts a new ring or new servers. Call it after a burst was received, and before its snapshot.
-    fn adopt_servers(&mut self) {
+    fn adopt_servers(&mut self, now: Nanos) {
         let generation = self.state.generation();
         if generation == self.generation {
             return;
@@ -194,6 +197,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         self.servers = servers;
         // This worker may have sent a fill to an old server after the reload had invalidated the cache.
         self.state.coherence().bump_pool();
+        self.state.coherence().restart_marker(now);
         if self.worker == probe::PROBING_WORKER {
             // A probe may have ended after the reload had copied the marks.
             self.servers.mark_members();
@@ -267,7 +271,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
 impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
-        self.adopt_servers();
+        self.adopt_servers(context.now());
         let view = self.state.coherence().snapshot(context.now());
         self.sort(burst);
         self.decide_candidates(burst, &view, context);
@@ -278,10 +282,11 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
 
     fn tick(&mut self, context: &mut dyn Context<P>) {
         let now = context.now();
-        self.adopt_servers();
+        self.adopt_servers(now);
         if self.cache.is_some() {
             self.state.coherence().sweep(now, SWEEP_BUDGET);
             self.fill_ordered(context);
+            self.renew_marker(context);
         }
         self.expire_upstream(now);
         self.expire_gathers(now);

@@ -91,8 +91,12 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
-    pub(super) fn probe_answered(&self, server: MacAddr) {
+    pub(super) fn probe_answered(&self, server: MacAddr, now: Nanos) {
         let Some(index) = self.servers.index_of(server) else { return };
+        // A server that is emptied has no old values, and its flush must not wait for the marker again and again.
+        if !self.servers.members().is_alive(index) && !self.pool().probing.flush_on_return {
+            self.state.coherence().restart_marker(now);
+        }
         if self.pool().probing.flush_on_return && !self.servers.members().is_alive(index) {
             self.servers.probes()[index].may_be_emptied.store(true, Relaxed);
         } else {

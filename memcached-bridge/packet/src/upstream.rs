@@ -24,6 +24,10 @@ pub(super) enum Purpose {
     Free,
     /// A value for the hot table.
     Fill(Fill),
+    /// A look for the [marker](memcached_bridge::coherence::marker). Datagrams may overtake each other, so the fill waits for the reply.
+    CheckMarker(Fill),
+    /// The renewal of this node's marker.
+    StoreMarker,
     /// One part of a gathered request; `write` if the part is of a write class, `key` if it asks for a value.
     Part { gather: GatherId, part: u16, write: Option<WriteId>, key: Option<KeyBytes> },
     /// The recache token of the item with this CAS is given back. `keeps_cas` says whether the request asks to keep the CAS.

@@ -46,7 +46,7 @@ fn pools(config: &Config, workers: u64) -> Footprint {
         let tables = threads + 1 + if pool.vip.is_some() { workers } else { 0 };
         Some(pool.cache?.0.saturating_mul(tables))
     });
-    let shared = config.pools.iter().filter(|pool| pool.shared).count() as u64;
+    let shared = config.pools.iter().filter(|pool| pool.is_coherent()).count() as u64;
     let held = if connections > 0 { (max_held_replies() + MAX_HELD_REQUESTS) as u64 } else { 0 };
     Footprint {
         caches: caches.fold(0, u64::saturating_add),

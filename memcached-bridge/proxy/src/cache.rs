@@ -131,9 +131,14 @@ pub(crate) enum Looked<'a> {
 }
 
 impl Cache {
-    fn new(part: &PoolPart, limits: &CacheLimits) -> Self {
+    /// Returns `None` if the pool caches nothing.
+    fn new(part: &PoolPart) -> Option<Self> {
+        let limits = part.cache?;
         part.shared.tracking().cache.resize(limits.capacity_bytes);
-        Self {
+        if limits.capacity_bytes == 0 {
+            return None;
+        }
+        Some(Self {
             table: HotTable::new(limits.capacity_bytes),
             recent: Recent::new(limits.lease),
             sources: part
@@ -143,10 +148,10 @@ impl Cache {
                 .iter()
                 .map(|server| Source::of_address(&server.address))
                 .collect(),
-            limits: *limits,
+            limits,
             hottest: Hottest::new(SHOWN_HOT_KEYS),
             scratch: Vec::new(),
-        }
+        })
     }
 
     /// Returns a key's server, and the key as the node's cache knows it.
@@ -167,17 +172,18 @@ impl Cache {
 
 impl Caches {
     pub(crate) fn new(pools: &[PoolPart]) -> Self {
-        let by_pool =
-            pools.iter().map(|pool| pool.cache.as_ref().map(|limits| Cache::new(pool, limits))).collect();
+        let by_pool = pools.iter().map(Cache::new).collect();
         Self { by_pool, wanted: Vec::new(), spares: Spares::default(), hits: 0 }
     }
 
     /// Ages a pool's filter and its writes in flight, and publishes its hottest keys.
     pub(crate) fn tick(&mut self, pool: usize, part: &PoolPart, now: Nanos) {
+        if part.cache.is_some() {
+            part.shared.coherence().sweep(now, SWEPT_WRITES);
+        }
         let Some(cache) = &mut self.by_pool[pool] else { return };
         cache.recent.tick(now);
         part.view.status.publish_cache(&cache.table, &mut cache.hottest);
-        part.shared.coherence().sweep(now, SWEPT_WRITES);
     }
 
     pub(crate) fn table(&mut self, home: Home) -> Option<&mut HotTable> {
@@ -317,6 +323,7 @@ impl Caches {
 
     fn send_fill(&mut self, servers: &mut Servers, home: Home, server: MemberIndex, fill: Fill) {
         let Ok(backend) = servers.lane(home, server, Protocol::Text) else { return };
+        servers.check_marker(home, backend);
         let Some(to) = servers.backends.get_mut(backend) else { return };
         render::meta_get(to.outgoing.tail(), &fill.key);
         to.fills.push_back(Arriving { fill, reply: self.spares.take() });

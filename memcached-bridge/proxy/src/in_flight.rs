@@ -26,6 +26,8 @@ pub(crate) enum Owner {
     Fill,
     /// The node, which wants to know whether the server answers.
     Probe,
+    /// The node, which stores the [marker](memcached_bridge::coherence::marker) or looks for it.
+    Marker,
     /// The node itself sent this request, to return a recache [token](crate::token) to memcached.
     Token,
     /// Nobody any more.

@@ -398,6 +398,7 @@ impl Proxy {
         for pool in 0..self.servers.pools.len() {
             if !self.clients.commons.retired {
                 self.servers.watch(pool);
+                self.servers.renew_marker(pool);
                 token::give_back_unclaimed(&mut self.servers, pool);
             }
             let part = &mut self.servers.pools[pool];

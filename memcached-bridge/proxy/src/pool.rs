@@ -140,6 +140,11 @@ impl SharedPool {
         if !keeps_tracking {
             successor.coherence().close(now, apart);
         }
+        let addresses =
+            |pool: &Pool| Vec::from_iter(pool.servers.iter().map(|server| server.address.clone()));
+        if addresses(&successor.pool) != addresses(&self.pool) {
+            successor.coherence().restart_marker(now);
+        }
         // Ejected servers stay ejected.
         for (index, server) in successor.pool.servers.iter().enumerate() {
             let was_ejected = || {

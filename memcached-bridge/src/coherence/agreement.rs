@@ -10,6 +10,8 @@
 //! 2. A node caches a key only under a *lease* from a home. The lease ends before the promises do.
 //! 3. A home confirms a recall when all its readers have dropped the bucket. The write leaves then, or when the promise has ended.
 //! 4. One reader fetches the value after the promises were given. The home passes it on with each lease, until the promises end or are recalled.
+//! 5. A node writes only while all caching nodes count it as a member, or under a [marker](super::marker) that keeps them from caching.
+//!    This holds for each node of the pool, whatever it caches itself.
 //!
 //! So no write is under way while any node may answer with the value. Reads cost nothing, and neither do writes of keys that nobody caches.
 //!
@@ -35,28 +37,20 @@
 //! | this happens | then |
 //! |---|---|
 //! | a member does not answer | nobody gets leases, until the directory says that the node is down: hot keys are read from the servers |
-//! | the directory says that a member is down, but it still answers | it caches nothing. Without the strict setting it may still write, so homes go on asking it |
+//! | the directory says that a member is down, but it still answers | homes go on asking it, because a node of release 0.4.0 writes without a marker |
 //! | a home or a reader does not answer a recall | the write waits until the promise has ended |
 //! | a node starts | it has forgotten its promises. It takes over the leases that each `Welcome` lists, so nobody drops a cache |
 //! | a home restarts | it has forgotten its readers. Its `Hello` makes them drop its leases, and it confirms nothing until all have answered |
 //! | a node stops in order | it ends its writes, revokes its leases, and leaves the directory's list. The others go on at once |
 //! | a node stands still for more than a second | a new node may have begun to write without its `Welcome`. So it gives and takes no lease for a second |
 //! | a node's registration lapses | it neither sends nor acknowledges writes until it is registered again, and all have dropped their caches |
-//! | there is no directory for five seconds | the node writes anyway. With the strict setting it refuses writes, and caches nothing |
+//! | there is no directory for five seconds | the node writes under a marker. With the strict setting it refuses writes. It caches nothing |
+//! | the directory is new, or another node has the servers under another pool name | the node writes under a marker |
 //! | one clock is 5 % faster than another | nothing: holders give leases up before they end |
 //!
 //! # Known limits
 //!
-//! - Without the strict setting: a node that is cut off from another member, but reaches the servers. When the directory has given it up, or if it
-//!   never knew the node, the others may miss its writes for one lease, and it may miss theirs.
-//! - A write that reaches its server later than one lease over UDP, or after its node has died or lost its registration. Other nodes may then
-//!   miss it for one more lease.
-//! - Without the strict setting: a new node writes after about two leases, even if a member has not answered. If that member runs for more
-//!   than a second without hearing from the new node or from the directory, its readers may miss those writes until it does.
-//! - Without the strict setting: a node that starts while the directory has given up another member does not know that member. Its
-//!   readers may miss the member's writes until the member probes it, or registers again. The member probes only nodes that it knew before.
-//! - A machine whose monotonic clock stands still while it is suspended.
-//! - Those of [`coherence`](super).
+//! `docs/pools.md` lists the remaining windows, under "When a value can be old". The limits of [`coherence`](super) apply too.
 
 mod home;
 mod members;
@@ -88,7 +82,7 @@ pub use message::{Content, Message, Name, Outbox, Value, Version};
 pub use probes::Obstacle;
 use probes::Probes;
 use reader::Reader;
-pub use registration::MARGIN;
+pub use registration::{MARGIN, Uncounted};
 use registration::{PAUSE, Registration};
 use writer::{Ask, Writer};
 
@@ -97,6 +91,10 @@ pub const MAX_HELD_BYTES: usize = home::MAX_VALUE_BYTES;
 
 /// The clocks of two nodes may differ by this part of the time that has passed.
 const DRIFT: u32 = 16;
+/// A marker is reported if it has been seen for this time and one lease.
+const REPORT_MARKER_AFTER: Duration = Duration::from_secs(16);
+/// The readers of a key fetch it in turn, so each of them sees a marker only now and then.
+const FORGET_MARKER_AFTER: Duration = Duration::from_secs(5);
 /// The longest time between two removals of ended leases.
 const CLEANING_PAUSE: Duration = Duration::from_secs(1);
 
@@ -109,8 +107,19 @@ pub struct Settings {
     pub run: u64,
     /// Equal only for nodes whose loopback addresses lead to the same servers.
     pub host: u64,
-    /// Whether the node refuses writes while it is cut off.
-    pub is_strict: bool,
+    /// The pool's `coherence` on this node.
+    pub mode: Mode,
+}
+
+/// How a node caches, and what it does while it is cut off. In all modes it gives promises to the nodes that ask for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// The node caches under leases. While it is cut off, it writes under a marker.
+    Fabric,
+    /// The node caches under leases. While it is cut off, it refuses writes.
+    Strict,
+    /// The node caches without leases, so it may miss the writes of other nodes for one lease.
+    Node,
 }
 
 /// One node's part in the agreement about one pool.
@@ -134,6 +143,8 @@ pub struct Agreement {
     next_cleaning: Nanos,
     /// Whether the last poll found the list of members current.
     was_current: bool,
+    /// The first and the last of the polls that have found a marker.
+    marker_seen: Option<(Nanos, Nanos)>,
     is_leaving: bool,
 }
 
@@ -163,10 +174,11 @@ struct Roles<'a> {
 impl Agreement {
     /// Begins to take part at `now`. `None` if the pool is not [shared](super::CoherenceLimits::shared).
     pub fn new(tracking: &Tracking, settings: Settings, now: Nanos) -> Option<Self> {
-        let Settings { node, run, host, is_strict } = settings;
+        let Settings { node, run, host, mode } = settings;
         let leases = tracking.coherence.leases.as_ref()?;
         let hash = tracking.hasher.hash(0, b"which bucket?") ^ tracking.coherence.epochs.buckets() as u64;
-        let mut registration = Registration::new(is_strict, now);
+        leases.configure(leases.lease(), mode != Mode::Node);
+        let mut registration = Registration::new(mode == Mode::Strict, now);
         registration.update(leases, false, now);
         Some(Self {
             tracking: tracking.clone(),
@@ -180,6 +192,7 @@ impl Agreement {
             leases_from: now,
             next_cleaning: now,
             was_current: false,
+            marker_seen: None,
             is_leaving: false,
         })
     }
@@ -206,6 +219,9 @@ impl Agreement {
 
     /// Returns the members that keep this node from caching the pool, each with the reason.
     pub fn obstacles(&self, now: Nanos) -> Vec<(NodeId, Obstacle)> {
+        if !leases_of(&self.tracking).is_coherent() {
+            return Vec::new();
+        }
         let obstacles =
             Vec::from_iter(self.probes.obstacles().filter(|(node, _)| self.members.contains(*node)));
         if self.registration.has_lapsed(now) && !obstacles.is_empty() {
@@ -215,6 +231,18 @@ impl Agreement {
         obstacles
     }
 
+    /// Returns why this node writes under a marker, if it does.
+    pub fn uncounted(&self, now: Nanos) -> Option<Uncounted> {
+        let (from, reason) = self.registration.marker_need()?;
+        (now >= from).then_some(reason)
+    }
+
+    /// Returns whether another node's marker has kept this node from caching for longer than a start or a new directory explain.
+    pub fn is_blocked_by_marker(&self) -> bool {
+        let limit = REPORT_MARKER_AFTER + leases_of(&self.tracking).lease();
+        self.marker_seen.is_some_and(|(first, last)| last.since(first) >= limit)
+    }
+
     /// Returns whether a thread waits for [`react`](Self::react). If not, `waker` is woken when one does, always the one of the first call.
     pub fn is_wanted(&self, waker: &Waker) -> bool {
         let leases = leases_of(&self.tracking);
@@ -222,9 +250,16 @@ impl Agreement {
         leases.is_woken()
     }
 
-    /// Changes [`Settings::is_strict`].
-    pub fn set_strict(&mut self, is_strict: bool, now: Nanos) {
-        self.registration.is_strict = is_strict;
+    /// Applies a reload. Promises that were given keep their duration.
+    pub fn configure(&mut self, mode: Mode, lease: Duration, now: Nanos) {
+        let leases = leases_of(&self.tracking);
+        let is_coherent = mode != Mode::Node;
+        if lease != leases.lease() || is_coherent != leases.is_coherent() {
+            leases.configure(lease, is_coherent);
+            self.probes.lease = lease;
+            self.tracking.coherence.epochs.bump(Target::GATE);
+        }
+        self.registration.is_strict = mode == Mode::Strict;
         self.update(now);
     }
 
@@ -238,6 +273,7 @@ impl Agreement {
         let leases = leases_of(&self.tracking);
         let session = self.members.view.as_ref().map(|view| view.session);
         let (is_new_session, follows_stop) = (session != Some(view.session), view.follows_stop);
+        self.registration.blind_spot = view.blind_spot;
         let changes = self.members.set_view(view, may_write(&self.registration, &self.probes), now);
         self.registration.until = Some(registered_until);
         if is_new_session {
@@ -320,7 +356,12 @@ impl Agreement {
             self.reader.clean(now);
         }
         let is_open = self.update(now);
-        let is_current = self.registration.is_current(now);
+        self.marker_seen.take_if(|(_, last)| now.since(*last) >= FORGET_MARKER_AFTER);
+        if self.tracking.coherence.is_marked(now) {
+            let first = self.marker_seen.map_or(now, |(first, _)| first);
+            self.marker_seen = Some((first, now));
+        }
+        let is_current = self.knows_all_writers(now);
         if std::mem::replace(&mut self.was_current, is_current) && !is_current {
             self.drop_all(now, out);
         }
@@ -333,6 +374,15 @@ impl Agreement {
             roles.reader.poll(cx);
         });
         is_open | has_work | self.react(now, out) | self.act(now, out, |roles, cx| roles.home.poll(cx))
+    }
+
+    /// Returns whether the node may rely on its list of members for caching.
+    fn knows_all_writers(&self, now: Nanos) -> bool {
+        self.registration.is_current(now) && self.uncounted(now).is_none()
+    }
+
+    fn may_cache(&self, now: Nanos) -> bool {
+        !self.is_leaving && self.knows_all_writers(now) && now >= self.leases_from
     }
 
     fn follow_members(&mut self, changes: Changes, now: Nanos, out: &mut Outbox) {
@@ -365,7 +415,7 @@ impl Agreement {
         if was_joining && !self.registration.is_joining() {
             self.members.stop_adopting();
         }
-        let is_alone = !self.is_leaving && !self.has_members() && now >= self.leases_from;
+        let is_alone = !self.has_members() && self.may_cache(now);
         let was_alone = leases.alone_until.get() > Nanos(0);
         let alone_until = self.registration.current_until().min(now + PAUSE);
         leases.alone_until.set(if is_alone { alone_until } else { Nanos(0) });
@@ -388,13 +438,14 @@ impl Agreement {
         out: &mut Outbox,
         act: impl FnOnce(&mut Roles<'_>, &mut Context<'_>),
     ) -> bool {
+        let may_lease = self.may_cache(now);
         let mut roles = Roles { writer: &mut self.writer, home: &mut self.home, reader: &mut self.reader };
         let mut cx = Context {
             tracking: &self.tracking,
             members: &self.members,
             probes: &mut self.probes,
             now,
-            may_lease: !self.is_leaving && self.registration.is_current(now) && now >= self.leases_from,
+            may_lease,
             knows_all_readers: now >= self.earlier_readers_until,
             out,
             own: VecDeque::new(),
@@ -540,7 +591,7 @@ fn poll_interval(lease: Duration) -> Duration {
 }
 
 /// Returns a time that is at least as long by any other clock.
-fn with_drift(time: Duration) -> Duration {
+pub(super) fn with_drift(time: Duration) -> Duration {
     time + time / DRIFT
 }
 

@@ -11,6 +11,7 @@ use crossbeam_queue::ArrayQueue;
 use fabric_dataplane::time::Nanos;
 
 use super::cells::Target;
+use super::marker::Marker;
 use super::payoff::Payoff;
 use crate::hot::{Filled, Wanted};
 
@@ -51,7 +52,7 @@ pub(super) struct Leases {
     /// The interval in which writes may go to servers.
     pub(super) writes_from: Time,
     pub(super) writes_until: Time,
-    /// End of the time in which writes may be acknowledged.
+    /// End of the time in which writes may be acknowledged. 0 until the node has joined the pool: then the marker decides.
     pub(super) acknowledges_until: Time,
     /// Time from which writes are refused rather than held.
     pub(super) refuses_from: Time,
@@ -62,7 +63,10 @@ pub(super) struct Leases {
     /// Until this time, the end of a write wakes the agreement, because a home waits for a promise.
     pub(super) watches_writes_until: Time,
     pub(super) payoff: Payoff,
-    lease: Duration,
+    pub(super) marker: Marker,
+    lease_ns: AtomicU64,
+    /// Whether this node caches only under leases.
+    is_coherent: AtomicBool,
     /// Keys that threads want to cache.
     pub(super) wanted: ArrayQueue<Wanted>,
     /// Keys that threads are to fetch: those with connections, and the workers of the packet path.
@@ -89,13 +93,15 @@ impl Leases {
             last_granted: AtomicU64::new(0),
             writes_from: Time::default(),
             writes_until: Time::default(),
-            acknowledges_until: never(),
+            acknowledges_until: Time::default(),
             refuses_from: never(),
             alone_until: Time::default(),
             caches_until: never(),
             watches_writes_until: Time::default(),
             payoff: Payoff::new(buckets),
-            lease,
+            marker: Marker::new(),
+            lease_ns: AtomicU64::new(lease.as_nanos() as u64),
+            is_coherent: AtomicBool::new(true),
             wanted: ArrayQueue::new(queued),
             orders: [ArrayQueue::new(queued), ArrayQueue::new(queued)],
             filled: ArrayQueue::new(queued),
@@ -107,11 +113,22 @@ impl Leases {
     }
 
     pub(super) fn lease(&self) -> Duration {
-        self.lease
+        Duration::from_nanos(self.lease_ns.load(Ordering::Relaxed))
     }
 
+    pub(super) fn is_coherent(&self) -> bool {
+        self.is_coherent.load(Ordering::Acquire)
+    }
+
+    /// Changes the terms of further values. The pool's epoch must be raised afterwards.
+    pub(super) fn configure(&self, lease: Duration, is_coherent: bool) {
+        self.lease_ns.store(lease.as_nanos() as u64, Ordering::Relaxed);
+        self.is_coherent.store(is_coherent, Ordering::Release);
+    }
+
+    /// Returns whether the node caches without leases.
     pub(super) fn is_alone(&self, now: Nanos) -> bool {
-        now < self.alone_until.get()
+        !self.is_coherent() || now < self.alone_until.get()
     }
 
     /// Whether a value of this bucket may be fetched and cached.
@@ -120,6 +137,9 @@ impl Leases {
     }
 
     pub(super) fn held_until(&self, bucket: usize) -> Nanos {
+        if !self.is_coherent() {
+            return NEVER;
+        }
         let until = if self.alone_until.get() > Nanos(0) { NEVER } else { self.held[bucket].get() };
         until.min(self.caches_until.get())
     }
@@ -140,7 +160,7 @@ impl Leases {
     }
 
     pub(super) fn allows_writes(&self, now: Nanos) -> bool {
-        now < self.writes_until.get() && now >= self.writes_from.get()
+        now < self.writes_until.get() && now >= self.writes_from.get() && self.marker.allows_writes(now)
     }
 
     /// Lets no further write begin. After this call, each write that has begun shows in the epochs.

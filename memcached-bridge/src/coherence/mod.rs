@@ -19,7 +19,8 @@
 //! | a value is to be fetched | [`may_fill`](Coherence::may_fill); keep the [`Stamp`] with the value | the request leaves |
 //! | a write-class command passes | [`begin_write`](Coherence::begin_write) or a sibling | it is forwarded |
 //! | the reply to one passes | [`end_write`](Coherence::end_write); [`bump_pool`](Coherence::bump_pool) if [`Ended::Unknown`] | it is forwarded |
-//! | a tick | [`sweep`](Coherence::sweep) | |
+//! | a fill leaves | send [`marker::CHECK`] if the pool [checks it](Coherence::checks_marker) | the fill |
+//! | a tick | [`sweep`](Coherence::sweep), [`take_marker_renewal`](Coherence::take_marker_renewal) | |
 //!
 //! # How
 //!
@@ -96,6 +97,7 @@ mod doubts;
 mod epoch;
 mod in_flight;
 mod leases;
+pub mod marker;
 mod payoff;
 mod reservation;
 mod ticks;
@@ -268,7 +270,8 @@ pub struct Coherence {
     in_flight: InFlight,
     /// Leases between nodes. `None` if no other node may serve the pool.
     leases: Option<Leases>,
-    lease: Duration,
+    /// The lease at the start. That of a shared pool changes with a reload, so read it with [`Self::lease`].
+    first_lease: Duration,
     quarantine: Duration,
     ids: KeyHasher,
     refused: AtomicU64,
@@ -284,7 +287,7 @@ impl Coherence {
             leases: limits.shared.then(|| Leases::new(epochs.buckets(), lease)),
             epochs,
             in_flight: InFlight::new(limits.in_flight, quarantine),
-            lease,
+            first_lease: lease,
             quarantine,
             ids: KeyHasher::new(limits.seed),
             refused: AtomicU64::new(0),
@@ -383,7 +386,10 @@ impl Coherence {
 
     /// Whether the node may acknowledge a write. If not, it has stood still or is cut off, and other nodes may cache the key without its consent.
     pub fn may_acknowledge(&self, now: Nanos) -> bool {
-        self.leases.as_ref().is_none_or(|leases| now < leases.acknowledges_until.get())
+        self.leases.as_ref().is_none_or(|leases| match leases.acknowledges_until.get() {
+            Nanos(0) => leases.marker.is_effective(now),
+            until => now < until,
+        })
     }
 
     /// Whether writes are to be refused rather than held: the pool is strict, and the node is cut off.
@@ -498,7 +504,7 @@ impl Coherence {
     /// Tells that a write is under way whose reply begins like that to a read (`gat`, or a `get` before it in the datagram). Until it is forgotten, no such reply may pass unseen. To be
     /// called before the write is forwarded.
     pub fn expect_value(&self, now: Nanos) {
-        self.epochs.expect_values(now + self.lease + self.quarantine);
+        self.epochs.expect_values(now + self.lease() + self.quarantine);
     }
 
     /// Counts a write to one key that will have no reply (`noreply`, quiet commands): its bucket stays
@@ -579,16 +585,20 @@ impl Coherence {
         }
     }
 
+    fn lease(&self) -> Duration {
+        self.leases.as_ref().map_or(self.first_lease, Leases::lease)
+    }
+
     fn begin(&self, id: WriteId, target: Target, now: Nanos) -> Result<(), InFlightFull> {
         self.epochs.raise(target)?;
         self.in_flight
-            .insert(id, target, now + self.lease, now)
+            .insert(id, target, now + self.lease(), now)
             .inspect_err(|InFlightFull| self.epochs.lower(target))
     }
 
     fn begin_anonymous(&self, target: Target, now: Nanos) -> Result<(), InFlightFull> {
         self.epochs.raise(target)?;
-        let held = self.in_flight.hold(target, now + self.lease, now);
+        let held = self.in_flight.hold(target, now + self.lease(), now);
         // A cell that already holds the target holds it for this write, too.
         if held != Ok(Held::Anew) {
             self.epochs.lower(target);

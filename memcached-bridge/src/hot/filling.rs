@@ -98,7 +98,7 @@ pub enum Filled {
     Installed,
     /// The server has no value, or one that is marked as stale.
     Missed,
-    /// The value is too large, expires too soon, or the reply is an error.
+    /// The value is too large, expires too soon, its server has a [marker](crate::coherence::marker), or the reply is an error.
     Unfit,
     /// A write has begun since the request was sent.
     Overtaken,
@@ -167,6 +167,7 @@ impl Fill {
             MetaGetReply::Hit { value, flags, cas, ttl, stale: false, .. } => {
                 match expiry(self.sent, ttl, lease).min(self.until) {
                     expires if expires <= now => Filled::Unfit,
+                    _ if coherence.is_marked(self.sent) => Filled::Unfit,
                     _ if !coherence.is_current(&coherence.snapshot(now), self.hash, self.stamp) => {
                         Filled::Overtaken
                     }

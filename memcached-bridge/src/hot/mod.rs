@@ -38,7 +38,7 @@ pub const HOT_WINDOW: Duration = Duration::from_secs(1);
 /// The hot-key cache of a pool.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
-    /// Bytes of each worker's hot table and of the node's, index included.
+    /// Bytes of each worker's hot table and of the node's, index included. With 0 nothing is cached, but writes are tracked for other nodes.
     pub capacity_bytes: usize,
     /// How long a value is answered after the request that fetched it was sent.
     pub lease: Duration,

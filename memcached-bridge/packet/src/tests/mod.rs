@@ -5,6 +5,7 @@ mod emptying;
 mod gathering;
 mod hits;
 mod in_kernel;
+mod marker;
 mod pieces;
 mod redirects;
 mod reloads;

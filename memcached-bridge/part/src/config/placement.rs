@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use memcached_bridge::hashing::Distribution;
 use memcached_proxy::route::canonical_address;
+use naming::Digest;
 use node_part::report::Setting;
 
 use super::types::{Config, Destination, Pool, Route, Server};
@@ -17,11 +18,33 @@ pub(crate) const SERVER_ASPECTS: &str = "server";
 impl Config {
     /// Returns the digests of all pools that other nodes may serve too, and of the routes over them.
     pub(crate) fn placement_digests(&self) -> Vec<Setting> {
-        let shared = || self.pools.iter().filter(|pool| pool.shared);
+        let shared = || self.pools.iter().filter(|pool| pool.is_coherent());
         let routes =
             self.routes.iter().flat_map(|route| shared().flat_map(|pool| of_route(route, &pool.name)));
         shared().flat_map(|pool| of_hashing(pool).into_iter().chain(of_servers(pool))).chain(routes).collect()
     }
+}
+
+impl Pool {
+    /// Returns a text that is equal for pools with the same servers, whatever their names. `host` identifies this node's loopback addresses.
+    pub(crate) fn servers_digest(&self, host: u64) -> String {
+        let describe = |server: &Server| match server.address.as_deref().map(canonical_address) {
+            Some(address) if is_local(&address) => format!("{address} at {host}"),
+            Some(address) => address,
+            None => format!("{} {}", server.mac.unwrap_or_default(), self.port),
+        };
+        let mut servers: Vec<String> = match &self.source {
+            Some(source) => vec![source.place.to_string()],
+            None => self.servers.iter().map(describe).collect(),
+        };
+        servers.sort();
+        Digest::of(servers.join("\n").as_bytes()).to_string()
+    }
+}
+
+/// Returns whether a canonical address leads to another server on each host.
+fn is_local(address: &str) -> bool {
+    address.starts_with('/') || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 fn of_hashing(pool: &Pool) -> Vec<Setting> {
@@ -64,11 +87,8 @@ fn of_servers(pool: &Pool) -> Vec<Setting> {
 fn addresses(servers: &[&Server]) -> Option<(&'static str, Vec<String>)> {
     let addresses = servers.iter().map(|server| server.address.as_deref().map(canonical_address));
     let addresses: Vec<String> = addresses.collect::<Option<_>>()?;
-    let ip = |address: &String| address.parse::<SocketAddr>().ok().map(|address| address.ip());
-    let is_local =
-        |address: &&String| address.starts_with('/') || ip(address).is_some_and(|ip| ip.is_loopback());
-    let aspect = match addresses.iter().filter(is_local).count() {
-        0 if addresses.iter().all(|address| ip(address).is_some()) => "server addresses",
+    let aspect = match addresses.iter().filter(|address| is_local(address)).count() {
+        0 if addresses.iter().all(|address| address.parse::<SocketAddr>().is_ok()) => "server addresses",
         0 => "server host names",
         local if local == addresses.len() => "server addresses on the host",
         _ => return None,

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use memcached_bridge::coherence::agreement::Mode;
 use memcached_bridge::hashing::{Distribution, KeyHash};
 use memcached_proxy::MAX_LANES;
 use node_budget::limit;
@@ -13,9 +14,8 @@ use super::server::ServerPlaces;
 use super::types::{Pool, PoolTcp};
 use super::{intercept, listener, server, source};
 
-/// Whether nodes that serve the same pool agree on what they cache, and whether one that is cut off refuses writes.
-const COHERENCE: [(&str, (bool, bool)); 3] =
-    [("fabric", (true, false)), ("strict", (true, true)), ("node", (false, false))];
+const COHERENCE: [(&str, Mode); 3] =
+    [("fabric", Mode::Fabric), ("strict", Mode::Strict), ("node", Mode::Node)];
 
 /// Places of a pool's keys.
 pub(super) struct PoolPlaces {
@@ -54,7 +54,7 @@ pub(super) fn read(
         size(&mut table, "cache", 0..=u64::MAX).map_or(limit::capped(16 << 20, 64), |size| size.value.0);
     let hash_tag = hash_tag(&mut table);
     let lease = Duration::from_millis(integer(&mut table, "lease_ms", 1..=60_000, 1000));
-    let (shared, strict) = table.word("coherence", &COHERENCE).map_or((true, false), |word| word.value);
+    let coherence = table.word("coherence", &COHERENCE).map_or(Mode::Fabric, |word| word.value);
     let mut pool = Pool {
         name: String::new(),
         vip: vip.as_ref().map(|vip| vip.value),
@@ -71,8 +71,8 @@ pub(super) fn read(
         amplification_limit: table.float("amplification_limit", 0.0).map_or(3.0, |limit| limit.value),
         cache: Some(ByteSize(cache)).filter(|size| size.0 > 0),
         lease,
-        shared: shared && has_fabric,
-        strict,
+        shared: has_fabric,
+        coherence,
         hot_threshold: integer(&mut table, "hot_threshold", 1..=65_535, 8) as u16,
         probe_interval: Duration::from_millis(integer(&mut table, "probe_interval_ms", 1..=60_000, 200)),
         probe_failures: integer(&mut table, "probe_failures", 1..=1000, 3) as u32,

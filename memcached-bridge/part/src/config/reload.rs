@@ -25,7 +25,11 @@ impl Config {
         });
         let others = new.pools.iter().filter(|pool| pool.vip.is_none() && !self.is_on_path(&pool.name));
         let before = |name: &str| self.pools.iter().find(|pool| pool.name == name);
-        let others = others.map(|pool| pool.clone().with_servers_of(before(&pool.name)));
+        // The node stays in the fabric until a restart, also if the file no longer has `[fabric]`.
+        let was_shared = self.pools.iter().any(|pool| pool.shared);
+        let others = others.map(|pool| {
+            Pool { shared: pool.shared || was_shared, ..pool.clone() }.with_servers_of(before(&pool.name))
+        });
         Self { pools: on_path.chain(others).collect(), routes: new.routes, ..self.clone() }
     }
 

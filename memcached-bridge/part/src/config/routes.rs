@@ -207,7 +207,7 @@ pub(super) fn tracked_copies(
             let message = format!("pool `{name}` has `cache = 0`, and `{setting}` leads to it");
             let remedy = "give it a cache: it counts the writes that a read must not miss";
             document.error(place, message, remedy);
-        } else if pool.shared {
+        } else if pool.is_coherent() {
             let message = format!("`{setting}` leads to pool `{name}`, which other nodes may serve, too");
             let remedy = format!(
                 "set `coherence = \"node\"` in [[pool]] if only this node writes to it, or remove `{key}`"

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fabric_dataplane::packet::MacAddr;
 use ipnet::IpNet;
+use memcached_bridge::coherence::agreement::Mode as CoherenceMode;
 use memcached_bridge::hashing::{Distribution, HashedPart, KeyHash, Placement};
 use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::members::Probing;
@@ -179,10 +180,10 @@ pub struct Pool {
     pub cache: Option<ByteSize>,
     /// How long a cached value is served.
     pub lease: Duration,
-    /// Whether other nodes may serve the pool, and have to agree on what is cached.
+    /// Whether other nodes may serve the pool. This node then announces its writes to them.
     pub shared: bool,
-    /// Whether the node refuses writes while a network partition separates it from the pool's other nodes.
-    pub strict: bool,
+    /// How this node caches the values of a shared pool.
+    pub coherence: CoherenceMode,
     /// Misses of a key on the node, within about a second, that make it hot.
     pub hot_threshold: u16,
     /// Time between two probes of a server.
@@ -207,9 +208,14 @@ impl Pool {
         Placement { distribution: self.distribution, hash: self.hash, part }
     }
 
-    /// The cache of hot keys, if the pool has one.
+    /// Returns whether this node's clients must see the writes through other nodes at once.
+    pub(crate) fn is_coherent(&self) -> bool {
+        self.shared && self.coherence != CoherenceMode::Node
+    }
+
+    /// Returns the limits of the cache. A shared pool with `cache = 0` gets an empty one, because its writes must still be tracked.
     pub(crate) fn cache_limits(&self) -> Option<CacheLimits> {
-        self.cache.map(|capacity| CacheLimits {
+        self.cache.or(self.shared.then_some(ByteSize(0))).map(|capacity| CacheLimits {
             capacity_bytes: capacity.0 as usize,
             lease: self.lease,
             hot_threshold: self.hot_threshold,

@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::Config;
 use crate::proxy::APART;
+use roster::Served;
 use wire::Channel;
 
 /// The numbers of the channels are part of the protocol between nodes.
@@ -77,12 +78,14 @@ impl Channels {
 
 /// A pool of this node.
 struct Pool {
-    /// `None` if the node serves the pool without asking others.
+    /// `None` if the configuration has no `[fabric]`.
     agreement: Option<Agreement>,
     /// Whether a reload has replaced an earlier state of the pool, whose writes may still be on their way.
     is_replacement: bool,
     /// Whether the pool is on the packet path.
     is_on_path: bool,
+    /// The digest of its servers. `None` if a reload has removed the pool, and with `coherence = "node"`.
+    servers: Option<String>,
     /// If a reload has removed the pool: the time at which its last clients are gone.
     ends: Option<Nanos>,
 }
@@ -100,6 +103,8 @@ impl Pool {
 /// This node's part in the agreements about its pools.
 pub(crate) struct Neighbours {
     node: NodeId,
+    /// Equal for nodes whose loopback addresses lead to the same servers.
+    host: u64,
     clock: Clock,
     directory: OnceLock<Arc<Directory>>,
     /// By name.
@@ -115,7 +120,8 @@ pub(crate) struct Neighbours {
 impl Neighbours {
     pub(crate) fn new(node: NodeId, clock: Clock) -> Self {
         let (directory, pools, foreign, returned, changed) = Default::default();
-        Self { node, clock, directory, pools, foreign, returned, changed }
+        let host = host().unwrap_or_else(|| RandomState::new().hash_one(node));
+        Self { node, host, clock, directory, pools, foreign, returned, changed }
     }
 
     /// Changes when other nodes have given keys up, or want keys fetched.
@@ -128,20 +134,29 @@ impl Neighbours {
         let (mut known, now) = (self.pools(), self.clock.now());
         let configured = |name: &str| config.pools.iter().find(|pool| pool.name == name);
         for (name, tracking) in pools {
-            let is_strict = configured(&name).is_some_and(|pool| pool.strict);
-            let is_on_path = configured(&name).is_none_or(|pool| pool.vip.is_some());
+            let Some(pool) = configured(&name) else { continue };
+            let mode = pool.coherence;
             match known.get_mut(&name).and_then(|pool| pool.agreement.as_mut()) {
-                Some(agreement) if agreement.is_about(&tracking) => agreement.set_strict(is_strict, now),
+                Some(agreement) if agreement.is_about(&tracking) => {
+                    agreement.configure(mode, pool.lease, now)
+                }
                 _ => {
                     let run = RandomState::new().hash_one(&name);
-                    let settings = Settings { node: self.node, run, host: host().unwrap_or(run), is_strict };
-                    let (agreement, is_replacement) =
-                        (Agreement::new(&tracking, settings, now), known.contains_key(&name));
-                    known.insert(name, Pool { agreement, is_replacement, is_on_path, ends: None });
+                    let settings = Settings { node: self.node, run, host: self.host, mode };
+                    let added = Pool {
+                        agreement: Agreement::new(&tracking, settings, now),
+                        is_replacement: known.contains_key(&name),
+                        is_on_path: pool.vip.is_some(),
+                        servers: None,
+                        ends: None,
+                    };
+                    known.insert(name, added);
                 }
             }
         }
         for (name, pool) in known.iter_mut() {
+            let coherent = configured(name).filter(|pool| pool.is_coherent());
+            pool.servers = coherent.map(|pool| pool.servers_digest(self.host));
             pool.ends = configured(name).is_none().then(|| pool.ends.unwrap_or(now + APART + GRACE));
         }
         self.changed.notify_one();
@@ -149,6 +164,10 @@ impl Neighbours {
 
     fn pools(&self) -> MutexGuard<'_, BTreeMap<String, Pool>> {
         self.pools.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn served(&self) -> Served {
+        self.pools().iter().map(|(name, pool)| (name.clone(), pool.servers.clone())).collect()
     }
 
     fn any(&self, test: impl FnMut(&Agreement) -> bool) -> bool {

@@ -1,9 +1,10 @@
 //! The names by which nodes publish their pools in the directory.
 //!
 //! ```text
-//! /pool/<node>/<epoch>/serves/<pool>   the node serves the pool
-//! /pool/<node>/<epoch>/count/<n>       it serves so many pools, and no others
-//! /pool/<node>/<epoch>/stopped         it has stopped in order
+//! /pool/<node>/<epoch>/serves/<pool>             the node serves the pool
+//! /pool/<node>/<epoch>/servers/<pool>/<digest>   with these servers
+//! /pool/<node>/<epoch>/count/<n>                 it serves so many pools, and no others
+//! /pool/<node>/<epoch>/stopped                   it has stopped in order
 //! ```
 //!
 //! A live node counts as a member of a pool unless the names of its current epoch say otherwise. So missing names are always safe: the node may
@@ -11,13 +12,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use memcached_bridge::coherence::agreement::{Peer, View};
+use memcached_bridge::coherence::agreement::{Peer, Uncounted, View};
 use memcached_bridge::hot::KeyHasher;
 use naming::component::Component;
 use naming::{Name, NodeId};
 use naming_directory::catalog::{Change, Event};
 use naming_directory_client::watch::Seen;
 use naming_directory_part::Nodes;
+
+/// A node's pools by name, each with the digest of its servers if other nodes must use the same name for those.
+pub(super) type Served = BTreeMap<String, Option<String>>;
 
 /// Returns the name with these components below `/pool`.
 fn name(parts: &[&str]) -> Name {
@@ -32,9 +36,16 @@ pub(super) fn prefix(node: Option<NodeId>) -> Name {
 }
 
 /// Returns the names of a node with these pools.
-pub(super) fn serving(node: NodeId, epoch: u64, pools: &BTreeSet<String>) -> Vec<Name> {
-    let own = |kind, last: &str| name(&[&node.to_string(), &epoch.to_string(), kind, last]);
-    pools.iter().map(|pool| own("serves", pool)).chain([own("count", &pools.len().to_string())]).collect()
+pub(super) fn serving(node: NodeId, epoch: u64, pools: &Served) -> Vec<Name> {
+    let node = node.to_string();
+    let epoch = epoch.to_string();
+    let mut names = Vec::new();
+    for (pool, servers) in pools {
+        names.push(name(&[&node, &epoch, "serves", pool]));
+        names.extend(servers.iter().map(|digest| name(&[&node, &epoch, "servers", pool, digest])));
+    }
+    names.push(name(&[&node, &epoch, "count", &pools.len().to_string()]));
+    names
 }
 
 /// Returns the names that a node adds when it has stopped.
@@ -46,8 +57,21 @@ pub(super) fn stopped(node: NodeId, epoch: u64) -> Vec<Name> {
 #[derive(Debug, Default)]
 struct Run<'a> {
     pools: BTreeSet<&'a str>,
+    /// Pairs of a pool and the digest of its servers.
+    servers: BTreeSet<(&'a str, &'a str)>,
     counts: BTreeSet<usize>,
     has_stopped: bool,
+}
+
+impl Run<'_> {
+    /// Returns whether this run has the servers of `pool` only under names that none of the `own` pools has.
+    ///
+    /// A node that has the same servers under both names uses them as two pools on purpose.
+    fn has_other_name(&self, pool: &str, own: &Served) -> bool {
+        let Some(Some(digest)) = own.get(pool) else { return false };
+        let names = || self.servers.iter().filter(|(_, other)| other == digest).map(|(name, _)| *name);
+        names().next().is_some() && !names().any(|name| own.get(name).is_some_and(Option::is_some))
+    }
 }
 
 /// Published names, each with its node.
@@ -102,6 +126,7 @@ impl Roster {
             let run = runs.entry(epoch).or_default();
             match parts[1..] {
                 ["serves", pool] => _ = run.pools.insert(pool),
+                ["servers", pool, digest] => _ = run.servers.insert((pool, digest)),
                 ["count", count] => run.counts.extend(count.parse::<usize>()),
                 ["stopped"] => run.has_stopped = true,
                 _ => {}
@@ -119,17 +144,22 @@ impl Roster {
     pub(super) fn covers(&self, listed: &Self, node: NodeId, epoch: u64) -> bool {
         let (known, listed) = (self.runs(node), listed.runs(node));
         // Without names, the node counts as a member of all pools.
-        known
-            .get(&epoch)
-            .is_none_or(|known| listed.get(&epoch).is_none_or(|listed| listed.pools.is_subset(&known.pools)))
+        known.get(&epoch).is_none_or(|known| {
+            listed.get(&epoch).is_none_or(|listed| {
+                listed.pools.is_subset(&known.pools) && listed.servers.is_subset(&known.servers)
+            })
+        })
     }
 
-    /// Returns the nodes that may write to a pool, and those that have stopped.
-    pub(super) fn view(&self, pool: &str, nodes: &Nodes) -> View {
+    /// Returns the nodes that may write to a pool, and those that have stopped. `own` are the pools of `this` node.
+    pub(super) fn view(&self, pool: &str, this: NodeId, own: &Served, nodes: &Nodes) -> View {
         let (mut view, hasher) = (View::default(), KeyHasher::new(0));
         for (&node, neighbour) in nodes.iter().filter(|(_, neighbour)| neighbour.lives) {
             let run = self.runs(node).remove(&neighbour.epoch).unwrap_or_default();
             let is_home = run.pools.contains(pool);
+            if node != this && !run.has_stopped && run.has_other_name(pool, own) {
+                view.blind_spot = Some(Uncounted::OtherName(node));
+            }
             if run.has_stopped {
                 view.stopped.insert(node, neighbour.epoch);
             } else if is_home || !run.counts.contains(&run.pools.len()) {
@@ -163,13 +193,17 @@ mod tests {
     /// Returns whether the node, in epoch 7, is a member of the pool `web`, and then whether it may be a home.
     fn role(roster: &Roster) -> Option<bool> {
         let neighbour = Neighbour { rack: Rack::default(), addresses: Vec::new(), lives: true, epoch: 7 };
-        roster.view("web", &Nodes::from([(NODE, neighbour)])).peers.get(&NODE).map(|peer| peer.is_home)
+        roster
+            .view("web", NODE, &Served::new(), &Nodes::from([(NODE, neighbour)]))
+            .peers
+            .get(&NODE)
+            .map(|peer| peer.is_home)
     }
 
     #[test]
     fn a_node_is_a_member_unless_the_names_of_its_epoch_say_otherwise() {
         let names = |epoch, pools: &[&str]| {
-            serving(NODE, epoch, &pools.iter().map(|pool| (*pool).to_owned()).collect())
+            serving(NODE, epoch, &pools.iter().map(|pool| ((*pool).to_owned(), None)).collect())
         };
         for (names, expected) in [
             (Vec::new(), Some(false)),
@@ -203,6 +237,28 @@ mod tests {
             let mut parts = vec![node.as_str()];
             parts.extend((0..seed % 5).map(|_| PARTS[random.below(8) as usize]));
             assert!(role(&roster(NODE, &[name(&parts)])).is_some(), "seed {seed}: {parts:?}");
+        }
+    }
+
+    #[test]
+    fn the_same_servers_under_another_name_are_a_blind_spot() {
+        let served = |pools: &[(&str, Option<&str>)]| -> Served {
+            pools.iter().map(|(name, servers)| ((*name).to_owned(), servers.map(str::to_owned))).collect()
+        };
+        let [old, new] = ["old", "new"].map(|name| (name, Some("a")));
+        for (own, other, is_blind) in [
+            (&[new][..], &[old][..], true),
+            (&[new, ("old", None)], &[old], true),
+            (&[new], &[new], false),
+            (&[new], &[("old", Some("b"))], false),
+            (&[new], &[old, new], false),
+            (&[new, old], &[old], false),
+            (&[("new", None)], &[old], false),
+        ] {
+            let neighbour = Neighbour { rack: Rack::default(), addresses: Vec::new(), lives: true, epoch: 7 };
+            let roster = roster(NODE, &serving(NODE, 7, &served(other)));
+            let view = roster.view("new", NodeId::new(2).unwrap(), &served(own), &[(NODE, neighbour)].into());
+            assert_eq!(view.blind_spot, is_blind.then_some(Uncounted::OtherName(NODE)), "{own:?} {other:?}");
         }
     }
 }

@@ -3,11 +3,10 @@
 //! A *session* lasts while the node's registration is renewed in time, in one directory. It begins with a list of nodes that is read after the node's own
 //! names are published. So of two nodes that join a pool, at least one knows the other.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use memcached_bridge::coherence::agreement::{MARGIN, View};
+use memcached_bridge::coherence::agreement::{MARGIN, Uncounted, View};
 use naming::{Digest, Name};
 use naming_directory::catalog::Change;
 use naming_directory_client::client::Copy;
@@ -16,10 +15,10 @@ use naming_directory_part::{Directory, Nodes, Registration};
 use naming_directory_transport::wire::Freshness;
 use node_part::BoxError;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Neighbours;
-use super::roster::{self, Roster};
+use super::roster::{self, Roster, Served};
 
 /// How long the watches may take to catch up with a listing, and the pause before the next attempt.
 const CATCH_UP: Duration = Duration::from_secs(1);
@@ -83,9 +82,9 @@ impl Follower<'_> {
         registrations: &mut watch::Receiver<Option<Registration>>,
     ) {
         let (node, epoch) = (self.directory.node(), registration.epoch);
-        let mut joined: Option<BTreeSet<String>> = None;
+        let mut joined: Option<Served> = None;
         loop {
-            let pools: BTreeSet<String> = self.neighbours.pools().keys().cloned().collect();
+            let pools = self.neighbours.served();
             let names = roster::serving(node, epoch, &pools);
             let mut has_failed = false;
             if joined.as_ref() != Some(&pools) || !has_all(&self.roster.borrow(), self.directory, &names) {
@@ -105,12 +104,14 @@ impl Follower<'_> {
                 Some(latest) => registration = latest,
                 None => return,
             }
+            let is_new = Instant::now() < registration.exclusive_from;
             joined.iter().for_each(|joined| self.set_views(joined, session, registration));
             tokio::select! {
                 Ok(()) = registrations.changed() => {}
                 Ok(()) = self.nodes.changed() => {}
                 Ok(()) = self.roster.changed() => {}
                 () = self.neighbours.changed.notified() => {}
+                () = sleep_until(registration.exclusive_from), if is_new => {}
                 () = sleep(PAUSE), if has_failed => {}
             }
         }
@@ -171,22 +172,25 @@ impl Follower<'_> {
 
     fn set_views(
         &mut self,
-        joined: &BTreeSet<String>,
+        joined: &Served,
         session: u64,
-        Registration { epoch, until, .. }: Registration,
+        Registration { epoch, until, exclusive_from, .. }: Registration,
     ) {
         let (nodes, roster) = (self.nodes.borrow_and_update(), self.roster.borrow_and_update());
         let (this, follows_stop) = (self.directory.node(), self.follows_stop == Some(true));
         self.neighbours.each(|pool, is_replacement, agreement, now, out| {
-            if !joined.contains(pool) {
+            if !joined.contains_key(pool) {
                 return false;
             }
-            let view = View {
+            let mut view = View {
                 session,
                 epoch,
                 follows_stop: follows_stop && !is_replacement,
-                ..roster.view(pool, &nodes)
+                ..roster.view(pool, this, joined, &nodes)
             };
+            if Instant::now() < exclusive_from {
+                view.blind_spot = Some(Uncounted::NewDirectory);
+            }
             // The last packets of a node that has stopped are no unknown writes.
             let others = view.peers.keys().chain(view.stopped.keys()).filter(|node| **node != this);
             let addresses = others.filter_map(|node| nodes.get(node)).flat_map(|node| &node.addresses);

@@ -138,7 +138,7 @@ impl Proxy {
                 backend.fills.pop_front();
                 self.servers.pools[pool].counters.fills_lost += 1;
             }
-            Owner::Probe | Owner::Token | Owner::Nobody => {}
+            Owner::Probe | Owner::Marker | Owner::Token | Owner::Nobody => {}
         }
     }
 

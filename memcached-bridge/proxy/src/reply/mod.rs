@@ -283,6 +283,7 @@ impl Proxy {
         match front.owner {
             Owner::Fill => self.caches.fill_arrived(&mut self.servers, id, piece, bytes),
             Owner::Probe => self.servers.probe_answered(id, front, bytes),
+            Owner::Marker => self.servers.marker_answered(id, bytes),
             _ => return self.clients.pass_piece(front, piece, bytes, sink),
         }
         Flow::Go
@@ -295,7 +296,7 @@ pub(crate) fn asker(routes: &Routes, clients: &Clients, owner: Owner) -> Option<
         Owner::Client { client, place } => Some((client, place)),
         Owner::Part(part) => clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place)),
         Owner::Attempt(attempt) => asker(routes, clients, routes.attempt_owner(attempt)?),
-        Owner::Fill | Owner::Probe | Owner::Token | Owner::Nobody => None,
+        Owner::Fill | Owner::Probe | Owner::Marker | Owner::Token | Owner::Nobody => None,
     }
 }
 

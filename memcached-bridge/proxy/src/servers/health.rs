@@ -163,6 +163,9 @@ impl Servers {
         if !is_ready {
             return;
         }
+        if !shared.health().is_up(index) {
+            shared.coherence().restart_marker(self.now);
+        }
         if shared.health().set_up(index) {
             self.actions.push_back(Action::Health(server, None));
         }

@@ -5,6 +5,7 @@
 pub(crate) mod backend;
 pub(crate) mod ending;
 pub(crate) mod health;
+mod marker;
 pub(crate) mod server;
 mod uploads;
 mod writes;
@@ -210,7 +211,7 @@ impl Servers {
     /// Files a request whose bytes were just written to `backend`.
     pub(crate) fn post(&mut self, backend: BackendId, mut in_flight: InFlight) {
         let Some(to) = self.backends.get_mut(backend) else { return };
-        if in_flight.owner != Owner::Probe {
+        if !matches!(in_flight.owner, Owner::Probe | Owner::Marker) {
             self.pools[usize::from(to.server.pool)].view.status.count_request(MemberIndex(to.server.server));
         }
         in_flight.end = to.outgoing.end();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::coherence::agreement::{Agreement, Settings, View};
+use memcached_bridge::coherence::agreement::{Agreement, Mode, Settings, View};
 use memcached_bridge::protocol::binary::Header;
 
 use super::rig::{OPAQUE, Rig, binary, never_ejecting, pool};
@@ -378,7 +378,7 @@ fn a_value_that_the_node_has_answers_a_get_of_a_thread_without_it() {
 fn a_write_that_leaves_after_the_registration_has_lapsed_is_not_acknowledged() {
     let mut rig = Rig::with(never_ejecting(Pool { shared: true, ..pool(1, true) }));
     let (client, seconds) = (rig.open(), Duration::from_secs);
-    let settings = Settings { node: "1".parse().unwrap(), run: 0, host: 0, is_strict: true };
+    let settings = Settings { node: "1".parse().unwrap(), run: 0, host: 0, mode: Mode::Strict };
     let mut agreement = Agreement::new(rig.shared.tracking(), settings, rig.now).unwrap();
     agreement.set_view(View::default(), rig.now + seconds(10), rig.now, &mut Vec::new());
     assert_eq!(rig.ask(client, "set k 0 0 1\r\n1\r\n"), "STORED\r\n");

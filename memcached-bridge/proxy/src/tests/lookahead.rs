@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use memcached_bridge::coherence::CoherenceLimits;
-use memcached_bridge::coherence::agreement::{Agreement, Message, Outbox, Peer, Settings, View};
+use memcached_bridge::coherence::agreement::{Agreement, Message, Mode, Outbox, Peer, Settings, View};
 use naming::NodeId;
 
 use super::rig::{Rig, binary};
@@ -35,7 +35,7 @@ impl Leased {
         };
         let mut agreements = Vec::new();
         for pool in &rig.proxy.servers.pools {
-            let settings = Settings { node: node(1), run: 1, host: 1, is_strict: false };
+            let settings = Settings { node: node(1), run: 1, host: 1, mode: Mode::Fabric };
             let mut agreement = Agreement::new(pool.shared.tracking(), settings, rig.now).unwrap();
             let peers = [1, 2].map(|number| (node(number), Peer { is_home: true, zone: 0 })).into();
             let mut out = Outbox::new();

@@ -13,6 +13,7 @@ mod handover;
 mod limits;
 mod lookahead;
 mod many_keys;
+mod marker;
 mod misses;
 mod newer;
 mod order;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use naming::NodeId;
 
-use super::{Message, Outbox};
+use super::{Message, Outbox, Uncounted};
 use crate::random::Random;
 
 /// Time within which the directory lists a new node. Until then, its greeting makes it a member.
@@ -31,6 +31,8 @@ pub struct View {
     pub stopped: BTreeMap<NodeId, u64>,
     /// Whether this node's previous run has stopped in order. Then none of its writes is on the way.
     pub follows_stop: bool,
+    /// The reason why nodes may use the pool's servers that are not among the `peers`.
+    pub blind_spot: Option<Uncounted>,
 }
 
 impl View {

@@ -50,7 +50,7 @@ pub(super) struct Probes {
     /// When each probe was sent whose answer would still be in time, by number.
     sent: BTreeMap<u64, Nanos>,
     next: Nanos,
-    lease: Duration,
+    pub(super) lease: Duration,
     /// The number of the pool's buckets.
     buckets: u32,
 }

@@ -1,11 +1,12 @@
-//! The time in which the other members count on this node. It may write only then.
+//! The time in which the other members count on this node. At other times it may write only under a [marker](crate::coherence::marker).
 //!
-//! The others go on without a node when its registration in the directory has lapsed. The node knows that time by its own clock, so it stops
-//! writing before. It writes again when it is registered and all members have welcomed it.
+//! The others go on without a node when its registration in the directory has lapsed. The node knows that time by its own clock, so it stores
+//! the marker before, or stops writing. It is counted again when it is registered and all members have welcomed it.
 
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
+use naming::NodeId;
 
 use super::with_drift;
 use crate::coherence::leases::{Leases, NEVER};
@@ -16,6 +17,25 @@ pub const MARGIN: Duration = Duration::from_secs(1);
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer time between two updates shows that the node has stood still.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
+/// A node that has not registered stores the marker so long after its start.
+const MARK_AFTER_START: Duration = Duration::from_secs(3);
+/// A node that some member has not welcomed stores the marker so long after its first greeting.
+const MARK_AFTER_GREETING: Duration = Duration::from_secs(1);
+/// A node stores the marker so long before its registration lapses.
+const MARK_BEFORE_LAPSE: Duration = Duration::from_secs(2);
+
+/// The reason why some caching node may not count this one as a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Uncounted {
+    /// The node has no registration, or it is about to lapse.
+    NotRegistered,
+    /// A member has not answered the node's greeting.
+    NotWelcomed,
+    /// Other nodes may still be registered in the directory that this one has replaced.
+    NewDirectory,
+    /// This other node has the same servers in a pool of another name.
+    OtherName(NodeId),
+}
 
 #[derive(Debug)]
 pub(super) struct Registration {
@@ -24,6 +44,10 @@ pub(super) struct Registration {
     started: Nanos,
     /// End of the registration. `None` until the node has joined the pool in the directory.
     pub(super) until: Option<Nanos>,
+    /// See [`View::blind_spot`](super::View::blind_spot).
+    pub(super) blind_spot: Option<Uncounted>,
+    /// Time from which a missing `Welcome` calls for the marker. `None` once all members have welcomed the node.
+    unwelcome_from: Option<Nanos>,
     /// End of the wait for the members' `Welcome`. `None` if the node does not wait.
     joining_until: Option<Nanos>,
     /// End of the time in which the node may rely on its list of members.
@@ -41,6 +65,8 @@ impl Registration {
             is_strict,
             started: now,
             until: None,
+            blind_spot: None,
+            unwelcome_from: None,
             joining_until: None,
             current_until: Nanos(0),
             updated: now,
@@ -75,6 +101,8 @@ impl Registration {
     /// to find it in the directory, and one for their leases to end. The first part outlasts each pause that a member does not notice.
     pub(super) fn begin_joining(&mut self, leases: &Leases, now: Nanos) {
         leases.stop_writes();
+        self.unwelcome_from =
+            Some(if leases.marker.is_needed(now) { now } else { now + MARK_AFTER_GREETING });
         self.joining_until = Some(now + with_drift(leases.lease().max(PAUSE) + leases.lease()));
     }
 
@@ -87,9 +115,38 @@ impl Registration {
         has_paused && self.current_until > Nanos(0)
     }
 
+    /// Returns from when the node needs the marker if nothing changes, and why.
+    pub(super) fn marker_need(&self) -> Option<(Nanos, Uncounted)> {
+        if let Some(reason) = self.blind_spot {
+            return Some((Nanos(0), reason));
+        }
+        if self.is_strict {
+            return None;
+        }
+        let unregistered_from =
+            self.until.map_or(self.started + MARK_AFTER_START, |until| until - MARK_BEFORE_LAPSE);
+        match self.unwelcome_from {
+            Some(from) if from < unregistered_from => Some((from, Uncounted::NotWelcomed)),
+            _ => Some((unregistered_from, Uncounted::NotRegistered)),
+        }
+    }
+
+    fn update_marker(&mut self, leases: &Leases, is_welcome: bool) {
+        if is_welcome {
+            self.unwelcome_from = None;
+        }
+        let counted_until = match self.until {
+            Some(until) if self.unwelcome_from.is_none() && self.blind_spot.is_none() => until - MARGIN,
+            _ => Nanos(0),
+        };
+        leases.marker.counted_until.set(counted_until);
+        leases.marker.needed_from.set(self.marker_need().map_or(NEVER, |(from, _)| from));
+    }
+
     /// Tells the threads when they may write. Returns whether writes may go on that waited.
     pub(super) fn update(&mut self, leases: &Leases, is_welcome: bool, now: Nanos) -> bool {
         let was_open = leases.writes_from.get() <= now && now < leases.writes_until.get();
+        self.update_marker(leases, is_welcome);
         let Some(until) = self.until else {
             leases.writes_from.set(self.first_write(leases));
             leases.writes_until.set(if self.is_strict { Nanos(0) } else { NEVER });

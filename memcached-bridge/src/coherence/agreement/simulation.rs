@@ -1,6 +1,7 @@
 //! The agreement in a simulated [`World`]. Messages are lost and late; nodes are paused, killed, stopped and cut off; their clocks drift. No
 //! client may see an older value than one that was acknowledged or seen before. `SEEDS=1000` runs more seeds than the few of every day.
 
+mod uncounted;
 mod world;
 
 use std::time::Duration;
@@ -41,6 +42,8 @@ enum Broken {
     LeasesAreNotAdopted,
     /// A node goes on writing when its registration has lapsed.
     LapsesAreNotNoticed,
+    /// A node that others do not count stores no marker, as in release 0.4.0.
+    NoMarker,
 }
 
 impl Broken {
@@ -62,7 +65,7 @@ impl Broken {
     }
 }
 
-/// Runs four nodes through twelve faults. Odd seeds are strict, so their faults may overlap, and cuts may outlast a registration.
+/// Runs four nodes through twelve faults. Odd seeds are strict.
 fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
     let (is_strict, lease) = (seed % 2 == 1, millis([400, 1000, 3000][seed as usize % 3]));
     let (read_pause, write_pause) =
@@ -79,22 +82,26 @@ fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
         let length = if random.chance(15) { millis(7000 + random.below(9000)) } else { short };
         let fault = match random.below(7) {
             0 => Fault::Pause(length),
-            1 => Fault::Cut(if is_strict { length } else { short }),
+            1 => Fault::Cut(length),
             2 => Fault::Stop(length),
             3 => Fault::CutFromDirectory(length),
             4 => Fault::CutLink(random.below(nodes as u64) as usize, length),
             _ => Fault::Kill(length),
         };
-        let overlaps = is_strict && random.chance(50);
+        let overlaps = random.chance(50);
         world.inject(host, fault);
         world.run(if overlaps { rest / 8 } else { length + rest })?;
     }
     Ok(world.tally)
 }
 
+fn seeds(default: u64) -> u64 {
+    std::env::var("SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
+}
+
 #[test]
 fn no_client_of_any_node_sees_an_older_value() {
-    let seeds = std::env::var("SEEDS").map_or(18, |seeds| seeds.parse().unwrap());
+    let seeds = seeds(18);
     let mut all = Tally::default();
     for seed in 0..seeds {
         let tally = run_with_faults(seed, Broken::Nothing);
@@ -207,11 +214,12 @@ fn a_key_whose_hits_do_not_pay_is_not_leased_until_its_writes_end() {
 }
 
 #[test]
-fn a_member_that_the_directory_has_given_up_is_asked_while_it_answers() {
-    let mut world = warm(Plan { nodes: 4, write_pause: Some(LEASE), ..CALM });
+fn a_member_without_markers_that_the_directory_has_given_up_is_asked_while_it_answers() {
+    let mut world = warm(Plan { nodes: 4, write_pause: Some(LEASE), broken: Broken::NoMarker, ..CALM });
     world.inject(0, Fault::CutFromDirectory(millis(60_000)));
     world.run(millis(30_000)).unwrap();
-    assert!(world.tally.hits > 3 * world.tally.misses, "{:?}", world.tally);
+    // A quarter of the reads go to the node that is cut off.
+    assert!(world.tally.hits > 2 * world.tally.misses, "{:?}", world.tally);
     assert!(!world.is_cached(0, 0));
     assert_eq!([world.obstacles(0), world.obstacles(1)], [vec![(0, Obstacle::NotRegistered)], vec![]]);
     // A restarted node learns of the member only from its messages.

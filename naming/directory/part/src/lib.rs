@@ -159,6 +159,8 @@ pub struct Directory {
     health: health::Health,
     /// What it moved.
     balanced: Arc<Counters>,
+    /// Whether this process may be a founder of the directory.
+    may_found: bool,
     /// What comes to the node goes to both. Owned here, so that nothing comes any more once this is gone.
     _both: Arc<Both<Server, Client>>,
 }
@@ -181,6 +183,8 @@ impl Directory {
         let leaving = leave::Leaving::open(&data)?;
         let path = store(data.clone());
         let begin = beginning::begin(node, &config);
+        let is_store_new = !path.read_dir().is_ok_and(|mut files| files.next().is_some());
+        let may_found = is_store_new && config.found(node).is_some();
         let health = health::Health::new(config.found(node).is_some());
         others.push(health::clones::witness());
         let (fabric, shards) = (config.fabric, config.shards);
@@ -234,6 +238,7 @@ impl Directory {
             health,
             shards,
             balanced: Arc::default(),
+            may_found,
             _both: both,
         })
     }

@@ -1,8 +1,8 @@
 //! The node's own registration, kept alive: by it others know where the node is, and that it lives.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
 
 use naming::Location;
 use naming_directory::catalog;
@@ -25,6 +25,8 @@ pub struct Registration {
     pub epoch: u64,
     /// The time before which the directory does not give the node up.
     pub until: Instant,
+    /// The time by which all registrations have ended in a directory that this one may have replaced.
+    pub exclusive_from: Instant,
 }
 
 /// Registers, renews, and registers again if that was lost or the node has another address, for as long as it runs.
@@ -34,6 +36,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
     let (client, mut resolved) = (&directory.client, directory.addresses.subscribe());
     // What no other start of the node has.
     let incarnation = catalog::incarnation(RandomState::new().build_hasher().finish());
+    let first_registration = OnceLock::new();
     loop {
         let addresses = resolved.borrow_and_update().own.clone();
         let location = Location { node: directory.node, rack: directory.rack.clone(), addresses };
@@ -41,11 +44,20 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             tracing::info!(node = %location.node, epoch, "registered in the directory");
             directory.epoch.send_replace(Some(epoch));
         };
+        let exclusive_from = OnceLock::new();
         let extended = |liveness: &Liveness| {
+            let followed = directory.server.fence().followed();
+            let registered_for = first_registration.get_or_init(Instant::now).elapsed();
+            let age = match followed {
+                Some(id) if id.is_restored() => time_since_restore(id),
+                _ if directory.may_found => registered_for,
+                _ => Duration::MAX,
+            };
             directory.registration.send_replace(Some(Registration {
-                directory: directory.server.fence().followed(),
+                directory: followed,
                 epoch: liveness.epoch(),
                 until: liveness.until(),
+                exclusive_from: *exclusive_from.get_or_init(|| Instant::now() + LEASE.saturating_sub(age)),
             }));
         };
         tokio::select! {
@@ -59,4 +71,9 @@ pub(super) async fn keep(directory: Arc<Directory>) {
             Ok(()) = resolved.changed() => {}
         }
     }
+}
+
+/// Returns the age of a restored directory, whose generation is the time of the restore.
+fn time_since_restore(directory: DirectoryId) -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(directory.generation))
 }

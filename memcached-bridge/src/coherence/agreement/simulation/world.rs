@@ -1,6 +1,6 @@
 //! Nodes with caches and clients, a directory and a server, in one thread and by one seed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::task::Waker;
 use std::time::Duration;
@@ -9,7 +9,9 @@ use fabric_dataplane::time::Nanos;
 use naming::NodeId;
 
 use super::Broken;
-use crate::coherence::agreement::{Agreement, MARGIN, Message, Obstacle, Outbox, Peer, Settings, View};
+use crate::coherence::agreement::{
+    Agreement, MARGIN, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, View,
+};
 use crate::coherence::{CoherenceLimits, Reservation, Tracking};
 use crate::hot::{Fill, HotTable, Source, Wanted, refresh_window};
 use crate::protocol::reply::parse_meta_get_reply;
@@ -56,6 +58,19 @@ pub(super) enum Fault {
     Stop(Duration),
     /// The node hears of no new node for so long.
     LateNews(Duration),
+    /// The node stops, and founds an empty directory after so long. The others follow it when their registrations have ended.
+    NewDirectory(Duration),
+    /// The node stops, and starts with the other of two pool names after so long.
+    Rename(Duration),
+    Reload(Config),
+}
+
+/// The pool's settings on one node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Config {
+    pub(super) mode: Mode,
+    pub(super) lease: Duration,
+    pub(super) has_cache: bool,
 }
 
 /// A client saw `version`, though `floor` had been seen before.
@@ -99,6 +114,11 @@ struct Node {
 
 struct Host {
     node: Option<Node>,
+    config: Config,
+    /// Whether its pool has the second name.
+    is_renamed: bool,
+    /// A new directory or a new name that its next start brings.
+    at_start: Option<Fault>,
     /// Rises with each start. Events of an earlier run are void.
     run: u32,
     /// Nanoseconds of its clock for each real microsecond.
@@ -143,11 +163,14 @@ enum Event {
 struct Request {
     key: usize,
     kind: Kind,
+    /// Whether the server had the marker when the request arrived.
+    found_marker: bool,
 }
 
 enum Kind {
     Get { floor: u64 },
     Fill(Box<Fill>),
+    StoreMarker,
     Set { number: u64 },
 }
 
@@ -164,6 +187,10 @@ pub(super) struct World {
     versions: Vec<u64>,
     /// The newest versions that a client has seen, or knows to be written.
     seen: Vec<u64>,
+    /// The time at which the marker expires at the server.
+    marked_until: Nanos,
+    /// The founder of a new directory, and the time by which all registrations in the old one have ended.
+    founding: Option<(usize, Nanos)>,
 }
 
 fn id_of(host: usize) -> NodeId {
@@ -175,7 +202,11 @@ impl World {
     pub(super) fn new(plan: Plan, seed: u64) -> Self {
         let mut random = Random(seed);
         let joined = Nanos(0) + plan.lease * 5 / 4;
+        let mode = if plan.is_strict { Mode::Strict } else { Mode::Fabric };
         let host = |host| Host {
+            config: Config { mode, lease: plan.lease, has_cache: true },
+            is_renamed: false,
+            at_start: None,
             zone: host % plan.zones,
             has_clients: true,
             node: None,
@@ -194,7 +225,19 @@ impl World {
         let hosts = (0..plan.nodes).map(host).collect();
         let (tally, now, events, number) = Default::default();
         let (versions, seen) = (vec![0; plan.keys], vec![0; plan.keys]);
-        let mut world = Self { random, tally, now, plan, events, number, hosts, versions, seen };
+        let mut world = Self {
+            random,
+            tally,
+            now,
+            plan,
+            events,
+            number,
+            hosts,
+            versions,
+            seen,
+            marked_until: now,
+            founding: None,
+        };
         for host in 0..plan.nodes {
             world.start(host, joined.since(now));
             world.node(host).epoch = Some(1);
@@ -224,6 +267,15 @@ impl World {
             Fault::CutLink(to, length) => _ = at.cut_links.insert(to, self.now + length),
             Fault::Delay(delay) => at.delay = delay,
             Fault::LateNews(length) => at.news_from = self.now + length,
+            Fault::NewDirectory(length) | Fault::Rename(length) => {
+                at.at_start = Some(fault);
+                self.inject(host, Fault::Stop(length));
+            }
+            Fault::Reload(config) => {
+                at.config = config;
+                let time = self.time(host);
+                self.node(host).agreement.configure(config.mode, config.lease, time);
+            }
             Fault::Kill(length) => {
                 (at.node, at.run, at.paused_until) = (None, at.run + 1, Nanos(0));
                 self.after(length, host, Event::Start);
@@ -239,19 +291,40 @@ impl World {
         }
     }
 
+    /// Like [`Fault::CutFromDirectory`], but also for a host whose node does not run.
+    pub(super) fn cut_from_directory(&mut self, host: usize, length: Duration) {
+        self.hosts[host].directory_from = self.now + length;
+    }
+
     /// Puts a node into a distant zone of its own, without clients.
     pub(super) fn move_away(&mut self, host: usize, delay: Duration) {
         let at = &mut self.hosts[host];
         (at.zone, at.delay, at.has_clients) = (self.plan.zones, delay, false);
     }
 
+    fn found_directory(&mut self, founder: usize) {
+        self.founding = Some((founder, self.now + REGISTRATION));
+        for (host, at) in self.hosts.iter_mut().enumerate() {
+            at.expires = Nanos(0);
+            at.has_stopped = false;
+            if host != founder {
+                at.directory_from = self.now + REGISTRATION + millis(self.random.below(5000));
+            }
+        }
+    }
+
     fn start(&mut self, host: usize, registers_after: Duration) {
-        let Plan { lease, is_strict, .. } = self.plan;
+        match self.hosts[host].at_start.take() {
+            Some(Fault::NewDirectory(_)) => self.found_directory(host),
+            Some(Fault::Rename(_)) => self.hosts[host].is_renamed ^= true,
+            _ => {}
+        }
+        let Config { mode, lease, .. } = self.hosts[host].config;
         let limits =
             CoherenceLimits { buckets: 4, in_flight: 256, lease, quarantine: lease, seed: 1, shared: true };
         let tracking = Tracking::new("web", limits, None);
         tracking.cache.resize(CACHE_BYTES);
-        let settings = Settings { node: id_of(host), run: self.random.word(), host: 0, is_strict };
+        let settings = Settings { node: id_of(host), run: self.random.word(), host: 0, mode };
         self.hosts[host].node = Some(Node {
             agreement: Agreement::new(&tracking, settings, self.time(host)).unwrap(),
             tracking,
@@ -300,7 +373,11 @@ impl World {
             Event::Expire if at.expires == self.now => self.tell_all(),
             Event::Expire => {}
             // The server has no faults, and a request on its way arrives even if its node has died.
-            Event::Serve(request) => {
+            Event::Serve(mut request) => {
+                if matches!(request.kind, Kind::StoreMarker) {
+                    self.marked_until = self.now + millis(2000 + self.random.below(2000));
+                }
+                request.found_marker = self.now < self.marked_until;
                 self.versions[request.key] += u64::from(matches!(request.kind, Kind::Set { .. }));
                 let (version, delay) = (self.versions[request.key], self.random.below(self.latency()));
                 self.schedule(Nanos(self.now.0 + delay), (host, run, Event::Reply(request, version)));
@@ -316,6 +393,7 @@ impl World {
             {
                 self.schedule(at.news_from, (host, run, event));
             }
+            Event::Receive(from, _) if self.hosts[from].is_renamed != at.is_renamed => {}
             Event::Read | Event::Write if !at.has_clients => {}
             Event::Read => return self.read(host),
             Event::Write => {
@@ -357,7 +435,7 @@ impl World {
 
     /// Sends the fills that homes have ordered, and tries the writes that wait.
     fn wake(&mut self, host: usize) {
-        let (time, lease) = (self.time(host), self.plan.lease);
+        let (time, lease) = (self.time(host), self.hosts[host].config.lease);
         while let Some(fill) = self.node(host).tracking.next_fill(false, lease, time) {
             self.send_fill(host, fill);
         }
@@ -376,6 +454,11 @@ impl World {
         self.within(millis(20), host, Event::Tick);
         let time = self.time(host);
         self.node(host).tracking.coherence.sweep(time, 8);
+        if self.node(host).tracking.coherence.take_marker_renewal(time)
+            && self.plan.broken != Broken::NoMarker
+        {
+            self.send(host, 0, Kind::StoreMarker);
+        }
         self.act(host, Agreement::poll);
         self.wake(host);
         let is_connected = self.now >= self.hosts[host].directory_from;
@@ -421,12 +504,20 @@ impl World {
         let hosts = self.hosts.iter().enumerate();
         let live = hosts.clone().filter(|(_, at)| at.expires > self.now && !at.has_stopped);
         let peer = |host: usize| Peer { is_home: true, zone: self.hosts[host].zone as u64 };
-        let peers = live.map(|(host, _)| (id_of(host), peer(host))).collect();
+        let (named, renamed): (Vec<_>, Vec<_>) =
+            live.partition(|(_, at)| at.is_renamed == self.hosts[host].is_renamed);
+        let peers = named.iter().map(|(host, _)| (id_of(*host), peer(*host))).collect();
+        let outsiders = renamed.iter().map(|(host, _)| id_of(*host)).collect();
+        let blind_spot = match self.founding {
+            _ if self.plan.broken == Broken::NoMarker => None,
+            Some((founder, until)) if founder == host && self.now < until => Some(Uncounted::NewDirectory),
+            _ => renamed.first().map(|(host, _)| Uncounted::OtherName(id_of(*host))),
+        };
         let stopped =
             hosts.filter(|(_, at)| at.has_stopped).map(|(host, at)| (id_of(host), at.epoch)).collect();
         let &mut Node { session, epoch, follows_stop, registered_until, .. } = self.node(host);
         let view =
-            View { session, epoch: epoch.unwrap(), peers, outsiders: BTreeSet::new(), stopped, follows_stop };
+            View { session, epoch: epoch.unwrap(), peers, outsiders, stopped, follows_stop, blind_spot };
         self.act(host, |agreement, time, out| agreement.set_view(view, registered_until, time, out));
     }
 
@@ -467,7 +558,12 @@ impl World {
         self.after(pause, host, Event::Read);
         let key = self.random.below(self.plan.keys as u64) as usize;
         let (wanted, floor) = (self.wanted(host, key), self.seen[key]);
-        let (time, lease) = (self.time(host), self.plan.lease);
+        let time = self.time(host);
+        let Config { mode, lease, has_cache } = self.hosts[host].config;
+        if !has_cache {
+            self.send(host, key, Kind::Get { floor });
+            return Ok(());
+        }
         let Node { tracking, table, .. } = self.node(host);
         let find = |table: &HotTable| {
             let (hit, view) = (table.peek(wanted.hash, &wanted.key)?, tracking.coherence.snapshot(time));
@@ -487,20 +583,24 @@ impl World {
         }
         let Some((version, _, first_byte)) = found else {
             self.tally.misses += 1;
-            self.send(host, Request { key, kind: Kind::Get { floor } });
+            self.send(host, key, Kind::Get { floor });
             return Ok(());
         };
         assert_eq!(usize::from(first_byte), key, "the value of another key");
         self.tally.hits += 1;
+        if mode == Mode::Node {
+            return Ok(());
+        }
         self.returned(host, key, version, floor)
     }
 
     fn send_fill(&mut self, host: usize, fill: Fill) {
         self.tally.fills += 1;
-        self.send(host, Request { key: fill.key[0].into(), kind: Kind::Fill(Box::new(fill)) });
+        self.send(host, fill.key[0].into(), Kind::Fill(Box::new(fill)));
     }
 
-    fn send(&mut self, host: usize, request: Request) {
+    fn send(&mut self, host: usize, key: usize, kind: Kind) {
+        let request = Request { key, kind, found_marker: false };
         self.within(Duration::from_nanos(self.latency()), host, Event::Serve(Box::new(request)));
     }
 
@@ -527,15 +627,20 @@ impl World {
         if waits {
             coherence.retract(Some(hash));
         }
-        self.send(host, Request { key, kind: Kind::Set { number } });
+        self.send(host, key, Kind::Set { number });
     }
 
-    fn reply(&mut self, host: usize, Request { key, kind }: Request, version: u64) -> Result<(), Violation> {
-        let (time, Plan { lease, value_bytes, .. }) = (self.time(host), self.plan);
+    fn reply(&mut self, host: usize, request: Request, version: u64) -> Result<(), Violation> {
+        let Request { key, kind, found_marker } = request;
+        let time = self.time(host);
+        let lease = self.hosts[host].config.lease;
+        let value_bytes = self.plan.value_bytes;
         let Node { tracking, table, .. } = self.node(host);
         match kind {
             Kind::Get { floor } => return self.returned(host, key, version, floor),
+            Kind::StoreMarker => {}
             Kind::Fill(fill) => {
+                tracking.coherence.note_marker_reply(if found_marker { b"ME " } else { b"EN" }, time);
                 let value = vec![key as u8; if key == 0 { value_bytes } else { 1 }];
                 let line = format!("VA {} f0 c{version} t-1\r\n", value.len());
                 let reply = [line.as_bytes(), &value, b"\r\n"].concat();
@@ -571,6 +676,13 @@ impl World {
             .collect()
     }
 
+    /// Returns why a node stores the marker, and whether it reports that of another node.
+    pub(super) fn markers(&mut self, host: usize) -> (Option<Uncounted>, bool) {
+        let time = self.time(host);
+        let agreement = &self.node(host).agreement;
+        (agreement.uncounted(time), agreement.is_blocked_by_marker())
+    }
+
     /// Lets a node see that the server has restarted.
     pub(super) fn notice_restart(&mut self, host: usize) {
         self.node(host).tracking.coherence.bump_pool();
@@ -586,7 +698,7 @@ impl World {
     /// Returns whether a node would send a write, acknowledge one, and refuse one.
     pub(super) fn attitude(&mut self, host: usize) -> (bool, bool, bool) {
         let (time, coherence) = (self.time(host), &self.node(host).tracking.coherence);
-        let writes = time < coherence.leases.as_ref().unwrap().writes_until.get();
+        let writes = coherence.leases.as_ref().unwrap().allows_writes(time);
         (writes, coherence.may_acknowledge(time), coherence.refuses_writes(time))
     }
 }

@@ -1,0 +1,49 @@
+//! Stores the [`marker`] on a pool's servers, and looks for it there.
+
+use memcached_bridge::coherence::marker;
+use memcached_bridge::hashing::MemberIndex;
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{Protocol, Verb};
+
+use super::backend::BackendId;
+use super::{Home, Servers};
+use crate::in_flight::{InFlight, Owner};
+
+impl Servers {
+    /// Stores the marker on all servers that can get writes, if that is due.
+    pub(crate) fn renew_marker(&mut self, pool: usize) {
+        if !self.pools[pool].shared.coherence().take_marker_renewal(self.now) {
+            return;
+        }
+        // No node caches the values of servers that take only the binary protocol.
+        let takes_text = self.pools[pool].shared.probe_protocol() == Protocol::Text;
+        let home = Home { pool: pool as u16, lane: 0 };
+        for server in 0..self.pools[pool].servers.len() {
+            // An open connection carries writes, whatever the probes have found.
+            let is_open = self.pools[pool].servers[server].open_lane(Protocol::Text, home.lane).is_some();
+            if (is_open || takes_text && self.pools[pool].shared.health().is_up(server))
+                && let Ok(backend) = self.lane(home, MemberIndex(server as u16), Protocol::Text)
+            {
+                self.send_about_marker(backend, Verb::Set, marker::STORE);
+            }
+        }
+    }
+
+    /// Looks for the marker before a fill. The reply comes before that to the fill.
+    pub(crate) fn check_marker(&mut self, home: Home, backend: BackendId) {
+        if self.pools[home.index()].shared.coherence().checks_marker() {
+            self.send_about_marker(backend, Verb::MetaDebug, marker::CHECK);
+        }
+    }
+
+    pub(crate) fn marker_answered(&self, id: BackendId, reply: &[u8]) {
+        let Some(backend) = self.backends.get(id) else { return };
+        self.pools[usize::from(backend.server.pool)].shared.coherence().note_marker_reply(reply, self.now);
+    }
+
+    fn send_about_marker(&mut self, backend: BackendId, verb: Verb, request: &[u8]) {
+        let in_flight =
+            InFlight { repeatable: true, ..InFlight::new(Owner::Marker, verb, Shape::Line, self.now) };
+        self.send(backend, in_flight, |out| out.extend_from_slice(request));
+    }
+}
