@@ -585,9 +585,9 @@ fn timeout(lease: Duration) -> Duration {
     lease / 4
 }
 
-/// Returns the time between two polls. It is a small part of the time in which a value is refreshed.
+/// Returns the time between two polls. A refresh takes two polls, which is half of the time that it has.
 fn poll_interval(lease: Duration) -> Duration {
-    (lease / 100).clamp(Duration::from_millis(2), Duration::from_millis(10))
+    (lease / 32).clamp(Duration::from_millis(2), Duration::from_millis(32))
 }
 
 /// Returns a time that is at least as long by any other clock.

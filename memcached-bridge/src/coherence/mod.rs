@@ -402,18 +402,18 @@ impl Coherence {
         self.leases.as_ref().is_some_and(|leases| !leases.is_alone(now))
     }
 
-    /// Counts hits of a key. They pay for the messages that its writes cause between nodes.
+    /// Counts hits of a key. They pay for the messages that its leases cause between nodes.
     #[inline]
     pub fn add_hits(&self, key_hash: u64, hits: u64) {
         if let Some(leases) = &self.leases {
-            leases.payoff.add_hits(self.epochs.bucket_of(key_hash), hits);
+            leases.payoff.add_reads(self.epochs.bucket_of(key_hash), hits);
         }
     }
 
-    /// Counts a miss of a hot key. Returns `false` while the key is written too often to be worth a lease.
+    /// Counts a miss of a hot key. Returns `false` while the key is read too rarely to pay for its leases.
     pub(crate) fn is_worth_a_lease(&self, key_hash: u64) -> bool {
         let (Some(leases), bucket) = (&self.leases, self.epochs.bucket_of(key_hash)) else { return true };
-        leases.payoff.add_miss(bucket);
+        leases.payoff.add_reads(bucket, 1);
         !leases.payoff.is_suspended(bucket)
     }
 

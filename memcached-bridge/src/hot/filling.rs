@@ -122,14 +122,14 @@ impl Tracking {
     /// Returns the fill that the caller is to send now. `None` if one is under way or has failed lately, if the key is being written, or if
     /// the key's home is asked.
     pub fn begin_fill(&self, wanted: Wanted, lease: Duration, now: Nanos) -> Option<Fill> {
-        if !self.cache.may_fill(&wanted, now) {
+        let needs_lease = self.coherence.needs_lease(now);
+        if needs_lease && !self.coherence.is_worth_a_lease(wanted.hash) || !self.cache.may_fill(&wanted, now)
+        {
             return None;
         }
-        if self.coherence.needs_lease(now) {
-            if self.coherence.is_worth_a_lease(wanted.hash) {
-                self.cache.defer_fill(&wanted, now + lease / 64);
-                self.coherence.request_lease(wanted);
-            }
+        if needs_lease {
+            self.cache.defer_fill(&wanted, now + lease / 32);
+            self.coherence.request_lease(wanted);
             return None;
         }
         self.fill(wanted, lease, now)

@@ -30,6 +30,7 @@ struct Request {
 struct Interest {
     wanted: Wanted,
     number: u64,
+    sent: Nanos,
     /// The time after which a write no longer repeats the request.
     ends: Nanos,
 }
@@ -99,7 +100,8 @@ impl Reader {
         let number = self.numbers.take();
         cx.tracking.cache.defer_fill(&wanted, cx.now + cx.timeout());
         cx.send(home, Message::Request { number, name: self.name_of(&wanted) });
-        self.interests.insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, ends });
+        self.interests
+            .insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, sent: cx.now, ends });
         self.requests.insert(number, Request { wanted, bucket, home, sent: cx.now });
     }
 
@@ -146,6 +148,9 @@ impl Reader {
         let Some(request) = self.requests.remove(&number) else { return };
         let Request { bucket, home, sent, .. } = request;
         let until = sent + lease;
+        if self.leases.contains_key(&bucket) {
+            cx.leases().payoff.add_renewal(bucket as usize);
+        }
         let end = self.leases.entry(bucket).or_default().entry(home).or_default();
         *end = until.max(*end);
         cx.leases().hold(bucket, *end);
@@ -168,15 +173,17 @@ impl Reader {
     /// values arrive before the next get.
     pub(super) fn give_up_bucket(&mut self, bucket: u32, writer: &mut Writer, cx: &mut Context<'_>) {
         let payoff = &cx.leases().payoff;
+        let interests =
+            Vec::from_iter(self.interests.extract_if((bucket, 0)..=(bucket, u64::MAX), |_, _| true));
         let had_lease = self.leases.remove(&bucket).is_some();
         if had_lease {
             cx.leases().hold(bucket, Nanos(0));
-            payoff.add_revocation(bucket as usize);
+            let age = interests.iter().map(|(_, interest)| cx.now.since(interest.sent)).max();
+            payoff.add_revocation(bucket as usize, age.unwrap_or(cx.lease()));
         }
         cx.coherence().epochs.bump(Target::bucket(bucket as usize));
         writer.note_revocation(bucket);
-        let interests = self.interests.extract_if((bucket, 0)..=(bucket, u64::MAX), |_, _| true);
-        for (_, Interest { wanted, number, ends }) in Vec::from_iter(interests) {
+        for (_, Interest { wanted, number, ends, .. }) in interests {
             self.requests.remove(&number);
             cx.tracking.cache.defer_fill(&wanted, cx.now);
             if cx.now < ends && !payoff.is_suspended(bucket as usize) {

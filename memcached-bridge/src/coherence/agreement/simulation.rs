@@ -22,6 +22,7 @@ const CALM: Plan = Plan {
     is_strict: false,
     read_pause: Duration::from_millis(40),
     write_pause: None,
+    has_prices: false,
     is_rough: false,
     broken: Broken::Nothing,
 };
@@ -71,8 +72,19 @@ fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
     let (read_pause, write_pause) =
         if seed % 4 < 2 { (lease / 25, Some(2 * lease)) } else { (lease / 80, Some(lease / 2)) };
     let (nodes, zones, keys, value_bytes, is_rough) = (4, 2, 3, 8 << 10, true);
-    let plan =
-        Plan { nodes, zones, keys, value_bytes, lease, is_strict, read_pause, write_pause, is_rough, broken };
+    let plan = Plan {
+        nodes,
+        zones,
+        keys,
+        value_bytes,
+        lease,
+        is_strict,
+        read_pause,
+        write_pause,
+        is_rough,
+        broken,
+        ..CALM
+    };
     let mut world = World::new(plan, seed);
     world.run(3 * lease)?;
     for _ in 0..12 {
@@ -205,11 +217,11 @@ fn a_distant_node_without_clients_delays_no_write_and_few_leases() {
 
 #[test]
 fn a_key_whose_hits_do_not_pay_is_not_leased_until_its_writes_end() {
-    let mut world = warm(Plan { nodes: 4, ..CALM });
+    let mut world = warm(Plan { nodes: 4, read_pause: millis(5), has_prices: true, ..CALM });
     write_in_turn(&mut world, millis(25));
     let Tally { writes, messages, .. } = write_in_turn(&mut world, millis(25));
     assert!(messages < 2 * writes);
-    world.run(130 * CALM.read_pause + LEASE).unwrap();
+    world.run(1000 * world.plan.read_pause + LEASE).unwrap();
     assert!((0..4).all(|host| world.is_cached(host, 0)));
 }
 

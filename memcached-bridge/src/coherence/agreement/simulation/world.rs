@@ -37,6 +37,8 @@ pub(super) struct Plan {
     /// The mean time between two reads of a node, and between two writes.
     pub(super) read_pause: Duration,
     pub(super) write_pause: Option<Duration>,
+    /// Whether keys must pay for their leases. If not, few reads are enough to keep them cached between many writes.
+    pub(super) has_prices: bool,
     /// Whether messages are lost and late, and clocks drift.
     pub(super) is_rough: bool,
     pub(super) broken: Broken,
@@ -564,6 +566,7 @@ impl World {
             self.send(host, key, Kind::Get { floor });
             return Ok(());
         }
+        let subsidy = if self.plan.has_prices { 0 } else { 1000 };
         let Node { tracking, table, .. } = self.node(host);
         let find = |table: &HotTable| {
             let (hit, view) = (table.peek(wanted.hash, &wanted.key)?, tracking.coherence.snapshot(time));
@@ -573,7 +576,7 @@ impl World {
         };
         let found =
             find(table).or_else(|| tracking.adopt(&wanted, time, table, time).then(|| find(table))?);
-        tracking.coherence.add_hits(wanted.hash, found.is_some().into());
+        tracking.coherence.add_hits(wanted.hash, u64::from(found.is_some()) + subsidy);
         let due = time + refresh_window(lease);
         if found.is_none_or(|(_, expires, _)| expires <= due)
             && !tracking.adopt(&wanted, due, table, time)
