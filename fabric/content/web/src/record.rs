@@ -371,6 +371,8 @@ fn object(
     content: &[u8],
 ) -> Result<Object, Reason> {
     let audience = if audience == Audience::Everyone { b"E" } else { b"U" };
+    // Variants with the same digest have the same bytes.
+    let variant = if matches!(body.validator, Validator::Digest(_)) { &[] } else { variant };
     let digest = Digest::of(&[audience, &body.identity()[..], variant, content].concat());
     let version = digest.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
     let name = key.as_name().numbered(ComponentType::VERSION, version).map_err(|_| Reason::LargeHeaders)?;
@@ -465,6 +467,21 @@ pub(crate) mod tests {
                 .map(|kinds| list.is_variant_for(&pull(kinds))),
             [true, true, false]
         );
+    }
+
+    #[test]
+    fn a_body_with_a_digest_follows_vary_unless_its_url_names_the_digest() {
+        let fields =
+            [("vary", "Accept"), ("repr-digest", "sha-256=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:")];
+        let manifest = format!("/v2/a/manifests/sha256:{}", "0".repeat(64));
+        for (kind, path, is_shared) in [("", "/a", false), ("registry", &*manifest, true)] {
+            let [json, html] = ["application/json", "text/html"]
+                .map(|accepted| request(kind, path, &[("accept", accepted)]));
+            let cached = record(&json, &fields);
+            assert!(cached.body.digest().is_some() && cached.is_variant_for(&json));
+            assert_eq!(cached.is_variant_for(&html), is_shared, "{path}");
+            assert_eq!(cached.object, record(&html, &fields).object);
+        }
     }
 
     fn index(request: &Request, fields: &[(&str, &str)]) -> Arc<Record> {

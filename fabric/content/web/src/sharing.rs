@@ -64,7 +64,7 @@ fn is_hash(tag: &HeaderValue) -> bool {
         && parts.parse::<u16>().is_ok()
 }
 
-/// Returns the secondary cache key: a digest of all that may have chosen this body among others with the same validator. Empty if
+/// Returns the secondary cache key: a digest of all that may have chosen this body among others of its URL. Empty if
 /// there is nothing.
 ///
 /// That is the headers in `Vary`, the user unless the body is for everyone, and the node's address if the body `may_have_links` to it.
@@ -75,7 +75,10 @@ pub(crate) fn variant(
     response: &HeaderMap,
     may_have_links: bool,
 ) -> Vec<u8> {
-    if matches!(validator, Validator::Digest(_)) {
+    // These URLs fix the content. A manifest is chosen by its type, and its record serves both the tag and the digest.
+    let is_chosen_by_url =
+        || request.rules.is_hub || request.manifest_of().is_some() || request.digest().is_some();
+    if matches!(validator, Validator::Digest(_)) && is_chosen_by_url() {
         return Vec::new();
     }
     let line = |name: &HeaderName, value: &[u8]| [name.as_ref(), value].join(&b':');
