@@ -21,15 +21,16 @@ def git_lfs(machine: Machine) -> None:
 
 def anonymous_aws(machine: Machine) -> None:
     copy = f"python3 -m awscli s3 cp --no-sign-request s3://public/{machine.sample}/data data"
-    machine.run(PYTHON_CLIENTS, AWS, machine.settings.of("aws"), copy)
+    machine.run(PYTHON_CLIENTS, AWS, machine.settings.of("aws").replace("COMMAND", copy))
     machine.expect_payload("data")
 
 
 def boto3(machine: Machine) -> None:
     machine.write("pull.py", f"import boto3\nboto3.client('s3').download_file('private', '{machine.sample}/data', 'data')")
-    machine.run(PYTHON_CLIENTS, AWS, machine.settings.of("boto3"), "python3 pull.py")
+    machine.run(PYTHON_CLIENTS, AWS, machine.settings.of("boto3").replace("COMMAND", "python3 pull.py"))
     machine.expect_payload("data")
 
 
 def gets_no_private_object(machine: Machine) -> None:
-    machine.expect_refusal(machine.settings.of("aws"), f"$AWS_ENDPOINT_URL_S3/private/{machine.sample}/data")
+    variables = machine.settings.of("aws").replace("COMMAND", "")
+    machine.expect_refusal(f"export {variables}", f"$AWS_ENDPOINT_URL_S3/private/{machine.sample}/data")

@@ -3,6 +3,9 @@
 use super::{Mirror, Preset};
 use crate::npm;
 
+/// The addresses at which EC2, ECS and EKS give out credentials. Requests for them must not go to a proxy.
+const CREDENTIAL_HOSTS: &str = "169.254.169.254,169.254.170.2,169.254.170.23";
+
 /// Where clients reach a mirror.
 #[derive(Clone, Copy, Debug)]
 pub struct Addresses<'a> {
@@ -72,8 +75,12 @@ impl Mirror {
                 format!("Acquire::http::Proxy::{} \"{node}\";", self.url.host_str().unwrap_or_default()),
             ),
             Preset::S3 => (
-                "aws and boto3 (put all other http:// hosts into no_proxy)",
-                format!("export AWS_ENDPOINT_URL_S3=http://{} http_proxy={node}", self.authority()),
+                "aws and boto3 only. Never export these: PyArrow and other clients ignore the proxy, and would reach S3 without TLS",
+                format!(
+                    "AWS_ENDPOINT_URL_S3=http://{} http_proxy={node} no_proxy={},{CREDENTIAL_HOSTS} COMMAND",
+                    self.authority(),
+                    host.trim_matches(['[', ']'])
+                ),
             ),
             Preset::GitLfs => ("git-lfs", format!("git config lfs.url {url}")),
             Preset::Http => ("curl", format!("curl -fO {url}/PATH")),

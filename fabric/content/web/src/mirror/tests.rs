@@ -66,7 +66,10 @@ fn the_settings_name_the_node_as_each_client_needs_it() {
         ("conda.anaconda.org/bioconda", "CONDA_CHANNELS=http://node:9340/conda.anaconda.org\""),
         ("crates.io", "[source.crates-io]"),
         ("cargo=crates.example", "[registries.crates-example]"),
-        ("b.s3.amazonaws.com", "AWS_ENDPOINT_URL_S3=http://s3.amazonaws.com http_proxy=http://node:9340"),
+        (
+            "b.s3.amazonaws.com",
+            "AWS_ENDPOINT_URL_S3=http://s3.amazonaws.com http_proxy=http://node:9340 no_proxy=node,",
+        ),
     ] {
         assert!(printed(text).contains(expected), "{}", printed(text));
     }
