@@ -48,19 +48,26 @@ impl Version {
             if remove.contains(key) || self.authors.get(key).is_some_and(|last| last == author) {
                 next.sections.0.remove(key);
                 next.authors.remove(key);
-                next.removed.push(key.clone());
             }
         }
         for (key, table) in marked.0.iter().filter(|(key, table)| self.sections.0.get(*key) != Some(table)) {
             next.sections.0.insert(key.clone(), table.clone());
             next.authors.insert(key.clone(), author.to_owned());
-            next.removed.retain(|removed| removed != key);
         }
-        next.removed.drain(..next.removed.len().saturating_sub(MAX_REMOVED));
+        next.removed = self.removed_by(&next.sections);
         match encode(&next).len() {
             size if size > Self::MAX_BYTES => Err(Refusal::TooLarge(size)),
             _ => Ok(next),
         }
+    }
+
+    /// Returns the keys that count as removed in a following version with these `sections`.
+    fn removed_by(&self, sections: &Sections) -> Vec<String> {
+        let governed = self.removed.iter().chain(self.sections.keys());
+        let mut removed: Vec<String> =
+            governed.filter(|key| !sections.0.contains_key(*key)).cloned().collect();
+        removed.drain(..removed.len().saturating_sub(MAX_REMOVED));
+        removed
     }
 
     /// Returns the keys that `next` adds, changes and removes. A new order of a pool's servers is not among them.
@@ -124,9 +131,10 @@ impl History {
     /// # Errors
     /// [`Refusal::NoSuchVersion`]
     pub fn rollback(&self, to: Option<u64>) -> Result<Version, Refusal> {
-        let newest = self.newest().number;
-        let earlier = self.version(to.unwrap_or(newest.saturating_sub(1)))?;
-        Ok(Version { number: newest.saturating_add(1), ..earlier })
+        let newest = self.newest();
+        let earlier = self.version(to.unwrap_or(newest.number.saturating_sub(1)))?;
+        let removed = newest.removed_by(&earlier.sections);
+        Ok(Version { number: newest.number.saturating_add(1), removed, ..earlier })
     }
 
     /// Adds a version, and drops the oldest ones that no longer fit.

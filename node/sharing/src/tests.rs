@@ -75,6 +75,22 @@ fn only_the_author_removes_a_section_without_naming_it() {
 }
 
 #[test]
+fn a_rollback_withdraws_a_section_from_its_author_until_that_applies_it_again() {
+    let text = origin("a", "a", MARK) + &origin("b", "b", MARK);
+    let local = file(&text);
+    let served = |history: &History| urls(&State::default().with(history.newest(), &local), &local);
+    let mut history = History::default();
+    history.push(first("a"));
+    history.push(apply(&history.newest(), "1", &text).unwrap());
+    history.push(history.rollback(None).unwrap());
+    assert_eq!(served(&history), ["http://a/"]);
+    history.push(history.rollback(Some(0)).unwrap());
+    assert!(served(&history).is_empty());
+    history.push(apply(&history.newest(), "1", &text).unwrap());
+    assert_eq!(served(&history), ["http://a/", "http://b/"]);
+}
+
+#[test]
 fn secrets_and_properties_of_one_machine_are_refused() {
     for key in [
         "url = 'http://user:secret@a/'",
@@ -106,7 +122,11 @@ fn the_history_is_bounded_and_always_allows_a_rollback() {
             let (before, host) = (history.newest(), format!("{round}{}", "a".repeat(length)));
             history.push(apply(&before, "1", &origin("a", &host, MARK)).unwrap());
             assert!(history.encode().len() <= History::MAX_BYTES);
-            assert_eq!(history.rollback(None).unwrap(), Version { number: before.number + 2, ..before });
+            let removed = Vec::from_iter((before.number == 0).then(|| "origin.a".to_owned()));
+            assert_eq!(
+                history.rollback(None).unwrap(),
+                Version { number: before.number + 2, removed, ..before }
+            );
         }
         assert_eq!(history.numbers().len(), stored);
     }
