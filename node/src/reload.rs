@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use naming_directory_part::Directory;
+use node_part::barrier::Barrier;
 use node_part::config::difference::{self, Change, TakesEffect, first_key};
 use node_part::config::{Document, File, Problem, Severity, Unreadable};
 use node_part::{BoxError, tls};
@@ -71,6 +72,7 @@ pub enum ReloadError {
 pub(crate) struct Reloader {
     pub(crate) registry: Registry,
     pub(crate) rights: Rights,
+    pub(crate) barrier: Barrier,
     /// Changes with each reload.
     pub(crate) reloaded: watch::Sender<()>,
     directory: watch::Receiver<Option<Arc<Directory>>>,
@@ -103,10 +105,12 @@ impl Reloader {
         let sharing =
             Sharing::new(if path.is_some() { sharing::state::load(&file) } else { State::default() });
         let directory = starter.directory();
+        let barrier = starter.barrier();
         let current = Mutex::new(Current { file: file.clone(), starter, sharing });
         Self {
             registry,
             rights: Rights::default(),
+            barrier,
             reloaded: watch::Sender::default(),
             directory,
             log,

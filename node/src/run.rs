@@ -2,6 +2,7 @@
 
 mod running;
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use memcached_part::config::default_threads;
 use nix::sys::signal::{SIGTERM, kill};
 use nix::unistd::Pid;
 use node_budget::Budget;
+use node_part::barrier::Barrier;
 use node_part::config::{File, Problem};
 use node_part::kind::{Shared, Wiring};
 use node_part::node::Node;
@@ -74,12 +76,17 @@ fn run_after(
     let budget = Budget::new(footprint.buffers);
     let registry = Registry::new(config.node.name.clone(), version, started, budget.clone());
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
+    // At an upgrade, the old process has followed the shared configuration until now.
+    let may_be_behind = options.config.is_some() && predecessor.is_none();
+    let shared_lists =
+        if may_be_behind { sharing::state::load(&file).shared_lists(&file) } else { BTreeSet::new() };
     let mut wiring = Wiring {
         node: config.node.clone(),
         budget,
         sampling: config.telemetry.sampling(),
         tracer,
         traced_keys: config.telemetry.keys,
+        barrier: Barrier::new(shared_lists),
         draining: running.draining(),
         is_default: options.config.is_none(),
         shared: Shared::default(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use naming_directory_part::Directory;
 use naming_directory_part::kind::watch_directory;
+use node_part::barrier::Barrier;
 use node_part::config::File;
 use node_part::kind::{Kind, Wiring};
 use node_part::{BoxError, Part, systemd};
@@ -60,6 +61,10 @@ impl Starter {
     /// Returns whether the node has been told to stop.
     pub(crate) fn is_draining(&self) -> bool {
         *self.wiring.draining.borrow()
+    }
+
+    pub(crate) fn barrier(&self) -> Barrier {
+        self.wiring.barrier.clone()
     }
 
     /// Returns a watch that gets the directory when it opens.

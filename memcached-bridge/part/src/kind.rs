@@ -4,8 +4,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use fabric_switch::intercept::kind::interceptor;
-use fabric_switch::kind::{add_functions, clock};
+use fabric_switch::kind::add_functions;
 use naming_directory_part::kind::{declare, watch_directory};
 use node_part::BoxError;
 use node_part::config::Document;
@@ -17,7 +16,6 @@ use crate::Channels;
 use crate::config::{Config, default_threads};
 use crate::embedded::{self, Backing};
 use crate::path::PathPools;
-use crate::proxy::Spans;
 
 /// Returns the object through which a node configures and starts the memcached service.
 pub fn new() -> Box<dyn Kind> {
@@ -79,11 +77,7 @@ impl Kind for Memcached {
                 (config, store, None)
             }
         };
-        let switch = (&wiring.node.clone(), clock(wiring), &interceptor(wiring), &wiring.budget);
-        let sampling = wiring.sampling;
-        let spans = wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys));
-        let opening =
-            crate::Memcached::open(config, store, pools, switch, spans.as_ref(), sampling, &wiring.draining);
+        let opening = crate::Memcached::open(config, store, pools, wiring);
         let part = Arc::new(Handle::current().block_on(opening)?);
 
         let (joining, channels, mut directory) =

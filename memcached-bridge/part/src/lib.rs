@@ -39,18 +39,15 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use fabric_switch::Clock;
-use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use memcached_kernel::KernelPath;
 use naming::Name;
 use naming_directory_part::Directory;
-use node_budget::Budget;
 use node_part::config::Document;
+use node_part::kind::Wiring;
 use node_part::metrics::Metrics;
-use node_part::node::Node;
 use node_part::report::{Report, Setting};
-use node_part::sampling::Sampling;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
 use serde::Deserialize;
@@ -88,7 +85,7 @@ pub struct Memcached {
 
 impl Memcached {
     /// Opens the sockets that `config` asks for. `embedded` has the embedded server's store, `path` has the pools on the packet
-    /// path. `spans` are made of a sample of requests to pools, and `sampling` is the embedded server's sample.
+    /// path.
     ///
     /// # Errors
     /// If an address is taken, or a file cannot be used.
@@ -96,21 +93,23 @@ impl Memcached {
         config: Config,
         embedded: Option<Backing>,
         path: Option<Arc<PathPools>>,
-        (node, clock, interceptor, budget): (&Node, Clock, &Interceptor, &Budget),
-        spans: Option<&Spans>,
-        sampling: Sampling,
-        draining: &Draining,
+        wiring: &mut Wiring,
     ) -> Result<Self, BoxError> {
+        let clock = fabric_switch::kind::clock(wiring);
+        let interceptor = fabric_switch::intercept::kind::interceptor(wiring);
+        let Wiring { node, budget, barrier, draining, .. } = &*wiring;
+        let sampling = wiring.sampling;
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
         let neighbours = Arc::new(Neighbours::new(node.id, clock));
         let kernel = KernelPath::new();
         let shared = Shared {
             clock,
             kernel: Arc::clone(&kernel),
-            interceptor: interceptor.clone(),
+            interceptor,
             tracking: tracking.clone(),
             returned: neighbours.returned(),
-            spans: spans.cloned(),
+            spans: wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys)),
+            barrier: barrier.for_lists(&["pool", "route"]),
             draining: draining.clone(),
         };
         let opened = match config.embedded.clone().zip(embedded) {

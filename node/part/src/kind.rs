@@ -10,6 +10,7 @@ use clap::{ArgMatches, Command, Subcommand};
 use node_budget::Budget;
 use opentelemetry_sdk::trace::SdkTracer;
 
+use crate::barrier::Barrier;
 use crate::config::Document;
 use crate::footprint::Footprint;
 use crate::node::Node;
@@ -102,6 +103,8 @@ pub struct Wiring {
     pub tracer: Option<SdkTracer>,
     /// How traces name keys.
     pub traced_keys: TracedKeys,
+    /// Opens when the node has caught up with the fleet's records.
+    pub barrier: Barrier,
     /// Turns true when the node is told to stop.
     pub draining: Draining,
     /// Whether the node runs without a file.

@@ -11,6 +11,7 @@
 //! | [`terminal`] | the output of commands, with control characters escaped |
 //! | [`config`] | the configuration file: sections, keys, problems with their line and a remedy |
 //! | [`node`] | the node's name, id, rack and data folder |
+//! | [`barrier`] | holds clients back after a start, until the node knows the fleet's records |
 //! | [`status`] | the state of all parts as JSON |
 //! | [`report`] | the node's summary for the view of the fleet |
 //! | [`metrics`] | counters and gauges for Prometheus |
@@ -26,6 +27,7 @@
 //! Nothing here knows a protocol or another part.
 
 pub mod admin;
+pub mod barrier;
 pub mod config;
 pub mod footprint;
 pub mod http;

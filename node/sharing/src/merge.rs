@@ -3,6 +3,8 @@
 //! A local section wins over the fleet's section with the same key. There are two exceptions, which only stand in until the fleet has
 //! that key: a section with `fleet = true`, and an unedited copy that `join` wrote.
 
+use std::collections::BTreeSet;
+
 use node_join::origins::shareable;
 use node_part::config::{Document, File, Overlay};
 use serde::{Deserialize, Serialize};
@@ -69,6 +71,18 @@ impl State {
     /// Like [`Self::merge`], but keeps the sections with `fleet = true`. A check of the result reports their errors with their lines.
     pub fn preview(&self, file: &File) -> File {
         self.merge_by(file, |_| false).file
+    }
+
+    /// Returns the lists, such as `pool`, in which the node with this `file` uses a section that another version could replace.
+    pub fn shared_lists(&self, file: &File) -> BTreeSet<&'static str> {
+        let Merged { file, overrides, .. } = self.merge(file, None);
+        let values = file.document().values();
+        let is_shared = |section: &Section<'_>| {
+            section.is_marked()
+                || self.copies.0.get(&section.key) == Some(section.table)
+                || self.applied.sections.0.contains_key(&section.key) && !overrides.contains(&section.key)
+        };
+        Section::all(&values).filter(is_shared).map(|section| section.list).collect()
     }
 
     fn has(&self, key: &str, table: &Table) -> bool {

@@ -38,6 +38,7 @@ fn local_sections_win_but_copies_and_marked_sections_do_not() {
         assert_eq!(urls(&joined, &file), ["http://old/"], "{more}");
         let state = joined.with(first("new"), &file);
         assert_eq!(urls(&state, &file), [if wins { "http://old/" } else { "http://new/" }], "{more}");
+        assert_eq!([&joined, &state].map(|state| state.shared_lists(&file).is_empty()), [wins; 2], "{more}");
         let merged = state.merge(&file, None);
         assert_eq!(
             (merged.overrides == ["origin.a"], merged.unapplied == ["origin.a"]),

@@ -1,4 +1,5 @@
-//! Applies the newest version in the directory's record, and shows the result in the node's status.
+//! Applies the newest version in the directory's record, and shows the result in the node's status. Opens the node's
+//! [barrier](node_part::barrier) once that version is known to be the fleet's.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -12,12 +13,15 @@ use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
 
 use super::{PART, RECORD, history_in, notes};
 use crate::reload::Reloader;
 
 /// The pause between two attempts to apply a version that has failed.
 const RETRY: Duration = Duration::from_secs(3);
+/// Maximum time after the start for which the barrier waits for the directory.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The version that a node runs, and how its files differ from it.
 pub(crate) struct Standing {
@@ -64,9 +68,15 @@ pub(crate) fn start(reloader: Arc<Reloader>) -> impl Future<Output = ()> {
 }
 
 async fn follow(reloader: Arc<Reloader>, standing: watch::Sender<Standing>) {
-    let Some(directory) = reloader.directory().filter(|_| reloader.has_file()) else { return };
+    let Some(directory) = reloader.directory().filter(|_| reloader.has_file()) else {
+        return reloader.barrier.open();
+    };
     let (mut records, mut reloaded) = (directory.records().watch(), reloader.reloaded.subscribe());
+    let mut is_current = directory.records().is_current();
+    let deadline = Instant::now() + DIRECTORY_TIMEOUT;
     loop {
+        // The flag is read first, so the record is at least as recent.
+        let may_open = *is_current.borrow() || Instant::now() >= deadline;
         let record = records.borrow_and_update().get(RECORD).cloned();
         let (node, newest) = (Arc::clone(&reloader), record.clone());
         // After a panic, which is in the log, the next version may still succeed.
@@ -76,10 +86,14 @@ async fn follow(reloader: Arc<Reloader>, standing: watch::Sender<Standing>) {
             }
             standing.send_replace(new);
         }
+        if may_open {
+            reloader.barrier.open();
+        }
         let may_retry = standing.borrow().failure.as_ref().is_some_and(|failure| failure.may_retry);
         tokio::select! {
             Ok(_) = records.wait_for(|records| records.get(RECORD) != record.as_ref()) => {}
             _ = reloaded.changed() => {}
+            _ = timeout_at(deadline, is_current.wait_for(|is_current| *is_current)), if !reloader.barrier.is_open() => {}
             () = tokio::time::sleep(RETRY), if may_retry => {}
         }
     }

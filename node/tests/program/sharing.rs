@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use crate::support::pair::configurations;
 use crate::support::{Node, agent, ask, assert_has, fresh_directory, smartswitch, wait};
@@ -64,7 +65,8 @@ fn origin(server: &Node, more: &str) -> String {
 /// Returns the letter of the server behind a node's pool, if the node has the pool.
 fn letter(node: &Node) -> Option<char> {
     let parts = node.status()["parts"].to_string();
-    let address: SocketAddr = parts.split_once("\"pool web ")?.1.split('"').next()?.parse().unwrap();
+    let address: SocketAddr =
+        parts.split('"').find_map(|text| text.strip_prefix("pool web ")?.parse().ok())?;
     Some(wait("a value", || ask(address, "get who\r\n").lines().nth(1)?.chars().next()))
 }
 
@@ -81,6 +83,29 @@ fn the_first_pool_and_the_first_origin_need_no_restart() {
     let report = node.run("reload", 0);
     assert!(!report.contains("restart"), "{report}");
     assert_eq!((letter(&node), serves_origin(&node)), (Some('a'), true));
+}
+
+#[test]
+fn a_returning_node_serves_no_client_with_its_old_pools_and_origins() {
+    let [one, two] = Machine::pair();
+    let [a, b] = ['a', 'b'].map(server);
+    let [first, second] = start_both([&one, &two]);
+    one.write(&(pool(&a, SHARED) + &origin(&a, SHARED)));
+    first.run("config apply", 0);
+    drop(second);
+    one.write(&pool(&b, SHARED));
+    first.run("config apply", 0);
+    let began = Instant::now();
+    let second = two.start();
+    let served = std::thread::scope(|scope| {
+        let has_origin = scope.spawn(|| serves_origin(&second));
+        (ask(second.address("pool web "), "get who\r\n"), has_origin.join().unwrap())
+    });
+    let has_given_up_waiting = began.elapsed() >= Duration::from_secs(3);
+    assert!(
+        served == ("VALUE who 0 1\r\nb\r\nEND\r\n".to_owned(), false) || has_given_up_waiting,
+        "{served:?}"
+    );
 }
 
 #[test]

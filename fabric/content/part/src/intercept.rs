@@ -107,6 +107,7 @@ struct Connection {
 
 impl Connection {
     async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+        self.frontend.web.purges.opened().await;
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.filter(|_| !self.may_come_from_peer(request.headers()));
         let Some(target) =

@@ -213,7 +213,7 @@ impl ContentPart {
             frontend: Arc::new(frontend),
             log_writer: LogWriter::default(),
             recent_purges: RecentPurges::default(),
-            replay: Replay::new(identity.data()),
+            replay: Replay::new(identity.data(), wiring.barrier.clone()),
             listeners: Mutex::default(),
             origin_digests: Mutex::default(),
             node: identity.id,

@@ -39,6 +39,7 @@ use memcached_bridge::hashing::RingError;
 use memcached_bridge::login::Login;
 use memcached_kernel::KernelPath;
 use memcached_proxy::{FrontendId, SharedPool, SharedRoute};
+use node_part::barrier::Barrier;
 use node_part::limits::{Clients, is_allowed};
 use node_part::listen::{Address, ListenError};
 use node_part::tls::{Acceptor, Connector, TlsError};
@@ -177,6 +178,8 @@ pub struct Shared {
     pub returned: watch::Receiver<u64>,
     /// Makes the spans of a sample of requests.
     pub spans: Option<Spans>,
+    /// Opens when the pools and routes are those of the fleet. Clients wait in the listeners' backlogs until then.
+    pub barrier: Barrier,
     /// Turns true when the node is told to stop.
     pub draining: watch::Receiver<bool>,
 }
@@ -214,8 +217,14 @@ impl Proxies {
         for (index, first) in (0u16..).zip(generations) {
             let (reload, next) = unbounded_channel();
             let (draining, started) = (draining.clone(), started.clone());
-            let fixed =
-                thread::Fixed { index, coalesce, clock, spans: spans.clone(), returned: returned.clone() };
+            let fixed = thread::Fixed {
+                index,
+                coalesce,
+                clock,
+                spans: spans.clone(),
+                returned: returned.clone(),
+                barrier: shared.barrier.clone(),
+            };
             let run = move || thread::run(fixed, first, next, draining, &started);
             let thread = std::thread::Builder::new().name(format!("proxy-{index}")).spawn(run);
             running.push(thread.map_err(StartError::Thread)?);

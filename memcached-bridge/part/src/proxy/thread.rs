@@ -20,6 +20,7 @@ use memcached_kernel::Shortcut;
 use memcached_proxy::trace::Share;
 use memcached_proxy::{Action, BackendId, ClientId, Proxy, ServerId};
 use node_part::GRACE;
+use node_part::barrier::Barrier;
 use node_part::listen::{InUse, Listener};
 use node_part::tls::Stream;
 use slotmap::SecondaryMap;
@@ -64,11 +65,12 @@ pub(super) struct Fixed {
     pub(super) spans: Option<Spans>,
     /// Changes when other nodes have given keys up.
     pub(super) returned: watch::Receiver<u64>,
+    pub(super) barrier: Barrier,
 }
 
 /// Serves `first`, and then what comes by `reloads`, until `draining` turns true. Says in `started` whether it can.
 pub(super) fn run(
-    Fixed { index, coalesce, clock, spans, returned }: Fixed,
+    Fixed { index, coalesce, clock, spans, returned, barrier }: Fixed,
     first: Generation,
     reloads: UnboundedReceiver<Generation>,
     draining: watch::Receiver<bool>,
@@ -103,7 +105,7 @@ pub(super) fn run(
         _ = started.send(Ok(()));
         spawn_local(node_part::watchdog::watch_runtime("memcached proxy"));
         let shell = Shell::start(index, first.serving, listeners, clock, spans, returned);
-        serve(index, shell, reloads, draining).await;
+        serve(index, shell, reloads, &barrier, draining).await;
     });
 }
 
@@ -111,11 +113,18 @@ async fn serve(
     index: u16,
     mut shell: Rc<Shell>,
     mut reloads: UnboundedReceiver<Generation>,
+    barrier: &Barrier,
     mut draining: watch::Receiver<bool>,
 ) {
     let mut retired: Vec<Rc<Shell>> = Vec::new();
     loop {
+        // The fleet's version is sent before the barrier opens, and no client may meet the generation before it.
+        let is_open = barrier.is_open();
+        if is_open && reloads.is_empty() {
+            shell.start_accepting();
+        }
         let next = tokio::select! {
+            () = barrier.opened(), if !is_open => continue,
             _ = draining.wait_for(|draining| *draining) => break,
             next = reloads.recv() => next,
         };
@@ -197,7 +206,7 @@ pub(super) struct Shell {
 }
 
 impl Shell {
-    /// Serves what is to be served on its `listeners` from now on.
+    /// Starts a generation, which does not accept clients yet.
     fn start(
         index: u16,
         serving: Arc<Serving>,
@@ -238,12 +247,18 @@ impl Shell {
             spawn_local(go_on(Rc::clone(&shell))).abort_handle(),
         ];
         shell.background.borrow_mut().extend(background);
-        let accept = |(frontend, listener): (u16, &Rc<Listener>)| {
-            spawn_local(client::accept(Rc::clone(&shell), frontend, Rc::clone(listener))).abort_handle()
-        };
-        let accepting: Vec<_> = (0u16..).zip(&*shell.listeners.borrow()).map(accept).collect();
-        *shell.accepting.borrow_mut() = accepting;
         shell
+    }
+
+    /// Accepts clients on all listeners, unless that has begun already.
+    fn start_accepting(self: &Rc<Self>) {
+        let accept = |(frontend, listener): (u16, &Rc<Listener>)| {
+            spawn_local(client::accept(Rc::clone(self), frontend, Rc::clone(listener))).abort_handle()
+        };
+        let mut accepting = self.accepting.borrow_mut();
+        if accepting.is_empty() {
+            accepting.extend((0u16..).zip(&*self.listeners.borrow()).map(accept));
+        }
     }
 
     pub(super) fn pool(&self, index: u16) -> &Arc<OpenPool> {

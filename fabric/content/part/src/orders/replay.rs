@@ -9,15 +9,14 @@ use fabric_content::job_log::{Cursor, EVERYTHING, JobLog, MissedPin};
 use fabric_quic::pki::files::{self, Readers};
 use naming_directory_part::Records;
 use node_part::BoxError;
+use node_part::barrier::Barrier;
 use prost::Message as _;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::{Order, Report, log};
 use crate::ContentPart;
 
-/// Maximum time after the start for which requests wait for the directory.
-const DIRECTORY_WAIT: Duration = Duration::from_secs(3);
 /// Maximum time for which requests wait for the replay, once the directory has answered.
 const REPLAY_WAIT: Duration = Duration::from_secs(30);
 /// The pause before a failed purge is repeated, and the first such pause for a pin.
@@ -30,6 +29,9 @@ const MAX_PIN_RETRY: Duration = Duration::from_secs(600);
 pub(crate) struct Replay {
     /// The file with the node's [`Cursor`].
     path: PathBuf,
+    barrier: Barrier,
+    /// Set when the purges of a current log have been executed for the first time.
+    caught_up: SetOnce<()>,
     /// The latest current log whose purges are executed. Pins are taken from it, so that no earlier purge removes them.
     replayed: watch::Sender<JobLog>,
     purge_fault: watch::Sender<Option<String>>,
@@ -38,9 +40,10 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// A node without `data` has no directory, and so replays nothing.
-    pub(crate) fn new(data: Option<PathBuf>) -> Self {
+    pub(crate) fn new(data: Option<PathBuf>, barrier: Barrier) -> Self {
         let (replayed, purge_fault, pin_fault) = Default::default();
-        Self { path: data.unwrap_or_default().join("purged"), replayed, purge_fault, pin_fault }
+        let path = data.unwrap_or_default().join("purged");
+        Self { path, barrier, caught_up: SetOnce::new(), replayed, purge_fault, pin_fault }
     }
 
     pub(crate) fn faults(&self) -> impl Iterator<Item = String> {
@@ -65,17 +68,19 @@ impl ContentPart {
     pub(crate) async fn follow_log(self: Arc<Self>) {
         let Some(directory) = &self.directory else { return self.neighbours.purges.open() };
         let records = directory.records();
-        tokio::join!(self.limit_wait(records), self.replay_purges(records), self.replay_pins());
+        tokio::join!(self.admit_requests(records), self.replay_purges(records), self.replay_pins());
     }
 
-    /// Lets requests pass if the replay is needless, impossible, or too slow.
-    async fn limit_wait(&self, records: &Records) {
-        let may_have_missed = !self.config.disks.is_empty() && self.neighbours.endpoint().is_ok();
-        let mut is_current = records.is_current();
-        if may_have_missed
-            && timeout(DIRECTORY_WAIT, is_current.wait_for(|is_current| *is_current)).await.is_ok()
-        {
-            sleep(REPLAY_WAIT).await;
+    /// Lets requests pass when the node's barrier has opened, and the replay is done, needless, impossible or too slow.
+    async fn admit_requests(&self, records: &Records) {
+        let Replay { barrier, caught_up, .. } = &self.replay;
+        barrier.for_lists(&["origin"]).opened().await;
+        let may_have_missed_purges = !self.config.disks.is_empty() && self.neighbours.endpoint().is_ok();
+        if may_have_missed_purges {
+            barrier.opened().await;
+            if *records.is_current().borrow() {
+                _ = timeout(REPLAY_WAIT, caught_up.wait()).await;
+            }
         }
         self.neighbours.purges.open();
     }
@@ -105,7 +110,7 @@ impl ContentPart {
             };
             self.replay.purge_fault.send_replace(fault);
             if was_current {
-                self.neighbours.purges.open();
+                _ = self.replay.caught_up.set(());
             }
             tokio::select! {
                 _ = all.changed() => {}
