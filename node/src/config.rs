@@ -8,6 +8,7 @@ use node_part::config::values::{hosts, identity, listen, loopback, networks};
 use node_part::config::{Document, File, Problem, Reader, Severity, quote};
 use node_part::node::Node;
 use node_part::sampling::{Sampling, TracedKeys};
+use node_part::secret_url::SecretUrl;
 use node_part::tls::Tls;
 
 use crate::admin::rights::Token;
@@ -122,7 +123,7 @@ pub struct Telemetry {
     /// What is logged.
     pub log: Filter,
     /// OpenTelemetry collector that gets traces by OTLP over HTTP, such as `http://127.0.0.1:4318`.
-    pub otlp: Option<String>,
+    pub otlp: Option<SecretUrl>,
     /// Share of requests over kernel sockets that are traced, 0 to 1.
     pub sample: f64,
     /// How traces name keys.
@@ -142,12 +143,13 @@ impl Telemetry {
 fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
     let log =
         table.parsed::<Filter>("log", "a level such as \"debug\", or filters such as \"info,node=debug\"");
-    let otlp = table.text("otlp");
+    let collector = "`http://HOST:4318`: OTLP over HTTP, to a collector nearby";
+    let otlp = table.parsed::<SecretUrl>("otlp", collector);
     if let Some(otlp) = &otlp
-        && !otlp.value.starts_with("http://")
+        && otlp.value.expose().scheme() != "http"
     {
         let message = format!("`{}` is no address of a collector", otlp.value);
-        table.error(&otlp.span, message, "give `http://HOST:4318`: OTLP over HTTP, to a collector nearby");
+        table.error(&otlp.span, message, format!("give {collector}"));
     }
     let sample = table.float("sample", 0.0);
     if let Some(sample) = sample.as_ref().filter(|sample| sample.value > 1.0) {

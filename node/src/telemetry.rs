@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_part::sampling::TRACE;
+use node_part::secret_url::redact;
 use opentelemetry::global;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
@@ -155,10 +156,11 @@ impl Telemetry {
             self.log.set(&config.log);
         }
         let Some(collector) = &config.otlp else { return Ok(None) };
-        let error = |reason: String| ExportError { collector: collector.clone(), reason };
+        let error =
+            |reason: String| ExportError { collector: collector.to_string(), reason: redact(&reason) };
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_endpoint(format!("{}/v1/traces", collector.trim_end_matches('/')))
+            .with_endpoint(format!("{}/v1/traces", collector.expose().as_str().trim_end_matches('/')))
             .with_timeout(TIMEOUT)
             .build()
             .map_err(|source| error(source.to_string()))?;

@@ -4,8 +4,13 @@
 use libfuzzer_sys::fuzz_target;
 use node_part::config::Document;
 use node_part::node::Node;
+use node_part::secret_url::{SecretUrl, redact};
 
 fuzz_target!(|text: &str| {
+    redact(text);
+    if let Ok(url) = text.parse::<SecretUrl>() {
+        assert!(!url.to_string().contains('?'));
+    }
     // Each file has its text as its name.
     let document = Document::parse_all(text.split('\x0c').map(|text| (text, text)));
     Node::read(&document);

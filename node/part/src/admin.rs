@@ -120,6 +120,7 @@ impl Admin {
         let url = format!("{}{path}", self.url);
         let silent = |error: &dyn Error| {
             let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+            let url = crate::secret_url::redact(&url);
             format!(
                 "no node answers at {url}: {cause}; is it running, is --admin its `listen` in [admin], and is this machine in its `allow`?"
             )

@@ -10,6 +10,7 @@
 //! | [`admin`] | the client of the admin server, for commands |
 //! | [`terminal`] | the output of commands, with control characters escaped |
 //! | [`config`] | the configuration file: sections, keys, problems with their line and a remedy |
+//! | [`secret_url`] | URLs that are printed without their login and query |
 //! | [`node`] | the node's name, id, rack and data folder |
 //! | [`barrier`] | holds clients back after a start, until the node knows the fleet's records |
 //! | [`status`] | the state of all parts as JSON |
@@ -38,6 +39,7 @@ pub mod metrics;
 pub mod node;
 pub mod report;
 pub mod sampling;
+pub mod secret_url;
 pub mod status;
 pub mod systemd;
 pub mod terminal;

@@ -9,8 +9,8 @@ use naming::Digest;
 use node_budget::limit;
 use node_part::config::values::{file, listen, loopback, networks, server_tls, size, tls};
 use node_part::config::{Document, Located, Reader};
+use node_part::secret_url::SecretUrl;
 use node_part::tls::{ServerTls, Tls};
-use reqwest::Url;
 use stream::Predicate;
 use stream::login::Mechanism;
 use stream::predicate::{NoPredicate, OnError};
@@ -44,7 +44,7 @@ pub struct Config {
     /// Connections from one address at a time.
     pub max_connections_per_client: usize,
     /// The registry with the schemas of values.
-    pub schema_registry: Option<Url>,
+    pub schema_registry: Option<SecretUrl>,
     /// Whether offsets of views are committed so that brokers see no lag.
     pub zero_lag_at_brokers: bool,
     /// Networks that may connect.
@@ -204,12 +204,8 @@ fn check_brokers(brokers: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-fn schema_registry(table: &mut Reader<'_, '_>) -> Option<Url> {
-    let url = table.parsed::<Url>("schema_registry", "a URL such as \"http://registry:8081\"")?;
-    if !["http", "https"].contains(&url.value.scheme()) {
-        table.error(&url.span, "`schema_registry` is no URL of HTTP", "begin it with http:// or https://");
-    }
-    Some(url.value)
+fn schema_registry(table: &mut Reader<'_, '_>) -> Option<SecretUrl> {
+    Some(table.parsed("schema_registry", "a URL such as \"http://registry:8081\"")?.value)
 }
 
 fn views(table: &mut Reader<'_, '_>) -> Vec<ViewConfig> {

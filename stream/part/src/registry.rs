@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use reqwest::{Client, Url};
+use node_part::secret_url::SecretUrl;
+use reqwest::Client;
 use serde::Deserialize;
 use stream::schema::{Id, Reference, Schema, Schemas};
 use tokio::time::sleep;
@@ -25,7 +26,7 @@ const MAX_SCOPES: usize = 4096;
 const NO_SUCH_SCHEMA: u32 = 40403;
 
 pub(crate) struct Registry {
-    url: Url,
+    url: SecretUrl,
     client: Client,
     schemas: Mutex<HashMap<Scope, Arc<Schemas>>>,
     /// Held while schemas are loaded, so that partitions do not ask for the same one.
@@ -64,7 +65,7 @@ struct Refusal {
 }
 
 impl Registry {
-    pub(crate) fn open(url: Url) -> Result<Self, BoxError> {
+    pub(crate) fn open(url: SecretUrl) -> Result<Self, BoxError> {
         let client = Client::builder().timeout(ANSWER).build()?;
         Ok(Self { url, client, schemas: Mutex::default(), loading: tokio::sync::Mutex::default() })
     }
@@ -161,7 +162,7 @@ impl Registry {
     }
 
     async fn entry(&self, path: &[&str], subject: Option<&str>) -> Result<Option<Entry>, BoxError> {
-        let mut url = self.url.clone();
+        let mut url = self.url.expose().clone();
         url.path_segments_mut().map_err(|()| "the URL has no path")?.pop_if_empty().extend(path);
         // Old records may refer to versions that were deleted since.
         url.set_query(Some("deleted=true"));

@@ -3,6 +3,7 @@
 //! A client asks the node for `/NAME/PATH?QUERY`. The origin gets `BASE/PATH?QUERY`: path and query stay as the client wrote them,
 //! because it may have signed them.
 
+use std::fmt;
 use std::str::FromStr;
 
 use base64::Engine as _;
@@ -11,8 +12,8 @@ use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
-/// The address of an origin, such as `https://user:password@host/base/?token=1`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The address of an origin, such as `https://user:password@host/base/?token=1`. It is printed without its login and its query.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Place {
     scheme: Scheme,
     /// Host and port, without the user.
@@ -26,8 +27,8 @@ pub struct Place {
 
 /// An address that cannot be an origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no address of an HTTP server")]
-pub struct NoPlace(String);
+#[error("this is no address of an HTTP server")]
+pub struct NoPlace;
 
 /// A request that the origin must not get.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,12 +45,11 @@ impl FromStr for Place {
     type Err = NoPlace;
 
     fn from_str(text: &str) -> Result<Self, NoPlace> {
-        let no_place = || NoPlace(text.to_owned());
-        let uri: Uri = text.split('#').next().unwrap_or_default().parse().map_err(|_| no_place())?;
+        let uri: Uri = text.split('#').next().unwrap_or_default().parse().map_err(|_| NoPlace)?;
         let uri = uri.into_parts();
-        let (Some(scheme), Some(authority)) = (uri.scheme, uri.authority) else { return Err(no_place()) };
+        let (Some(scheme), Some(authority)) = (uri.scheme, uri.authority) else { return Err(NoPlace) };
         if scheme != Scheme::HTTP && scheme != Scheme::HTTPS {
-            return Err(no_place());
+            return Err(NoPlace);
         }
         let (user, host) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
         let authorization = (!user.is_empty()).then(|| {
@@ -62,9 +62,18 @@ impl FromStr for Place {
         let path_and_query = uri.path_and_query;
         let path = path_and_query.as_ref().map_or("", |path| path.path()).trim_end_matches('/').to_owned();
         let query = path_and_query.as_ref().and_then(|path| path.query()).map(str::to_owned);
-        let authority = host.parse().map_err(|_| no_place())?;
-        let authorization = authorization.transpose().map_err(|_| no_place())?;
+        let authority = host.parse().map_err(|_| NoPlace)?;
+        let mut authorization = authorization.transpose().map_err(|_| NoPlace)?;
+        if let Some(value) = &mut authorization {
+            value.set_sensitive(true);
+        }
         Ok(Self { scheme, authority, path, query, authorization })
+    }
+}
+
+impl fmt::Debug for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.root(), self.path)
     }
 }
 
@@ -190,6 +199,7 @@ mod tests {
     fn an_address_may_have_a_password_and_a_token() {
         let azure = place("http://user:p%40ss@host:8080/container/?sig=secret");
         assert_eq!(azure.host(), "host:8080");
+        assert_eq!(format!("{azure:?}"), "http://host:8080/container");
         assert_eq!(azure.authorization().unwrap(), "Basic dXNlcjpwQHNz");
         assert_eq!(
             azure.url("/a", Some("b=1")).unwrap().to_string(),

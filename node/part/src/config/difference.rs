@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use super::Document;
+use crate::secret_url::redact;
 
 /// A key that was added, changed or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -65,25 +66,14 @@ pub fn between(
     paths.sort_unstable();
     paths.dedup();
     let changed = paths.into_iter().filter(|path| before.get(*path) != after.get(*path));
+    // Users who may reload need not be allowed to read the file.
     let change = |path: &String| Change {
         path: path.clone(),
-        before: before.get(path).map(|value| hide_secrets(value)),
-        after: after.get(path).map(|value| hide_secrets(value)),
+        before: before.get(path).map(|value| redact(value)),
+        after: after.get(path).map(|value| redact(value)),
         takes_effect: takes_effect(path),
     };
     Ok(changed.map(change).collect())
-}
-
-/// Hides the login and the query of each URL in a value. Users who may reload need not be allowed to read the file.
-fn hide_secrets(value: &str) -> String {
-    let hide = |word: &str| {
-        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
-        let (rest, end) = rest.split_at(rest.trim_end_matches(['"', '\'', ',', ']']).len());
-        let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?***"));
-        let (login, place) = place.rsplit_once('@').map_or(("", place), |(_, place)| ("***@", place));
-        format!("{scheme}://{login}{place}{query}{end}")
-    };
-    value.split(' ').map(hide).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns a change that needs a restart if the tables of `list` have another order. Added and removed tables do not count.

@@ -3,8 +3,9 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::Span;
 use super::problem::Problems;
-use super::{Span, variables};
+use super::variables::{self, Doubt};
 
 /// Parses a file, and adds its keys to `all`.
 pub(super) fn add_file<'t>(all: &mut DeTable<'t>, name: &'t str, text: &'t str, problems: &mut Problems<'t>) {
@@ -44,13 +45,8 @@ impl<'t> Parsed<'_, 't> {
             DeValue::Table(table) => DeValue::Table(self.table(table)),
             DeValue::Array(items) => DeValue::Array(items.into_iter().map(|item| self.value(item)).collect()),
             DeValue::String(text) if has_double_quotes => {
-                let (expanded, unset) = variables::expand(&text, variables::of_process);
-                for name in unset {
-                    let message =
-                        format!("the environment variable `{name}` is not set, so `${{{name}}}` stays");
-                    let remedy = format!(
-                        "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` if the text is meant"
-                    );
+                let (expanded, doubts) = variables::expand(&text, variables::of_process);
+                for (message, remedy) in doubts.iter().map(explain) {
                     self.problems.warn(&span, message, remedy);
                 }
                 DeValue::String(expanded.into())
@@ -58,6 +54,22 @@ impl<'t> Parsed<'_, 't> {
             value => value,
         };
         Spanned::new(span, value)
+    }
+}
+
+/// Returns the message and the remedy for a warning.
+fn explain(doubt: &Doubt<'_>) -> (String, String) {
+    match doubt {
+        Doubt::Unset(name) => (
+            format!("the environment variable `{name}` is not set, so `${{{name}}}` stays"),
+            format!(
+                "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` if the text is meant"
+            ),
+        ),
+        Doubt::Encoded(name) => (
+            format!("the environment variable `{name}` looks percent-encoded, so it is decoded"),
+            "store the password without encoding; if it really has such a `%`, write that as %25".to_owned(),
+        ),
     }
 }
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{NamedFile, Probe};
+use crate::secret_url::redact;
 use crate::terminal::{Escaped, Indented};
 
 /// Errors that are reported, and also warnings. A large file that is no configuration may have one on each line.
@@ -166,6 +167,7 @@ impl<'a> Problems<'a> {
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
         let file = file.to_owned();
+        let message = redact(&message);
         self.found.push((span.start, Problem { severity, file, line, column, message, remedy }));
     }
 }

@@ -1,6 +1,23 @@
 //! Environment variables in texts: `${NAME}` and `${NAME:-default}`. `$${` stands for the text `${`, as in Compose and Terraform.
+//!
+//! In the login of a URL, a variable's value is percent-encoded, so a password may have any characters.
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 const ESCAPE: &str = "$${";
+/// The characters that end the login and host of a URL.
+const AUTHORITY_ENDS: [char; 4] = ['/', '\\', '?', '#'];
+/// The characters that a URL parser would misread or drop in a login. A colon stays, because one variable may hold `user:password`.
+const ENCODED: &AsciiSet = &CONTROLS.add(b'/').add(b'\\').add(b'?').add(b'#').add(b'@').add(b'%').add(b' ');
+
+/// A variable that may not have the meaning that its user intends.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Doubt<'t> {
+    /// The variable has neither a value nor a default. It stays as it is written, because a predicate or a prefix may mean that text.
+    Unset(&'t str),
+    /// The variable is in a login, and its value is taken to be percent-encoded already.
+    Encoded(&'t str),
+}
 
 /// Writes a value as TOML, so that no part of a text is read as a variable.
 pub fn quote(value: &toml::Value) -> String {
@@ -15,35 +32,73 @@ pub(super) fn of_process(name: &str) -> Option<String> {
 }
 
 /// Replaces the variables in `text`. As in a shell, the default also stands for an empty value, and values are not searched again.
-/// A variable with neither a value nor a default stays as it is written, because a predicate or a prefix may mean that text. Also
-/// returns the names of these variables.
-pub(super) fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> (String, Vec<&str>) {
-    let mut unset = Vec::new();
-    let pieces: Vec<String> = text.split(ESCAPE).map(|piece| replace(piece, &value_of, &mut unset)).collect();
-    (pieces.join("${"), unset)
+pub(super) fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> (String, Vec<Doubt<'_>>) {
+    let mut doubts = Vec::new();
+    let pieces: Vec<String> =
+        text.split(ESCAPE).map(|piece| replace(piece, &value_of, &mut doubts)).collect();
+    (pieces.join("${"), doubts)
 }
 
 /// Replaces the variables in a text without escapes.
-fn replace<'t>(text: &'t str, value_of: impl Fn(&str) -> Option<String>, unset: &mut Vec<&'t str>) -> String {
-    let (mut expanded, mut rest) = (String::new(), text);
+fn replace<'t>(
+    text: &'t str,
+    value_of: impl Fn(&str) -> Option<String>,
+    doubts: &mut Vec<Doubt<'t>>,
+) -> String {
+    let mut expanded = String::new();
+    let mut rest = text;
     while let Some((before, behind)) = rest.split_once("${")
         && let Some((variable, behind)) = behind.split_once('}')
     {
-        let value = match variable.split_once(":-") {
+        let (name, value) = match variable.split_once(":-") {
             Some((name, default)) if is_name(name) => {
-                value_of(name).filter(|value| !value.is_empty()).or_else(|| Some(default.to_owned()))
+                (name, value_of(name).filter(|value| !value.is_empty()).or_else(|| Some(default.to_owned())))
             }
-            None if is_name(variable) => value_of(variable),
-            _ => None,
+            None if is_name(variable) => (variable, value_of(variable)),
+            _ => (variable, None),
         };
-        if value.is_none() && is_name(variable) {
-            unset.push(variable);
-        }
         expanded += before;
-        expanded += &value.unwrap_or_else(|| format!("${{{variable}}}"));
+        match value {
+            Some(value) if is_in_login(&expanded, behind) => {
+                // A value that was made with `echo` ends with a line break.
+                let value = value.trim_end_matches(['\r', '\n']);
+                if is_encoded(value) {
+                    doubts.push(Doubt::Encoded(name));
+                    expanded += value;
+                } else {
+                    expanded.extend(utf8_percent_encode(value, ENCODED));
+                }
+            }
+            Some(value) => expanded += &value,
+            None => {
+                doubts.extend(is_name(name).then_some(Doubt::Unset(name)));
+                expanded += &format!("${{{variable}}}");
+            }
+        }
         rest = behind;
     }
     expanded + rest
+}
+
+/// Returns whether the position between two texts lies in the login of an HTTP URL.
+fn is_in_login(before: &str, behind: &str) -> bool {
+    let Some(login) = before.strip_prefix("https://").or(before.strip_prefix("http://")) else {
+        return false;
+    };
+    !login.contains(AUTHORITY_ENDS)
+        && behind.split(AUTHORITY_ENDS).next().is_some_and(|rest| rest.contains('@'))
+}
+
+/// Returns whether a value looks like the output of a percent-encoder, which earlier releases required. No encoder escapes a letter or digit.
+fn is_encoded(value: &str) -> bool {
+    let is_escape = |(at, _)| {
+        let decoded = Vec::from_iter(percent_decode_str(value.get(at..at + 3).unwrap_or_default()));
+        matches!(decoded[..], [byte] if !byte.is_ascii_alphanumeric() && !byte.is_ascii_control())
+    };
+    value.contains('%')
+        && !value.contains(AUTHORITY_ENDS)
+        && value.match_indices('%').all(is_escape)
+        && percent_decode_str(value).decode_utf8().is_ok()
 }
 
 fn is_name(text: &str) -> bool {
@@ -53,6 +108,7 @@ fn is_name(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::secret_url::{self, SecretUrl};
 
     fn value_of(name: &str) -> Option<String> {
         [("A", "${B}"), ("EMPTY", "")]
@@ -82,7 +138,7 @@ mod tests {
                 (0..4).map(|place| pieces[row / pieces.len().pow(place) % pieces.len()]).unzip();
             assert_eq!(expand(&text, value_of), (expanded, vec![]), "{text}");
         }
-        assert_eq!(expand("${A}${B}", value_of), ("${B}${B}".to_owned(), vec!["B"]));
+        assert_eq!(expand("${A}${B}", value_of), ("${B}${B}".to_owned(), vec![Doubt::Unset("B")]));
         assert_eq!(expand("${", value_of).0, "${");
     }
 
@@ -96,5 +152,34 @@ mod tests {
             let document = crate::config::Document::parse("f", &toml);
             assert_eq!(document.table("a").unwrap().text("b").unwrap().value, text, "{toml}");
         }
+    }
+
+    /// Returns the password that a server gets, and whether the node has a doubt about it.
+    fn sent_password(value: &str) -> (String, bool) {
+        let (text, doubts) = expand("https://robot:${P}@corp.example/a", |_| Some(value.to_owned()));
+        let url: SecretUrl = text.parse().unwrap();
+        assert_eq!(url.to_string(), "https://corp.example/a");
+        let password = percent_decode_str(url.expose().password().unwrap());
+        (password.decode_utf8().unwrap().into_owned(), !doubts.is_empty())
+    }
+
+    #[test]
+    fn a_password_of_any_characters_reaches_its_server() {
+        for seed in 0..20_000 {
+            let password = secret_url::tests::password(seed);
+            let expected = password.trim_end_matches(['\r', '\n']).to_owned();
+            assert_eq!(sent_password(&password), (expected, false), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_password_that_was_encoded_by_hand_still_works() {
+        assert_eq!(sent_password("a%2Fb%25%c3%a4"), ("a/b%ä".to_owned(), true));
+    }
+
+    #[test]
+    fn only_a_login_is_encoded() {
+        let expanded = expand("http://${A}@${A}/${A}@b", |_| Some("a:1/".to_owned())).0;
+        assert_eq!(expanded, "http://a:1%2F@a:1//a:1/@b");
     }
 }

@@ -10,6 +10,7 @@ use fabric_content::{OriginError, chunk};
 use futures_util::future::BoxFuture;
 use headers::{ContentRange, HeaderMapExt as _, LastModified};
 use naming::{Digest, NameRef};
+use node_part::secret_url::{SecretUrl, redact};
 use percent_encoding::percent_encode;
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, ETAG, HeaderMap, RANGE};
 use reqwest::{Client, Response, StatusCode, Url};
@@ -25,18 +26,18 @@ const STALL: Duration = Duration::from_secs(15);
 
 pub(crate) struct Server {
     /// Ends with a slash.
-    url: Url,
+    url: SecretUrl,
     client: Client,
 }
 
 impl Server {
-    pub(crate) fn new(url: Url, proxy: &Proxy) -> Result<Self, String> {
+    pub(crate) fn new(url: SecretUrl, proxy: &Proxy) -> Result<Self, String> {
         let client = Client::builder().connect_timeout(CONNECT).read_timeout(STALL);
         let client = match proxy {
             Proxy::Environment => client.build(),
             Proxy::None => client.no_proxy().build(),
             Proxy::Url(proxy) => {
-                reqwest::Proxy::all(proxy.clone()).and_then(|proxy| client.proxy(proxy).build())
+                reqwest::Proxy::all(proxy.expose().clone()).and_then(|proxy| client.proxy(proxy).build())
             }
         };
         let client = client.map_err(|error| format!("cannot ask {url}: {error}"))?;
@@ -47,8 +48,9 @@ impl Server {
         let parts = path.components().map(|part| percent_encode(part.value(), UNRESERVED).to_string());
         let path = parts.collect::<Vec<_>>().join("/");
         // `..` would leave the origin.
-        let url = self.url.join(&format!("./{path}")).ok();
-        url.filter(|url| url.path().len() == self.url.path().len() + path.len()).ok_or(OriginError::Gone)
+        let url = self.url.expose().join(&format!("./{path}")).ok();
+        url.filter(|url| url.path().len() == self.url.expose().path().len() + path.len())
+            .ok_or(OriginError::Gone)
     }
 
     async fn find_now(&self, path: NameRef<'_>) -> Result<Thing, OriginError> {
@@ -112,7 +114,7 @@ impl Origin for Server {
 }
 
 fn unavailable(error: reqwest::Error) -> OriginError {
-    OriginError::Unavailable(crate::reply::with_causes(&error))
+    OriginError::Unavailable(redact(&crate::reply::with_causes(&error)))
 }
 
 fn checked(response: Result<Response, reqwest::Error>) -> Result<Response, OriginError> {
@@ -122,9 +124,9 @@ fn checked(response: Result<Response, reqwest::Error>) -> Result<Response, Origi
         StatusCode::NOT_FOUND | StatusCode::GONE => Err(OriginError::Gone),
         StatusCode::RANGE_NOT_SATISFIABLE => Err(OriginError::Changed),
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-            Err(OriginError::Refused(format!("{} says {status}", response.url())))
+            Err(OriginError::Refused(format!("{} says {status}", redact(response.url().as_str()))))
         }
-        status => Err(OriginError::Unavailable(format!("{} says {status}", response.url()))),
+        status => Err(OriginError::Unavailable(format!("{} says {status}", redact(response.url().as_str())))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use fabric_web::namespace::{self, HostPattern};
 use node_part::config::{Document, Reader};
-use reqwest::Url;
+use node_part::secret_url::SecretUrl;
 
 use super::WebOrigin;
 
@@ -56,7 +56,7 @@ impl Registries {
     }
 }
 
-fn address(host: &str) -> Option<(Url, fabric_web::Place)> {
+fn address(host: &str) -> Option<(SecretUrl, fabric_web::Place)> {
     let url = format!("https://{host}/");
     url.parse().ok().zip(url.parse().ok())
 }

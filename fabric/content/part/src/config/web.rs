@@ -15,8 +15,8 @@ use ipnet::IpNet;
 use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
 use node_part::config::{Document, Reader};
+use node_part::secret_url::SecretUrl;
 use node_part::tls::Tls;
-use reqwest::Url;
 
 /// The longest time for which a revoked token may still read.
 const MAX_REMEMBER_S: u64 = 60;
@@ -58,7 +58,7 @@ const KEYS: [&str; 26] = [
 #[derive(Clone, Debug, PartialEq)]
 pub struct WebOrigin {
     /// Ends with a slash.
-    pub url: Url,
+    pub url: SecretUrl,
     /// The same URL, as the relay uses it.
     pub place: Place,
     /// An address of this node that is for this origin alone. Its paths are there as they are.
@@ -93,7 +93,7 @@ pub enum Proxy {
     /// No proxy, whatever the environment says.
     None,
     /// This proxy.
-    Url(Url),
+    Url(SecretUrl),
 }
 
 impl WebOrigin {
@@ -106,13 +106,14 @@ impl WebOrigin {
             return self.former_identity();
         }
         // A user without a password is a token.
-        let user = self.url.password().map_or("", |_| self.url.username());
+        let url = self.url.expose();
+        let user = url.password().map_or("", |_| url.username());
         Digest::of(format!("login {name} {user} {}{}", self.place.root(), self.place.path()).as_bytes())
     }
 
     /// Returns the identity that earlier releases used.
     pub(crate) fn former_identity(&self) -> Digest {
-        Digest::of(format!("url {}", self.url).as_bytes())
+        Digest::of(format!("url {}", self.url.expose()).as_bytes())
     }
 
     /// Returns `None` without a valid `url`. `clients` are those of `[content]`.
@@ -126,7 +127,7 @@ impl WebOrigin {
 
     /// Reads all keys but `url`.
     pub(super) fn read_at(
-        url: Option<(Url, Place)>,
+        url: Option<(SecretUrl, Place)>,
         table: &mut Reader<'_, '_>,
         document: &Document<'_>,
         clients: &[IpNet],
@@ -180,32 +181,24 @@ impl WebOrigin {
     }
 }
 
-fn url(table: &mut Reader<'_, '_>) -> Option<(Url, Place)> {
-    let text = table.text("url")?;
-    let parsed = Url::parse(&text.value).ok().and_then(|url| Some((url.as_str().parse().ok()?, url)));
-    let Some((place, mut url)) = parsed else {
-        table.error(
-            &text.span,
-            format!("`{}` is no address of an HTTP server", text.value),
-            "give `http://HOST/PATH/`",
-        );
+fn url(table: &mut Reader<'_, '_>) -> Option<(SecretUrl, Place)> {
+    let url = table.parsed::<SecretUrl>("url", "`http://HOST/PATH/`")?;
+    let Ok(place) = url.value.expose().as_str().parse() else {
+        table.error(&url.span, "`url` is no address of an HTTP server", "give `http://HOST/PATH/`");
         return None;
     };
-    // Paths are appended.
-    if !url.path().ends_with('/') {
-        url.set_path(&format!("{}/", url.path()));
-    }
-    Some((url, place))
+    Some((url.value.into_folder(), place))
 }
 
 /// Reads `intercept`, and returns the `HOST:PORT` in `url` if it is true.
 fn intercepted_server(
     table: &mut Reader<'_, '_>,
     document: &Document<'_>,
-    url: Option<&(Url, Place)>,
+    url: Option<&(SecretUrl, Place)>,
     clients: &[IpNet],
 ) -> Option<String> {
     let (span, (url, place)) = intercept::config::read(table).zip(url)?;
+    let url = url.expose();
     if url.scheme() != "http" || place.has_credentials() {
         let remedy = "remove `intercept`, and give clients the node's address";
         table.error(&span, "`intercept` needs a `url` with `http://` and without credentials", remedy);
@@ -218,12 +211,12 @@ fn intercepted_server(
 
 fn proxy(table: &mut Reader<'_, '_>) -> Proxy {
     let Some(text) = table.text("proxy") else { return Proxy::Environment };
-    match Url::parse(&text.value) {
-        Ok(url) if matches!(url.scheme(), "http" | "https") => return Proxy::Url(url),
-        _ if text.value == "none" => {}
-        _ => table.error(
+    match text.value.parse() {
+        Ok(url) => return Proxy::Url(url),
+        Err(_) if text.value == "none" => {}
+        Err(error) => table.error(
             &text.span,
-            "`proxy` is no address of an HTTP proxy",
+            format!("`proxy` is no address of an HTTP proxy: {error}"),
             "give `http://HOST:PORT`, or `none`",
         ),
     }
@@ -261,12 +254,16 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
         "headers that are no credentials, such as \"x-trace-id\"",
         is_no_login,
     );
-    rules.links.extend(list::<Place>(
+    let links = list::<String>(
         table,
         "links",
         "URLs without credentials, such as \"https://files.example\"",
-        |place| !place.has_credentials(),
-    ));
+        |link| {
+            link.parse::<SecretUrl>().is_ok()
+                && link.parse::<Place>().is_ok_and(|place| !place.has_credentials())
+        },
+    );
+    rules.links.extend(links.iter().filter_map(|link| link.parse::<Place>().ok()));
     rules
         .drop_keys
         .extend(list::<String>(table, "drop_keys", "keys such as \"xetHash\"", |key| !key.is_empty()));

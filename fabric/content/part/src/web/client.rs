@@ -87,7 +87,7 @@ impl Client {
         let proxies = Arc::new(match proxy {
             Proxy::Environment => Matcher::from_env(),
             Proxy::None => Matcher::builder().build(),
-            Proxy::Url(url) => Matcher::builder().all(url.as_str()).build(),
+            Proxy::Url(url) => Matcher::builder().all(url.expose().as_str()).build(),
         });
         let mut pool = legacy::Client::builder(TokioExecutor::new());
         pool.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
