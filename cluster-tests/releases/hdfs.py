@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 from random import randbytes
 
-from fleet import LENGTH, Fleet, Member, chunks_from, wait
+from fleet import LENGTH, Fleet, Member, wait
 from machines import run
 from origins import HOST
 
@@ -67,5 +67,5 @@ def cached_block(fleet: Fleet, source: Member, reader: Member) -> None:
     block = max(file.name.split("_")[1] for file in home.rglob("blk_*"))
     read(source)
     fleet.wait_published(source, "/hdfs/", block, "seg=0")
-    with chunks_from(source, reader):
-        read(reader)
+    # Releases up to 0.4.0 name a block without its digest, so they share no blocks with later ones.
+    read(reader)

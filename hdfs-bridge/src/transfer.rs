@@ -76,7 +76,8 @@ pub fn request(operation: Operation, message: &[u8]) -> Vec<u8> {
 
 /// Encodes a refusal.
 pub fn refusal(status: Status, reason: &str) -> Vec<u8> {
-    let reply = TransferReply { status: status.into(), checksums: None, message: Some(reason.to_owned()) };
+    let reply =
+        TransferReply { status: status.into(), message: Some(reason.to_owned()), ..TransferReply::default() };
     reply.encode_length_delimited_to_vec()
 }
 

@@ -1,14 +1,14 @@
 //! The layout of the name space.
 //!
 //! ```text
-//! /hdfs/<cluster>/<block pool>/<block>/v=<generation>/seg=<n>   chunk n of a finalized block, immutable
+//! /hdfs/<cluster>/<block pool>/<block>/v=<version>/seg=<n>   chunk n of a finalized block, immutable
 //! /node/<node id>/...                                       what a node itself answers
 //! ```
 
 use crate::component::{Component, ComponentType};
 use crate::{Name, NameError, NodeId};
 
-/// Which version of a thing: an HDFS generation stamp, say. What has one never changes.
+/// Which version of a thing: a digest of an HDFS block, say. What has one never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
@@ -24,12 +24,12 @@ pub fn hdfs_chunk(
     cluster: &str,
     block_pool: &str,
     block: u64,
-    generation: Version,
+    version: Version,
     chunk: u64,
 ) -> Result<Name, NameError> {
     let block = block.to_string();
     let name = generic([b"hdfs", cluster.as_bytes(), block_pool.as_bytes(), block.as_bytes()])?;
-    let name = name.as_name().numbered(ComponentType::VERSION, generation.0)?;
+    let name = name.as_name().numbered(ComponentType::VERSION, version.0)?;
     name.as_name().numbered(ComponentType::SEGMENT, chunk)
 }
 

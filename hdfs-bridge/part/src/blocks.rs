@@ -28,8 +28,8 @@ const MAX_KEYS: usize = 20_000;
 
 /// Blocks and keys that the NameNode gave out.
 pub(crate) struct Blocks {
-    /// By the digest of their token, or of their identity if the cluster has no tokens.
-    blocks: Cache<Digest, Known>,
+    /// By the digest of their token, or of their identity if the cluster has no tokens. Each has the epoch in which it was added.
+    blocks: Cache<Digest, (Known, u64)>,
     /// Passwords of accounts for encrypted transfers, and when they end.
     keys: Cache<String, (String, Duration)>,
     /// A DataNode of the cluster.
@@ -66,8 +66,8 @@ impl Default for Blocks {
 }
 
 impl Blocks {
-    /// Notes that a client may read these blocks.
-    pub(crate) fn add(&self, located: Located) {
+    /// Notes that a client may read these blocks. `epoch` is [that of the versions](crate::versions::Versions::epoch).
+    pub(crate) fn add(&self, located: Located, epoch: u64) {
         for known in located.known() {
             let Served { block, token, replicas, .. } = known.served();
             if let Some(data_node) = replicas.first() {
@@ -75,8 +75,10 @@ impl Blocks {
             }
             // Without tokens, readers of a snapshot share the entry with those of the longer file.
             let key = key(block, &token.identifier);
-            if self.blocks.peek(&key).is_none_or(|old| old.served().block.length() <= block.length()) {
-                self.blocks.insert(key, known);
+            let is_longer =
+                |(old, added): (Known, u64)| added == epoch && old.served().block.length() > block.length();
+            if !self.blocks.peek(&key).is_some_and(is_longer) {
+                self.blocks.insert(key, (known, epoch));
             }
         }
     }
@@ -88,7 +90,7 @@ impl Blocks {
 
     /// Returns the block, if `token` is valid for it.
     pub(crate) fn find(&self, block: &Block, token: &Token) -> Option<Known> {
-        let known = self.blocks.get(&key(block, &token.identifier))?;
+        let (known, _) = self.blocks.get(&key(block, &token.identifier))?;
         let Served { block: found, token: right, .. } = known.served();
         let is_same = (&found.pool, found.id, found.generation) == (&block.pool, block.id, block.generation);
         let has_password = bool::from(right.password.ct_eq(&token.password));
@@ -107,7 +109,7 @@ impl Blocks {
             return (!is_over(Some(expires))).then_some(password);
         }
         let identifier = BASE64_STANDARD.decode(account).ok().filter(|identifier| !identifier.is_empty())?;
-        let known = self.blocks.get(&Digest::of(&identifier))?;
+        let (known, _) = self.blocks.get(&Digest::of(&identifier))?;
         (!is_over(token::expiry(&identifier))).then(|| Account::of_token(&known.served().token).password)
     }
 }
@@ -189,7 +191,7 @@ mod tests {
         for identifier in [&b""[..], b"\x08\xff\xff\xff\xff\xff\xff\xff\x7f"] {
             let blocks = Blocks::default();
             let right = served(1, 0, identifier);
-            blocks.add(Located { file: None, blocks: vec![right.clone()] });
+            blocks.add(Located { file: None, blocks: vec![right.clone()] }, 0);
             assert_eq!(blocks.find(&right.block, &right.token).unwrap().served().block.length(), 5);
             let forged = Token { password: (&b"forged"[..]).into(), ..right.token.clone() };
             assert!(blocks.find(&right.block, &forged).is_none());
@@ -202,7 +204,7 @@ mod tests {
         let blocks = Blocks::default();
         // One second after 1970: 1000 as Hadoop writes numbers.
         let expired = served(1, 0, &[0x8e, 0x03, 0xe8]);
-        blocks.add(Located { file: None, blocks: vec![expired.clone()] });
+        blocks.add(Located { file: None, blocks: vec![expired.clone()] }, 0);
         assert!(blocks.find(&expired.block, &expired.token).is_none());
         assert_eq!(blocks.password(&Account::of_token(&expired.token).name), None);
     }
@@ -212,7 +214,7 @@ mod tests {
         let blocks = Blocks::default();
         // The last block of a long file comes with the first ones.
         let list = [(1, 0), (2, 5), (9, 40)].map(|(id, offset)| served(id, offset, b""));
-        blocks.add(Located { file: None, blocks: list.to_vec() });
+        blocks.add(Located { file: None, blocks: list.to_vec() }, 0);
         let find = |at: usize| blocks.find(&list[at].block, &list[at].token).unwrap();
         let next = |at| find(at).next().map(|known| known.served().block.id);
         assert_eq!((find(0).previous(), next(0)), (None, Some(2)));

@@ -233,7 +233,7 @@ impl Connection {
             bridge.add_to(reply, path, out).map(|added| outcome = added)
         })?;
         outcome.bypassed.into_iter().for_each(|reason| part.counts.bypassed(reason));
-        part.blocks.add(Located { file: file.map(Arc::from), blocks: outcome.served });
+        part.blocks.add(Located { file: file.map(Arc::from), blocks: outcome.served }, part.versions.epoch());
         Ok(changed)
     }
 

@@ -1,4 +1,4 @@
-//! NameNodes that do not answer: for the status and the log.
+//! Watches the NameNodes. The status and the log name those that do not answer, and a restart ends the known versions of blocks.
 
 use std::collections::HashMap;
 use std::io;
@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
@@ -15,6 +17,8 @@ use crate::HdfsPart;
 pub(crate) const CONNECT: Duration = Duration::from_secs(5);
 /// The pause between two probes of a NameNode.
 const PROBE: Duration = Duration::from_secs(10);
+/// The pause after a probe has failed, and between two keep-alives on a probe's connection.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The errors of NameNodes that do not answer, by their index.
 #[derive(Default)]
@@ -41,6 +45,7 @@ impl HdfsPart {
                 tracing::warn!(%namenode, %error, "a NameNode does not answer; clients try the next one");
             }
         } else if errors.remove(&index).is_some() {
+            self.versions.forget();
             tracing::info!(%namenode, "a NameNode answers again");
         }
         connected
@@ -61,10 +66,24 @@ impl HdfsPart {
     }
 
     /// Connects to a NameNode again and again, so that the status also knows of one that no client uses.
+    ///
+    /// Each connection stays open until the next one is made, so no restart of the NameNode goes unnoticed.
     pub(crate) async fn probe(self: Arc<Self>, index: usize) {
+        let keepalive = TcpKeepalive::new().with_time(RECHECK_INTERVAL).with_interval(RECHECK_INTERVAL);
+        let mut open = self.connect(index).await;
         loop {
-            _ = self.connect(index).await;
-            sleep(PROBE).await;
+            let mut has_lasted = false;
+            if let Ok(stream) = &mut open {
+                _ = SockRef::from(&*stream).set_tcp_keepalive(&keepalive);
+                has_lasted = timeout(PROBE, stream.read_u8()).await.is_err();
+                if !has_lasted {
+                    self.versions.forget();
+                }
+            }
+            if !has_lasted {
+                sleep(RECHECK_INTERVAL).await;
+            }
+            open = self.connect(index).await;
         }
     }
 }

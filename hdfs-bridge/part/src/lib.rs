@@ -18,7 +18,8 @@
 //! | `ahead` | fetches the next block of a file that is read in order |
 //! | `blocks` | blocks that clients may read here, as the NameNode told them |
 //! | `calls` | the proxy for NameNodes |
-//! | `faults` | NameNodes that do not answer |
+//! | `faults` | NameNodes that do not answer, or restart |
+//! | `versions` | the version in a block's name, which depends on its content |
 //! | `damage` | reports damaged replicas to the NameNode |
 //! | `web` | WebHDFS |
 //! | `demand` | when small reads are worth a whole chunk |
@@ -51,6 +52,7 @@ mod prefetch;
 mod reading;
 mod reads;
 mod status;
+mod versions;
 mod web;
 mod wire;
 
@@ -89,6 +91,7 @@ use demand::Demand;
 use faults::Faults;
 use origin::DataNodes;
 use status::Counts;
+use versions::Versions;
 
 /// Files with an unusual placement that are remembered while they are written.
 const MAX_PLACEMENTS: usize = 100_000;
@@ -138,6 +141,7 @@ pub struct HdfsPart {
     web: Arc<Server>,
     faults: Faults,
     blocks: Blocks,
+    versions: Versions,
     data_nodes: Arc<DataNodes>,
     reports: Arc<Reports>,
     ahead: ReadAhead,
@@ -167,6 +171,7 @@ impl HdfsPart {
             store,
             interceptor,
             blocks: Blocks::default(),
+            versions: Versions::default(),
             data_nodes: Arc::new(DataNodes::new(rack)),
             counts: Counts::default(),
             begins: Mutex::new(Some(listeners)),

@@ -1,5 +1,6 @@
 //! Reads blocks from the real DataNodes.
 
+mod digest;
 mod run;
 mod transfer;
 
@@ -73,8 +74,8 @@ pub(crate) struct BlockOrigin {
     pub(crate) object: Object,
     /// Missing bytes are fetched in multiples of this.
     pub(crate) page: u64,
-    /// Whether the read is too short to be worth the search for a peer.
-    pub(crate) is_small: bool,
+    /// Whether missing bytes come straight from a DataNode: the read is short, or peers may have other bytes under the object's name.
+    pub(crate) skips_peers: bool,
     pub(crate) data_nodes: Arc<DataNodes>,
     pub(crate) reports: Arc<Reports>,
     /// Whether the reader goes on at the DataNodes after an error, as a client of block transfers does.
@@ -99,14 +100,8 @@ impl BlockOrigin {
         self.known.served().block.length()
     }
 
-    /// Returns the replicas in the order in which they are tried: the `sender` of an open transfer, and then the nearest that answer.
     fn replicas(&self, sender: Option<SocketAddr>) -> Vec<&Replica> {
-        let mut replicas: Vec<&Replica> = self.known.served().replicas.iter().collect();
-        replicas.sort_by_cached_key(|replica| {
-            let near = rack_of(replica).map_or(0, |rack| closeness(&rack, &self.data_nodes.rack));
-            (Some(replica.address) != sender, self.data_nodes.is_silent(replica.address), Reverse(near))
-        });
-        replicas
+        self.data_nodes.in_order(&self.known.served().replicas, sender)
     }
 
     /// Reads a range from the `open` transfer, or else from the first replica that gives it. A new transfer goes up to the offset
@@ -167,14 +162,7 @@ impl BlockOrigin {
         let request = request(Operation::Read, &read.encode_to_vec());
         let asked = timeout(SILENCE, self.data_nodes.ask(node, self.credentials.as_deref(), &request));
         let (stream, reply) = asked.await.map_err(io::Error::from).flatten().map_err(lost)?;
-        let reply: TransferReply = decode(&reply).map_err(lost)?;
-        if reply.status() != Status::Success {
-            let text = format!("DataNode {node}: {}", reply.message.as_deref().unwrap_or("no reason given"));
-            return Err(match reply.status() {
-                Status::ErrorAccessToken => OriginError::Refused(text),
-                _ => OriginError::Unavailable(text),
-            });
-        }
+        let reply = successful(node, decode(&reply).map_err(lost)?)?;
         let unknown = || lost(invalid("it has checksums of an unknown kind"));
         let checksums = reply.checksums.ok_or_else(unknown)?;
         let format = Format::new(checksums.format).ok_or_else(unknown)?;
@@ -222,6 +210,16 @@ impl BlockOrigin {
     }
 }
 
+/// Turns a DataNode's refusal into an error.
+fn successful(node: SocketAddr, reply: TransferReply) -> Result<TransferReply, OriginError> {
+    let text = || format!("DataNode {node}: {}", reply.message.as_deref().unwrap_or("no reason given"));
+    match reply.status() {
+        Status::Success => Ok(reply),
+        Status::ErrorAccessToken => Err(OriginError::Refused(text())),
+        _ => Err(OriginError::Unavailable(text())),
+    }
+}
+
 /// Returns the rack of a replica, as `rack` in `[node]` names it. `None` if the cluster has no topology.
 fn rack_of(replica: &Replica) -> Option<Rack> {
     replica.rack.strip_prefix('/').filter(|rack| *rack != "default-rack")?.parse().ok()
@@ -230,6 +228,16 @@ fn rack_of(replica: &Replica) -> Option<Rack> {
 impl DataNodes {
     pub(crate) fn new(rack: Rack) -> Self {
         Self { rack, ..Self::default() }
+    }
+
+    /// Returns the replicas in the order in which they are tried: the `sender` of an open transfer, and then the nearest that answer.
+    fn in_order<'r>(&self, replicas: &'r [Replica], sender: Option<SocketAddr>) -> Vec<&'r Replica> {
+        let mut replicas: Vec<&Replica> = replicas.iter().collect();
+        replicas.sort_by_cached_key(|replica| {
+            let near = rack_of(replica).map_or(0, |rack| closeness(&rack, &self.rack));
+            (Some(replica.address) != sender, self.is_silent(replica.address), Reverse(near))
+        });
+        replicas
     }
 
     /// Returns the protections that DataNodes offer to clients who log in. The bridge offers no others.
@@ -307,6 +315,14 @@ impl DataNodes {
                 return Ok((stream, reply));
             }
         }
+        Self::connect_and_ask(node, credentials, request).await
+    }
+
+    async fn connect_and_ask(
+        node: SocketAddr,
+        credentials: Option<&Credentials>,
+        request: &[u8],
+    ) -> io::Result<(Stream, Vec<u8>)> {
         let socket = timeout(CONNECT, TcpStream::connect(node)).await??;
         socket.set_nodelay(true)?;
         let mut stream = stream(socket);

@@ -17,14 +17,13 @@ use hdfs_bridge::checksums::Checksums;
 use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::{Block, BlockHeader, ClientHeader};
 use hdfs_bridge::ticket::Ticket;
-use naming::space::{Version, hdfs_chunk};
 use node_budget::Budget;
 
-use crate::HdfsPart;
 use crate::ahead::Reader;
 use crate::blocks::{Known, Located};
 use crate::login::Credentials;
 use crate::origin::BlockOrigin;
+use crate::{HdfsPart, versions};
 
 /// The longest read that goes straight to a DataNode if it is not cached. Finding a peer would take longer.
 const SMALL: u64 = 256 << 10;
@@ -52,7 +51,7 @@ impl Loaded {
     }
 
     /// `None` unless the segment has its checksums, and begins and ends where one does.
-    fn of(segment: Segment, block: &Object) -> Option<Self> {
+    pub(crate) fn of(segment: Segment, block: &Object) -> Option<Self> {
         let (Range { start, end }, entry) = (segment.range(), segment.entry?.bytes);
         let (data, stored) = (segment.data, chunk::data(&entry)?.len());
         let mut checksums = Checksums::read(&chunk::appendix(&entry)?, stored)?;
@@ -68,7 +67,7 @@ impl Loaded {
 }
 
 impl Reading {
-    /// Prepares to read a range that is in the block. `None`: the block's name is too long for the fabric.
+    /// Prepares to read a range that is in the block.
     ///
     /// `has_fallback`: the reader goes on at the DataNodes after an error.
     pub(crate) async fn new(
@@ -78,9 +77,11 @@ impl Reading {
         credentials: Option<Arc<Credentials>>,
         has_fallback: bool,
         range: Range<u64>,
-    ) -> Option<Self> {
+    ) -> Result<Self, OriginError> {
         let Served { block, .. } = known.served();
-        let object = part.object(block)?;
+        let version = part.version(known.served(), credentials.as_deref()).await?;
+        let too_long = || OriginError::Unavailable("the name of the block pool is too long".to_owned());
+        let object = part.object(block, version).ok_or_else(too_long)?;
         let (data_nodes, reports) = (Arc::clone(&part.data_nodes), Arc::clone(&part.reports));
         let wants_chunks = part.demand.wants_chunks(&part.content, block.id, &object, range.clone()).await;
         let (page, is_small) = match wants_chunks {
@@ -93,7 +94,7 @@ impl Reading {
             object,
             page,
             // The owner of a pooled block is known without a search.
-            is_small: is_small && part.config.policy.pool.is_none(),
+            skips_peers: is_small && part.config.policy.pool.is_none() || version == versions::legacy(block),
             data_nodes,
             reports,
             has_fallback,
@@ -101,7 +102,7 @@ impl Reading {
             header,
             credentials,
         });
-        Some(Self {
+        Ok(Self {
             budget: part.content.budget().clone(),
             start: range.start,
             reader: part.content.read(&(origin as _), range, intent),
@@ -118,9 +119,7 @@ impl Reading {
         let served = known.served();
         let block = BlockHeader { block: served.block.clone(), token: Some(served.token.clone()) };
         let header = ClientHeader { block, client: reader.name.clone() };
-        Self::new(part, known, header, reader.credentials.clone(), false, range)
-            .await
-            .ok_or(OriginError::Gone)
+        Self::new(part, known, header, reader.credentials.clone(), false, range).await
     }
 
     /// Loads the data with the byte at `offset`. The bytes before it are not wanted any more.
@@ -154,15 +153,6 @@ impl Reading {
     }
 }
 
-impl HdfsPart {
-    /// `None` if the block's name is too long for the fabric.
-    fn object(&self, block: &Block) -> Option<Object> {
-        let first =
-            hdfs_chunk(&self.config.cluster, &block.pool, block.id, Version(block.generation), 0).ok()?;
-        Some(Object { name: first.as_name().parent()?.to_name(), length: block.length() })
-    }
-}
-
 impl Tickets for HdfsPart {
     fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn Origin>> {
         let Ticket { header, replicas, login } =
@@ -171,10 +161,15 @@ impl Tickets for HdfsPart {
         let block = Block { length: Some(object.length), ..header.block.block.clone() };
         let served =
             Served { block, offset: 0, token: header.block.token.clone().unwrap_or_default(), replicas };
+        // The version is the word of the client's node, which has asked a DataNode.
+        let named = self.object(&served.block, versions::legacy(&served.block))?;
+        if named.name.as_name().parent() != object.name.as_name().parent() {
+            return None;
+        }
         Some(Arc::new(BlockOrigin {
-            object: self.object(&served.block)?,
+            object: object.clone(),
             page: MIN_PAGE,
-            is_small: false,
+            skips_peers: false,
             data_nodes: Arc::clone(&self.data_nodes),
             reports: Arc::clone(&self.reports),
             has_fallback: true,

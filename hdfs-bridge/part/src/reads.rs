@@ -155,12 +155,13 @@ async fn read(
     };
     let with_checksums = request.send_checksums();
     let reader = Reader { name: request.header.client.clone(), credentials: credentials.clone() };
-    let reading = Reading::new(part, known.clone(), request.header, credentials, true, range.clone()).await;
-    let Some(mut reading) = reading else {
-        return client.write_all(&part.refuse(Status::Error, "the name of the block pool is too long")).await;
+    let opened = async {
+        let mut reading =
+            Reading::new(part, known.clone(), request.header, credentials, true, range.clone()).await?;
+        reading.load(range.start).await.map(|first| (reading, first))
     };
-    let mut loaded = match reading.load(range.start).await {
-        Ok(first) => first,
+    let (mut reading, mut loaded) = match opened.await {
+        Ok(opened) => opened,
         Err(error) => {
             let status = match error {
                 OriginError::Refused(_) => Status::ErrorAccessToken,
@@ -173,7 +174,11 @@ async fn read(
     let format = if with_checksums { format } else { format.without_checksums() };
     let (start, end) = format.align(range.start, range.end - range.start, reading.object().length);
     let checksums = ReadChecksums { format: format.to_proto(), offset: start };
-    let reply = TransferReply { status: Status::Success.into(), checksums: Some(checksums), message: None };
+    let reply = TransferReply {
+        status: Status::Success.into(),
+        checksums: Some(checksums),
+        ..TransferReply::default()
+    };
     let head = reply.encode_length_delimited_to_vec().into();
 
     part.counts.reads.fetch_add(1, Ordering::Relaxed);

@@ -137,7 +137,7 @@ impl Objects {
     }
 
     /// Returns the cached bytes around `position`.
-    pub(super) async fn find(&self, object: &Object, position: u64) -> Option<Segment> {
+    pub async fn find(&self, object: &Object, position: u64) -> Option<Segment> {
         let read = async |extent: Extent| {
             let (entry, from) = self.loads.get(extent.name(object).ok()?).await?;
             let segment = Segment::of(entry, from, &extent.range);

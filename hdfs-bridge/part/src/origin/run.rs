@@ -32,7 +32,7 @@ impl Origin for BlockOrigin {
 
     fn at(&self) -> OriginAt {
         let nearest = self.replicas(None).first().and_then(|replica| super::rack_of(replica));
-        match self.is_small || nearest.as_ref() == Some(&self.data_nodes.rack) {
+        match self.skips_peers || nearest.as_ref() == Some(&self.data_nodes.rack) {
             true => OriginAt::Near,
             false => OriginAt::Outside(nearest),
         }

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use hdfs_bridge::checksums::Format;
 use hdfs_bridge::message::{put, put_delimited, split_delimited};
 use hdfs_bridge::proto::{
-    Block, ChecksumFormat, ChecksumKind, DataNode, DataNodeId, LocatedBlock, LocatedBlocks, MethodHeader,
-    ReadBlock, ReadChecksums, ReadStatus, ReplyHeader, RequestHeader, Status, Token, TransferReply,
+    Block, BlockDigest, ChecksumFormat, ChecksumKind, DataNode, DataNodeId, LocatedBlock, LocatedBlocks,
+    MethodHeader, ReadBlock, ReadChecksums, ReadStatus, ReplyHeader, RequestHeader, Status, Token,
+    TransferReply,
 };
 use hdfs_bridge::transfer::{Packets, Pieces, refusal};
+use md5::{Digest as _, Md5};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 use crate::client::delimited;
 
@@ -46,10 +49,18 @@ pub(crate) struct Cluster {
     pub(crate) length: AtomicU64,
     /// Calls of `reportBadBlocks`.
     pub(crate) reports: AtomicU64,
+    /// Requests for the block's digest.
+    pub(crate) digests: AtomicU64,
+    /// The bytes of the replicas. A change restarts the NameNode, and each of its connections has a receiver.
+    pub(crate) stored: watch::Sender<Bytes>,
 }
 
 pub(crate) fn token(password: &'static [u8]) -> Token {
     Token { identifier: Bytes::new(), password: password.into(), ..Token::default() }
+}
+
+fn checksums_of(data: &[u8]) -> Vec<u8> {
+    data.chunks(512).flat_map(|part| crc32c::crc32c(part).to_be_bytes()).collect()
 }
 
 async fn listener() -> (TcpListener, SocketAddr) {
@@ -68,6 +79,8 @@ impl Cluster {
         let (token, reads) = (Mutex::new(token(b"right")), AtomicU64::new(0));
         let cluster = Arc::new(Self {
             namenode,
+            digests: AtomicU64::new(0),
+            stored: watch::Sender::new(data.clone().into()),
             data: data.into(),
             block,
             token,
@@ -81,7 +94,14 @@ impl Cluster {
         let shared = Arc::clone(&cluster);
         tokio::spawn(async move {
             while let Ok((stream, _)) = calls.accept().await {
-                tokio::spawn(Arc::clone(&shared).answer_calls(stream, addresses));
+                let mut stored = shared.stored.subscribe();
+                let answers = Arc::clone(&shared).answer_calls(stream, addresses);
+                tokio::spawn(async move {
+                    tokio::select! {
+                        _ = answers => {}
+                        _ = stored.changed() => {}
+                    }
+                });
             }
         });
         for (index, (listener, _)) in data_nodes.into_iter().enumerate() {
@@ -153,12 +173,16 @@ impl Cluster {
         loop {
             let mut head = [0; 3];
             stream.read_exact(&mut head).await.ok()?;
-            assert_eq!(head, [0, 28, 81]);
-            let request = ReadBlock::decode(&delimited(&mut stream).await.ok()?[..]).unwrap();
+            let request = delimited(&mut stream).await.ok()?;
             let mode = self.modes.lock().unwrap()[index];
             if mode == Mode::IsGone {
                 return None;
             }
+            if head == [0, 28, 85] {
+                return stream.write_all(&self.digest_reply()).await.ok();
+            }
+            assert_eq!(head, [0, 28, 81]);
+            let request = ReadBlock::decode(&request[..]).unwrap();
             if request.header.block.token != Some(self.token.lock().unwrap().clone()) {
                 stream.write_all(&refusal(Status::ErrorAccessToken, "wrong token")).await.ok()?;
                 continue;
@@ -171,12 +195,20 @@ impl Cluster {
         }
     }
 
+    fn digest_reply(&self) -> Vec<u8> {
+        self.digests.fetch_add(1, Ordering::Relaxed);
+        let md5 = Md5::digest(checksums_of(&self.stored.borrow())).to_vec().into();
+        TransferReply { digest: Some(BlockDigest { md5 }), ..TransferReply::default() }
+            .encode_length_delimited_to_vec()
+    }
+
     fn reply(&self, request: &ReadBlock, mode: Mode) -> Pieces {
         let format = ChecksumFormat { kind: ChecksumKind::Crc32c.into(), bytes_per_checksum: 512 };
         let checksums = Format::new(format).unwrap();
-        let (start, end) = checksums.align(request.offset, request.length, self.data.len() as u64);
-        let data = self.data.slice(start as usize..end as usize);
-        let sums: Vec<u8> = data.chunks(512).flat_map(|part| crc32c::crc32c(part).to_be_bytes()).collect();
+        let stored = self.stored.borrow();
+        let (start, end) = checksums.align(request.offset, request.length, stored.len() as u64);
+        let data = stored.slice(start as usize..end as usize);
+        let sums = checksums_of(&data);
         let mut data = data.to_vec();
         if let Mode::IsCorrupt(at) = mode
             && (start..end).contains(&(at as u64))
@@ -184,8 +216,11 @@ impl Cluster {
             data[at - start as usize] ^= 1;
         }
         let checksums_reply = Some(ReadChecksums { format, offset: start });
-        let reply =
-            TransferReply { status: Status::Success.into(), checksums: checksums_reply, message: None };
+        let reply = TransferReply {
+            status: Status::Success.into(),
+            checksums: checksums_reply,
+            ..TransferReply::default()
+        };
         let mut out = Pieces::default();
         out.push(reply.encode_length_delimited_to_vec().into());
         let mut packets = Packets::new(start);

@@ -3,6 +3,7 @@
 
 mod client;
 mod cluster;
+mod versions;
 mod web;
 
 use std::net::SocketAddr;
@@ -31,6 +32,7 @@ struct Bridge {
     cluster: Arc<Cluster>,
     part: Arc<HdfsPart>,
     store: Store,
+    content: Content,
     calls: SocketAddr,
     data: SocketAddr,
     /// The node drains once this is true.
@@ -73,7 +75,7 @@ impl Bridge {
         let part = Arc::new(HdfsPart::new(
             Opened::open(config).unwrap(),
             rack.parse().unwrap(),
-            content,
+            content.clone(),
             store.clone(),
             Default::default(),
         ));
@@ -82,7 +84,7 @@ impl Bridge {
         let status = status(&part);
         let address = |value: &serde_json::Value| value.as_str().unwrap().parse().unwrap();
         let (calls, data) = (address(&status["listen"][0]), address(&status["data"]));
-        Self { cluster, part, store, calls, data, drain }
+        Self { cluster, part, store, content, calls, data, drain }
     }
 
     /// Starts a bridge, and asks it for the locations of the file.

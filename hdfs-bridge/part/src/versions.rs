@@ -1,0 +1,95 @@
+//! Gives each block a version that depends on its content.
+//!
+//! After a rollback or a restore, a NameNode gives the same ids and generation stamps to other bytes. So the version in a block's name
+//! includes its *digest*: the MD5 of its checksums, which a DataNode computes. The node remembers it until a NameNode restarts.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use fabric_content::{Object, OriginError};
+use hdfs_bridge::locations::Served;
+use hdfs_bridge::proto::Block;
+use md5::{Digest as _, Md5};
+use naming::Digest;
+use naming::space::{Version, hdfs_chunk};
+use node_budget::limit;
+use quick_cache::sync::Cache;
+
+use crate::HdfsPart;
+use crate::login::Credentials;
+use crate::reading::Loaded;
+
+/// Maximum number of remembered versions. A forgotten one costs a request to a DataNode.
+const MAX_VERSIONS: usize = 200_000;
+
+pub(crate) struct Versions {
+    /// Rises whenever a NameNode may have restarted.
+    epoch: AtomicU64,
+    /// By a digest of the epoch, and of the block's identity and length.
+    known: Cache<Digest, Version>,
+}
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self { epoch: AtomicU64::new(0), known: Cache::new(limit::scaled_len(MAX_VERSIONS)) }
+    }
+}
+
+impl Versions {
+    /// Returns a number that stays the same only as long as the ids of blocks keep their meaning.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Relaxed)
+    }
+
+    /// Forgets all versions, because a NameNode may have restarted.
+    pub(crate) fn forget(&self) {
+        self.epoch.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Returns the version that releases up to 0.4.0 gave a block. Their nodes may have other bytes under it.
+pub(crate) fn legacy(block: &Block) -> Version {
+    Version(block.generation)
+}
+
+impl HdfsPart {
+    /// Returns the version under which this node caches a block.
+    pub(crate) async fn version(
+        &self,
+        served: &Served,
+        credentials: Option<&Credentials>,
+    ) -> Result<Version, OriginError> {
+        let block = &served.block;
+        let numbers =
+            [self.versions.epoch(), block.id, block.generation, block.length()].map(u64::to_be_bytes);
+        let key = Digest::of(&[numbers.as_flattened(), block.pool.as_bytes()].concat());
+        let find = async {
+            let digest = self.data_nodes.digest(served, credentials).await?;
+            if self.legacy_digest(block).await.is_some_and(|cached| cached[..] == digest) {
+                return Ok(legacy(block));
+            }
+            let mixed = Digest::of(&[&block.generation.to_be_bytes(), &digest[..]].concat());
+            Ok(Version(mixed.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first))))
+        };
+        self.versions.known.get_or_insert_async(&key, Box::pin(find)).await
+    }
+
+    /// Returns the digest of a block that an earlier release has cached here, if all of it is still there.
+    async fn legacy_digest(&self, block: &Block) -> Option<[u8; 16]> {
+        let object = self.object(block, legacy(block))?;
+        let mut digest = Md5::new();
+        let mut position = 0;
+        while position < object.length {
+            let segment = self.content.objects().find(&object, position).await?;
+            let loaded = Loaded::of(segment, &object).filter(|loaded| loaded.start == position)?;
+            digest.update(&loaded.checksums.values);
+            position = loaded.range().end;
+        }
+        Some(digest.finalize().into())
+    }
+
+    /// Returns `None` if the block's name is too long for the fabric.
+    pub(crate) fn object(&self, block: &Block, version: Version) -> Option<Object> {
+        let first = hdfs_chunk(&self.config.cluster, &block.pool, block.id, version, 0).ok()?;
+        Some(Object { name: first.as_name().parent()?.to_name(), length: block.length() })
+    }
+}
