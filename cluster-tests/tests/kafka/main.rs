@@ -3,6 +3,7 @@
 
 mod operating;
 mod reading;
+mod restore;
 mod tap;
 mod unattended;
 mod upgrade;

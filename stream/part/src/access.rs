@@ -11,6 +11,7 @@ use node_part::tls::{Connector, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use stream::login::Login;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::cluster::lock;
@@ -68,16 +69,20 @@ impl Access {
     }
 
     /// Sends a message of the node itself. Returns the answer, and the connection for [`Access::keep`].
+    ///
+    /// `lost` is notified if a connection has ended that was open before.
     pub(crate) async fn exchange(
         &self,
         broker: &str,
         message: &[u8],
+        lost: &Notify,
     ) -> Result<(Bytes, Connection), BoxError> {
         let idle = lock(&self.idle).get_mut(broker).and_then(Vec::pop);
-        if let Some((mut connection, _)) = idle
-            && let Ok(answer) = connection.exchange(message, MAX_ANSWER).await
-        {
-            return Ok((answer, connection));
+        if let Some((mut connection, _)) = idle {
+            match connection.exchange(message, MAX_ANSWER).await {
+                Ok(answer) => return Ok((answer, connection)),
+                Err(_) => lost.notify_one(),
+            }
         }
         // The broker may have closed an idle connection.
         let mut connection = self.connect(broker).await?;

@@ -11,6 +11,7 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
 use stream::ranges::Log;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::access::Access;
@@ -35,6 +36,8 @@ pub(crate) struct Cluster {
     /// When the last look at the cluster began. Held during a look.
     looked: tokio::sync::Mutex<Option<Instant>>,
     pub(crate) health: Mutex<Health>,
+    /// Notified when a broker may have restarted.
+    pub(crate) restarted: Notify,
 }
 
 #[derive(Default)]
@@ -87,7 +90,15 @@ impl Cluster {
         let health =
             bootstrap.iter().map(|broker| (broker.clone(), Some("the node has just started".to_owned())));
         let health = Mutex::new(health.collect());
-        Self { bootstrap, access: Mutex::new(Arc::new(access)), known, followed, looked, health }
+        Self {
+            bootstrap,
+            access: Mutex::new(Arc::new(access)),
+            known,
+            followed,
+            looked,
+            health,
+            restarted: Notify::new(),
+        }
     }
 
     pub(crate) fn access(&self) -> Arc<Access> {
@@ -331,7 +342,7 @@ impl Cluster {
         is_reusable: fn(&R::Response) -> bool,
     ) -> Result<R::Response, BoxError> {
         let (access, question) = (self.access(), question(version, request)?);
-        let answer = timeout(ANSWER + patience, access.exchange(broker, &question)).await;
+        let answer = timeout(ANSWER + patience, access.exchange(broker, &question, &self.restarted)).await;
         let (answer, connection) = answer.map_err(|_| "no answer in time")??;
         let answer = read_answer::<R>(version, answer)?;
         if is_reusable(&answer) {

@@ -18,7 +18,10 @@ impl Cluster {
         lock(&self.health).retain(|broker, _| expected.contains(broker));
         let probe = |broker: String| async move {
             let answer = self.ask(&broker, 0, &ApiVersionsRequest::default(), Duration::ZERO).await;
-            lock(&self.health).insert(broker, answer.err().map(|error| error.to_string()));
+            let before = lock(&self.health).insert(broker, answer.as_ref().err().map(ToString::to_string));
+            if answer.is_err() && before == Some(None) {
+                self.restarted.notify_one();
+            }
         };
         join_all(expected.into_iter().map(probe)).await;
     }

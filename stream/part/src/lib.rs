@@ -191,6 +191,7 @@ impl KafkaPart {
         let mut background = JoinSet::new();
         background.spawn(channels.serve(Arc::clone(&self.relay.reads)));
         background.spawn(Arc::clone(&self).watch_brokers());
+        background.spawn(Arc::clone(&self.relay.reads.fetches).forget_at_restarts());
         let part = Arc::clone(&self);
         background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
         let mut writers = JoinSet::new();

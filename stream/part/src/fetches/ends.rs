@@ -13,6 +13,8 @@ pub(crate) struct Ends {
     /// The epoch of the leader at that time.
     pub(super) epoch: i32,
     pub(super) told: Instant,
+    /// Whether the log may have been restored since.
+    pub(super) may_fall: bool,
 }
 
 impl Ends {
@@ -24,14 +26,15 @@ impl Ends {
             high_watermark: data.high_watermark,
             epoch,
             told: Instant::now(),
+            may_fall: false,
         })
     }
 
     /// Takes on the ends in a later answer. They never go back under one leader: lower ones are those of a replica that lags, or of an
-    /// answer that was overtaken. Another leader may have a shorter log.
+    /// answer that was overtaken. Another leader may have a shorter log, and so may a restored one.
     pub(super) fn advance(&mut self, new: Self) {
         let old = std::mem::replace(self, new);
-        if old.epoch == new.epoch {
+        if old.epoch == new.epoch && !old.may_fall {
             self.log_start = old.log_start.max(new.log_start);
             self.last_stable = old.last_stable.max(new.last_stable);
             self.high_watermark = old.high_watermark.max(new.high_watermark);

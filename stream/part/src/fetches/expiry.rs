@@ -1,6 +1,9 @@
 //! Forgets records that the brokers do not have any more.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
 
 use super::{Ends, Fetches, PATIENCE};
 use crate::cluster::lock;
@@ -9,6 +12,8 @@ use crate::registry::Registry;
 
 /// How long records are kept at most. Compaction removes records in the middle of a log, and tells nobody.
 const MAX_AGE: Duration = Duration::from_secs(600);
+/// Time within which each node notices a broker's restart. Until then, a peer can hand back the records that this node has forgotten.
+const PEERS_NOTICE: Duration = Duration::from_secs(10);
 
 impl Fetches {
     /// Asks where the logs begin, and forgets what is before. Also forgets topics that are gone, and old records.
@@ -31,6 +36,25 @@ impl Fetches {
             let start = ends.get(&(log.topic, log.partition)).map(|ends| ends.log_start);
             start.is_some_and(|start| start < next) && now.duration_since(since) < MAX_AGE
         });
+    }
+
+    /// Empties the memory whenever a broker may have restarted. After a restore from a backup, a partition can reach the same leader epoch
+    /// again, with other records at the same offsets.
+    pub(crate) async fn forget_at_restarts(self: Arc<Self>) {
+        loop {
+            self.cluster.restarted.notified().await;
+            self.forget_all();
+            while timeout(PEERS_NOTICE, self.cluster.restarted.notified()).await.is_ok() {
+                self.forget_all();
+            }
+            self.forget_all();
+        }
+    }
+
+    fn forget_all(&self) {
+        lock(&self.ranges).retain(|_, _, _| false);
+        lock(&self.tails).retain(|_| false);
+        lock(&self.ends).values_mut().for_each(|ends| ends.may_fall = true);
     }
 
     /// Updates the starts of logs. Without an answer, a known one stays.
