@@ -32,6 +32,7 @@ mod proxy;
 mod proxy_failures;
 mod readme;
 mod reload;
+mod reloaded_keys;
 mod sharing;
 mod systemd;
 mod terminal;

@@ -1,5 +1,6 @@
 //! The operator's tools: `get --nodes`, `forget`, `reload`, listings, and the log of requests.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
 use cluster_tests::loopback::free_address;
@@ -115,6 +116,24 @@ fn the_header_the_log_and_the_metrics_tell_the_same_outcome() {
         nodes[0].metric("smartswitch_content_request_seconds_count{origin=\"web\",outcome=\"bypass\"}"),
         2.0
     );
+}
+
+#[test]
+fn an_open_connection_follows_its_address_to_another_origin() {
+    let [old, new] =
+        [b"body: old\n", b"body: new\n"].map(|file| Origin::start(move |request| request.file("1", file)));
+    let address = free_address().unwrap();
+    let listen = format!("listen = '{address}'");
+    let nodes = Nodes::start_each([&(old.section("old", &listen) + &new.section("new", "")), ""]);
+    let client = crate::support::connect(address.into());
+    let read = || {
+        (&client).write_all(b"GET /a HTTP/1.1\r\nhost: node\r\n\r\n").unwrap();
+        BufReader::new(&client).lines().map(Result::unwrap).find(|line| line.starts_with("body:")).unwrap()
+    };
+    assert_eq!(read(), "body: old");
+    nodes.configure(0, &(old.section("old", "") + &new.section("new", &listen)));
+    nodes.shell.run(&nodes.command(0, "reload"));
+    assert_eq!(read(), "body: new");
 }
 
 #[test]

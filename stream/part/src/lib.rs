@@ -307,7 +307,7 @@ impl Part for KafkaPart {
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
         let is_credential =
             ["kafka.sasl", "kafka.tls", "kafka.server_tls"].iter().any(|table| path.starts_with(table));
-        path.starts_with("kafka.view")
+        path.starts_with("kafka.view") && new.has("kafka")
             || is_credential && Config::read(new).is_some_and(|new| new.is_secured_like(&self.config))
     }
 

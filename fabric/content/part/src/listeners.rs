@@ -150,10 +150,13 @@ async fn serve(
 ) {
     let current = settings.clone();
     let service = move |peer| {
-        let origin = current.borrow().origin.clone();
+        let current = current.clone();
         service_fn(move |request: hyper::Request<Incoming>| {
-            let (frontend, origin) = (Arc::clone(&frontend), origin.clone());
+            let (frontend, current) = (Arc::clone(&frontend), current.clone());
             async move {
+                frontend.web.purges.opened().await;
+                // A reload may give the address to another origin while the connection is open.
+                let origin = current.borrow().origin.clone();
                 Ok::<_, Infallible>(frontend.answer(origin.as_deref(), peer, request.map(Body::new)).await)
             }
         })

@@ -42,7 +42,12 @@ pub(super) fn open(
     before: &Serving,
     listeners: &mut [Vec<Listener>],
 ) -> Result<Place, ListenError> {
-    let kept = before.frontends.iter().position(|old| old.config.listen == frontend.listen);
+    // Several frontends may have port 0, and each keeps its own listener.
+    let is_taken = |index| {
+        listeners.iter().flatten().any(|listener| matches!(listener, Listener::Kept(kept) if *kept == index))
+    };
+    let kept = (0..before.frontends.len())
+        .find(|index| before.frontends[*index].config.listen == frontend.listen && !is_taken(*index));
     if let Some(index) = kept.filter(|_| frontend.intercepts().is_none()) {
         let place = before.frontends[index].place.clone();
         if let Some(file) = &place.file {

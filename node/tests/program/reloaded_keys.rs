@@ -1,0 +1,185 @@
+//! The keys of pools and routes that a reload reports as applied change what clients and servers see.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use cluster_tests::loopback::free_address;
+
+use crate::support::daemon::Daemon;
+use crate::support::{Node, ask, connect, is_served, wait, write_config};
+
+/// A node with the pools `web` and `other`, and the route `front`.
+struct Setup {
+    node: Node,
+    file: PathBuf,
+    /// The first two belong to `web`, and the last one to `other`.
+    servers: [SocketAddr; 3],
+    keys_used: Cell<u32>,
+    _daemons: [Daemon; 3],
+}
+
+/// The section that gets the keys of a test.
+#[derive(Clone, Copy, Debug)]
+enum Section {
+    Pool,
+    Route,
+    FirstServer,
+}
+
+fn configuration(servers: [SocketAddr; 3], section: Section, keys: &str) -> String {
+    let [first, second, other] = servers;
+    let (pool, route, server) = match section {
+        Section::Pool => (keys, "", ""),
+        Section::Route => ("", keys, ""),
+        Section::FirstServer => ("", "", keys),
+    };
+    format!(
+        "[admin]\nlisten = '127.0.0.1:0'\n[embedded]\nlisten = '127.0.0.1:0'\n[proxy]\nthreads = 1\n\
+         [[pool]]\nname = 'web'\nlisten = '127.0.0.1:0'\n{pool}\n\
+         [[pool.server]]\nname = 'first'\naddress = '{first}'\n{server}\n\
+         [[pool.server]]\nname = 'second'\naddress = '{second}'\n\
+         [[pool]]\nname = 'other'\nlisten = '127.0.0.1:0'\nserver = [{{ name = '{other}' }}]\n\
+         [[route]]\nname = 'front'\nlisten = '127.0.0.1:0'\npool = 'web'\n{route}\n"
+    )
+}
+
+fn set(address: SocketAddr, key: &str, value: &str) -> bool {
+    ask(address, &format!("set {key} 0 0 {}\r\n{value}\r\n", value.len())) == "STORED\r\n"
+}
+
+fn get(address: SocketAddr, key: &str) -> String {
+    ask(address, &format!("get {key}\r\n"))
+}
+
+fn has(address: SocketAddr, key: &str) -> bool {
+    get(address, key).starts_with("VALUE")
+}
+
+impl Setup {
+    fn start(name: &str) -> Self {
+        let daemons = [(); 3].map(|()| Daemon::memcached(""));
+        let servers = daemons.each_ref().map(|(_, address)| *address);
+        let file = write_config(name, &configuration(servers, Section::Pool, ""));
+        let node = Node::start_file(&file);
+        Self { node, file, servers, keys_used: Cell::new(0), _daemons: daemons.map(|(daemon, _)| daemon) }
+    }
+
+    fn reload(&self, section: Section, keys: &str) {
+        std::fs::write(&self.file, configuration(self.servers, section, keys)).unwrap();
+        let report = self.node.run("reload", 0);
+        assert!(!report.contains("needs a restart"), "{report}");
+    }
+
+    /// Asserts that a reload which adds `key` to the keys in `base` makes `has_effect` true.
+    fn assert_applies(&self, section: Section, base: &str, key: &str, has_effect: impl Fn() -> bool) {
+        self.reload(section, base);
+        wait(&format!("{section:?} without `{key}`"), || (!has_effect()).then_some(()));
+        self.reload(section, &format!("{base}\n{key}"));
+        wait(&format!("{section:?} with `{key}`"), || has_effect().then_some(()));
+    }
+
+    fn new_key(&self) -> String {
+        format!("key{}", self.keys_used.replace(self.keys_used.get() + 1))
+    }
+}
+
+#[test]
+fn keys_that_place_values() {
+    let setup = Setup::start("reloaded-placement");
+    let pool = setup.node.pool("web");
+    let placement = || {
+        ask(setup.servers[0], "flush_all\r\n");
+        let keys = (0..40).map(|number| format!("app:{{{number}-user}}:name"));
+        Vec::from_iter(keys.map(|key| set(pool, &key, "1") && has(setup.servers[0], &key)))
+    };
+    let usual = placement();
+    for key in ["distribution = 'modula'", "hash = 'md5'", "hash_tag = '{}'", "hash_skip = ['app:']"] {
+        setup.assert_applies(Section::Pool, "", key, || placement() != usual);
+    }
+    setup.assert_applies(Section::FirstServer, "", "weight = 9", || placement() != usual);
+}
+
+#[test]
+fn keys_that_limit_clients() {
+    let setup = Setup::start("reloaded-limits");
+    for (section, label) in [(Section::Pool, "pool web "), (Section::Route, "route front ")] {
+        let address = setup.node.address(label);
+        setup.assert_applies(section, "", "clients = ['192.0.2.0/24']", || !is_served(connect(address)));
+        for key in ["max_connections = 2", "max_connections_per_client = 2"] {
+            setup.assert_applies(section, "", key, || ![address; 3].map(connect).iter().all(is_served));
+        }
+        setup.reload(section, "");
+        wait("clients", || [address; 3].map(connect).iter().all(is_served).then_some(()));
+        let is_throttled = || ask(address, &"delete none\r\n".repeat(40)).contains("SERVER_ERROR");
+        for prefix in ["", "client_"] {
+            let rate = format!("{prefix}requests_per_s = 20");
+            setup.assert_applies(section, "", &rate, is_throttled);
+            setup.assert_applies(section, &rate, &format!("{prefix}burst = 10000"), || !is_throttled());
+        }
+        setup.assert_applies(section, "", "max_value = '1KiB'", || !set(address, "large", &"v".repeat(2000)));
+        setup.assert_applies(section, "", "max_ttl_s = 100", || {
+            set(address, "brief", "1") && ask(address, "mg brief t\r\n") != "HD t-1\r\n"
+        });
+    }
+}
+
+#[test]
+fn keys_of_the_cache() {
+    let setup = Setup::start("reloaded-cache");
+    let pool = setup.node.pool("web");
+    // Returns whether a hot key is read from its server, which has lost the value without the node's knowledge.
+    let is_fetched = || {
+        let key = setup.new_key();
+        set(pool, &key, "1");
+        for _ in 0..20 {
+            get(pool, &key);
+        }
+        for server in setup.servers {
+            ask(server, &format!("delete {key}\r\n"));
+        }
+        (0..5).any(|_| !has(pool, &key))
+    };
+    for key in ["hot_threshold = 200", "cache = 0"] {
+        setup.assert_applies(Section::Pool, "", key, || (0..3).all(|_| is_fetched()));
+    }
+}
+
+#[test]
+fn keys_that_choose_pools() {
+    let setup = Setup::start("reloaded-routes");
+    let (front, other) = (setup.node.address("route front "), setup.servers[2]);
+    let passes = |from, to| {
+        let key = setup.new_key();
+        set(from, &key, "1") && has(to, &key)
+    };
+    for (base, key) in [
+        ("", "replicas = ['other']"),
+        ("", "prefix = [{ prefix = 'key', pool = 'other' }]"),
+        ("shadow = 'other'", "shadow_share = 1.0"),
+    ] {
+        setup.assert_applies(Section::Route, base, key, || (0..3).all(|_| passes(front, other)));
+    }
+    for (base, key) in [("", "warm_from = 'other'"), ("failover = ['other']", "failover_on_miss = true")] {
+        setup.assert_applies(Section::Route, base, key, || passes(other, front));
+    }
+}
+
+#[test]
+fn keys_for_a_server_that_is_down() {
+    let mut setup = Setup::start("reloaded-failures");
+    let (pool, front) = (setup.node.pool("web"), setup.node.address("route front "));
+    let key = wait("a key of the first server", || {
+        Some(setup.new_key()).filter(|key| set(pool, key, "1") && has(setup.servers[0], key))
+    });
+    setup.servers[0] = free_address().unwrap().into();
+    setup.assert_applies(Section::Pool, "", "miss_on_error = 'always'", || get(pool, &key) == "END\r\n");
+    setup.assert_applies(Section::Route, "", "failover = ['other']", || set(front, &key, "1"));
+    setup.assert_applies(Section::Route, "failover = ['other']", "failover_ttl_s = 0", || {
+        set(front, &key, "1") && ask(setup.servers[2], &format!("mg {key} t\r\n")) == "HD t-1\r\n"
+    });
+    setup.assert_applies(Section::Route, "replicas = ['other']", "require_all_copies = true", || {
+        !set(front, &key, "1")
+    });
+    setup.assert_applies(Section::Pool, "", "auto_eject = true", || set(pool, &key, "1"));
+}
