@@ -4,7 +4,7 @@
 //! its time has come, and reads their replies before its next batch.
 
 use std::error::Error;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,28 @@ const REQUESTS_PER_S: u32 = 50_000;
 const CONNECTIONS: usize = 32;
 const BATCH: u32 = 16;
 
+/// Decides which requests are sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sets {
+    /// This percentage of all requests, with keys as popular as those of the gets. A miss is an error.
+    Percent(usize),
+    /// Each miss is followed by a set of its key, as in an application that fills the cache from a database.
+    AfterMisses,
+}
+
 pub(crate) struct Clients {
-    /// Each connection, with the replies that it has yet to send.
-    connections: Vec<(BufReader<TcpStream>, Vec<u8>)>,
+    connections: Vec<Connection>,
     zipf: Zipf,
     random: Random,
-    sets_percent: usize,
+    sets: Sets,
+}
+
+struct Connection {
+    stream: BufReader<TcpStream>,
+    /// For each request under way, the index of its key and the reply that it gets unless it misses.
+    expected: Vec<(usize, String)>,
+    /// The indexes of the keys that have missed, and are not set yet.
+    missed: Vec<usize>,
 }
 
 impl Clients {
@@ -29,19 +45,19 @@ impl Clients {
     pub(crate) fn open(
         addresses: &[SocketAddrV4],
         exponent: f64,
-        sets_percent: usize,
+        sets: Sets,
         seed: u64,
     ) -> std::io::Result<Self> {
         let connect = |address| {
             let stream = TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-            Ok((BufReader::new(stream), Vec::new()))
+            Ok(Connection { stream: BufReader::new(stream), expected: Vec::new(), missed: Vec::new() })
         };
         let connections =
             addresses.iter().cycle().take(CONNECTIONS).map(connect).collect::<std::io::Result<_>>()?;
         let (zipf, random) = (Zipf::new(KEYS.count, exponent), Random::new(seed));
-        Ok(Self { connections, zipf, random, sets_percent })
+        Ok(Self { connections, zipf, random, sets })
     }
 
     /// Returns the number of requests, and how many of them were gets. A wrong reply is an error.
@@ -50,34 +66,53 @@ impl Clients {
         for turn in (0..CONNECTIONS).cycle().take_while(|_| began.elapsed() < length) {
             let due = began + Duration::from_secs(requests.into()) / REQUESTS_PER_S;
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            let ((stream, expected), mut batch) = (&mut self.connections[turn], Vec::new());
-            check(stream, expected)?;
+            let connection = &mut self.connections[turn];
+            connection.read_replies(self.sets)?;
+            let mut batch = Vec::new();
             for _ in 0..BATCH {
-                let index = self.zipf.draw(&mut self.random);
-                let (key, value) = (KEYS.key(index), String::from_utf8(KEYS.value(index))?);
-                if self.random.below(100) < self.sets_percent {
+                let missed = connection.missed.pop();
+                let index = missed.unwrap_or_else(|| self.zipf.draw(&mut self.random));
+                let key = KEYS.key(index);
+                let value = String::from_utf8(KEYS.value(index))?;
+                let is_set = match self.sets {
+                    Sets::Percent(percent) => self.random.below(100) < percent,
+                    Sets::AfterMisses => missed.is_some(),
+                };
+                if is_set {
                     write!(batch, "set {key} 0 0 {}\r\n{value}\r\n", value.len())?;
-                    write!(expected, "STORED\r\n")?;
+                    connection.expected.push((index, "STORED\r\n".to_owned()));
                 } else {
                     write!(batch, "get {key}\r\n")?;
-                    write!(expected, "VALUE {key} 0 {}\r\n{value}\r\nEND\r\n", value.len())?;
+                    connection
+                        .expected
+                        .push((index, format!("VALUE {key} 0 {}\r\n{value}\r\nEND\r\n", value.len())));
                     gets += 1;
                 }
             }
-            stream.get_mut().write_all(&batch)?;
+            connection.stream.get_mut().write_all(&batch)?;
             requests += BATCH;
         }
-        self.connections.iter_mut().try_for_each(|(stream, expected)| check(stream, expected))?;
+        self.connections.iter_mut().try_for_each(|connection| connection.read_replies(self.sets))?;
         Ok((requests, gets))
     }
 }
 
-/// Reads the replies of a connection, and empties `expected`.
-fn check(stream: &mut impl BufRead, expected: &mut Vec<u8>) -> Result<(), Box<dyn Error>> {
-    let mut replies = vec![0; expected.len()];
-    stream.read_exact(&mut replies)?;
-    if replies != std::mem::take(expected) {
-        return Err(format!("wrong replies: {}", replies.escape_ascii()).into());
+impl Connection {
+    /// Reads and checks the replies to all requests under way.
+    fn read_replies(&mut self, sets: Sets) -> Result<(), Box<dyn Error>> {
+        const MISS: &[u8] = b"END\r\n";
+        for (index, expected) in self.expected.drain(..) {
+            let mut reply = vec![0; expected.len()];
+            self.stream.read_exact(&mut reply[..MISS.len()])?;
+            if sets == Sets::AfterMisses && reply.starts_with(MISS) {
+                self.missed.push(index);
+                continue;
+            }
+            self.stream.read_exact(&mut reply[MISS.len()..])?;
+            if reply != expected.as_bytes() {
+                return Err(format!("wrong reply: {}", reply.escape_ascii()).into());
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! One pool behind one or four proxies, as if each rack had its own: twemproxies, or nodes that keep their caches coherent.
+//! One pool behind one or four proxies, as if each rack had its own: twemproxies, coherent nodes, or nodes with `coherence = "node"`.
 //!
 //! The total load is the same in all rows. All processes share the machine's cores, and the links between them have no delay.
 
@@ -11,37 +11,46 @@ use cluster_tests::bench::{cpu_time, twemproxy};
 use cluster_tests::fleet::{Fleet, PATIENCE, id};
 use cluster_tests::load::prefill;
 use cluster_tests::loopback::{Service, free_address};
+use cluster_tests::memcached::TcpClient;
 use cluster_tests::proxied;
 use cluster_tests::rack::find_program;
 
 use crate::Plan;
-use crate::paced::{Clients, KEYS};
+use crate::paced::{Clients, KEYS, Sets};
 
-const SETS_PERCENT: usize = 5;
+const MIXED: Sets = Sets::Percent(5);
 /// Maximum number of nodes with a replica of the directory.
 const VOTERS: u64 = 3;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Twemproxy,
-    Node,
+    Node { coherence: &'static str },
 }
 
-/// The Zipf exponent, the number of proxies, and their kind.
-type Row = (f64, u64, Kind);
+const COHERENT: Kind = Kind::Node { coherence: "fabric" };
+const FAST: Kind = Kind::Node { coherence: "node" };
 
-const ROWS: [(&str, Row); 8] = [
-    ("Zipf 1.0, 1 twemproxy", (1.0, 1, Kind::Twemproxy)),
-    ("Zipf 1.0, 1 node", (1.0, 1, Kind::Node)),
-    ("Zipf 1.0, 4 twemproxies", (1.0, 4, Kind::Twemproxy)),
-    ("Zipf 1.0, 4 nodes", (1.0, 4, Kind::Node)),
-    ("Zipf 1.2, 1 twemproxy", (1.2, 1, Kind::Twemproxy)),
-    ("Zipf 1.2, 1 node", (1.2, 1, Kind::Node)),
-    ("Zipf 1.2, 4 twemproxies", (1.2, 4, Kind::Twemproxy)),
-    ("Zipf 1.2, 4 nodes", (1.2, 4, Kind::Node)),
+/// The Zipf exponent, the sets, the number of proxies, and their kind.
+type Row = (f64, Sets, u64, Kind);
+
+const ROWS: [(&str, Row); 13] = [
+    ("Zipf 1.0, 5 % sets, 1 twemproxy", (1.0, MIXED, 1, Kind::Twemproxy)),
+    ("Zipf 1.0, 5 % sets, 1 node", (1.0, MIXED, 1, COHERENT)),
+    ("Zipf 1.0, 5 % sets, 4 twemproxies", (1.0, MIXED, 4, Kind::Twemproxy)),
+    ("Zipf 1.0, 5 % sets, 4 nodes", (1.0, MIXED, 4, COHERENT)),
+    ("Zipf 1.0, 5 % sets, 4 nodes in the fast mode", (1.0, MIXED, 4, FAST)),
+    ("Zipf 1.2, 5 % sets, 1 twemproxy", (1.2, MIXED, 1, Kind::Twemproxy)),
+    ("Zipf 1.2, 5 % sets, 1 node", (1.2, MIXED, 1, COHERENT)),
+    ("Zipf 1.2, 5 % sets, 4 twemproxies", (1.2, MIXED, 4, Kind::Twemproxy)),
+    ("Zipf 1.2, 5 % sets, 4 nodes", (1.2, MIXED, 4, COHERENT)),
+    ("Zipf 1.2, 5 % sets, 4 nodes in the fast mode", (1.2, MIXED, 4, FAST)),
+    ("Zipf 1.2, sets after misses, 4 twemproxies", (1.2, Sets::AfterMisses, 4, Kind::Twemproxy)),
+    ("Zipf 1.2, sets after misses, 4 nodes", (1.2, Sets::AfterMisses, 4, COHERENT)),
+    ("Zipf 1.2, sets after misses, 4 nodes in the fast mode", (1.2, Sets::AfterMisses, 4, FAST)),
 ];
 const SHEET: Sheet<4> = Sheet {
-    title: "One pool for one and four racks: a million keys of 100 bytes, 5 % sets, 50,000 requests a second in all \
+    title: "One pool for one and four racks: a million keys of 100 bytes, 50,000 requests a second in all \
             (median, least..greatest)",
     arm: ("kind", "load and proxies"),
     figures: [
@@ -62,7 +71,7 @@ pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
     })
 }
 
-fn sample((exponent, count, kind): Row, round: usize, plan: &Plan) -> Result<[f64; 4], Box<dyn Error>> {
+fn sample((exponent, sets, count, kind): Row, round: usize, plan: &Plan) -> Result<[f64; 4], Box<dyn Error>> {
     let founders: Vec<u64> = (1..=count.min(VOTERS)).collect();
     let mut fleet = Fleet::prepare("bench-racks", &founders);
     let server = Service::memcached("mc", &fleet.path(""))?;
@@ -72,14 +81,17 @@ fn sample((exponent, count, kind): Row, round: usize, plan: &Plan) -> Result<[f6
     for (number, &listen) in (1..).zip(&addresses) {
         match kind {
             Kind::Twemproxy => twemproxies.push(start_twemproxy(&fleet, number, listen, &server)?),
-            Kind::Node => start_node(&mut fleet, number, &founders, listen, &server),
+            Kind::Node { coherence } => {
+                let keys = format!("listen = \"{listen}\"\ncoherence = \"{coherence}\"");
+                start_node(&mut fleet, number, &founders, &keys, &server);
+            }
         }
     }
     let nodes = fleet.running();
     let of_nodes = nodes.iter().map(|node| fleet.process_id(*node));
     let processes: Vec<u32> = of_nodes.chain(twemproxies.iter().map(Service::process_id)).collect();
 
-    let mut clients = Clients::open(&addresses, exponent, SETS_PERCENT, round as u64)?;
+    let mut clients = Clients::open(&addresses, exponent, sets, round as u64)?;
     // A node caches only once it knows the other members of the pool.
     let deadline = Instant::now() + PATIENCE;
     while let Some(node) = nodes.iter().find(|node| fleet.metric(**node, "hits") == 0.0) {
@@ -87,6 +99,9 @@ fn sample((exponent, count, kind): Row, round: usize, plan: &Plan) -> Result<[f6
             return Err(format!("node {} caches nothing", id(*node)).into());
         }
         clients.run(plan.warm_up)?;
+    }
+    if sets == Sets::AfterMisses {
+        TcpClient::connect(server.address())?.ask_text("flush_all\r\n", "OK\r\n")?;
     }
     clients.run(12 * plan.warm_up)?;
 
@@ -108,11 +123,11 @@ fn sample((exponent, count, kind): Row, round: usize, plan: &Plan) -> Result<[f6
     ])
 }
 
-fn start_node(fleet: &mut Fleet, node: u64, founders: &[u64], listen: SocketAddrV4, server: &Service) {
+fn start_node(fleet: &mut Fleet, node: u64, founders: &[u64], keys: &str, server: &Service) {
     if !founders.contains(&node) {
         fleet.configure(node, founders, "");
     }
-    let pool = proxied::pool("web", &format!("listen = \"{listen}\""), "mc", [server.address()].into_iter());
+    let pool = proxied::pool("web", keys, "mc", [server.address()].into_iter());
     fleet.add_sections(node, &format!("[proxy]\nthreads = 1\nkernel_path = \"never\"\n{pool}"));
     fleet.start(node);
 }

@@ -13,7 +13,7 @@ use cluster_tests::scratch::Scratch;
 
 use crate::Plan;
 use crate::cores::Cores;
-use crate::paced::{Clients, KEYS};
+use crate::paced::{Clients, KEYS, Sets};
 
 #[derive(Clone, Copy, Debug)]
 struct Load {
@@ -63,7 +63,8 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Comparison, Box<dyn 
             load.threads
         );
         let node = cores.start_middle_box(|| Service::node("node", scratch.path(), listen, &config))??;
-        let mut clients = Clients::open(&[listen], load.exponent, load.sets_percent, round as u64)?;
+        let mut clients =
+            Clients::open(&[listen], load.exponent, Sets::Percent(load.sets_percent), round as u64)?;
         // Counts need two seconds to settle.
         clients.run(8 * plan.warm_up)?;
         let counters = || -> Result<_, Box<dyn Error>> {
