@@ -114,9 +114,8 @@ fn an_upgrade_fails_no_request(lab: &Lab) {
     let before = lab.processes(1..=3);
     lab.pack("second");
     let mut interrupted = Vec::new();
-    let uptime = || Some(admin(1).metrics().ok()?.sum("smartswitch_uptime_seconds"));
-    let uptime_before = uptime().unwrap();
-    let restarted = || uptime().is_some_and(|uptime| uptime < uptime_before);
+    // The new process answers requests before systemd knows it.
+    let restarted = || lab.processes(1..=1) != before[..1];
     let seen = load::during(|| {
         lab.interrupt("site.yml", restarted);
         interrupted = lab.processes(1..=3);

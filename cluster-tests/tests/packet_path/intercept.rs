@@ -19,6 +19,8 @@ use cluster_tests::wait;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::support::until_enough_hits;
+
 const DPDK: Switching = Switching::Dpdk(Driver::AfXdp);
 const FILE_BYTES: usize = 16_000_123;
 const WEB: &str = "10.78.1.1:80";
@@ -319,12 +321,12 @@ fn memcached(switching: Switching) {
     // The node's own machine is not intercepted. So each key is where the client's own rule puts it.
     spread(racks.switch(2), "read");
 
-    let workload = Workload {
-        seed: 1,
+    let workload = |seed| Workload {
+        seed,
         clients: 9,
         commands: 300,
         keys: 4,
-        write_one_in: 20,
+        write_one_in: 60,
         patience: Duration::ZERO,
         rest: Duration::from_millis(10),
         expiring_one_in: 0,
@@ -332,12 +334,14 @@ fn memcached(switching: Switching) {
         encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
         routes: vec![Route::Tcp(servers[0])],
     };
-    let (hosts, before) =
-        ([(2, 1), (2, 2), (1, 3)].map(|(rack, number)| racks.host(rack, number).clone()), hits());
-    let report = workload.run(&hosts, |_| ()).unwrap();
-    assert!(report.errors.len() < 30, "{:?}", report.errors);
-    check(&report.history).unwrap_or_else(|violation| panic!("{violation}"));
-    assert!(hits() > before, "the cache was not tested");
+    let hosts = [(2, 1), (2, 2), (1, 3)].map(|(rack, number)| racks.host(rack, number).clone());
+    until_enough_hits(1..2, 100, |seed| {
+        let before = hits();
+        let report = workload(seed).run(&hosts, |_| ()).unwrap();
+        assert!(report.errors.len() < 30, "{:?}", report.errors);
+        check(&report.history).unwrap_or_else(|violation| panic!("{violation}"));
+        (hits() - before) as u64
+    });
 
     // A reload keeps connections.
     let mut kept = client.run(|| TcpClient::connect(servers[0])).unwrap();
