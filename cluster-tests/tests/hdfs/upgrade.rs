@@ -1,5 +1,7 @@
 //! `smartswitch upgrade` while a client reads.
 
+use std::process::Command;
+
 use cluster_tests::hadoop::{BRIDGE, PATIENCE, SERVERS, Site, client_settings, with};
 use cluster_tests::random::Random;
 use cluster_tests::upgrade::Successor;
@@ -9,8 +11,17 @@ use crate::MEMORY;
 /// More than the sockets and the read-ahead hold, so a paused read needs the cache again.
 const BLOCK: usize = 40 << 20;
 
+/// Overwrites the DataNode's blocks. Their checksums stay, because a new process asks for them before it serves a block.
+fn destroy_replicas(site: &Site) {
+    let mut find = Command::new("find");
+    find.arg(site.hadoop.folder()).args(["-regex", ".*/blk_[0-9]+"]);
+    find.args(["-exec", "shred", "--exact", "--iterations=1", "{}", ";", "-print"]);
+    let destroyed = String::from_utf8(find.output().unwrap().stdout).unwrap();
+    assert_eq!(destroyed.lines().count(), 2, "{destroyed}");
+}
+
 #[test]
-fn long_an_open_file_outlasts_an_upgrade_without_its_data_node() {
+fn long_an_open_file_outlasts_an_upgrade_without_its_replicas() {
     let mut site = Site::prepare("hdfs-upgrade", MEMORY);
     site.has_disk = true;
     site.start_servers(&[]);
@@ -29,7 +40,7 @@ fn long_an_open_file_outlasts_an_upgrade_without_its_data_node() {
     site.start_node(&[(SERVERS, 8020).into()]);
     client.run("hold /file");
     client.run("next 1000");
-    site.hadoop.kill("datanode");
+    destroy_replicas(&site);
 
     let _successor = Successor::start(&format!("{BRIDGE}:9311"));
     assert_eq!(client.run(&read_rest), checksum);
