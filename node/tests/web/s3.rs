@@ -112,8 +112,8 @@ fn boto3_downloads_with_the_setting_of_a_mirror() {
     let store = Store::start();
     let mirror = Mirror::start(&[&format!("s3=http://{}", store.origin.address)]);
     let script = format!(
-        "unset no_proxy NO_PROXY; {}; boto3 get copy; cmp copy weights; rm copy",
-        mirror.setting("aws")
+        "unset no_proxy NO_PROXY; {}; cmp copy weights; rm copy",
+        mirror.setting("aws").replace("COMMAND", "boto3 get copy")
     );
     assert_comes_once(OBJECT_BYTES, || store.origin.sent(), |_| _ = store.run(0, &script));
     assert!(mirror.node.metric("smartswitch_content_served_bytes_total") as usize >= 2 * OBJECT_BYTES);

@@ -31,6 +31,14 @@ fn setting(client: &str, text: String) -> Setting {
 }
 
 impl Mirror {
+    /// Returns the value of `no_proxy` for clients of S3. A store on the node's own host must not be in it.
+    fn hosts_without_proxy(&self, node: &str) -> String {
+        if self.url.host_str() == Some(node) {
+            return CREDENTIAL_HOSTS.to_owned();
+        }
+        format!("{},{CREDENTIAL_HOSTS}", node.trim_matches(['[', ']']))
+    }
+
     /// Returns the settings of the usual clients.
     pub fn settings(&self, addresses: Addresses<'_>) -> Vec<Setting> {
         let (name, host) = (&self.name, addresses.host);
@@ -77,9 +85,9 @@ impl Mirror {
             Preset::S3 => (
                 "aws and boto3 only. Never export these: PyArrow and other clients ignore the proxy, and would reach S3 without TLS",
                 format!(
-                    "AWS_ENDPOINT_URL_S3=http://{} http_proxy={node} no_proxy={},{CREDENTIAL_HOSTS} COMMAND",
+                    "AWS_ENDPOINT_URL_S3=http://{} http_proxy={node} no_proxy={} COMMAND",
                     self.authority(),
-                    host.trim_matches(['[', ']'])
+                    self.hosts_without_proxy(host)
                 ),
             ),
             Preset::GitLfs => ("git-lfs", format!("git config lfs.url {url}")),
