@@ -255,8 +255,11 @@ impl<'a> Client<'a> {
     fn draw(&mut self, sequence: usize) -> (usize, Command) {
         let key = self.random.below(self.workload.keys);
         if !self.random.one_in(self.workload.write_one_in) {
-            let reads =
-                [Command::Get, Command::Get, Command::Get, Command::Gets, Command::Gets, Command::Gat];
+            // A `gat` invalidates its key, so it is as rare as a write.
+            if self.random.one_in(self.workload.write_one_in.max(6)) {
+                return (key, Command::Gat);
+            }
+            let reads = [Command::Get, Command::Get, Command::Get, Command::Gets, Command::Gets];
             return (key, self.random.pick(&reads).clone());
         }
         let numeric = key.is_multiple_of(2);

@@ -321,14 +321,15 @@ fn memcached(switching: Switching) {
     // The node's own machine is not intercepted. So each key is where the client's own rule puts it.
     spread(racks.switch(2), "read");
 
+    // Keys with more writes would not be leased.
     let workload = |seed| Workload {
         seed,
         clients: 9,
-        commands: 300,
-        keys: 4,
-        write_one_in: 60,
+        commands: 1200,
+        keys: 2,
+        write_one_in: 200,
         patience: Duration::ZERO,
-        rest: Duration::from_millis(10),
+        rest: Duration::from_millis(4),
         expiring_one_in: 0,
         flush_one_in: 0,
         encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],

@@ -80,7 +80,7 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
             clients: 9,
             commands: 600,
             keys: 2,
-            write_one_in: 70,
+            write_one_in: 140,
             patience: Duration::from_millis(500),
             rest: Duration::from_millis(4),
             expiring_one_in: 0,

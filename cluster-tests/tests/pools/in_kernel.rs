@@ -75,8 +75,11 @@ impl Setup {
     /// Repeats a request until the kernel answers it.
     fn heat(&self, node: u16, client: &mut Client, request: &str, reply: &str) {
         let before = self.answered(node);
+        // A shared key may need a thousand reads for its next lease, and a slow machine gets few looks at the status.
+        let mut reads = 30;
         let heated = wait::until_true(request, DEADLINE, || {
-            (0..30).for_each(|_| client.expect(request, reply));
+            (0..reads).for_each(|_| client.expect(request, reply));
+            reads = (2 * reads).min(1000);
             self.answered(node) > before
         });
         heated.unwrap_or_else(|error| panic!("{error}: {:?}", self.hosts.kernel_path(node)));
@@ -313,7 +316,8 @@ fn a_write_through_another_node_ends_the_kernels_answers() {
              certificate = \"{pki}/{id:016}.crt\"\nkey = \"{pki}/{id:016}.key\"\n\
              [[fabric.peer]]\nid = \"{peer}\"\naddress = \"127.0.0.{peer}:6364\"\n"
         );
-        hosts.node(port, &pool(port, SERVER, "auto", &fabric)).unwrap()
+        // On an emulated machine, the reads of one second do not pay for a lease.
+        hosts.node(port, &pool(port, SERVER, "auto", &format!("lease_ms = 5000\n{fabric}"))).unwrap()
     });
     let setup = Setup { node, server, hosts };
     let [mut reader, mut writer] = [POOL, OTHER].map(|port| (port, setup.connect(port)));

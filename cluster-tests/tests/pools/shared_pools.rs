@@ -288,7 +288,7 @@ fn run_with_faults(seed: u64) -> u64 {
         clients: 12,
         commands: 1000,
         keys: 3,
-        write_one_in: 80,
+        write_one_in: 160,
         rest: Duration::from_millis(6),
         flush_one_in: 800,
         routes: NODES.map(|node| Route::Tcp(at(node))).to_vec(),
