@@ -198,7 +198,7 @@ mod tests {
     use crate::load::testing::reply;
     use proptest::prelude::*;
 
-    /// The two facts of an [`Order`] that the reader needs. Drawing a whole order for each case would be slow.
+    /// The fields of an [`Order`] that parsing a reply needs. Generating a whole order for each test case would be slow.
     struct Shape {
         keys: Keys,
         items: usize,

@@ -321,7 +321,7 @@ fn memcached(switching: Switching) {
     // The node's own machine is not intercepted. So each key is where the client's own rule puts it.
     spread(racks.switch(2), "read");
 
-    // Keys with more writes would not be leased.
+    // Writes are rare here, because nodes do not cache a key that is written often.
     let workload = |seed| Workload {
         seed,
         clients: 9,

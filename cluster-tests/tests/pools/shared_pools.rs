@@ -110,7 +110,7 @@ fn get(node: u64, key: &str) -> String {
     reply.lines().nth(1).unwrap_or_default().to_owned()
 }
 
-/// Overwrites the key `a` so many times through one node, and reads it often enough through another to keep it hot.
+/// Overwrites the key `a` repeatedly through one node, and reads it often enough through another to keep it hot.
 fn assert_writes_are_seen(writer: u64, reader: u64, writes: u32) {
     let [mut writer, mut reader] = [writer, reader].map(|node| {
         let stream = TcpStream::connect(at(node)).unwrap();
@@ -283,7 +283,7 @@ fn run_with_faults(seed: u64) -> u64 {
     NODES.iter().for_each(|node| shared.wait_hit(*node, "a"));
     let hits = |fleet: &Fleet| NODES.iter().map(|node| count(fleet, *node, "hits")).sum::<u64>();
     let first_hits = hits(&shared.fleet);
-    // Keys with more writes or fewer reads would not be leased.
+    // Few keys and rare writes: nodes cache a key only if it has many reads for each write.
     let workload = Workload {
         clients: 12,
         commands: 1000,

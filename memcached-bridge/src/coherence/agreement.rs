@@ -91,9 +91,9 @@ pub const MAX_HELD_BYTES: usize = home::MAX_VALUE_BYTES;
 
 /// The clocks of two nodes may differ by this part of the time that has passed.
 const DRIFT: u32 = 16;
-/// A marker is reported if it has been seen for this time and one lease.
+/// Time after which `status` reports another node's marker. One lease is added to it.
 const REPORT_MARKER_AFTER: Duration = Duration::from_secs(16);
-/// The readers of a key fetch it in turn, so each of them sees a marker only now and then.
+/// Time after which an unseen marker counts as gone. Nodes fetch a key in turn, so each sees the marker only now and then.
 const FORGET_MARKER_AFTER: Duration = Duration::from_secs(5);
 /// The longest time between two removals of ended leases.
 const CLEANING_PAUSE: Duration = Duration::from_secs(1);

@@ -120,7 +120,7 @@ impl Leases {
         self.is_coherent.load(Ordering::Acquire)
     }
 
-    /// Changes the terms of further values. The pool's epoch must be raised afterwards.
+    /// Sets the duration of leases, and whether caching needs one. The caller must then invalidate the pool's cached values.
     pub(super) fn configure(&self, lease: Duration, is_coherent: bool) {
         self.lease_ns.store(lease.as_nanos() as u64, Ordering::Relaxed);
         self.is_coherent.store(is_coherent, Ordering::Release);

@@ -40,7 +40,7 @@ pub(super) struct Marker {
     effective_from: Time,
     /// Time until which the servers keep the marker.
     effective_until: Time,
-    /// End of the time in which nothing is cached, because a server had a marker.
+    /// Time at which this node may cache again after it has found a marker on a server.
     seen_until: Time,
 }
 
@@ -104,7 +104,7 @@ impl Coherence {
         if let Some(marker) = self.marker()
             && reply.starts_with(b"ME ")
         {
-            // A key is filled again after one lease. That fill is covered too, because a `flush_all` removes the marker until its renewal.
+            // Caching stays off beyond the key's next fetch, one lease from now. That fetch could miss a marker that `flush_all` has just deleted.
             marker.seen_until.set(now + self.lease() + 4 * RENEWAL_INTERVAL);
         }
     }

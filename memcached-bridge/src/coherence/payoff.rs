@@ -11,7 +11,7 @@ use std::time::Duration;
 const REVOCATION_COST: i16 = 20;
 /// Cost of a renewal, in hits. The renewals of one poll share their messages.
 const RENEWAL_COST: i16 = 8;
-/// A key that this node reads so often could overload its server. Its revocations cost at most so many hits for each second.
+/// Read rate from which a key stays leased to protect its server. It caps the cost of a key's revocations, in hits per second.
 const PROTECTED_READS_PER_S: f32 = 5000.0;
 /// Minimum cost of a revocation. With fewer reads for each write, a lease does not even relieve the server.
 const MIN_REVOCATION_COST: i16 = 2;
@@ -73,7 +73,7 @@ impl Payoff {
 mod tests {
     use super::*;
 
-    /// Returns whether a key stays leased through 100 periods, each with so many reads and one charge.
+    /// Returns whether a key stays leased through 100 periods, each with `reads` reads and one charge.
     fn stays_leased(reads: u64, charge: impl Fn(&Payoff)) -> bool {
         let payoff = Payoff::new(1);
         (0..100).all(|_| {

@@ -123,8 +123,11 @@ impl Tracking {
     /// the key's home is asked.
     pub fn begin_fill(&self, wanted: Wanted, lease: Duration, now: Nanos) -> Option<Fill> {
         let needs_lease = self.coherence.needs_lease(now);
-        if needs_lease && !self.coherence.is_worth_a_lease(wanted.hash) || !self.cache.may_fill(&wanted, now)
-        {
+        // This also counts the read, so it comes before the other checks.
+        if needs_lease && !self.coherence.is_worth_a_lease(wanted.hash) {
+            return None;
+        }
+        if !self.cache.may_fill(&wanted, now) {
             return None;
         }
         if needs_lease {

@@ -22,7 +22,7 @@ impl Barrier {
         Self { opened: Arc::default(), shared_lists }
     }
 
-    /// Returns the barrier for a part that depends only on the sections in these lists. It is open if none of them is shared.
+    /// Returns this barrier if the node has a shared section of one of these kinds, such as `pool`. Otherwise returns an open barrier.
     #[must_use]
     pub fn for_lists(&self, lists: &[&str]) -> Self {
         if lists.iter().any(|list| self.shared_lists.contains(*list)) {

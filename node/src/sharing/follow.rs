@@ -1,5 +1,6 @@
-//! Applies the newest version in the directory's record, and shows the result in the node's status. Opens the node's
-//! [barrier](node_part::barrier) once that version is known to be the fleet's.
+//! Applies the newest shared configuration, and shows the result in the node's status.
+//!
+//! After a start, it opens the [barrier](node_part::barrier) for clients when that configuration is current, or the directory has timed out.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -68,7 +69,10 @@ pub(crate) fn start(reloader: Arc<Reloader>) -> impl Future<Output = ()> {
 }
 
 async fn follow(reloader: Arc<Reloader>, standing: watch::Sender<Standing>) {
-    let Some(directory) = reloader.directory().filter(|_| reloader.has_file()) else {
+    if !reloader.has_file() {
+        return reloader.barrier.open();
+    }
+    let Some(directory) = reloader.directory() else {
         return reloader.barrier.open();
     };
     let (mut records, mut reloaded) = (directory.records().watch(), reloader.reloaded.subscribe());

@@ -148,7 +148,8 @@ fn keys_of_the_cache() {
 #[test]
 fn keys_that_choose_pools() {
     let setup = Setup::start("reloaded-routes");
-    let (front, other) = (setup.node.address("route front "), setup.servers[2]);
+    let front = setup.node.address("route front ");
+    let other = setup.servers[2];
     let passes = |from, to| {
         let key = setup.new_key();
         set(from, &key, "1") && has(to, &key)
@@ -168,7 +169,8 @@ fn keys_that_choose_pools() {
 #[test]
 fn keys_for_a_server_that_is_down() {
     let mut setup = Setup::start("reloaded-failures");
-    let (pool, front) = (setup.node.pool("web"), setup.node.address("route front "));
+    let pool = setup.node.pool("web");
+    let front = setup.node.address("route front ");
     let key = wait("a key of the first server", || {
         Some(setup.new_key()).filter(|key| set(pool, key, "1") && has(setup.servers[0], key))
     });

@@ -152,7 +152,8 @@ async fn serve(
     let service = move |peer| {
         let current = current.clone();
         service_fn(move |request: hyper::Request<Incoming>| {
-            let (frontend, current) = (Arc::clone(&frontend), current.clone());
+            let frontend = Arc::clone(&frontend);
+            let current = current.clone();
             async move {
                 frontend.web.purges.opened().await;
                 // A reload may give the address to another origin while the connection is open.

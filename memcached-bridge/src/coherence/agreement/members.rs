@@ -31,7 +31,7 @@ pub struct View {
     pub stopped: BTreeMap<NodeId, u64>,
     /// Whether this node's previous run has stopped in order. Then none of its writes is on the way.
     pub follows_stop: bool,
-    /// The reason why nodes may use the pool's servers that are not among the `peers`.
+    /// Why `peers` may lack a node that uses the pool's servers. `None` if the list is complete.
     pub blind_spot: Option<Uncounted>,
 }
 

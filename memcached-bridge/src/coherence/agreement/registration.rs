@@ -17,11 +17,11 @@ pub const MARGIN: Duration = Duration::from_secs(1);
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer time between two updates shows that the node has stood still.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
-/// A node that has not registered stores the marker so long after its start.
+/// Time from a node's start until it stores the marker, if it has not registered by then.
 const MARK_AFTER_START: Duration = Duration::from_secs(3);
-/// A node that some member has not welcomed stores the marker so long after its first greeting.
+/// Time from a node's first `Hello` until it stores the marker, if a member has not answered by then.
 const MARK_AFTER_GREETING: Duration = Duration::from_secs(1);
-/// A node stores the marker so long before its registration lapses.
+/// Remaining time of a registration at which the node begins to store the marker.
 const MARK_BEFORE_LAPSE: Duration = Duration::from_secs(2);
 
 /// The reason why some caching node may not count this one as a member.
@@ -31,7 +31,7 @@ pub enum Uncounted {
     NotRegistered,
     /// A member has not answered the node's greeting.
     NotWelcomed,
-    /// Other nodes may still be registered in the directory that this one has replaced.
+    /// The directory was just founded or restored. Other nodes may still be registered in the previous directory.
     NewDirectory,
     /// This other node has the same servers in a pool of another name.
     OtherName(NodeId),

@@ -60,9 +60,9 @@ pub(super) enum Fault {
     Stop(Duration),
     /// The node hears of no new node for so long.
     LateNews(Duration),
-    /// The node stops, and founds an empty directory after so long. The others follow it when their registrations have ended.
+    /// The node is down for the given time, and then founds an empty directory. The others join that when their registrations expire.
     NewDirectory(Duration),
-    /// The node stops, and starts with the other of two pool names after so long.
+    /// The node is down for the given time, and then starts with another name for the pool.
     Rename(Duration),
     Reload(Config),
 }
@@ -437,7 +437,8 @@ impl World {
 
     /// Sends the fills that homes have ordered, and tries the writes that wait.
     fn wake(&mut self, host: usize) {
-        let (time, lease) = (self.time(host), self.hosts[host].config.lease);
+        let time = self.time(host);
+        let lease = self.hosts[host].config.lease;
         while let Some(fill) = self.node(host).tracking.next_fill(false, lease, time) {
             self.send_fill(host, fill);
         }
