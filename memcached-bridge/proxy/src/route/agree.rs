@@ -257,6 +257,8 @@ impl Routes {
             is_flushed |= std::mem::replace(&mut route.flushes, flushes) != flushes;
         }
         if is_flushed {
+            // A conditional write has not left for the other copies yet, and the flush may be over when it does.
+            self.attempts.values_mut().for_each(|attempt| attempt.is_contested = true);
             for from in servers.backends.values() {
                 let follows = |route: u16, key: &[u8]| {
                     let index = self.table[usize::from(route)].shared.destination_of(key) as u16;

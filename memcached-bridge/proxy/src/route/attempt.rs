@@ -63,7 +63,7 @@ pub(crate) struct Attempt {
     pub(super) elsewhere: Option<Elsewhere>,
     /// What keeps others from taking the key for unwritten until all copies follow.
     pub(super) held: Option<Writes>,
-    /// Another write of its key was in flight when it left. That matters only if it succeeds.
+    /// Another write of its key was in flight when it left, or a flush has begun since. That matters only if it succeeds.
     pub(super) is_contested: bool,
     pub(super) stale: Stale,
 }

@@ -92,6 +92,26 @@ fn after_two_writes_at_the_same_time_all_reads_agree() {
 }
 
 #[test]
+fn a_conditional_write_that_a_flush_overtakes_does_not_come_back() {
+    let (mut rig, client) = balanced();
+    let flusher = rig.open();
+    rig.send(client, b"add a 0 0 1\r\n1\r\n");
+    rig.act();
+    // A binary client has connections of its own, so its flush is answered before the write.
+    rig.deaf_connections = rig.connections_of(FIRST);
+    assert_eq!(rig.ask_binary(flusher, &[binary(0x08, b"", b"", b"")]).len(), 1);
+    rig.deaf_connections.clear();
+    rig.run();
+    assert_eq!(rig.take(client), "STORED\r\n");
+    // The deciding copy has executed the write first, and only its reply was late.
+    assert_eq!(rig.ask_server(FIRST, "delete a\r\n"), "DELETED\r\n");
+    for _ in 0..50 {
+        assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
+        rig.pass(Duration::from_millis(10));
+    }
+}
+
+#[test]
 fn a_write_that_leaves_the_value_leaves_its_key_in_doubt() {
     let refused_upload = format!("set a 0 0 100000\r\n{}", "3".repeat(100_002));
     for write in ["md a I\r\n", "ms a 1 Y\r\n3\r\n", "set a 0 0 1\r\n333", &refused_upload] {
