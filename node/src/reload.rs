@@ -40,7 +40,7 @@ pub struct Report {
     pub changes: Vec<Change>,
     /// Errors and warnings of the file.
     pub problems: Vec<Problem>,
-    /// How the file differs from the shared configuration.
+    /// How the file differs from the shared configuration, and which effects of applied changes still need a restart.
     #[serde(default)]
     pub notes: Vec<String>,
 }
@@ -163,13 +163,14 @@ impl Reloader {
     fn reload_now(&self, dry_run: bool) -> Result<Report, ReloadError> {
         let mut current = self.current();
         let Merged { file, overrides, unapplied } = current.sharing.state.merge(&self.read_local()?, None);
-        let notes = sharing::notes(&overrides, &unapplied);
+        let mut notes = sharing::notes(&overrides, &unapplied);
         let problems = self.check(&file);
         if config::has_errors(&problems) {
             return Ok(Report { applied: false, changes: Vec::new(), problems, notes });
         }
         let document = file.document();
         let changes = self.changes(&current, &document);
+        notes.extend(self.registry.parts().iter().flat_map(|part| part.reload_notes(&document)));
         if !dry_run {
             self.registry
                 .parts()
@@ -185,6 +186,7 @@ impl Reloader {
             current.starter.retry(&file, &self.registry);
             self.reloaded.send_replace(());
             changes.iter().for_each(|change| tracing::info!("{change}"));
+            notes.iter().for_each(|note| tracing::info!("{note}"));
             tracing::info!(changes = changes.len(), "the configuration is reloaded");
         }
         Ok(Report { applied: !dry_run, changes, problems, notes })

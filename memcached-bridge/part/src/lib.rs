@@ -66,6 +66,8 @@ use status::PoolStatus;
 
 /// memcached in a node: pools of servers, and the embedded server.
 pub struct Memcached {
+    /// The configuration at the start.
+    started: Config,
     config: Mutex<Config>,
     /// The digests of `config`. A report must not wait for the lock that a reload holds.
     digests: watch::Sender<Vec<Setting>>,
@@ -126,12 +128,12 @@ impl Memcached {
         discovery.follow(&config);
         kernel.start(config.kernel_settings(), node.data().as_deref());
         let digests = watch::Sender::new(config.placement_digests());
-        let (config, opened) = (Mutex::new(config), Mutex::new(opened));
         let proxies = proxies.map_or_else(OnceLock::new, OnceLock::from);
         Ok(Self {
-            config,
+            started: config.clone(),
+            config: Mutex::new(config),
             digests,
-            opened,
+            opened: Mutex::new(opened),
             embedded,
             proxies,
             shared,
@@ -250,6 +252,10 @@ impl Part for Memcached {
         let config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let new = Config::read(new, fabric_switch::Config::read(new).as_ref());
         config.reloads(path, &new)
+    }
+
+    fn reload_notes(&self, new: &Document<'_>) -> Vec<String> {
+        self.started.restart_notes(&Config::read(new, fabric_switch::Config::read(new).as_ref()))
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {

@@ -119,6 +119,11 @@ pub trait Part: Send + Sync {
         false
     }
 
+    /// Returns one line for each effect of a reloadable change that still needs a restart.
+    fn reload_notes(&self, _new: &Document<'_>) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Takes on a changed configuration, which has no errors. Runs on a thread that may block, inside the tokio runtime.
     ///
     /// # Errors

@@ -1,5 +1,8 @@
 //! Decides which changes a reload applies. Of a pool on the packet path, only the servers change without a restart.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use node_part::config::difference::first_key;
 
 use super::types::{Config, Pool, Server};
@@ -14,6 +17,24 @@ impl Config {
         };
         let key = path.trim_start_matches('"').strip_prefix(&name).unwrap_or_default();
         key.trim_start_matches('"').starts_with(".server.") && self.reloaded_servers(pool, new).is_some()
+    }
+
+    /// Describes the effects of `new` that a node which has started with this configuration gets only with a restart.
+    pub(crate) fn restart_notes(&self, new: &Self) -> Vec<String> {
+        let mut notes = Vec::new();
+        let has_fabric = new.pools.iter().any(|pool| pool.shared);
+        for (Pool { name, shared, .. }, _) in self.pools_on_path() {
+            if has_fabric && !shared {
+                notes.push(format!("pool {name} needs a restart to see the writes of other nodes"));
+            }
+        }
+        let attached = BTreeSet::from_iter(self.kernel_settings().listens);
+        if self.uses_kernel_path() && !attached.iter().any(IpAddr::is_unspecified) {
+            for address in BTreeSet::from_iter(new.kernel_settings().listens).difference(&attached) {
+                notes.push(format!("the kernel path needs a restart if {address} is on a further interface"));
+            }
+        }
+        notes
     }
 
     /// Returns the configuration that is in force after a reload to `new`.
@@ -49,5 +70,53 @@ impl Config {
             *port = self.port_names.iter().position(|running| running == name)?;
         }
         Some(servers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_part::config::Document;
+
+    use super::*;
+
+    fn notes(started: &str, new: &str) -> String {
+        let [started, new] = [started, new].map(|text| {
+            let document = Document::parse("test", text);
+            Config::read(&document, fabric_switch::Config::read(&document).as_ref())
+        });
+        started.restart_notes(&new).join("; ")
+    }
+
+    #[test]
+    fn a_pool_on_the_packet_path_joins_a_fabric_only_with_a_restart() {
+        let alone = "[dataplane]\ncores = [1]\nport = [{ name = 'a', device = 'net_null0' }]\n\
+                     [[pool]]\nname = 'web'\nvip = '10.0.0.100'\nclients = ['10.0.0.0/8']\n\
+                     server = [{ name = '10.0.0.1:11211', mac = '02:00:00:00:01:01' }]\n";
+        let joined = format!("{alone}[fabric]\n[directory]");
+        assert_eq!(notes(alone, &joined), "pool web needs a restart to see the writes of other nodes");
+        assert_eq!(notes(alone, alone), "");
+        assert_eq!(notes(&joined, &joined), "");
+    }
+
+    #[test]
+    fn the_kernel_path_stays_on_the_interfaces_of_the_start() {
+        for (mode, started, has_note) in [
+            ("auto", "10.0.0.1", true),
+            ("auto", "10.0.1.1", false),
+            ("auto", "0.0.0.0", false),
+            ("never", "10.0.0.1", false),
+        ] {
+            let text = |address| {
+                format!(
+                    "[proxy]\nkernel_path = '{mode}'\n\
+                     [[pool]]\nname = 'web'\nlisten = '{address}:1'\nserver = [{{ name = '10.0.0.9:11211' }}]"
+                )
+            };
+            assert_eq!(
+                notes(&text(started), &text("10.0.1.1")).contains("10.0.1.1"),
+                has_note,
+                "{mode} {started}"
+            );
+        }
     }
 }
