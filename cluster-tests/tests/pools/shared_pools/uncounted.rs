@@ -78,8 +78,11 @@ fn a_rolling_rename_is_a_fault_until_it_is_complete() {
     assert_writes_are_seen(3, 2, WRITES);
     assert_writes_are_seen(2, 3, WRITES);
     NODES.iter().for_each(|node| wait_fault(&shared.fleet, *node, "under another name"));
+    let blockers = || shared.fleet.admin(2).metrics().unwrap().sum("smartswitch_pool_blocked_by_member");
+    assert!(blockers() > 0.0, "the alert needs this metric");
     [1, 2].into_iter().for_each(rename);
     shared.wait_hit(2, "a");
+    shared.fleet.wait("the end of the alert", |_| (blockers() == 0.0).then_some(()));
 }
 
 #[test]

@@ -38,13 +38,20 @@ impl Neighbours {
         let help = "1 for each node that keeps this node from caching the pool. `status` has the cause.";
         for (pool, obstacles) in self.obstacles() {
             // The node always lists itself, so that a healthy pool has a series too.
-            let mut members = BTreeMap::from([(self.node, 0.0)]);
+            let mut members = BTreeMap::from([(self.node, f64::from(self.stores_lasting_marker(&pool)))]);
             members.extend(obstacles.into_iter().map(|(node, _)| (node, 1.0)));
             for (node, value) in members {
                 let labels = [("pool", pool.as_str()), ("member", &node.to_string())];
                 metrics.gauge("smartswitch_pool_blocked_by_member", help, &labels, value);
             }
         }
+    }
+
+    /// Returns whether this node stores the marker for a cause that does not end by itself.
+    fn stores_lasting_marker(&self, pool: &str) -> bool {
+        let now = self.clock.now();
+        let cause = self.pools().get(pool).and_then(|pool| pool.agreement.as_ref()?.uncounted(now));
+        !matches!(cause, None | Some(Uncounted::NewDirectory))
     }
 
     /// Returns the obstacles of each pool, by its name.
