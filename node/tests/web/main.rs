@@ -34,6 +34,7 @@ mod permissions;
 mod pooled;
 mod ranges;
 mod relay;
+mod reloaded_keys;
 mod services;
 mod tls;
 mod transfers;

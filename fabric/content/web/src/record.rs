@@ -186,7 +186,7 @@ impl Record {
         // Up to version 0.3.0 no index had a `base`.
         let may_have_links = self.body.validator == Validator::Weak && self.base.is_none();
         let has_right_links = match may_have_links {
-            true => !request.resembles_page(),
+            true => request.is_index() && !request.resembles_page(),
             false => !request.has_links(),
         };
         has_right_links

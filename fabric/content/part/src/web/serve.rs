@@ -149,6 +149,8 @@ impl Get<'_> {
         outcome: Outcome,
     ) -> Answer {
         let Self { cache, request, .. } = self;
+        // The record may be older than a rule of `drop_headers`.
+        request.http.rules.drop_fields(&mut headers);
         if selection.range.is_empty() {
             return Ok((outcome, request.respond(selection.status(), headers, Body::empty())));
         }
