@@ -135,8 +135,12 @@ fn a_few_bytes_cost_a_few_bytes() {
         curl.status.success().then_some(curl.stdout)
     });
     assert_same(&few, &file[5 * MIB + 10..5 * MIB + 4106]);
-    let mut reads = web.answered();
-    reads.retain(|line| line.starts_with("GET /a.bin"));
+    // nginx logs a request after it has sent the response.
+    let reads = site.wait("nginx's log", |_| {
+        let mut reads = web.answered();
+        reads.retain(|line| line.starts_with("GET /a.bin"));
+        (!reads.is_empty()).then_some(reads)
+    });
     assert_eq!(reads, [format!("GET /a.bin 206 bytes={range}")]);
 }
 

@@ -13,10 +13,11 @@ mod web;
 use std::net::SocketAddr;
 
 use cluster_tests::hadoop::{
-    BRIDGE, DATANODE, PATIENCE, SERVERS, Site, returning_settings, server_settings, with,
+    BRIDGE, DATANODE, PATIENCE, SERVERS, Shell, Site, returning_settings, server_settings, with,
 };
 use cluster_tests::rack::Process;
 use cluster_tests::random::Random;
+use cluster_tests::wait;
 
 /// MiB for blocks in the node's memory.
 const MEMORY: u64 = 128;
@@ -30,6 +31,18 @@ fn content(seed: u64) -> Vec<u8> {
 fn check_web(site: &Site) {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/hadoop/web.py");
     site.hadoop.python("client", &[program, &BRIDGE.to_string()]);
+}
+
+/// Reads two blocks of an uncached file, and the third one after the node has fetched it ahead.
+fn check_read_ahead(site: &Site, client: &mut Shell, path: &str) {
+    const BLOCK: u64 = 2 << 20;
+    let fetched = site.count("ahead_bytes");
+    let used = site.count("ahead_used_bytes");
+    client.run(&format!("hold {path}"));
+    client.run(&format!("next {}", 2 * BLOCK - 1));
+    wait::until_true("the third block", PATIENCE, || site.count("ahead_bytes") >= fetched + BLOCK).unwrap();
+    client.run("next 2");
+    assert!(site.count("ahead_used_bytes") > used);
 }
 
 #[test]
@@ -46,8 +59,6 @@ fn clients_get_the_same_bytes_from_the_bridge() {
     assert_eq!(site.count("served_bytes"), first.len() as u64);
     let origin = site.count("origin_bytes");
     assert_eq!(origin, first.len() as u64);
-    // The client has read it in order.
-    assert!(site.count("ahead_used_bytes") > 0);
     assert!(client.read("/file") == first);
     client.run(&format!("ranges /file {} 200", copy.display()));
     assert_eq!(site.count("origin_bytes"), origin);
@@ -72,6 +83,7 @@ fn clients_get_the_same_bytes_from_the_bridge() {
     assert!(client.read("/file") == [&first[..5_000_000], b"other"].concat());
     let second = content(2);
     client.write("-put -f", &second, "/file");
+    check_read_ahead(&site, &mut client, "/file");
     assert!(client.read("/file") == second);
     client.write("-put", &first, "/another");
     client.run("-rm -skipTrash /file");

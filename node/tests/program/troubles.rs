@@ -10,7 +10,7 @@ use fabric_quic::pki::{Authority, Validity};
 use naming::NodeId;
 use serde_json::Value;
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, assert_has, fresh_directory, said, wait};
+use crate::support::{Node, SMARTSWITCH, assert_has, fresh_directory, said, wait};
 
 const MEMCACHED: &str = "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
 const DAY: Duration = Duration::from_secs(86_400);
@@ -129,7 +129,7 @@ fn a_pool_is_cached_once_the_fabric_has_its_port() {
     node.wait_metric("smartswitch_directory_leads", 1.0);
     assert_eq!(hits(), 0.0, "other nodes could not recall the key");
     drop(taken);
-    cluster_tests::wait::until("a hit", DEADLINE, || (hits() > 0.0).then_some(())).unwrap();
+    wait("a hit", || (hits() > 0.0).then_some(()));
 }
 
 #[test]
