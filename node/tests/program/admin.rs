@@ -107,4 +107,13 @@ fn root_and_the_token_change_the_node_and_other_users_only_read() {
     assert_eq!([old, new].map(reload_with), ["401", "200"]);
     std::fs::write(&file, "short").unwrap();
     assert!(node.run("reload", 1).contains("at least 16"));
+    let other_file = write_config("other-token", old);
+    write_config(
+        "rights",
+        &format!(
+            "[admin]\nlisten = '127.0.0.1:0'\ntoken_file = {other_file:?}\n[embedded]\nlisten = '127.0.0.1:0'"
+        ),
+    );
+    node.run("reload", 0);
+    assert_eq!([old, new].map(reload_with), ["200", "401"]);
 }

@@ -1,13 +1,18 @@
 //! The keys of pools and routes that a reload reports as applied change what clients and servers see.
 
 use std::cell::Cell;
-use std::net::SocketAddr;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use cluster_tests::loopback::free_address;
 
 use crate::support::daemon::Daemon;
 use crate::support::{Node, ask, connect, is_served, wait, write_config};
+
+/// A short timeout of the node expires within this time, unless the machine is busy. Then the test asks again.
+const BRIEFLY: Duration = Duration::from_millis(2500);
 
 /// A node with the pools `web` and `other`, and the route `front`.
 struct Setup {
@@ -56,6 +61,19 @@ fn has(address: SocketAddr, key: &str) -> bool {
     get(address, key).starts_with("VALUE")
 }
 
+/// Returns whether the node answers a request or closes its connection within [`BRIEFLY`].
+fn reacts(address: SocketAddr, request: &str) -> bool {
+    let mut client = connect(address);
+    client.set_read_timeout(Some(BRIEFLY)).unwrap();
+    client.write_all(request.as_bytes()).unwrap();
+    !client.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+}
+
+fn statistic(server: SocketAddr, name: &str) -> u64 {
+    let all = ask(server, "stats\r\n");
+    all.lines().find_map(|line| line.strip_prefix(&format!("STAT {name} "))).unwrap().parse().unwrap()
+}
+
 impl Setup {
     fn start(name: &str) -> Self {
         let daemons = [(); 3].map(|()| Daemon::memcached(""));
@@ -73,10 +91,22 @@ impl Setup {
 
     /// Asserts that a reload which adds `key` to the keys in `base` makes `has_effect` true.
     fn assert_applies(&self, section: Section, base: &str, key: &str, has_effect: impl Fn() -> bool) {
-        self.reload(section, base);
-        wait(&format!("{section:?} without `{key}`"), || (!has_effect()).then_some(()));
-        self.reload(section, &format!("{base}\n{key}"));
-        wait(&format!("{section:?} with `{key}`"), || has_effect().then_some(()));
+        self.assert_changes(section, [base, &format!("{base}\n{key}")].map(str::to_owned), has_effect);
+    }
+
+    /// Asserts that a reload from the keys in `before` to those in `after` makes `has_effect` true.
+    fn assert_changes(&self, section: Section, [before, after]: [String; 2], has_effect: impl Fn() -> bool) {
+        self.reload(section, &before);
+        wait(&format!("{section:?} with `{before}`"), || (!has_effect()).then_some(()));
+        self.reload(section, &after);
+        wait(&format!("{section:?} with `{after}`"), || has_effect().then_some(()));
+    }
+
+    fn key_of_first_server(&self) -> String {
+        wait("a key of the first server", || {
+            Some(self.new_key())
+                .filter(|key| set(self.node.pool("web"), key, "1") && has(self.servers[0], key))
+        })
     }
 
     fn new_key(&self) -> String {
@@ -164,6 +194,13 @@ fn keys_that_choose_pools() {
     for (base, key) in [("", "warm_from = 'other'"), ("failover = ['other']", "failover_on_miss = true")] {
         setup.assert_applies(Section::Route, base, key, || passes(other, front));
     }
+    let orders = ["web", "other"].map(|first| format!("replicas = ['other']\ndeciding_order = ['{first}']"));
+    setup.assert_changes(Section::Route, orders, || {
+        let key = setup.new_key();
+        set(other, &key, "1") && ask(front, &format!("incr {key} 1\r\n")) == "2\r\n"
+    });
+    setup
+        .assert_applies(Section::Route, "replicas = ['other']", "reads = 'fastest'", || passes(other, front));
 }
 
 #[test]
@@ -171,9 +208,7 @@ fn keys_for_a_server_that_is_down() {
     let mut setup = Setup::start("reloaded-failures");
     let pool = setup.node.pool("web");
     let front = setup.node.address("route front ");
-    let key = wait("a key of the first server", || {
-        Some(setup.new_key()).filter(|key| set(pool, key, "1") && has(setup.servers[0], key))
-    });
+    let key = setup.key_of_first_server();
     setup.servers[0] = free_address().unwrap().into();
     setup.assert_applies(Section::Pool, "", "miss_on_error = 'always'", || get(pool, &key) == "END\r\n");
     setup.assert_applies(Section::Route, "", "failover = ['other']", || set(front, &key, "1"));
@@ -184,4 +219,47 @@ fn keys_for_a_server_that_is_down() {
         !set(front, &key, "1")
     });
     setup.assert_applies(Section::Pool, "", "auto_eject = true", || set(pool, &key, "1"));
+}
+
+#[test]
+fn keys_for_connections() {
+    let mut setup = Setup::start("reloaded-connections");
+    let pool = setup.node.pool("web");
+    let key = setup.key_of_first_server();
+    setup.assert_applies(Section::Pool, "", "connections = 32", || {
+        set(pool, &key, "1") && statistic(setup.servers[0], "curr_connections") > 16
+    });
+    for (section, address) in [(Section::Pool, pool), (Section::Route, setup.node.address("route front "))] {
+        setup.assert_applies(section, "", "stall_timeout_s = 1", || reacts(address, "set half 0 0 2\r\n1"));
+    }
+    let login = write_config("reloaded-login", "alice:secret\n");
+    let (_guarded, address) = Daemon::memcached(&format!("-Y {}", login.display()));
+    setup.servers[0] = address;
+    setup.assert_applies(Section::Pool, "", &format!("server_password_file = {login:?}"), || {
+        set(pool, &key, "1")
+    });
+}
+
+#[test]
+fn keys_for_a_server_that_hangs() {
+    let mut setup = Setup::start("reloaded-timeouts");
+    let pool = setup.node.pool("web");
+    let request = format!("get {}\r\n", setup.key_of_first_server());
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    setup.servers[0] = silent.local_addr().unwrap();
+    let timeouts = [60_000, 50]
+        .map(|ms| format!("probe_failures = 100\nprobe_interval_ms = 10000\nreply_timeout_ms = {ms}"));
+    setup.assert_changes(Section::Pool, timeouts, || reacts(pool, &request));
+
+    // Each new address is a new server, which counts as up until its probes have failed.
+    for changes in [[(100, 10_000), (100, 10)], [(100, 1000), (1, 1000)]] {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        setup.servers[0] = silent.local_addr().unwrap();
+        let probes = changes.map(|(failures, interval)| {
+            format!("auto_eject = true\nreply_timeout_ms = 10\nprobe_failures = {failures}\nprobe_interval_ms = {interval}")
+        });
+        setup.assert_changes(Section::Pool, probes, || {
+            setup.node.status()["pools"][0]["servers"][0]["ejected"] == true
+        });
+    }
 }

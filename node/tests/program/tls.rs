@@ -286,6 +286,38 @@ fn a_reload_reads_the_files_again_and_who_is_connected_goes_on() {
 }
 
 #[test]
+fn a_reload_applies_each_key_of_tls() {
+    let authority = Authority::new("reloaded");
+    let identity = authority.sign("127.0.0.1");
+    let (_server, address) = memcached(&authority, &identity);
+    let node = Node::start_configured("tls-keys", "", &pool("web", &[address], "", ""));
+    let reload = |sections: &str| {
+        let listen = "listen = '127.0.0.1:0'";
+        let pool = pool("web", &[address], "", sections);
+        write_config("tls-keys", &format!("[admin]\n{listen}\n[embedded]\n{listen}\n{pool}"));
+        assert!(!node.run("reload", 0).contains("restart"));
+    };
+
+    let anonymous = format!("[pool.server_tls]\nca = {:?}\n", authority.ca);
+    let known = format!("{anonymous}{}", authority.sign("node").keys());
+    let misnamed = format!("{known}server_name = 'other.example'\n");
+    for (sections, expected) in [(&known, true), (&misnamed, false), (&known, true), (&anonymous, false)] {
+        reload(sections);
+        let stores = || crate::support::ask(node.pool("web"), "set k 0 0 1\r\n1\r\n") == "STORED\r\n";
+        wait(sections, || (stores() == expected).then_some(()));
+    }
+
+    let open = format!("[pool.tls]\n{}", identity.keys());
+    let guarded = format!("{open}client_ca = {:?}\n", authority.ca);
+    let client = authority.client(&TLS13, None);
+    for (sections, expected) in [(&open, true), (&guarded, false)] {
+        reload(sections);
+        wait("the end of plain text", || (!is_served(connect(node.pool("web")))).then_some(()));
+        wait(sections, || (is_served(dial(node.pool("web"), &client)) == expected).then_some(()));
+    }
+}
+
+#[test]
 fn a_reload_closes_who_came_in_by_another_frontend() {
     let server = Node::start();
     let keys = |keys: &str| pool("web", &[server.memcached], keys, "");
