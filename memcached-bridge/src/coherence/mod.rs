@@ -450,7 +450,13 @@ impl Coherence {
         let Some(leases) = &self.leases else { return Ok(()) };
         let target = key_hash.map_or(Target::GATE, |hash| self.target_of(hash));
         self.epochs.raise(target).map_err(|InFlightFull| NotYet)?;
-        leases.may_write(target, now).inspect_err(|NotYet| self.epochs.lower(target))
+        leases.may_write(target, now).inspect_err(|NotYet| self.epochs.lower(target))?;
+        if let Some(bucket) = target.index()
+            && !leases.is_alone(now)
+        {
+            leases.payoff.add_own_write(bucket, now);
+        }
+        Ok(())
     }
 
     /// Whether another node may have a key in its cache that was not [announced](Self::announce) before its write was begun. It is recalled.

@@ -2,32 +2,50 @@
 //!
 //! Each bucket has a balance. A read adds one, and a renewal or a revocation subtracts its cost. A bucket that runs into debt is
 //! *suspended*: the node requests no lease for it, so it causes no messages. After [`SUSPENSION_READS`] reads the node tries again.
+//!
+//! Each such trial costs dozens of messages. The node's own writes show for free whether a key is written, so they postpone a trial,
+//! also the first one.
+//!
 //! Threads that race may lose an update, which only delays a decision.
 
-use std::sync::atomic::{AtomicI16, Ordering};
+use std::sync::atomic::{AtomicI16, AtomicU32, Ordering};
 use std::time::Duration;
+
+use fabric_dataplane::time::Nanos;
 
 /// Cost of a revocation, in hits. It takes about four messages for each node, and each message wakes three threads on both sides.
 const REVOCATION_COST: i16 = 20;
+/// Cost of this node's own write before a trial. It also stands for the writes of other nodes, which only a lease would show.
+const OWN_WRITE_COST: i16 = 2 * REVOCATION_COST;
 /// Cost of a renewal, in hits. The renewals of one poll share their messages.
 const RENEWAL_COST: i16 = 8;
 /// Read rate from which a key stays leased to protect its server. It caps the cost of a key's revocations, in hits per second.
 const PROTECTED_READS_PER_S: f32 = 5000.0;
 /// Minimum cost of a revocation. With fewer reads for each write, a lease does not even relieve the server.
 const MIN_REVOCATION_COST: i16 = 2;
+/// Balance of a bucket that was never leased. It pays for one revocation.
+const FIRST_BALANCE: i16 = REVOCATION_COST;
 /// Maximum balance. It carries a hot key through a burst of writes.
 const MAX_BALANCE: i16 = 8 * REVOCATION_COST;
 /// Number of reads after which a suspension ends.
 const SUSPENSION_READS: i16 = 1000;
+/// Maximum debt after this node's own write. A node that sees a key's writes also sees them end, so it may try again sooner.
+const MAX_OWN_DEBT: i16 = 4 * OWN_WRITE_COST;
 
-/// The balance of each bucket. It is negative during a suspension.
 #[derive(Debug)]
-pub(super) struct Payoff(Box<[AtomicI16]>);
+pub(super) struct Payoff {
+    /// The balance of each bucket. It is negative during a suspension.
+    balances: Box<[AtomicI16]>,
+    /// The time of this node's last charged write of each bucket, in microseconds that wrap around.
+    written_us: Box<[AtomicU32]>,
+}
 
 impl Payoff {
-    /// Returns balances that each pay for one revocation.
     pub(super) fn new(buckets: usize) -> Self {
-        Self((0..buckets).map(|_| AtomicI16::new(REVOCATION_COST)).collect())
+        Self {
+            balances: (0..buckets).map(|_| AtomicI16::new(FIRST_BALANCE)).collect(),
+            written_us: (0..buckets).map(|_| AtomicU32::new(0)).collect(),
+        }
     }
 
     /// Credits reads. A very hot key mostly stays at the maximum, so threads only read its cache line.
@@ -45,8 +63,19 @@ impl Payoff {
 
     /// Charges the revocation of a lease that was requested `age` ago.
     pub(super) fn add_revocation(&self, bucket: usize, age: Duration) {
-        let cost = (age.as_secs_f32() * PROTECTED_READS_PER_S) as i16;
-        self.charge(bucket, cost.clamp(MIN_REVOCATION_COST, REVOCATION_COST));
+        self.charge(bucket, capped(REVOCATION_COST, age));
+    }
+
+    /// Charges a write through this node. A bucket that has earned a surplus pays only for its revocations.
+    pub(super) fn add_own_write(&self, bucket: usize, now: Nanos) {
+        let balance = self.balance(bucket);
+        if balance > FIRST_BALANCE {
+            return;
+        }
+        let now_us = (now.0 / 1000) as u32;
+        let pause_us = now_us.wrapping_sub(self.written_us[bucket].swap(now_us, Ordering::Relaxed));
+        let cost = capped(OWN_WRITE_COST, Duration::from_micros(pause_us.into()));
+        self.set(bucket, (balance - cost).max(-MAX_OWN_DEBT));
     }
 
     pub(super) fn is_suspended(&self, bucket: usize) -> bool {
@@ -60,13 +89,19 @@ impl Payoff {
 
     #[inline]
     fn balance(&self, bucket: usize) -> i16 {
-        self.0[bucket].load(Ordering::Relaxed)
+        self.balances[bucket].load(Ordering::Relaxed)
     }
 
     #[inline]
     fn set(&self, bucket: usize, balance: i16) {
-        self.0[bucket].store(balance, Ordering::Relaxed);
+        self.balances[bucket].store(balance, Ordering::Relaxed);
     }
+}
+
+/// Limits the cost of a write to the reads that a protected key has had in the `pause` before it.
+fn capped(cost: i16, pause: Duration) -> i16 {
+    let protected_reads = (pause.as_secs_f32() * PROTECTED_READS_PER_S) as i16;
+    protected_reads.clamp(MIN_REVOCATION_COST, cost)
 }
 
 #[cfg(test)]
@@ -92,5 +127,34 @@ mod tests {
             assert_eq!(stays_leased(reads, revoke), is_leased, "{reads} reads in {write_pause_us} us");
         }
         assert_eq!([8, 6].map(|reads| stays_leased(reads, |payoff| payoff.add_renewal(0))), [true, false]);
+    }
+
+    #[test]
+    fn a_suspension_lasts_while_the_node_writes_the_key_often() {
+        for (reads, write_pause_us, is_tried) in [(19, 100_000, false), (50, 100_000, true), (19, 3000, true)]
+        {
+            let payoff = Payoff::new(1);
+            payoff.charge(0, MAX_BALANCE);
+            let ends = (1..1000).any(|period| {
+                payoff.add_own_write(0, Nanos(period * write_pause_us * 1000));
+                payoff.add_reads(0, reads);
+                !payoff.is_suspended(0)
+            });
+            assert_eq!(ends, is_tried, "{reads} reads in {write_pause_us} us");
+        }
+    }
+
+    #[test]
+    fn own_writes_delay_the_first_lease_by_a_bounded_number_of_reads() {
+        for (writes, expected) in [(0, 0), (1, 20), (1000, 160)] {
+            let payoff = Payoff::new(1);
+            (1..=writes).for_each(|second| payoff.add_own_write(0, Nanos(second * 1_000_000_000)));
+            let mut reads = 0;
+            while payoff.is_suspended(0) {
+                payoff.add_reads(0, 1);
+                reads += 1;
+            }
+            assert_eq!(reads, expected, "{writes} writes");
+        }
     }
 }
