@@ -8,7 +8,7 @@
 //! # An item must not come back to life
 //!
 //! Between the look into the older pool and the addition to the newer one, somebody may delete the key in both. So nothing is
-//! added unless no write of the key is in flight in the newer pool when the older one is asked, and none has begun when its
+//! added unless no write of the key is in flight in either pool when the older one is asked, and none has begun when its
 //! answer is here ([`coherence`](memcached_bridge::coherence) counts them for the pool's cache, in all threads). If one begins while the
 //! addition is on its way, the added item is deleted again, but none that was stored since: the delete names its CAS unique. Until
 //! that delete arrives a client may see the item, for a round trip. Of other nodes that serve the pool nothing is known: what these delete at that moment may come back.
@@ -149,7 +149,10 @@ impl Routes {
         let shared = &servers.pools[pool].shared;
         let (hash, coherence) = (shared.hash(&key), shared.coherence());
         let stamp = coherence.stamp(&coherence.snapshot(servers.now), hash);
-        let Some(stamp) = stamp.filter(|_| self.warming < MAX_WARMING && !servers.is_down(from, &key)) else {
+        let older = &servers.pools[usize::from(from)].shared;
+        let is_written_there = older.coherence().writes_under_way(older.hash(&key)) > 0;
+        let may_fetch = self.warming < MAX_WARMING && !is_written_there && !servers.is_down(from, &key);
+        let (Some(stamp), true) = (stamp, may_fetch) else {
             self.counters(destination).warm_skipped += 1;
             return false;
         };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rig::Rig;
+use super::rig::{Rig, binary};
 use super::routes::{named, route};
 use crate::ClientId;
 use crate::route::Destination;
@@ -100,6 +100,26 @@ fn a_key_that_is_deleted_while_it_is_fetched_stays_deleted() {
     rig.take(client);
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
     assert!(rig.route_counters().warm_overtaken > 0);
+}
+
+#[test]
+fn a_key_is_not_fetched_from_a_pool_that_a_flush_has_yet_to_reach() {
+    const WARM_SERVER: usize = 2;
+    let (mut rig, client, warm) = warming();
+    let flusher = rig.open();
+    assert_eq!(rig.ask(warm, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
+    // A binary client has connections of its own, so a fetch can overtake its flush.
+    let for_text = rig.connections_of(WARM_SERVER);
+    rig.send(flusher, &binary(0x08, b"", b"", b""));
+    rig.act();
+    rig.deaf_connections = rig.connections_of(WARM_SERVER);
+    rig.deaf_connections.retain(|connection| !for_text.contains(connection));
+    rig.run();
+    rig.ask(client, "get a\r\n");
+    rig.deaf_connections.clear();
+    rig.run();
+    assert!(!rig.take_bytes(flusher).is_empty());
+    assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
 }
 
 #[test]
