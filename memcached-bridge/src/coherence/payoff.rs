@@ -73,7 +73,9 @@ impl Payoff {
             return;
         }
         let now_us = (now.0 / 1000) as u32;
-        let pause_us = now_us.wrapping_sub(self.written_us[bucket].swap(now_us, Ordering::Relaxed));
+        let last_us = self.written_us[bucket].swap(now_us, Ordering::Relaxed);
+        // Another thread may have stored a slightly later time.
+        let pause_us = now_us.wrapping_sub(last_us).cast_signed().unsigned_abs();
         let cost = capped(OWN_WRITE_COST, Duration::from_micros(pause_us.into()));
         self.set(bucket, (balance - cost).max(-MAX_OWN_DEBT));
     }
@@ -156,5 +158,14 @@ mod tests {
             }
             assert_eq!(reads, expected, "{writes} writes");
         }
+    }
+
+    #[test]
+    fn a_thread_whose_clock_lags_makes_no_long_pause() {
+        let payoff = Payoff::new(1);
+        payoff.add_own_write(0, Nanos(1_000_000_000));
+        let before = payoff.balance(0);
+        payoff.add_own_write(0, Nanos(999_990_000));
+        assert_eq!(before - payoff.balance(0), MIN_REVOCATION_COST);
     }
 }
