@@ -129,7 +129,8 @@ impl Get<'_> {
         if matches!(outcome, Outcome::Hit | Outcome::Stale(_))
             && selection.record.is_known_to(&request.http.headers)
         {
-            let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
+            let mut headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
+            request.http.rules.drop_fields(&mut headers);
             return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
         let (served, mut response) = self.serve(&selection, &found.verified, headers, outcome).await?;
