@@ -325,6 +325,12 @@ fn a_write_through_another_node_ends_the_kernels_answers() {
     let have_met = || writer.1.ask("set a 0 0 1\r\n0\r\n", "\r\n") == "STORED\r\n";
     wait::until_true("a first write", DEADLINE, have_met).unwrap();
     let value = |number: u8| format!("VALUE a 0 1\r\n{number}\r\nEND\r\n");
+    // A new fleet caches only after its marker has expired. The eBPF programs are loaded after that.
+    let has_hit = || {
+        (0..100).for_each(|_| reader.1.expect(GET, &value(0)));
+        setup.hosts.admin(POOL).metrics().unwrap().sum("hits") > 0.0
+    };
+    wait::until_true("a first hit", DEADLINE, has_hit).unwrap();
     for number in 1..10 {
         setup.heat(reader.0, &mut reader.1, GET, &value(number - 1));
         writer.1.set("a", &number.to_string());

@@ -252,7 +252,7 @@ fn keys_for_a_server_that_hangs() {
     setup.assert_changes(Section::Pool, timeouts, || reacts(pool, &request));
 
     // Each new address is a new server, which counts as up until its probes have failed.
-    for changes in [[(100, 10_000), (100, 10)], [(100, 1000), (1, 1000)]] {
+    for changes in [[(100, 10_000), (100, 10)], [(100, 3000), (1, 3000)]] {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         setup.servers[0] = silent.local_addr().unwrap();
         let probes = changes.map(|(failures, interval)| {
