@@ -75,7 +75,7 @@ impl Setup {
     /// Repeats a request until the kernel answers it.
     fn heat(&self, node: u16, client: &mut Client, request: &str, reply: &str) {
         let before = self.answered(node);
-        // A shared key may need a thousand reads for its next lease, and a slow machine gets few looks at the status.
+        // A key of a shared pool may need 1,000 reads until it is cached. The batches grow, because each status request is slow.
         let mut reads = 30;
         let heated = wait::until_true(request, DEADLINE, || {
             (0..reads).for_each(|_| client.expect(request, reply));

@@ -93,7 +93,8 @@ pub const MAX_HELD_BYTES: usize = home::MAX_VALUE_BYTES;
 const DRIFT: u32 = 16;
 /// Time after which `status` reports another node's marker. One lease is added to it.
 const REPORT_MARKER_AFTER: Duration = Duration::from_secs(16);
-/// Time after which an unseen marker counts as gone. Nodes fetch a key in turn, so each sees the marker only now and then.
+/// Time for which `status` remembers another node's marker. A node looks for the marker only when it fetches a hot key from a
+/// server, and the nodes take turns at that.
 const FORGET_MARKER_AFTER: Duration = Duration::from_secs(5);
 /// The longest time between two removals of ended leases.
 const CLEANING_PAUSE: Duration = Duration::from_secs(1);

@@ -104,7 +104,8 @@ impl Coherence {
         if let Some(marker) = self.marker()
             && reply.starts_with(b"ME ")
         {
-            // Caching stays off beyond the key's next fetch, one lease from now. That fetch could miss a marker that `flush_all` has just deleted.
+            // Turn caching off for longer than one lease. The next check comes after one lease, and finds no marker if a `flush_all`
+            // has just deleted it.
             marker.seen_until.set(now + self.lease() + 4 * RENEWAL_INTERVAL);
         }
     }

@@ -3,8 +3,8 @@
 //! Each bucket has a balance. A read adds one, and a renewal or a revocation subtracts its cost. A bucket that runs into debt is
 //! *suspended*: the node requests no lease for it, so it causes no messages. After [`SUSPENSION_READS`] reads the node tries again.
 //!
-//! Each such trial costs dozens of messages. The node's own writes show for free whether a key is written, so they postpone a trial,
-//! also the first one.
+//! Trying a lease on an often written key wastes dozens of messages. A node sees its own clients' writes without any message, so it
+//! subtracts those from the balance too. That delays the key's first lease, and each later attempt.
 //!
 //! Threads that race may lose an update, which only delays a decision.
 
@@ -15,7 +15,7 @@ use fabric_dataplane::time::Nanos;
 
 /// Cost of a revocation, in hits. It takes about four messages for each node, and each message wakes three threads on both sides.
 const REVOCATION_COST: i16 = 20;
-/// Cost of this node's own write before a trial. It also stands for the writes of other nodes, which only a lease would show.
+/// Cost of a write through this node, in hits. It is doubled, because other nodes probably write the key too.
 const OWN_WRITE_COST: i16 = 2 * REVOCATION_COST;
 /// Cost of a renewal, in hits. The renewals of one poll share their messages.
 const RENEWAL_COST: i16 = 8;
@@ -29,14 +29,15 @@ const FIRST_BALANCE: i16 = REVOCATION_COST;
 const MAX_BALANCE: i16 = 8 * REVOCATION_COST;
 /// Number of reads after which a suspension ends.
 const SUSPENSION_READS: i16 = 1000;
-/// Maximum debt after this node's own write. A node that sees a key's writes also sees them end, so it may try again sooner.
+/// Maximum number of reads between a write through this node and the next request for a lease. It can be lower than
+/// [`SUSPENSION_READS`], because each further write delays that request again.
 const MAX_OWN_DEBT: i16 = 4 * OWN_WRITE_COST;
 
 #[derive(Debug)]
 pub(super) struct Payoff {
     /// The balance of each bucket. It is negative during a suspension.
     balances: Box<[AtomicI16]>,
-    /// The time of this node's last charged write of each bucket, in microseconds that wrap around.
+    /// For each bucket, the time at which a write through this node last changed its balance. In microseconds, modulo 2^32.
     written_us: Box<[AtomicU32]>,
 }
 
@@ -66,7 +67,8 @@ impl Payoff {
         self.charge(bucket, capped(REVOCATION_COST, age));
     }
 
-    /// Charges a write through this node. A bucket that has earned a surplus pays only for its revocations.
+    /// Subtracts the cost of a write through this node. Does nothing if the balance is above [`FIRST_BALANCE`]: such a bucket is
+    /// probably leased, so [`Self::add_revocation`] counts the write.
     pub(super) fn add_own_write(&self, bucket: usize, now: Nanos) {
         let balance = self.balance(bucket);
         if balance > FIRST_BALANCE {
@@ -100,7 +102,7 @@ impl Payoff {
     }
 }
 
-/// Limits the cost of a write to the reads that a protected key has had in the `pause` before it.
+/// Lowers a write's cost so that a key with [`PROTECTED_READS_PER_S`] can pay it. `pause` is the time since the previous write.
 fn capped(cost: i16, pause: Duration) -> i16 {
     let protected_reads = (pause.as_secs_f32() * PROTECTED_READS_PER_S) as i16;
     protected_reads.clamp(MIN_REVOCATION_COST, cost)

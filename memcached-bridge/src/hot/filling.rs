@@ -123,7 +123,7 @@ impl Tracking {
     /// the key's home is asked.
     pub fn begin_fill(&self, wanted: Wanted, lease: Duration, now: Nanos) -> Option<Fill> {
         let needs_lease = self.coherence.needs_lease(now);
-        // This also counts the read, so it comes before the other checks.
+        // `is_worth_a_lease` adds this read to the key's balance, so it must run even if a later check fails.
         if needs_lease && !self.coherence.is_worth_a_lease(wanted.hash) {
             return None;
         }

@@ -11,8 +11,8 @@ use cluster_tests::loopback::free_address;
 use crate::support::daemon::Daemon;
 use crate::support::{Node, ask, connect, is_served, wait, write_config};
 
-/// A short timeout of the node expires within this time, unless the machine is busy. Then the test asks again.
-const BRIEFLY: Duration = Duration::from_millis(2500);
+/// Time that a client waits for the node. It lies between the short and the long timeouts that the tests configure.
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// A node with the pools `web` and `other`, and the route `front`.
 struct Setup {
@@ -61,10 +61,10 @@ fn has(address: SocketAddr, key: &str) -> bool {
     get(address, key).starts_with("VALUE")
 }
 
-/// Returns whether the node answers a request or closes its connection within [`BRIEFLY`].
+/// Returns whether the node answers a request or closes its connection within [`CLIENT_TIMEOUT`].
 fn reacts(address: SocketAddr, request: &str) -> bool {
     let mut client = connect(address);
-    client.set_read_timeout(Some(BRIEFLY)).unwrap();
+    client.set_read_timeout(Some(CLIENT_TIMEOUT)).unwrap();
     client.write_all(request.as_bytes()).unwrap();
     !client.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }

@@ -174,7 +174,7 @@ fn a_split_behind_cached_bytes_does_not_fetch_them_again() {
     }
 }
 
-/// Returns the origin's bytes that wait in receive buffers. The kernel sizes those by timing, as it does for a direct client.
+/// Returns the number of bytes from the origin that wait unread in the node's sockets. It depends on TCP's receive buffer autotuning.
 fn unread_bytes(origin: &Origin) -> usize {
     let sockets = said(Command::new("ss").args(["-Htn", "dst", &origin.address.to_string()]), 0);
     sockets.lines().map(|line| line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()).sum()

@@ -1,4 +1,4 @@
-//! A key of an origin takes effect with the reload that adds it, and loses its effect with the reload that removes it.
+//! Tests that `smartswitch reload` applies the configuration keys of `[[origin]]`, both when they are added and when they are removed.
 
 use std::cell::Cell;
 
@@ -12,7 +12,7 @@ use crate::{MIB, random};
 
 const ALICE: Headers = &[("authorization", "Bearer alice")];
 
-/// A node with the origin `web`.
+/// An HTTP server and two nodes. The first node has the server as its origin named `web`.
 struct Setup {
     origin: Origin,
     nodes: Nodes,

@@ -257,7 +257,7 @@ impl Routes {
             is_flushed |= std::mem::replace(&mut route.flushes, flushes) != flushes;
         }
         if is_flushed {
-            // A conditional write has not left for the other copies yet, and the flush may be over when it does.
+            // The other replicas get a conditional write only after the deciding one has replied, so they may store it after the flush.
             self.attempts.values_mut().for_each(|attempt| attempt.is_contested = true);
             for from in servers.backends.values() {
                 let follows = |route: u16, key: &[u8]| {
