@@ -13,6 +13,7 @@ use crate::error::Farewell;
 use crate::handover;
 use crate::link::Origin;
 use crate::node_name;
+use crate::release;
 use crate::shared::{Introduced, Shared};
 
 /// Who waited so long for its turn has given up by now, or tries again.
@@ -97,6 +98,11 @@ async fn admit(shared: &Arc<Shared>, incoming: Incoming, handshake: OwnedSemapho
         Ok(Ok(())) => {}
         Ok(Err(error)) => return failed(&error),
         Err(_) => return failed(&"it takes no word of welcome"),
+    }
+    match timeout(HANDSHAKE, release::check(shared, node, &quic)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return failed(&error),
+        Err(_) => return failed(&"the check of its release took too long"),
     }
     shared.establish(&peer, Introduced { quic, origin: Origin::Accepted, chain, expires, slot });
 }

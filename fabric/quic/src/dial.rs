@@ -14,6 +14,7 @@ use crate::identity::Identity;
 use crate::link::Origin;
 use crate::node_name;
 use crate::peer::Peer;
+use crate::release::{self, ReleaseError};
 use crate::shared::{Introduced, Shared};
 use crate::transport;
 
@@ -32,6 +33,8 @@ pub(crate) enum DialError {
     Identity(String),
     #[error("the peer speaks another protocol")]
     Protocol,
+    #[error(transparent)]
+    Release(#[from] ReleaseError),
 }
 
 /// TLS alerts come as numbers; those about certificates want words.
@@ -115,6 +118,7 @@ pub(crate) async fn introduce(
         shared.revoked.closed_by(node, error);
     }
     welcome?;
+    release::check(shared, node, &quic).await?;
     Ok(Introduced { quic, origin: Origin::Dialed, chain, expires, slot })
 }
 

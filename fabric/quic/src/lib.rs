@@ -23,6 +23,7 @@
 //! | [`channel`] | numbers and bounds of channels |
 //! | [`config`] | limits and times |
 //! | [`identity`] | certificate, key, authorities, and TLS's settings |
+//! | `release` | refuses peers whose release is too old |
 //! | `revoked` | the nodes that are refused although their certificates are valid |
 //! | [`node_name`] | how a certificate names a node |
 //! | [`pki`] | an authority of one's own: makes, renews and shows certificates |
@@ -64,6 +65,7 @@ pub mod node_name;
 mod peer;
 pub mod pki;
 mod probe;
+mod release;
 mod revoked;
 mod runtime;
 mod serve;
@@ -82,6 +84,7 @@ pub use identity::{Files, Identity, IdentityError};
 pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
 pub use probe::Reach;
+pub use release::TOO_OLD;
 pub use shared::MAX_PEERS;
 pub use tcp::reply::TcpReply;
 pub use tcp::server::TcpServer;

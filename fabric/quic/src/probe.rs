@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use crate::Endpoint;
 use crate::dial::{DialError, introduce};
+use crate::release::ReleaseError;
 
 /// The result of a [probe](Endpoint::probe).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub enum Reach {
     Connected,
     /// The handshake at this address fails for this reason, such as a certificate of another CA.
     Refused(SocketAddr, String),
+    /// The peer answers, but its release is [too old](crate::TOO_OLD).
+    TooOld,
     /// This address accepts TCP connections, but does not answer over UDP.
     TcpOnly(SocketAddr),
     /// Nothing answers. Has the peer's first address, if one is known.
@@ -50,6 +53,7 @@ impl Endpoint {
                         reach = Reach::TcpOnly(address);
                     }
                 }
+                Ok(Ok(Err(DialError::Release(ReleaseError::TooOld)))) => return Reach::TooOld,
                 Ok(Ok(Err(error))) => reach = Reach::Refused(address, error.to_string()),
             }
         }

@@ -29,7 +29,7 @@ use tree::Tree;
 pub enum Answer {
     /// The node has sent its report.
     Report(Report),
-    /// The node runs, but its release does not know the request.
+    /// The node runs, but is refused because its release is too old.
     Older,
     /// The node is registered, but has sent no report for this reason.
     Silent(String),
@@ -47,7 +47,7 @@ pub enum Health {
     Silent,
     /// One of its parts waits for something, or has a fault.
     Degraded,
-    /// It answers, but its release reports nothing.
+    /// Its release is too old. The nodes that refuse it report that as their fault.
     Older,
     /// All its parts serve.
     Healthy,

@@ -25,6 +25,9 @@ Exit codes:
 
 /// The exit code for [`UpgradeError::NeedsRestart`].
 const NEEDS_RESTART: u8 = 3;
+/// The warning before the restart of a node whose release cannot hand over.
+const OUTDATED_PEERS_WARNING: &str =
+    "this version refuses peers before 0.3.0; if the fleet has any, install release 0.4.0 on all nodes first";
 /// The beginning of the answer of earlier releases to an unknown route.
 pub(crate) const UNKNOWN_ROUTE: &str = "this node has no part in";
 
@@ -48,9 +51,17 @@ pub struct UpgradeOptions {
 /// # Errors
 /// If the node cannot be asked, or the upgrade fails.
 pub fn upgrade(options: &UpgradeOptions) -> Result<ExitCode, Box<dyn Error>> {
-    let too_old =
-        UpgradeError::NeedsRestart("the running release cannot hand over to a new process".to_owned());
-    match ask(options)?.unwrap_or(Err(too_old)) {
+    let outcome = match ask(options)? {
+        Some(outcome) => outcome,
+        None => {
+            // Only releases before 0.4.0 lack the request, so the peers may be too old for this binary.
+            say_error(format_args!("smartswitch: {OUTDATED_PEERS_WARNING}"));
+            Err(UpgradeError::NeedsRestart(
+                "the running release cannot hand over to a new process".to_owned(),
+            ))
+        }
+    };
+    match outcome {
         Ok(upgraded) if options.json => say(format_args!("{}", serde_json::to_string(&upgraded)?)),
         Ok(Upgraded { pid, version }) => say(format_args!(
             "smartswitch {version} serves as process {pid}; the old process finishes its transfers"

@@ -5,6 +5,7 @@ mod bounds;
 mod bulk;
 mod faults;
 mod relay;
+mod releases;
 mod stranger;
 mod support;
 mod talk;

@@ -36,7 +36,7 @@ fn believing(ca: &Ca) -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::cli
 impl Stranger {
     fn new(config: rustls::ClientConfig) -> Self {
         let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-        Self { endpoint, config }.speaking(b"smartswitch/1")
+        Self { endpoint, config }.speaking(b"smartswitch/2")
     }
 
     /// Without a certificate.

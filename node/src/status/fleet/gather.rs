@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use fabric_quic::{Builder, CallError, CallFailure, Calls, IncomingCall, Refusal, StreamError};
+use fabric_quic::{Builder, Calls, IncomingCall};
 use futures_util::{StreamExt as _, stream};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
@@ -131,9 +131,7 @@ async fn ask(directory: &Directory, node: NodeId, deadline: Instant) -> Answer {
     match endpoint.call(node, &REPORTS, WITH_SETTINGS.into(), TIMEOUT).await {
         Ok(bytes) => Report::decode(&bytes)
             .map_or_else(|_| Answer::Silent("its report is malformed".to_owned()), Answer::Report),
-        Err(CallError { reason: CallFailure::Stream(StreamError::Refused(Refusal::Channel)), .. }) => {
-            Answer::Older
-        }
+        Err(_) if endpoint.outdated_peers().contains(&node) => Answer::Older,
         Err(error) => Answer::Silent(error.reason.to_string()),
     }
 }

@@ -1,0 +1,157 @@
+//! Refuses peers whose release is too old. A node works beside the two releases before its own.
+//!
+//! | the peer's release | its ALPN | serves channel 30 | result |
+//! |---|---|---|---|
+//! | after 0.4.0 | [`ALPN`] | not tested | accepted |
+//! | 0.3.0, 0.4.0 | [`LEGACY_ALPN`] | yes | accepted after one more round trip |
+//! | 0.1.0, 0.2.0 | [`LEGACY_ALPN`] | no | refused |
+//!
+//! The check ends before the endpoint uses a connection or reads one of its streams. It also covers TCP, because each TCP connection
+//! belongs to an established QUIC connection.
+//!
+//! The HTTP cache relies on the refusal: release 0.2.0 may answer one user's request with another user's body.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use naming::NodeId;
+use quinn::crypto::rustls::HandshakeData;
+
+use crate::error::{Farewell, Refusal, StreamError};
+use crate::shared::{Shared, guard};
+
+/// The reason for refusing a peer, with the remedy. It follows the peer's name in messages.
+pub const TOO_OLD: &str =
+    "runs a release before 0.3.0, which this node refuses as a peer; install release 0.4.0 there first";
+
+/// The protocol name of all versions after release 0.4.0.
+pub(crate) const ALPN: &[u8] = b"smartswitch/2";
+/// The protocol name of the releases up to 0.4.0. The streams and frames are the same as with [`ALPN`].
+pub(crate) const LEGACY_ALPN: &[u8] = b"smartswitch/1";
+
+/// The channel `node-reports`. Every node since release 0.3.0 serves it, whatever its configuration.
+const REPORTS_CHANNEL: u8 = 30;
+/// The channel `directory-raft`. Every node of every release serves it.
+const RAFT_CHANNEL: u8 = 1;
+
+/// A refused peer is dialed again after this time, to notice its upgrade.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A peer is no longer reported after this time without a further refusal. It has probably been stopped.
+const REFUSAL_TTL: Duration = Duration::from_secs(60);
+
+/// The reason why a connection has not passed the [`check`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReleaseError {
+    #[error("it {TOO_OLD}")]
+    TooOld,
+    #[error("the peer is shutting down")]
+    ShuttingDown,
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+}
+
+/// The peers that were refused as too old, each with the time of its last refusal.
+#[derive(Default)]
+pub(crate) struct OutdatedPeers(Mutex<BTreeMap<NodeId, Instant>>);
+
+impl OutdatedPeers {
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        guard(&self.0).keys().copied().collect()
+    }
+
+    /// Notes a refusal. Returns `true` if the peer was not listed yet.
+    fn insert(&self, node: NodeId, now: Instant) -> bool {
+        guard(&self.0).insert(node, now).is_none()
+    }
+
+    /// Returns `true` if the peer was listed.
+    fn remove(&self, node: NodeId) -> bool {
+        guard(&self.0).remove(&node).is_some()
+    }
+
+    /// Removes the expired refusals, and returns the peers that should be dialed again.
+    fn poll(&self, now: Instant) -> Vec<NodeId> {
+        let mut refusals = guard(&self.0);
+        refusals.retain(|_, refused_at| now < *refused_at + REFUSAL_TTL);
+        let due = refusals.iter().filter(|(_, refused_at)| now >= **refused_at + RECHECK_INTERVAL);
+        due.map(|(node, _)| *node).collect()
+    }
+}
+
+/// Checks the release of a peer, and closes the connection if it is too old. Must follow the welcome, because the dialer serves no
+/// stream before that.
+pub(crate) async fn check(
+    shared: &Shared,
+    node: NodeId,
+    quic: &quinn::Connection,
+) -> Result<(), ReleaseError> {
+    if negotiated_protocol(quic).as_deref() == Some(ALPN) || serves(quic, REPORTS_CHANNEL).await? {
+        if shared.outdated.remove(node) {
+            tracing::info!("node {node} has been upgraded, and is a peer again");
+        }
+        return Ok(());
+    }
+    // A node of any release refuses all channels just before it closes its connections.
+    if !serves(quic, RAFT_CHANNEL).await? {
+        return Err(ReleaseError::ShuttingDown);
+    }
+    if shared.outdated.insert(node, Instant::now()) {
+        tracing::error!(address = %quic.remote_address(), "node {node} {TOO_OLD}");
+    }
+    Farewell::TooOld.say(quic);
+    Err(ReleaseError::TooOld)
+}
+
+/// Dials the refused peers that are due. So the list stays current even if no request needs these peers.
+pub(crate) fn recheck(shared: &Arc<Shared>, now: Instant) {
+    for node in shared.outdated.poll(now) {
+        let Some(peer) = shared.peer(node) else { continue };
+        let dialer = Arc::clone(shared);
+        shared.runtime.spawn(async move { drop(dialer.connection(&peer).await) });
+    }
+}
+
+fn negotiated_protocol(quic: &quinn::Connection) -> Option<Vec<u8>> {
+    quic.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
+}
+
+/// Returns whether the peer serves a channel.
+///
+/// The stream has no request, so the peer's endpoint refuses it at once, even if the rest of that node is busy or still starting.
+/// The code of the refusal tells an unknown channel from a missing request.
+async fn serves(quic: &quinn::Connection, channel: u8) -> Result<bool, StreamError> {
+    let (mut send, mut recv) = quic.open_bi().await.map_err(|error| StreamError::lost(&error))?;
+    send.write_all(&[channel]).await.map_err(StreamError::of_write)?;
+    // The peer may have refused the stream already.
+    _ = send.finish();
+    match recv.read_chunk(1, true).await.map_err(StreamError::of_read) {
+        Err(StreamError::Refused(Refusal::Channel)) => Ok(false),
+        Err(StreamError::Refused(Refusal::Malformed | Refusal::Busy)) => Ok(true),
+        // No other outcome proves that the peer has looked the channel up.
+        Err(error) => Err(error),
+        Ok(_) => Err(StreamError::CutOff),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_peer_is_logged_once_and_listed_while_refusals_go_on() {
+        let outdated = OutdatedPeers::default();
+        let start = Instant::now();
+        assert!(outdated.insert(NodeId::FIRST, start));
+        assert!(outdated.poll(start).is_empty());
+
+        let rechecked = start + RECHECK_INTERVAL;
+        assert_eq!(outdated.poll(rechecked), [NodeId::FIRST]);
+        assert!(!outdated.insert(NodeId::FIRST, rechecked));
+        outdated.poll(start + REFUSAL_TTL);
+        assert_eq!(outdated.nodes(), [NodeId::FIRST]);
+
+        outdated.poll(rechecked + REFUSAL_TTL);
+        assert!(outdated.nodes().is_empty());
+    }
+}
