@@ -64,11 +64,7 @@ pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, part: Arc<Con
 impl ContentPart {
     /// Returns the nodes that have chunks of an object.
     pub(crate) async fn census(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
-        // Nodes of earlier releases do not know the query, but publish a name for each chunk.
-        let mut holdings = BTreeMap::<NodeId, Holding>::new();
-        for (name, node) in self.neighbours.copies_below(object.as_name()).await {
-            holdings.entry(node).or_default().chunks += u64::from(is_chunk(&name, object.as_name()));
-        }
+        let mut holdings = BTreeMap::new();
         let living = self.neighbours.living(self.neighbours.others());
         let queries: Vec<_> = living.iter().map(|peer| self.query(peer.node, object)).collect();
         let answers: Vec<_> = stream::iter(queries).buffer_unordered(CONCURRENCY).collect().await;

@@ -19,7 +19,7 @@ pub(crate) enum Description {
     /// A file of a folder, or a path that the node does not find.
     File,
     Folder,
-    /// A path of an HTTP origin. The settings are empty if only nodes of earlier releases have them.
+    /// A path of an HTTP origin. The settings are empty if no node with the origin answers.
     Http(Server),
 }
 

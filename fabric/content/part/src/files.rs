@@ -22,7 +22,6 @@ use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::compat::http_files;
 use crate::config::Place;
 use crate::neighbours::{Holder, Neighbours};
 use crate::origin::{self, Folder, Origin, OriginFile};
@@ -75,31 +74,28 @@ pub(crate) type OwnOrigins = BTreeMap<String, Arc<Own>>;
 
 /// An origin of this node.
 pub(crate) struct Own {
-    origin: Arc<dyn Origin>,
+    /// `None` for an HTTP origin, which only the [HTTP cache](crate::web) reads.
+    folder: Option<Arc<dyn Origin>>,
     pub(crate) place: Place,
     /// Places for questions of other nodes.
     pub(crate) questions: Semaphore,
 }
 
 /// Opens the origins of a configuration. Those that are `open` already and have not changed stay.
-pub(crate) fn open_origins(
-    places: &BTreeMap<String, Place>,
-    open: &OwnOrigins,
-) -> Result<OwnOrigins, String> {
-    let own = |name: &str, place: &Place| match open.get(name).filter(|own| own.place == *place) {
-        Some(own) => Ok(Arc::clone(own)),
-        None => open_origin(place).map(|origin| {
-            Arc::new(Own { origin, place: place.clone(), questions: Semaphore::new(MAX_QUESTIONS) })
-        }),
+pub(crate) fn open_origins(places: &BTreeMap<String, Place>, open: &OwnOrigins) -> OwnOrigins {
+    let own = |name: &str, place: &Place| match open.get(name) {
+        Some(own) if own.place == *place => Arc::clone(own),
+        _ => Arc::new(open_origin(place)),
     };
-    places.iter().map(|(name, place)| Ok((name.clone(), own(name, place)?))).collect()
+    places.iter().map(|(name, place)| (name.clone(), own(name, place))).collect()
 }
 
-fn open_origin(place: &Place) -> Result<Arc<dyn Origin>, String> {
-    Ok(match place {
-        Place::Folder(path) => Arc::new(Folder::new(path)),
-        Place::Web(web) => Arc::new(http_files::Server::new(web.url.clone(), &web.proxy)?),
-    })
+fn open_origin(place: &Place) -> Own {
+    let folder = match place {
+        Place::Folder(path) => Some(Arc::new(Folder::new(path)) as Arc<dyn Origin>),
+        Place::Web(_) => None,
+    };
+    Own { folder, place: place.clone(), questions: Semaphore::new(MAX_QUESTIONS) }
 }
 
 /// Returns the identity of an origin. Two nodes with the same URL have the same origin, two nodes with a folder have different
@@ -245,7 +241,7 @@ impl Files {
 
     /// Describes a file of this node's folders, if that needs no waiting.
     pub(crate) fn find_unchanged(&self, name: NameRef<'_>) -> Option<File> {
-        self.own_origin(name)?.origin.find_unchanged(name.strip_prefix(name.prefix(2))?)
+        self.own_origin(name)?.folder.as_ref()?.find_unchanged(name.strip_prefix(name.prefix(2))?)
     }
 
     /// Whether a file has lately changed while it was read.
@@ -303,7 +299,11 @@ impl Files {
     fn origin<'n>(&self, name: NameRef<'n>) -> Result<(Arc<dyn Origin>, NameRef<'n>), Failure> {
         let path = name.strip_prefix(name.prefix(2)).unwrap_or_default();
         if let Some(own) = self.own_origin(name) {
-            return Ok((Arc::clone(&own.origin), path));
+            // A peer asks for an HTTP origin as a folder only until the directory has told it the origin's kind.
+            let Some(folder) = &own.folder else {
+                return Err(Failure::unavailable("this origin is an HTTP server, not a folder"));
+            };
+            return Ok((Arc::clone(folder), path));
         }
         // Without the directory no node is known, but this node's own copies can be read.
         let Some(nodes) =

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::body::HttpBody as _;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
@@ -152,6 +152,13 @@ impl Frontend {
     pub(crate) async fn noted_web_request(&self, path: &str) -> Option<web::Request> {
         let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
         web::Request::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
+    }
+
+    /// Answers a `HEAD` without credentials for `/ORIGIN/PATH`. Returns `None` if that is no HTTP origin.
+    pub(crate) async fn web_head(&self, path: &str) -> Option<Response> {
+        let target = self.target(None, &path.parse().ok()?).ok()??;
+        let request = web::Request::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE)?;
+        Some(self.web.answer(request, Body::empty()).await)
     }
 
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.

@@ -3,7 +3,7 @@
 //! ```text
 //!  curl ──► http ──► files ──► fabric-content ──► store (memory, disk)
 //!                      │             ├──► neighbours ──► other nodes with a copy
-//!                      └─────────────┴──► origin: a folder, an HTTP server, or the node that has it
+//!                      └─────────────┴──► origin: a folder, or the node that has it
 //! ```
 //!
 //! | module | contents |
@@ -22,7 +22,7 @@
 //! | `republish` | publishes the disk again if the directory has lost this node's copies |
 //! | `pools` | the nodes that pool their disks for an origin, and the shares of origins |
 //! | `serve` | answers to other nodes |
-//! | `compat` | the protocols of earlier releases |
+//! | `compat` | the protocols and names of earlier releases |
 //! | `reply` | headers and texts that all replies share |
 //! | `orders` | prefetches, pins or purges a file on many nodes |
 //! | `purge_barrier` | holds requests back until the node has executed the purges that it missed |
@@ -132,7 +132,7 @@ impl Opened {
     /// If one of them cannot be opened. The message says what to do.
     pub async fn open(config: Config) -> Result<Self, BoxError> {
         let bound = Listeners::default().bind(&config)?;
-        let own = open_origins(&config.origins, &OwnOrigins::new())?;
+        let own = open_origins(&config.origins, &OwnOrigins::new());
         let store = Store::open(config.store()).await?;
         Ok(Self { config, bound, own, store })
     }
@@ -347,7 +347,7 @@ impl Part for ContentPart {
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         let Some(config) = Config::read(new) else { return Ok(()) };
         let config = Config { listen: self.config.listen, clients: self.config.clients.clone(), ..config };
-        let own = open_origins(&config.origins, &self.files.own())?;
+        let own = open_origins(&config.origins, &self.files.own());
         let bound = self.listeners().bind(&config)?;
         self.apply(&config, own, bound);
         Ok(())

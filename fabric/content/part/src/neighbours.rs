@@ -53,8 +53,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE: Duration = Duration::from_millis(200);
 /// The estimate for a node without a connection. It allows for the handshake.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(50);
-/// How long a command waits for a listing.
-const LISTING: Duration = Duration::from_secs(5);
+/// How long an owner may take to remove an object.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to tell its MAC address, and how long that is used.
 const STATION: Duration = Duration::from_secs(1);
@@ -226,14 +226,9 @@ impl Neighbours {
         join_all(
             nodes
                 .into_iter()
-                .map(|node| self.call_encoded(node, &DISCARDS, object.as_bytes().to_vec(), LISTING)),
+                .map(|node| self.call_encoded(node, &DISCARDS, object.as_bytes().to_vec(), DISCARD_TIMEOUT)),
         )
         .await;
-    }
-
-    /// Asks the directory for the copies below `prefix`, each with its node. Returns none if it does not answer.
-    pub(crate) async fn copies_below(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)> {
-        timeout(LISTING, self.list(prefix)).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     async fn list(&self, prefix: NameRef<'_>) -> Result<Vec<(Name, NodeId)>, Error> {

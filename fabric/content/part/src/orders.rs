@@ -59,7 +59,7 @@ pub(crate) struct Order {
     /// `all`, `zone:PREFIX`, or ids with commas between them.
     #[prost(string, tag = "4")]
     nodes: String,
-    /// Seconds for which the file is pinned. 0: it is not. Nodes of earlier releases ignore it.
+    /// Seconds for which the file is pinned. 0: it is not.
     #[prost(uint64, tag = "5")]
     pin_s: u64,
     /// The id of a purge in the fleet's log. Nodes of earlier releases send 0.

@@ -20,8 +20,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 
 use crate::bandwidth::Limiter;
-use crate::compat::chunks::{self, CHECKED_CHUNKS, CHUNKS, Giver};
-use crate::compat::fetchers;
+use crate::compat::chunks::{self, CHECKED_CHUNKS, Giver};
 use crate::files::Files;
 use crate::neighbours::Station;
 use crate::trace;
@@ -40,14 +39,12 @@ pub(crate) struct Calls {
 }
 
 enum Served {
-    Chunks(mpsc::Receiver<IncomingCall>),
     Origins(mpsc::Receiver<IncomingCall>),
     Stations(mpsc::Receiver<IncomingCall>),
     CheckedChunks(mpsc::Receiver<IncomingStream>),
     Trees(mpsc::Receiver<IncomingCall>),
     Spans(mpsc::Receiver<IncomingCall>),
     Discards(mpsc::Receiver<IncomingCall>),
-    Fetchers(mpsc::Receiver<IncomingCall>),
     Census(mpsc::Receiver<IncomingCall>),
     Orders(mpsc::Receiver<IncomingStream>),
     Web(mpsc::Receiver<IncomingStream>),
@@ -61,14 +58,12 @@ impl Calls {
         let (sender, receiver) = mpsc::unbounded_channel();
         let serve = move |builder: &mut fabric_quic::Builder| {
             // Fails if the node stops.
-            _ = sender.send(Served::Chunks(builder.calls(&CHUNKS)));
             _ = sender.send(Served::Origins(builder.calls(&ORIGINS)));
             _ = sender.send(Served::Stations(builder.calls(&STATIONS)));
             _ = sender.send(Served::CheckedChunks(builder.streams(&CHECKED_CHUNKS)));
             _ = sender.send(Served::Trees(builder.calls(&TREES)));
             _ = sender.send(Served::Spans(builder.calls(&SPANS)));
             _ = sender.send(Served::Discards(builder.calls(&DISCARDS)));
-            _ = sender.send(Served::Fetchers(builder.calls(&fetchers::FETCHERS)));
             _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
             _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
             _ = sender.send(Served::Web(builder.streams(&tunnel::WEB)));
@@ -88,9 +83,6 @@ impl Calls {
         let giver = Giver { content: content.clone(), lane: for_chunks };
         while let Some(served) = self.receiver.recv().await {
             match served {
-                Served::Chunks(calls) => {
-                    tokio::spawn(chunks::serve_unchecked(calls, giver.clone(), limiter()))
-                }
                 Served::Origins(calls) => {
                     tokio::spawn(origins(calls, Arc::clone(files), for_origins.clone(), limiter()))
                 }
@@ -102,9 +94,6 @@ impl Calls {
                 Served::Trees(calls) => tokio::spawn(trees(calls, content.clone())),
                 Served::Spans(calls) => tokio::spawn(spans(calls, content.clone())),
                 Served::Discards(calls) => tokio::spawn(discards(calls, part.store.clone())),
-                Served::Fetchers(calls) => {
-                    tokio::spawn(fetchers::serve(calls, Arc::clone(&part.neighbours) as _))
-                }
                 Served::Runs(streams) => tokio::spawn(runs::serve(streams, content.clone(), limiter())),
                 Served::Tcp(server) => tokio::spawn(server.run()),
                 Served::Census(calls) => tokio::spawn(census::serve(calls, Arc::clone(&part))),

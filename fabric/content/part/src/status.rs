@@ -13,12 +13,14 @@ use axum::routing::{get, post};
 use fabric_content::arbiter::TREE_BYTES;
 use fabric_content::{Counters, Object};
 use fabric_quic::Endpoint;
+use headers::{ContentLength, HeaderMapExt as _};
 use naming::{Name, NameRef};
 use node_budget::limit;
 use node_part::metrics::Metrics;
 use percent_encoding::percent_encode;
 use serde::{Deserialize, Serialize};
 
+use crate::compat::http_files;
 use crate::describe::{PathQuery, describe};
 use crate::origin::object;
 use crate::pools::PoolStatus;
@@ -204,12 +206,35 @@ impl ContentPart {
         self.web.fills().into_iter().chain([self.files.fill()]).chain(trees).chain(index)
     }
 
-    /// Returns what copies of a file of an HTTP origin are called.
-    async fn web_object(&self, name: NameRef<'_>) -> Option<Object> {
-        let parts =
-            name.components().skip(1).map(|part| percent_encode(part.value(), UNRESERVED).to_string());
-        let request = self.frontend.web_request(&format!("/{}", parts.collect::<Vec<_>>().join("/")))?;
-        self.web.object(&request).await
+    /// Returns the object under whose name nodes cache a file.
+    async fn object_of(&self, name: NameRef<'_>) -> Result<Object, String> {
+        let path: String = name
+            .components()
+            .skip(1)
+            .map(|part| format!("/{}", percent_encode(part.value(), UNRESERVED)))
+            .collect();
+        if let Some(request) = self.frontend.web_request(&path)
+            && let Some(cacheable) = self.web.object(&request).await
+        {
+            return Ok(cacheable);
+        }
+        let file = match self.frontend.web_head(&path).await {
+            // The file is missing or uncacheable. An uncacheable file is reported with its length, and without holders.
+            Some(response) => {
+                if !response.status().is_success() {
+                    return Err(format!("the origin answers {} for {name}", response.status()));
+                }
+                let Some(ContentLength(length)) = response.headers().typed_get::<ContentLength>() else {
+                    return Err(format!("the origin does not tell the length of {name}"));
+                };
+                http_files::describe(response.headers(), length)
+            }
+            None => {
+                let thing = self.files.find(name).await.map_err(|failure| failure.text)?;
+                thing.file.ok_or_else(|| format!("{name} is a folder: give a file"))?
+            }
+        };
+        object(name, file).map_err(|error| error.to_string())
     }
 
     async fn whereabouts(&self, name: &str) -> Result<Whereabouts, String> {
@@ -218,14 +243,7 @@ impl ContentPart {
         if !name.starts_with(self.files.root().as_name()) {
             return Err(format!("{name} is no file: names of files begin with {}", self.files.root()));
         }
-        let object = match self.web_object(name).await {
-            Some(object) => object,
-            None => {
-                let thing = self.files.find(name).await.map_err(|failure| failure.text)?;
-                let file = thing.file.ok_or_else(|| format!("{name} is a folder: give a file"))?;
-                object(name, file).map_err(|error| error.to_string())?
-            }
-        };
+        let object = self.object_of(name).await?;
         let holdings = self.census(&object.name).await;
         let copies = holdings.iter().map(|(node, holding)| (node.to_string(), holding.chunks)).collect();
         let in_memory = holdings.iter().filter(|(_, holding)| holding.is_in_memory);

@@ -8,6 +8,8 @@
 //! | [`DISCARDS`] | the name of a pooled object whose digest is wrong | nothing, once it is removed |
 //! | [`ORIGINS`] | [`Question`] about an origin of the node | [`Thing`] or a chunk; or [`Failure`] |
 //! | [`STATIONS`] | [`Serves`] | the MAC address at which the node answers Interests of the same clients; else nothing |
+//!
+//! Do not reuse the channel numbers 16 and 21. Releases up to 0.4.0 serve them for peers of 0.1.0 and 0.2.0.
 
 use bytes::{Buf as _, Bytes};
 use fabric_content::{OriginError, chunk};
@@ -36,8 +38,7 @@ pub(crate) const STATIONS: Calls = Calls::new(18, "content-stations").max_bytes(
 /// Questions about one origin that a node answers at a time. So an origin that hangs leaves calls for the others.
 pub(crate) const MAX_QUESTIONS: usize = 256;
 
-/// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. Nodes of version 0.1.0 publish no such name, and are
-/// asked for files instead.
+/// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. An origin without such a name is a folder.
 pub(crate) const MARK: &[u8] = b"web";
 
 /// The settings of an HTTP origin that commands need.

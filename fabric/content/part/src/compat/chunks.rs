@@ -8,7 +8,7 @@ use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::outside::PeerRead;
 use fabric_content::read::{Frame, Frames, RunError, pipeline};
 use fabric_content::{Content, Fault};
-use fabric_quic::{Calls, Endpoint, IncomingCall, IncomingStream, Refusal, StreamError, Streams};
+use fabric_quic::{Endpoint, IncomingStream, Streams};
 use fabric_store::{Buffer, Chunk};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef, NodeId};
@@ -22,14 +22,11 @@ use crate::bandwidth::Limiter;
 use crate::trace;
 use crate::wire::MAX_CHUNK;
 
-/// Answers [`Wanted`] with the chunk's digest and then the chunk, or with nothing. The numbers are part of the protocol between nodes.
+/// Answers [`Wanted`] with the chunk's digest and then the chunk, or with nothing. The number is part of the protocol between nodes.
 pub(crate) const CHECKED_CHUNKS: Streams =
     Streams::new(25, "content-checked-chunks").max_chunk_bytes(MAX_CHUNK).concurrent(1024);
-/// Answers [`Wanted`] with the chunk alone, for versions up to 0.2.0.
-pub(crate) const CHUNKS: Calls =
-    Calls::new(16, "content-chunks").max_bytes(8 << 10, MAX_CHUNK).concurrent(256);
-/// How long a node of an earlier release waits for a chunk.
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for fetching a chunk that a peer has requested.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for reserving a buffer for a peer's request. The peer then tries another source, so two nodes cannot deadlock.
 const LANE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -70,7 +67,7 @@ pub(crate) fn run(endpoint: Endpoint, node: NodeId, read: PeerRead, budget: &Bud
         async move {
             let name = name.or(Err(RunError::Broken(Fault::Lacking)))?;
             let (bytes, digest) = fetch(&endpoint, node, &name, on_miss).await.map_err(RunError::Broken)?;
-            Ok(Frame { start: index * CHUNK_LEN, bytes, digest })
+            Ok(Frame { start: index * CHUNK_LEN, bytes, digest: Some(digest) })
         }
     })
 }
@@ -80,33 +77,14 @@ async fn fetch(
     node: NodeId,
     name: &Name,
     on_miss: OnMiss,
-) -> Result<(Bytes, Option<Digest>), Fault> {
+) -> Result<(Bytes, Digest), Fault> {
     let (context, name) = (trace::question(node), Bytes::copy_from_slice(name.as_bytes()));
     let wanted =
         Bytes::from(Wanted { name, trace: trace::place(&context), on_miss: on_miss.into() }.encode_to_vec());
-    let mut reply = match endpoint.download(node, &CHECKED_CHUNKS, wanted.clone(), Buffer::with_len).await {
-        Err(StreamError::Refused(Refusal::Channel)) => {
-            let bytes = endpoint.call(node, &CHUNKS, wanted, CALL_TIMEOUT).await.or(Err(Fault::Failed))?;
-            return if bytes.is_empty() { Err(Fault::Lacking) } else { Ok((bytes, None)) };
-        }
-        reply => reply.or(Err(Fault::Failed))?.into_iter(),
-    };
+    let reply = endpoint.download(node, &CHECKED_CHUNKS, wanted, Buffer::with_len).await;
+    let mut reply = reply.or(Err(Fault::Failed))?.into_iter();
     let digest = reply.next().ok_or(Fault::Lacking)?[..].try_into().or(Err(Fault::Failed))?;
-    Ok((reply.next().ok_or(Fault::Failed)?.freeze(), Some(Digest::from_bytes(digest))))
-}
-
-pub(crate) async fn serve_unchecked(
-    mut calls: mpsc::Receiver<IncomingCall>,
-    giver: Giver,
-    limiter: Arc<Limiter>,
-) {
-    while let Some(call) = calls.recv().await {
-        let (giver, limiter) = (giver.clone(), Arc::clone(&limiter));
-        tokio::spawn(async move {
-            let chunk = giver.give(call.request().clone()).await;
-            limiter.reply(call, chunk.map(|chunk| chunk.bytes).unwrap_or_default()).await;
-        });
-    }
+    Ok((reply.next().ok_or(Fault::Failed)?.freeze(), Digest::from_bytes(digest)))
 }
 
 pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, giver: Giver, limiter: Arc<Limiter>) {
@@ -165,7 +143,7 @@ impl Giver {
         let chunk =
             self.content.read_chunk(&origin, name.components().last()?.number(ComponentType::SEGMENT)?);
         let may_queue = self.content.budget().available(Priority::Transfer) < CHUNK_LEN;
-        timeout(if may_queue { LANE_TIMEOUT } else { CALL_TIMEOUT }, chunk).await.ok()?.ok()
+        timeout(if may_queue { LANE_TIMEOUT } else { FETCH_TIMEOUT }, chunk).await.ok()?.ok()
     }
 }
 

@@ -122,7 +122,7 @@ fn fits_packet(file: File) -> bool {
     file.length <= MAX_DATA as u64
 }
 
-/// Returns the version in NDN names. A node of an earlier release does not number the versions of its folders.
+/// Returns the version in NDN names. A description that a release before 0.3.0 has stored has no number.
 fn number(file: File) -> u64 {
     if file.number == 0 { file.version >> (u64::BITS - NUMBER_BITS) } else { file.number }
 }

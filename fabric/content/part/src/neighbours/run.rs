@@ -27,7 +27,7 @@ pub(super) enum PeerRun {
     New { neighbours: Arc<Neighbours>, node: NodeId, read: PeerRead, budget: Budget },
     /// `header` is that of the next frame, once it has come.
     Stream { reply: Box<TcpReply>, header: Option<FrameHeader> },
-    /// The peer runs an earlier release, or TCP does not reach it.
+    /// The peer runs release 0.3.0, or TCP does not reach it.
     Chunks(Box<dyn Frames>),
 }
 
