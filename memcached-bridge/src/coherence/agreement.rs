@@ -30,8 +30,6 @@
 //! `Return`, and the writer grants it when the write has ended. So a key is cached again right after its write. A reader whose hits do not pay for
 //! these messages stops requesting the key.
 //!
-//! A node of a release without homes is a member that asks for itself, like a home without readers.
-//!
 //! # When nodes fail
 //!
 //! | this happens | then |
@@ -464,15 +462,15 @@ impl Roles<'_> {
     fn receive(&mut self, from: NodeId, message: Message, cx: &mut Context<'_>) {
         match message {
             Message::Hello { .. } | Message::Welcome { .. } => {}
-            Message::Ask { number, lease, buckets, is_home } => {
-                self.writer.answer(Ask { from, round: number, lease, is_home, arrived: cx.now }, buckets, cx);
+            Message::Ask { number, lease, buckets } => {
+                self.writer.answer(Ask { from, round: number, lease, arrived: cx.now }, buckets, cx);
             }
             Message::Grant { number, buckets } => self.home.granted(from, number, buckets, cx),
             Message::Recall { number, buckets } => {
-                let answer = (from, Message::Return { number, is_home: true });
+                let answer = (from, Message::Return { number });
                 self.give_up(cx.target_of(&buckets), Some(answer), cx);
             }
-            Message::Return { number, is_home } => self.writer.confirm(from, number, is_home, cx),
+            Message::Return { number } => self.writer.confirm(from, number, cx),
             Message::Request { number, name } => self.home.request(from, number, name, cx),
             Message::Lease { number, lease, content } => {
                 self.reader.lease(number, lease, content, self.writer, cx);

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A live node counts as a member of a pool unless the names of its current epoch say otherwise. So missing names are always safe: the node may
-//! be of a release that publishes none, or its names may have been retired with the copies of an earlier run.
+//! not have published them yet, or its names may have been retired with the copies of an earlier run.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,7 +18,7 @@ const MAX_TIME: Duration = Duration::from_secs(600);
 /// The channel that a frame is sent on.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Channel {
-    /// Promises, recalls and greetings, one in each frame. Earlier releases have only this channel.
+    /// Promises, recalls and greetings, one in each frame.
     Leases,
     /// Requests for keys, and values, in batches. They have a channel of their own, so that a large value holds up no write.
     Values,
@@ -39,7 +39,8 @@ struct Wire {
     lease_us: u64,
     #[prost(uint32, repeated, tag = "6")]
     buckets: Vec<u32>,
-    /// `adopts`, `is_provisional` or `is_home`, by kind.
+    /// `adopts` or `is_provisional`, by kind. It is always set in `Ask` and `Return`, because releases 0.3.0 and 0.4.0 would
+    /// otherwise take the sender for a node of 0.2.0, which has no readers.
     #[prost(bool, tag = "7")]
     flag: bool,
     #[prost(uint64, tag = "8")]
@@ -130,12 +131,12 @@ impl Wire {
             Message::Welcome { number, is_provisional, lease, buckets } => {
                 Self { flag: is_provisional, buckets, ..timed(Kind::Welcome, number, lease) }
             }
-            Message::Ask { number, lease, buckets, is_home } => {
-                Self { flag: is_home, buckets, ..timed(Kind::Ask, number, lease) }
+            Message::Ask { number, lease, buckets } => {
+                Self { flag: true, buckets, ..timed(Kind::Ask, number, lease) }
             }
             Message::Grant { number, buckets } => Self { buckets, ..of(Kind::Grant, number) },
             Message::Recall { number, buckets } => Self { buckets, ..of(Kind::Recall, number) },
-            Message::Return { number, is_home } => Self { flag: is_home, ..of(Kind::Return, number) },
+            Message::Return { number } => Self { flag: true, ..of(Kind::Return, number) },
             Message::Revoke { number, buckets } => Self { buckets, ..of(Kind::Revoke, number) },
             Message::Revoked { number } => of(Kind::Revoked, number),
             Message::Request { number, name } => of(Kind::Request, number).with_name(&name),
@@ -176,10 +177,10 @@ impl Wire {
             Kind::Unknown => return None,
             Kind::Hello => Message::Hello { number, hash, epoch, adopts: flag },
             Kind::Welcome => Message::Welcome { number, is_provisional: flag, lease, buckets },
-            Kind::Ask => Message::Ask { number, lease, buckets, is_home: flag },
+            Kind::Ask => Message::Ask { number, lease, buckets },
             Kind::Grant => Message::Grant { number, buckets },
             Kind::Recall => Message::Recall { number, buckets },
-            Kind::Return => Message::Return { number, is_home: flag },
+            Kind::Return => Message::Return { number },
             Kind::Revoke => Message::Revoke { number, buckets },
             Kind::Revoked => Message::Revoked { number },
             Kind::Request => Message::Request { number, name: name()? },
@@ -218,10 +219,10 @@ mod tests {
         vec![
             Message::Hello { number, hash: 3, epoch: 4, adopts: true },
             Message::Welcome { number, is_provisional: true, lease, buckets: buckets() },
-            Message::Ask { number, lease, buckets: buckets(), is_home: true },
+            Message::Ask { number, lease, buckets: buckets() },
             Message::Grant { number, buckets: Vec::new() },
             Message::Recall { number, buckets: buckets() },
-            Message::Return { number, is_home: true },
+            Message::Return { number },
             Message::Revoke { number, buckets: buckets() },
             Message::Revoked { number },
             Message::Request { number, name: name.clone() },
@@ -250,15 +251,15 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_of_a_release_without_homes_drops_the_cache() {
-        let frame = b"\x0a\x03web\x10\x01\x19\x09\0\0\0\0\0\0\0\x21\x03\0\0\0\0\0\0\0";
-        let hello = Message::Hello { number: 9, hash: 3, epoch: 0, adopts: false };
-        assert_eq!(decode(Bytes::from_static(frame)).unwrap(), ("web".to_owned(), vec![hello]));
+    fn ask_and_return_have_the_flag_that_released_peers_read() {
+        let ask = Message::Ask { number: 1, lease: MAX_TIME, buckets: vec![1] };
+        assert!(Wire::new(ask).flag);
+        assert!(Wire::new(Message::Return { number: 1 }).flag);
     }
 
     #[test]
     fn a_promise_that_would_hold_writes_for_hours_is_not_read() {
-        let ask = Message::Ask { number: 1, lease: 10 * MAX_TIME, buckets: vec![1], is_home: true };
+        let ask = Message::Ask { number: 1, lease: 10 * MAX_TIME, buckets: vec![1] };
         assert_eq!(decode(frames(vec![ask]).remove(0).into()).unwrap().1, []);
     }
 

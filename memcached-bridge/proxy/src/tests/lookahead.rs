@@ -63,7 +63,7 @@ impl Leased {
                         let buckets = (0..CoherenceLimits::default().buckets as u32).collect();
                         Message::Welcome { number, is_provisional: false, lease: HOUR, buckets }
                     }
-                    Message::Recall { number, .. } => Message::Return { number, is_home: true },
+                    Message::Recall { number, .. } => Message::Return { number },
                     _ => continue,
                 };
                 agreement.receive(node(2), answer, now, out);

@@ -416,7 +416,7 @@ impl Home {
         for &bucket in &buckets {
             self.queues.entry(bucket).and_modify(|queue| queue.next_round = cx.now + cx.timeout());
         }
-        let ask = Message::Ask { number, lease: cx.lease(), buckets, is_home: true };
+        let ask = Message::Ask { number, lease: cx.lease(), buckets };
         round.waiting.iter().for_each(|member| cx.send(*member, ask.clone()));
         self.rounds.insert(number, round);
     }

@@ -45,7 +45,7 @@ impl View {
 /// A node that may write to a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Whether it has published the pool. If not, it may be of a release that publishes none.
+    /// Whether it has published the pool. If not, its names may not have arrived yet.
     pub is_home: bool,
     /// Equal for nodes that are near each other.
     pub zone: u64,

@@ -1,6 +1,4 @@
 //! The messages between the nodes of a pool. Any of them may be lost, repeated or late. So each has a number, and an answer repeats it.
-//!
-//! Releases without homes know `Hello`, `Welcome`, `Ask`, `Grant`, `Recall` and `Return`. Their newer fields are 0 or `false`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +43,6 @@ pub enum Message {
         lease: Duration,
         /// The buckets.
         buckets: Vec<u32>,
-        /// Whether the sender may have readers.
-        is_home: bool,
     },
     /// Grants a read lease on key buckets, in reply to an `Ask`. The sender sends a `Recall` before it writes to them.
     Grant {
@@ -66,8 +62,6 @@ pub enum Message {
     Return {
         /// Number of the `Recall`.
         number: u64,
-        /// Whether the sender's release has homes. An earlier one cannot speak for the readers of the node's previous run.
-        is_home: bool,
     },
     /// Asks a key's home for a lease and the value.
     Request {

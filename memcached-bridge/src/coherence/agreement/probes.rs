@@ -119,7 +119,7 @@ impl Probes {
         for (&node, suspect) in &mut self.suspects {
             suspect.probes = suspect.probes.saturating_add(1);
             suspect.unanswered = suspect.unanswered.saturating_add(1);
-            out.push((node, Message::Ask { number, lease, buckets: buckets.to_vec(), is_home: true }));
+            out.push((node, Message::Ask { number, lease, buckets: buckets.to_vec() }));
         }
     }
 }

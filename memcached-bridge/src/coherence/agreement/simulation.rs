@@ -52,7 +52,7 @@ impl Broken {
     fn intercept(self, from: NodeId, message: Message, out: &mut Outbox) -> Option<Message> {
         match (self, message) {
             (Self::RecallsAreIgnored, Message::Recall { number, .. }) => {
-                out.push((from, Message::Return { number, is_home: true }));
+                out.push((from, Message::Return { number }));
             }
             (Self::RevocationsAreIgnored, Message::Revoke { number, .. }) => {
                 out.push((from, Message::Revoked { number }));

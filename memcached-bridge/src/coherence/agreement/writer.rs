@@ -1,6 +1,6 @@
 //! A node as a writer: it promises homes not to write a bucket, and recalls the promise before it does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
@@ -14,8 +14,6 @@ use crate::coherence::cells::Target;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Promise {
     until: Nanos,
-    /// Whether the holder may have readers.
-    is_home: bool,
     /// The holder's round.
     round: u64,
     /// The time of the promise, and the bucket's epochs before it.
@@ -29,7 +27,6 @@ pub(super) struct Ask {
     pub(super) from: NodeId,
     pub(super) round: u64,
     pub(super) lease: Duration,
-    pub(super) is_home: bool,
     pub(super) arrived: Nanos,
 }
 
@@ -37,8 +34,8 @@ pub(super) struct Ask {
 #[derive(Debug)]
 struct Recall {
     number: u64,
-    /// Nodes that have not confirmed the recall, and whether each may have readers.
-    waiting: BTreeMap<NodeId, bool>,
+    /// Nodes that have not confirmed the recall.
+    waiting: BTreeSet<NodeId>,
     /// The end of the last promise.
     ends: Nanos,
     /// End of a short time without new promises, in which a write without a reservation can begin. `None` until all nodes have confirmed.
@@ -103,7 +100,7 @@ impl Writer {
 
     /// Promises the buckets that this node does not write, and returns them.
     fn grant(&mut self, ask: Ask, mut buckets: Vec<u32>, cx: &Context<'_>) -> Vec<u32> {
-        let Ask { from: to, round, lease, is_home, .. } = ask;
+        let Ask { from: to, round, lease, .. } = ask;
         let (coherence, now) = (cx.coherence(), cx.now);
         let view = coherence.snapshot(now);
         // A delayed `flush_all` is a write to all keys, too.
@@ -122,11 +119,10 @@ impl Writer {
                 !self.recalls.contains_key(&target) && cx.leases().grant(bucket as usize, until, is_written);
             if is_granted {
                 let holders = self.promises.entry(bucket).or_default();
-                // The holder may have restarted with a shorter lease, or with a release without homes.
+                // The holder may have restarted with a shorter lease.
                 let earlier = holders.get(&to).filter(|earlier| earlier.until > now);
                 let until = earlier.map_or(until, |earlier| earlier.until.max(until));
-                let is_home = is_home || earlier.is_some_and(|earlier| earlier.is_home);
-                holders.insert(to, Promise { until, is_home, round, given: now, stamp });
+                holders.insert(to, Promise { until, round, given: now, stamp });
             }
             is_granted
         });
@@ -145,14 +141,11 @@ impl Writer {
     }
 
     /// Notes a `Return`.
-    pub(super) fn confirm(&mut self, from: NodeId, number: u64, is_home: bool, cx: &mut Context<'_>) {
+    pub(super) fn confirm(&mut self, from: NodeId, number: u64, cx: &mut Context<'_>) {
         let Some(&target) = self.targets.get(&number) else { return };
         let Some(recall) = self.recalls.get_mut(&target) else { return };
-        if recall.waiting.get(&from).is_some_and(|has_readers| is_home || !has_readers) {
-            recall.waiting.remove(&from);
-            if recall.waiting.is_empty() {
-                self.finish(target, cx);
-            }
+        if recall.waiting.remove(&from) && recall.waiting.is_empty() {
+            self.finish(target, cx);
         }
     }
 
@@ -197,15 +190,15 @@ impl Writer {
 
     fn recall(&mut self, target: Target, cx: &mut Context<'_>) {
         let promises = self.promises.range(target.buckets()).flat_map(|(_, holders)| holders);
-        let holders = promises.map(|(node, promise)| (*node, promise.until, promise.is_home));
-        let holders = holders.chain(self.adopted.iter().map(|(node, until)| (*node, *until, true)));
+        let holders = promises.map(|(node, promise)| (*node, promise.until));
+        let holders = holders.chain(self.adopted.iter().map(|(node, until)| (*node, *until)));
         let number = self.numbers.take();
-        let mut recall = Recall { number, waiting: BTreeMap::new(), ends: cx.now, reserved_until: None };
-        for (node, until, is_home) in holders.filter(|(_, until, _)| *until > cx.now) {
+        let mut recall = Recall { number, waiting: BTreeSet::new(), ends: cx.now, reserved_until: None };
+        for (node, until) in holders.filter(|(_, until)| *until > cx.now) {
             recall.ends = recall.ends.max(until);
-            *recall.waiting.entry(node).or_default() |= is_home;
+            recall.waiting.insert(node);
         }
-        for node in recall.waiting.keys() {
+        for node in &recall.waiting {
             cx.send(*node, Message::Recall { number, buckets: list_of(target) });
         }
         let is_finished = recall.waiting.is_empty();
