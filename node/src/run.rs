@@ -29,7 +29,7 @@ use crate::mirror::Mirrors;
 use crate::reload::{self, Reloader};
 use crate::starter::{Opened, Starter};
 use crate::status::Registry;
-use crate::status::fleet::gather::Gatherer;
+use crate::status::fleet::gather::{self, Gatherer};
 use crate::telemetry::Telemetry;
 use crate::upgrade::predecessor::{self, Predecessor};
 use crate::upgrade::{Prepared, Stage, Upgrader};
@@ -99,7 +99,7 @@ fn run_after(
     let runtime = Builder::new_multi_thread().worker_threads(default_threads()).enable_all().build()?;
     runtime.spawn(watchdog::watch_runtime("main runtime"));
     watchdog::start()?;
-    runtime.spawn(calls.serve(Arc::clone(&reloader)));
+    runtime.spawn(gather::serve(calls, Arc::clone(&reloader)));
     let explain =
         |serves: &[String]| mirrors.iter().for_each(|mirrors| mirrors.explain(serves, telemetry.format));
     let served = runtime.block_on(serve(&reloader, config, predecessor, gatherer, running, opened, explain));

@@ -52,7 +52,7 @@ impl Load {
         let client = {
             let _entered = runtime.enter();
             let node = NodeId::new(CLIENT).unwrap();
-            let link = Link::open(node, Some(&place), Vec::new()).unwrap();
+            let link = Link::open(node, Some(&place), fabric_quic::Services::default()).unwrap();
             let client = Arc::new(Client::new(node, link.transport(), settings));
             link.deliver_to(&client);
             client

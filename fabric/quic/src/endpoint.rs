@@ -8,12 +8,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use naming::NodeId;
-use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::accept;
 use crate::ask;
 use crate::channel::{Bulk, Calls, Messages, Streams};
-use crate::chunks::{Bounds, ChunkReceiver, ChunkSender};
+use crate::chunks::{ChunkReceiver, ChunkSender};
 use crate::config::Config;
 use crate::counters::{Counters, one};
 use crate::error::{CallError, Farewell, SendError, StreamError, Unreachable};
@@ -21,15 +20,12 @@ use crate::handover;
 use crate::herald;
 use crate::housekeeping;
 use crate::identity::{Identity, IdentityError};
-use crate::inbox::{self, Message, MessageInbox};
-use crate::incoming::{IncomingCall, IncomingStream, Takers};
 use crate::lane::Rejected;
 use crate::peer::MAX_ADDRESSES;
-use crate::serve::{BothWays, Served, Service};
+use crate::services::Services;
 use crate::shared::{MAX_PEERS, Shared, guard};
 use crate::socket::Socket;
 use crate::tcp::reply::TcpReply;
-use crate::tcp::server::TcpServer;
 use crate::transport;
 
 /// The endpoint cannot be made.
@@ -45,22 +41,18 @@ pub enum BindError {
 #[error("{MAX_PEERS} peers are known already")]
 pub struct BookFull;
 
-/// Declares who serves what, before the endpoint begins to listen.
-///
-/// # Panics
-/// Its methods, if a channel's number is served already: the channels of a program are constants.
+/// The settings of an endpoint that does not listen yet.
 pub struct Builder {
     identity: Identity,
     config: Config,
-    served: Served,
-    tcp: Option<oneshot::Sender<Arc<Shared>>>,
+    services: Services,
     revoked: BTreeSet<NodeId>,
 }
 
 impl Builder {
-    /// For this node.
-    pub fn new(identity: Identity, config: Config) -> Self {
-        Self { identity, config, served: Served::new(), tcp: None, revoked: BTreeSet::new() }
+    /// Prepares an endpoint that serves the channels of `services`.
+    pub fn new(identity: Identity, config: Config, services: Services) -> Self {
+        Self { identity, config, services, revoked: BTreeSet::new() }
     }
 
     /// Refuses these nodes from the first packet on. [`Endpoint::revoke`] adds further ones.
@@ -68,64 +60,12 @@ impl Builder {
         self.revoked.extend(nodes);
     }
 
-    /// Serves messages: they wait in the inbox.
-    pub fn messages(&mut self, channel: &Messages) -> MessageInbox {
-        let (sink, inbox) = inbox::messages(channel);
-        self.serve(channel.number, channel.name, Service::Messages(sink));
-        inbox
-    }
-
-    /// Serves messages: each is given to `take` at once, by the task that reads its peer's. It must not wait, and bounds itself
-    /// what it keeps.
-    pub fn messages_to(&mut self, channel: &Messages, take: impl Fn(Message) + Send + Sync + 'static) {
-        let sink = inbox::messages_to(channel, take);
-        self.serve(channel.number, channel.name, Service::Messages(sink));
-    }
-
-    /// Serves calls: each waits to be taken and [replied](IncomingCall::reply) to.
-    pub fn calls(&mut self, channel: &Calls) -> mpsc::Receiver<IncomingCall> {
-        let (sender, receiver) = mpsc::channel(channel.concurrent);
-        let service = BothWays {
-            slots: Arc::new(Semaphore::new(channel.concurrent)),
-            inbound: Bounds { channel: channel.name, max: channel.max_request_bytes },
-            outbound: Bounds { channel: channel.name, max: channel.max_reply_bytes },
-            takers: Takers::Calls(sender),
-        };
-        self.serve(channel.number, channel.name, Service::BothWays(service));
-        receiver
-    }
-
-    /// Serves streams.
-    pub fn streams(&mut self, channel: &Streams) -> mpsc::Receiver<IncomingStream> {
-        let (sender, receiver) = mpsc::channel(channel.concurrent);
-        let service = BothWays {
-            slots: Arc::new(Semaphore::new(channel.concurrent)),
-            inbound: Bounds::from(channel),
-            outbound: Bounds::from(channel),
-            takers: Takers::Streams(sender),
-        };
-        self.serve(channel.number, channel.name, Service::BothWays(service));
-        receiver
-    }
-
-    /// Returns the server that answers calls and streams over TCP too.
-    pub fn tcp_server(&mut self) -> TcpServer {
-        let (sender, receiver) = oneshot::channel();
-        self.tcp = Some(sender);
-        TcpServer(receiver)
-    }
-
-    fn serve(&mut self, number: u8, name: &'static str, service: Service) {
-        let before = self.served.insert(number, service);
-        assert!(before.is_none(), "channel {number} ({name}) is served twice");
-    }
-
     /// Begins to listen. Runs on the tokio runtime it is called on.
     ///
     /// # Errors
     /// [`BindError`], if the address does not do.
     pub fn bind(self, address: SocketAddr) -> Result<Endpoint, BindError> {
-        let Self { identity, config, served, tcp, revoked } = self;
+        let Self { identity, config, services, revoked } = self;
         let failed = |source| BindError::Socket { address, source };
         let socket = transport::socket(address).map_err(failed)?;
         let transport = transport::transport(&config);
@@ -141,13 +81,13 @@ impl Builder {
         )
         .map_err(failed)?;
         let local = quinn.local_addr().map_err(failed)?;
-        let shared = Arc::new(Shared::new(config, quinn, transport, identity, served));
+        let shared = Arc::new(Shared::new(config, quinn, transport, identity, services.served));
         shared.revoked.extend(&revoked);
         shared.runtime.spawn(accept::accept(Arc::clone(&shared)));
         shared.runtime.spawn(housekeeping::keep(Arc::clone(&shared)));
         shared.runtime.spawn(herald::run(Arc::clone(&shared)));
-        if let Some(server) = tcp {
-            _ = server.send(Arc::clone(&shared));
+        if let Some(server) = services.tcp {
+            _ = server.try_send(Arc::clone(&shared));
         }
         Ok(Endpoint { handle: Arc::new(LastOne(shared)), local, socket })
     }
@@ -333,7 +273,7 @@ impl Endpoint {
         connections.filter_map(|connection| Some((connection.peer, connection.tcp.fallback()?))).collect()
     }
 
-    /// Returns the reason why the [`TcpServer`] cannot open its port, if it cannot.
+    /// Returns the reason why the [`TcpServer`](crate::TcpServer) cannot open its port, if it cannot.
     pub fn tcp_error(&self) -> Option<String> {
         guard(&self.shared().tcp_error).clone()
     }
@@ -423,7 +363,7 @@ impl Endpoint {
     }
 
     /// Closes all connections, and waits until peers have been told, at most as long as they take to find out by
-    /// themselves. Inboxes end.
+    /// themselves. Inboxes end, unless a clone of the [`Services`] remains.
     pub async fn close(&self) {
         self.shared().close();
         let patience = Duration::from_millis(self.shared().config.idle_timeout_ms);

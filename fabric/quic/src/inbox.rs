@@ -25,21 +25,23 @@ pub struct MessageInbox {
 }
 
 impl MessageInbox {
-    /// The next message; none once the endpoint is closed.
+    /// The next message; none once the endpoint is closed, and no clone of its [`Services`](crate::Services) remains.
     pub async fn recv(&mut self) -> Option<Message> {
         self.queue.recv().await.map(|(message, _)| message)
     }
 }
 
 /// Where the messages of a channel come in.
+#[derive(Clone)]
 pub(crate) struct MessageSink {
     taker: Taker,
     pub(crate) max_bytes: usize,
 }
 
+#[derive(Clone)]
 enum Taker {
     Inbox { queue: mpsc::Sender<(Message, OwnedSemaphorePermit)>, room: Arc<Semaphore> },
-    Function(Box<dyn Fn(Message) + Send + Sync>),
+    Function(Arc<dyn Fn(Message) + Send + Sync>),
 }
 
 /// Room for a message.
@@ -60,7 +62,7 @@ pub(crate) fn messages(channel: &Messages) -> (MessageSink, MessageInbox) {
 }
 
 pub(crate) fn messages_to(channel: &Messages, take: impl Fn(Message) + Send + Sync + 'static) -> MessageSink {
-    MessageSink { taker: Taker::Function(Box::new(take)), max_bytes: channel.max_bytes }
+    MessageSink { taker: Taker::Function(Arc::new(take)), max_bytes: channel.max_bytes }
 }
 
 impl MessageSink {
@@ -68,7 +70,7 @@ impl MessageSink {
     pub(crate) async fn room(&self, len: usize) -> Result<Room<'_>, Abandoned> {
         let (queue, room) = match &self.taker {
             Taker::Inbox { queue, room } => (queue, room),
-            Taker::Function(take) => return Ok(Room::Function(take)),
+            Taker::Function(take) => return Ok(Room::Function(&**take)),
         };
         // Channels are bounded below 32 bits.
         let len = u32::try_from(len).map_err(|_| Abandoned)?;

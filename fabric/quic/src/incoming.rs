@@ -79,7 +79,7 @@ pub struct IncomingStream {
 pub(crate) struct Unserved(pub(crate) ChunkSender);
 
 /// Where calls, or streams, are handed on. There are as many places as may be served at a time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Takers {
     Calls(mpsc::Sender<IncomingCall>),
     Streams(mpsc::Sender<IncomingStream>),

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `endpoint` | [`Endpoint`] and [`Builder`]: what users see |
 //! | [`channel`] | numbers and bounds of channels |
+//! | `services` | [`Services`]: the channels that a node serves, and their receivers |
 //! | [`config`] | limits and times |
 //! | [`identity`] | certificate, key, authorities, and TLS's settings |
 //! | `release` | refuses peers whose release is too old |
@@ -69,6 +70,7 @@ mod release;
 mod revoked;
 mod runtime;
 mod serve;
+mod services;
 mod shared;
 mod socket;
 pub mod tcp;
@@ -85,6 +87,7 @@ pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
 pub use probe::Reach;
 pub use release::TOO_OLD;
+pub use services::Services;
 pub use shared::MAX_PEERS;
 pub use tcp::reply::TcpReply;
 pub use tcp::server::TcpServer;

@@ -25,12 +25,14 @@ const STALL: Duration = Duration::from_secs(10);
 const OPENING: Duration = Duration::from_secs(30);
 
 /// Who takes what comes on a channel.
+#[derive(Clone)]
 pub(crate) enum Service {
     Messages(MessageSink),
     BothWays(BothWays),
 }
 
 /// Calls or streams.
+#[derive(Clone)]
 pub(crate) struct BothWays {
     /// How many are served at a time.
     pub(crate) slots: Arc<Semaphore>,

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use fabric_switch::kind::add_functions;
-use naming_directory_part::kind::{declare, watch_directory};
+use naming_directory_part::kind::{services, watch_directory};
 use node_part::BoxError;
 use node_part::config::Document;
 use node_part::footprint::Footprint;
@@ -58,7 +58,7 @@ impl Kind for Memcached {
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        self.channels = Some(declare(wiring, Channels::new()));
+        self.channels = Some(Channels::declare(services(wiring)));
         let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
         let config = config(document);
         let store = store(&config)?;

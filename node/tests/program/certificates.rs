@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::{DEADLINE, Node, assert_has, fresh_directory, make_authority, write_config};
-use fabric_quic::{Builder, Config, Files, Identity, Messages, SendError, Unreachable};
+use fabric_quic::{Builder, Config, Files, Identity, Messages, SendError, Services, Unreachable};
 use naming::NodeId;
 
 /// What the node's peers send with; its number is part of the protocol.
@@ -47,9 +47,10 @@ fn configuration(place: &Path) -> String {
 /// Connects to the node as node 2 of this authority; why not, if it does not come about.
 async fn connect(authority: &Path, address: SocketAddr) -> Result<(), String> {
     let identity = Identity::open(&files(authority, 2)).unwrap();
-    let mut builder = Builder::new(identity, Config::default());
-    let _inbox = builder.messages(&REQUEST);
-    let endpoint = builder.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let mut services = Services::default();
+    let _inbox = services.messages(&REQUEST);
+    let endpoint =
+        Builder::new(identity, Config::default(), services).bind("127.0.0.1:0".parse().unwrap()).unwrap();
     endpoint.set_addresses(id(1), &[address]).unwrap();
     let deadline = std::time::Instant::now() + DEADLINE;
     let outcome = loop {

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use naming_directory_part::kind::{declare, directory};
+use naming_directory_part::kind::{directory, services};
 use node_part::BoxError;
 use node_part::config::Document;
 use node_part::footprint::Footprint;
@@ -49,7 +49,7 @@ impl Kind for Kafka {
     }
 
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
-        self.channels = Some(declare(wiring, Channels::new()));
+        self.channels = Some(Channels::declare(services(wiring)));
         Ok(())
     }
 

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use fabric_quic::{Calls, IncomingCall};
+use fabric_quic::{Calls, IncomingCall, Services};
 use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse};
 use kafka_protocol::protocol::{Decodable as _, Encodable as _};
 use naming::{NodeId, Rack};
-use naming_directory_part::{Directory, Serve};
+use naming_directory_part::Directory;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use stream::predicate::OnError;
@@ -108,31 +108,26 @@ impl Found {
 }
 
 /// Calls of other nodes, which must be declared before the node's endpoint listens.
-pub struct Channels(mpsc::UnboundedReceiver<mpsc::Receiver<IncomingCall>>);
+pub struct Channels(mpsc::Receiver<IncomingCall>);
 
 impl Channels {
-    /// Returns the channels, and what declares them on the endpoint.
-    pub fn new() -> (Self, Serve) {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        // Fails if the node stops.
-        let serve = move |builder: &mut fabric_quic::Builder| _ = sender.send(builder.calls(&VIEWS));
-        (Self(receiver), Box::new(serve))
+    /// Declares the channel for views.
+    pub fn declare(services: &mut Services) -> Self {
+        Self(services.calls(&VIEWS))
     }
 
-    /// Answers other nodes until the endpoint is closed.
+    /// Answers other nodes.
     pub(crate) async fn serve(mut self, reads: Arc<Reads>) {
-        while let Some(mut calls) = self.0.recv().await {
-            while let Some(call) = calls.recv().await {
-                let reads = Arc::clone(&reads);
-                tokio::spawn(async move {
-                    let answer = find(&reads, call.request().clone()).await.unwrap_or_else(|error| {
-                        tracing::debug!(%error, "another node gets no records");
-                        Bytes::new()
-                    });
-                    // The other node may have gone.
-                    _ = call.reply(answer);
+        while let Some(call) = self.0.recv().await {
+            let reads = Arc::clone(&reads);
+            tokio::spawn(async move {
+                let answer = find(&reads, call.request().clone()).await.unwrap_or_else(|error| {
+                    tracing::debug!(%error, "another node gets no records");
+                    Bytes::new()
                 });
-            }
+                // The other node may have gone.
+                _ = call.reply(answer);
+            });
         }
     }
 }

@@ -51,7 +51,7 @@ impl System for Nodes {
             let node = NodeId::new(self.last_client).ok_or("no node has the id 0")?;
             let place =
                 Place { files: authority.issue(node, &[], Validity::days(1)?)?, ..self.fleet.client() };
-            let link = Link::open(node, Some(&place), Vec::new())?;
+            let link = Link::open(node, Some(&place), fabric_quic::Services::default())?;
             let settings = Settings::new(MEMBERS.into_iter().filter_map(NodeId::new));
             let client = Arc::new(client::Client::new(node, link.transport(), settings));
             link.deliver_to(&client);

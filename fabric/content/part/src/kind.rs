@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use fabric_switch::intercept::kind::interceptor;
 use fabric_switch::kind::add_functions;
-use naming_directory_part::kind::{declare, directory};
+use naming_directory_part::kind::{directory, services};
 use node_part::BoxError;
 use node_part::config::Document;
 use node_part::footprint::Footprint;
@@ -65,7 +65,7 @@ impl Kind for Content {
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(config) = Config::read(document) else { return Ok(()) };
-        self.channels = Some(declare(wiring, Channels::new()));
+        self.channels = Some(Channels::declare(services(wiring)));
         if let Some(switch) = fabric_switch::Config::read(document) {
             self.interests = interests::open(&config, &switch)?;
         }

@@ -75,7 +75,7 @@ use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use naming::{Name, NodeId, Rack};
-use naming_directory_part::{Directory, Serve};
+use naming_directory_part::Directory;
 use node_part::config::Document;
 use node_part::http::{Limits, Server, Versions};
 use node_part::kind::Wiring;
@@ -86,6 +86,7 @@ use node_part::{BoxError, Draining, Part};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 pub use config::Config;
+pub use serve::Channels;
 
 use config::{DiskPolicy, Place};
 use files::{Files, OwnOrigins, open_origins};
@@ -96,7 +97,6 @@ use listeners::{Bound, Listeners};
 use neighbours::Neighbours;
 use orders::{LogWriter, RecentPurges, Replay};
 use pools::Pools;
-use serve::Calls;
 use web::Web;
 
 /// Characters that stay as they are in a part of a URL: RFC 3986, "unreserved".
@@ -105,17 +105,6 @@ const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Connections of one client, at most.
 const MAX_PER_CLIENT: usize = 1024;
-
-/// Calls of other nodes, which must be declared before the node's endpoint listens.
-pub struct Channels(Calls);
-
-impl Channels {
-    /// Returns the channels, and what declares them on the endpoint.
-    pub fn new() -> (Self, Serve) {
-        let (calls, serve) = Calls::new();
-        (Self(calls), serve)
-    }
-}
 
 /// What can fail to open: the address, the origins and the store.
 pub struct Opened {
@@ -162,7 +151,7 @@ pub struct ContentPart {
     /// What workers of the packet path answer, if there are any.
     interests: Option<Arc<Interests>>,
     /// Taken when the part begins to run.
-    calls: Mutex<Option<Calls>>,
+    channels: Mutex<Option<Channels>>,
 }
 
 impl ContentPart {
@@ -220,7 +209,7 @@ impl ContentPart {
             rack: identity.rack.clone(),
             directory,
             interests,
-            calls: Mutex::new(Some(channels.0)),
+            channels: Mutex::new(Some(channels)),
         };
         part.apply(&part.config, own, bound);
         Ok(part)
@@ -267,11 +256,11 @@ impl ContentPart {
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
-        let Some(calls) = self.calls.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+        let Some(channels) = self.channels.lock().unwrap_or_else(PoisonError::into_inner).take() else {
             return Ok(());
         };
+        channels.serve(&self);
         let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(calls.serve(Arc::clone(&self)));
         let follower = Arc::clone(&self);
         tasks.spawn(async move { follower.neighbours.follow(follower.files.published()).await });
         let prober = Arc::clone(&self);

@@ -9,11 +9,10 @@ use fabric_content::Content;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::claim::{Claim, encode_sources};
 use fabric_content::span::Query;
-use fabric_quic::{IncomingCall, IncomingStream, TcpServer};
+use fabric_quic::{IncomingCall, Services};
 use fabric_store::Store;
 use naming::NameRef;
 use naming::component::ComponentType;
-use naming_directory_part::Serve;
 use node_budget::{Lane, guarded, limit};
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
@@ -33,74 +32,66 @@ use crate::{ContentPart, census, orders};
 /// Chunks that can be on their way to peers when the budget for buffers is used up. The cache and the folders each have so many.
 const LANE_SLOTS: usize = 16;
 
-/// Calls of other nodes. They come once the node's endpoint listens.
-pub(crate) struct Calls {
-    receiver: mpsc::UnboundedReceiver<Served>,
+/// Spawns the task that serves one channel.
+type SpawnHandler = Box<dyn FnOnce(Arc<ContentPart>) + Send>;
+
+/// The channels on which the part answers other nodes. They are declared before the node's endpoint listens, and served once the
+/// part runs. Requests wait in between.
+pub struct Channels {
+    handlers: Vec<SpawnHandler>,
 }
 
-enum Served {
-    Origins(mpsc::Receiver<IncomingCall>),
-    Stations(mpsc::Receiver<IncomingCall>),
-    CheckedChunks(mpsc::Receiver<IncomingStream>),
-    Trees(mpsc::Receiver<IncomingCall>),
-    Spans(mpsc::Receiver<IncomingCall>),
-    Discards(mpsc::Receiver<IncomingCall>),
-    Census(mpsc::Receiver<IncomingCall>),
-    Orders(mpsc::Receiver<IncomingStream>),
-    Web(mpsc::Receiver<IncomingStream>),
-    Runs(mpsc::Receiver<IncomingStream>),
-    Tcp(TcpServer),
-}
-
-impl Calls {
-    /// Also returns what declares the channels on the endpoint.
-    pub(crate) fn new() -> (Self, Serve) {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        let serve = move |builder: &mut fabric_quic::Builder| {
-            // Fails if the node stops.
-            _ = sender.send(Served::Origins(builder.calls(&ORIGINS)));
-            _ = sender.send(Served::Stations(builder.calls(&STATIONS)));
-            _ = sender.send(Served::CheckedChunks(builder.streams(&CHECKED_CHUNKS)));
-            _ = sender.send(Served::Trees(builder.calls(&TREES)));
-            _ = sender.send(Served::Spans(builder.calls(&SPANS)));
-            _ = sender.send(Served::Discards(builder.calls(&DISCARDS)));
-            _ = sender.send(Served::Census(builder.calls(&census::CENSUS)));
-            _ = sender.send(Served::Orders(builder.streams(&orders::ORDERS)));
-            _ = sender.send(Served::Web(builder.streams(&tunnel::WEB)));
-            _ = sender.send(Served::Runs(builder.streams(&RUNS)));
-            _ = sender.send(Served::Tcp(builder.tcp_server()));
-        };
-        (Self { receiver }, Box::new(serve))
+impl Channels {
+    /// Declares each channel together with its handler.
+    pub fn declare(services: &mut Services) -> Self {
+        let handlers = vec![
+            handler(services.calls(&TREES), |calls, part| trees(calls, part.content.clone())),
+            handler(services.calls(&SPANS), |calls, part| spans(calls, part.content.clone())),
+            handler(services.calls(&DISCARDS), |calls, part| discards(calls, part.store.clone())),
+            handler(services.calls(&census::CENSUS), census::serve),
+            handler(services.calls(&ORIGINS), |calls, part| {
+                origins(calls, Arc::clone(&part.files), new_lane(&part), Arc::clone(&part.web.peer_limiter))
+            }),
+            handler(services.calls(&STATIONS), |calls, part| {
+                stations(calls, part.interests.as_ref().map(|interests| interests.station()))
+            }),
+            handler(services.streams(&orders::ORDERS), orders::serve),
+            handler(services.streams(&tunnel::WEB), |streams, part| {
+                peers::serve_requests(streams, Arc::clone(&part.web))
+            }),
+            handler(services.streams(&RUNS), |streams, part| {
+                runs::serve(streams, part.content.clone(), Arc::clone(&part.web.peer_limiter))
+            }),
+            handler(services.streams(&CHECKED_CHUNKS), |streams, part| {
+                let giver = Giver { content: part.content.clone(), lane: new_lane(&part) };
+                chunks::serve(streams, giver, Arc::clone(&part.web.peer_limiter))
+            }),
+            handler(services.tcp_server(), |server, _| server.run()),
+        ];
+        Self { handlers }
     }
 
-    /// Answers calls until the endpoint is closed.
-    pub(crate) async fn serve(mut self, part: Arc<ContentPart>) {
-        let ContentPart { content, files, web, interests, .. } = &*part;
-        let station = interests.as_ref().map(|interests| interests.station());
-        let limiter = || Arc::clone(&web.peer_limiter);
-        let [for_chunks, for_origins] =
-            [(); 2].map(|()| Lane::new(content.budget(), limit::scaled_len(LANE_SLOTS)));
-        let giver = Giver { content: content.clone(), lane: for_chunks };
-        while let Some(served) = self.receiver.recv().await {
-            match served {
-                Served::Origins(calls) => {
-                    tokio::spawn(origins(calls, Arc::clone(files), for_origins.clone(), limiter()))
-                }
-                Served::Stations(calls) => tokio::spawn(stations(calls, station)),
-                Served::Web(streams) => tokio::spawn(peers::serve_requests(streams, Arc::clone(web))),
-                Served::CheckedChunks(streams) => {
-                    tokio::spawn(chunks::serve(streams, giver.clone(), limiter()))
-                }
-                Served::Trees(calls) => tokio::spawn(trees(calls, content.clone())),
-                Served::Spans(calls) => tokio::spawn(spans(calls, content.clone())),
-                Served::Discards(calls) => tokio::spawn(discards(calls, part.store.clone())),
-                Served::Runs(streams) => tokio::spawn(runs::serve(streams, content.clone(), limiter())),
-                Served::Tcp(server) => tokio::spawn(server.run()),
-                Served::Census(calls) => tokio::spawn(census::serve(calls, Arc::clone(&part))),
-                Served::Orders(streams) => tokio::spawn(orders::serve(streams, Arc::clone(&part))),
-            };
+    /// Starts the handlers. They keep running while the part drains, so that peers can finish their downloads.
+    pub(crate) fn serve(self, part: &Arc<ContentPart>) {
+        for spawn in self.handlers {
+            spawn(Arc::clone(part));
         }
     }
+}
+
+/// Pairs the receiver of a channel with the function that serves it.
+fn handler<R, F>(receiver: R, serve: impl FnOnce(R, Arc<ContentPart>) -> F + Send + 'static) -> SpawnHandler
+where
+    R: Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
+    Box::new(move |part| {
+        tokio::spawn(serve(receiver, part));
+    })
+}
+
+fn new_lane(part: &ContentPart) -> Lane {
+    Lane::new(part.content.budget(), limit::scaled_len(LANE_SLOTS))
 }
 
 /// Names the sources of the nodes that read an object.

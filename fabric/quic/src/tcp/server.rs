@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -31,14 +31,14 @@ const LISTEN_PAUSE: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Serves the bulk requests of peers over TCP while it [runs](Self::run).
-pub struct TcpServer(pub(crate) oneshot::Receiver<Arc<Shared>>);
+pub struct TcpServer(pub(crate) mpsc::Receiver<Arc<Shared>>);
 
 impl TcpServer {
     /// Serves until the endpoint is closed. Replies are encrypted on the caller's runtime, which should not be the endpoint's.
     ///
     /// A port that cannot be opened is [reported](crate::Endpoint::tcp_error) and tried again. Peers use QUIC meanwhile.
-    pub async fn run(self) {
-        let Ok(shared) = self.0.await else { return };
+    pub async fn run(mut self) {
+        let Some(shared) = self.0.recv().await else { return };
         let Ok(address) = shared.quinn.local_addr() else { return };
         let mut is_closed = shared.closing.subscribe();
         tokio::select! {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fabric_quic::pki::{Authority, Validity};
 use fabric_quic::{
     Builder, CallError, Calls, Config, Endpoint, Files, Identity, IncomingCall, IncomingStream, MessageInbox,
-    Messages, Streams, TcpServer,
+    Messages, Services, Streams, TcpServer,
 };
 use naming::NodeId;
 use tempfile::TempDir;
@@ -124,11 +124,14 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn start(identity: Identity, config: Config, address: SocketAddr) -> Self {
-        let mut builder = Builder::new(identity, config);
-        let (news, tight) = (builder.messages(&NEWS), builder.messages(&TIGHT));
-        let (ask, one, flow) = (builder.calls(&ASK), builder.calls(&ONE), builder.streams(&FLOW));
-        let tcp = Some(builder.tcp_server());
-        let endpoint = builder.bind(address).unwrap();
+        let mut services = Services::default();
+        let news = services.messages(&NEWS);
+        let tight = services.messages(&TIGHT);
+        let ask = services.calls(&ASK);
+        let one = services.calls(&ONE);
+        let flow = services.streams(&FLOW);
+        let tcp = Some(services.tcp_server());
+        let endpoint = Builder::new(identity, config, services).bind(address).unwrap();
         Self { endpoint, news, tight, ask, one, flow, tcp }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_quic::{Builder, CallFailure, Messages, Refusal, SendError, StreamError, Thread};
+use fabric_quic::{Builder, CallFailure, Messages, Refusal, SendError, Services, StreamError, Thread};
 
 use crate::support::{
     ASK, Ca, FLOW, LOOPBACK, NEWS, NOBODY, ONE, PATIENCE, SILENCE, config, id, pair, soon, until,
@@ -35,9 +35,9 @@ fn an_endpoint_has_a_thread_and_gives_messages_to_a_function() {
     let thread = Thread::spawn().unwrap();
     let (a, b) = {
         let _on = thread.enter();
-        let mut builder = Builder::new(ca.identity(id(2)), config());
-        builder.messages_to(&NEWS, move |message| taken.send(message).unwrap());
-        (ca.node(1), builder.bind(LOOPBACK).unwrap())
+        let mut services = Services::default();
+        services.messages_to(&NEWS, move |message| taken.send(message).unwrap());
+        (ca.node(1), Builder::new(ca.identity(id(2)), config(), services).bind(LOOPBACK).unwrap())
     };
     a.endpoint.set_addresses(b.node(), &[b.local_address()]).unwrap();
     for number in 0..1000u32 {
@@ -211,9 +211,9 @@ async fn a_closed_endpoint_says_so_to_all() {
 async fn many_channels_share_a_connection() {
     let ca = Ca::new();
     let channels: Vec<Messages> = (1..=250).map(|number| Messages::new(number, "one of many")).collect();
-    let mut builder = Builder::new(ca.identity(id(2)), config());
-    let inboxes: Vec<_> = channels.iter().map(|channel| builder.messages(channel)).collect();
-    let (a, b) = (ca.node(1), builder.bind(LOOPBACK).unwrap());
+    let mut services = Services::default();
+    let inboxes: Vec<_> = channels.iter().map(|channel| services.messages(channel)).collect();
+    let (a, b) = (ca.node(1), Builder::new(ca.identity(id(2)), config(), services).bind(LOOPBACK).unwrap());
     a.endpoint.set_addresses(id(2), &[b.local_address()]).unwrap();
     for number in 0..100u8 {
         for channel in &channels {
@@ -226,4 +226,19 @@ async fn many_channels_share_a_connection() {
         }
     }
     assert_eq!(a.connections(), 1);
+}
+
+#[tokio::test]
+async fn a_receiver_outlives_a_failed_attempt_to_bind() {
+    let ca = Ca::new();
+    let sender = ca.node(1);
+    let mut services = Services::default();
+    let mut news = services.messages(&NEWS);
+    let bind = |address| Builder::new(ca.identity(id(2)), config(), services.clone()).bind(address);
+    assert!(bind(sender.address()).is_err());
+
+    let endpoint = bind(LOOPBACK).unwrap();
+    sender.endpoint.set_addresses(id(2), &[endpoint.local_address()]).unwrap();
+    sender.endpoint.send(id(2), &NEWS, "hi".into()).unwrap();
+    assert_eq!(soon("the message", news.recv()).await.unwrap().bytes, "hi");
 }

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use naming_directory_part::kind::{declare, directory};
+use naming_directory_part::kind::{directory, services};
 use node_part::BoxError;
 use node_part::config::Document;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
@@ -32,7 +32,8 @@ impl Kind for Functions {
     fn prepare(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         if let Some(workers) = wiring.shared.slot::<Offer>().workers.take() {
             let functions = ExternalFunctions::new(workers, &wiring.node);
-            self.0 = Some(declare(wiring, functions));
+            functions.declare(services(wiring));
+            self.0 = Some(functions);
         }
         Ok(())
     }

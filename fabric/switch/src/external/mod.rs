@@ -15,9 +15,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use fabric_dataplane::visit::{Chain, Function, Policy};
+use fabric_quic::Services;
 use futures_util::future::BoxFuture;
 use naming::NodeId;
-use naming_directory_part::{Directory, Serve};
+use naming_directory_part::Directory;
 use node_part::config::Document;
 use node_part::metrics::Metrics;
 use node_part::node::Node;
@@ -59,24 +60,28 @@ struct Others {
 }
 
 impl ExternalFunctions {
-    /// Returns the part, and what declares its channel to other nodes.
-    pub fn new(workers: Workers, node: &Node) -> (Arc<Self>, Serve) {
+    /// Returns the part.
+    pub fn new(workers: Workers, node: &Node) -> Arc<Self> {
         let placements = workers.chain.functions.iter().map(|_| Default::default()).collect();
-        let part = Arc::new(Self {
+        Arc::new(Self {
             workers,
             node: node.id,
             rack: node.rack.as_str().to_owned(),
             directory: OnceLock::new(),
             others: Mutex::new(Others { placements, ..Others::default() }),
             not_relayed: AtomicU64::new(0),
-        });
-        let weak = Arc::downgrade(&part);
+        })
+    }
+
+    /// Declares the channel on which other nodes relay packets.
+    pub fn declare(self: &Arc<Self>, services: &mut Services) {
+        let weak = Arc::downgrade(self);
         let take = move |message: fabric_quic::Message| {
             if let Some(part) = weak.upgrade() {
                 part.receive(message.from, message.bytes);
             }
         };
-        (part, Box::new(move |builder| builder.messages_to(&relay::VISITS, take.clone())))
+        services.messages_to(&relay::VISITS, take);
     }
 
     /// Shares the functions with the other nodes of `directory`. To be called before the part runs.

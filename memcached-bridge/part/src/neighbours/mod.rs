@@ -22,15 +22,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
-use fabric_quic::{MessageInbox, Messages};
+use fabric_quic::{MessageInbox, Messages, Services};
 use fabric_switch::Clock;
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::coherence::agreement::{Agreement, Message, Outbox, Settings};
 use memcached_bridge::hot::KeyHasher;
 use naming::NodeId;
-use naming_directory_part::{Directory, Serve};
+use naming_directory_part::Directory;
 use node_part::GRACE;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::Config;
@@ -51,28 +51,15 @@ const LEAVING: Duration = Duration::from_millis(1200);
 const FAREWELL: Duration = Duration::from_millis(500);
 
 /// Messages of other nodes, which must be declared before the node's endpoint listens.
-pub struct Channels(mpsc::UnboundedReceiver<[MessageInbox; 2]>);
+pub struct Channels {
+    leases: MessageInbox,
+    values: MessageInbox,
+}
 
 impl Channels {
-    /// Returns the channels, and what declares them on the endpoint.
-    pub fn new() -> (Self, Serve) {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        let serve = move |builder: &mut fabric_quic::Builder| {
-            // Fails if the node stops.
-            _ = sender.send([builder.messages(&LEASES), builder.messages(&VALUES)]);
-        };
-        (Self(receiver), Box::new(serve))
-    }
-
-    /// Waits until the endpoint listens, and returns its inboxes. Each attempt to listen declares them, and only the last ones live.
-    async fn inboxes(&mut self, directory: &Directory) -> Option<[MessageInbox; 2]> {
-        let mut last = None;
-        loop {
-            tokio::select! {
-                Some(inboxes) = self.0.recv() => last = Some(inboxes),
-                () = directory.connected() => return std::iter::from_fn(|| self.0.try_recv().ok()).last().or(last),
-            }
-        }
+    /// Declares the channels for leases and for values.
+    pub fn declare(services: &mut Services) -> Self {
+        Self { leases: services.messages(&LEASES), values: services.messages(&VALUES) }
     }
 }
 
@@ -175,16 +162,16 @@ impl Neighbours {
     }
 
     /// Talks with the other nodes of `directory`, for as long as the node runs.
-    pub(crate) async fn keep(&self, directory: Arc<Directory>, mut channels: Channels) {
-        let Some(inboxes) = channels.inboxes(&directory).await else { return };
+    pub(crate) async fn keep(&self, directory: Arc<Directory>, channels: Channels) {
+        directory.connected().await;
         let directory = self.directory.get_or_init(|| directory);
         tokio::select! {
             () = session::keep(self, directory) => {}
-            () = self.exchange(inboxes) => {}
+            () = self.exchange(channels) => {}
         }
     }
 
-    async fn exchange(&self, [mut leases, mut values]: [MessageInbox; 2]) {
+    async fn exchange(&self, Channels { mut leases, mut values }: Channels) {
         let mut polled = Instant::now();
         let mut timer = pin!(sleep_until(polled));
         loop {

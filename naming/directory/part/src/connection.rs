@@ -43,7 +43,7 @@ impl Directory {
 
     fn link_up(&self, fabric: &Fabric) -> Result<(), OpenError> {
         let _on = self.thread.enter();
-        self.link.connect(&fabric.place)?;
+        self.link.connect(&fabric.place, &self.revocations.nodes())?;
         self.fabric.send_if_modified(|running| running.replace(fabric.clone()).as_ref() != Some(fabric));
         Ok(())
     }

@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use fabric_quic::Services;
 use node_budget::limit;
 use node_part::config::Document;
 use node_part::footprint::Footprint;
@@ -12,7 +13,7 @@ use node_part::node::Node;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::{Config, Directory, Serve, cli};
+use crate::{Config, Directory, cli};
 
 /// RocksDB's write buffers (192 MiB) and cache (8), the log (160) and the recent changes (16) of one shard, the queue of messages (128),
 /// and the connections to other nodes.
@@ -25,11 +26,10 @@ pub fn new() -> Box<dyn Kind> {
     Box::new(Names)
 }
 
-/// Registers a part's QUIC channels: `serve` adds them to the endpoint when the directory opens. Returns `channels`, by which the part
-/// talks to other nodes. Must be called in [`Kind::prepare`].
-pub fn declare<C>(wiring: &mut Wiring, (channels, serve): (C, Serve)) -> C {
-    wiring.shared.slot::<Offer>().channels.push(serve);
-    channels
+/// Returns the channels of the node's endpoint, so that a part can add its own. Must be called in [`Kind::prepare`], because the
+/// directory takes them when it opens.
+pub fn services(wiring: &mut Wiring) -> &mut Services {
+    &mut wiring.shared.slot::<Offer>().services
 }
 
 /// Returns the directory, if it is open.
@@ -44,7 +44,7 @@ pub fn watch_directory(wiring: &mut Wiring) -> watch::Receiver<Option<Arc<Direct
 
 #[derive(Default)]
 struct Offer {
-    channels: Vec<Serve>,
+    services: Services,
     directory: watch::Sender<Option<Arc<Directory>>>,
 }
 
@@ -76,7 +76,7 @@ impl Kind for Names {
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document, wiring.node.id) else { return Ok(None) };
-        let channels = std::mem::take(&mut wiring.shared.slot::<Offer>().channels);
+        let channels = std::mem::take(services(wiring));
         let opening = Directory::open(config, &wiring.node, channels, !wiring.is_default);
         let part = match Handle::current().block_on(opening) {
             Err(error) if wiring.is_default => {

@@ -62,7 +62,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
-use fabric_quic::{BindError, Thread};
+use fabric_quic::{BindError, Services, Thread};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use naming::{NodeId, Rack};
@@ -84,7 +84,6 @@ use tokio::sync::watch;
 pub use config::{Config, FABRIC_PORT, Fabric};
 pub use liveness::Registration;
 pub use naming_directory::DirectoryId;
-pub use naming_directory_transport::quic::Serve;
 pub use nodes::{Neighbour, Nodes};
 pub use records::{Record, RecordError, Records};
 pub use shards::Shards;
@@ -166,7 +165,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens the part of `identity` in the directory. `others` serve channels of their own on the node's one endpoint. Has to be
+    /// Opens the part of `identity` in the directory. `services` has the channels of the node's other parts. Has to be
     /// called on a tokio runtime.
     ///
     /// # Errors
@@ -175,7 +174,7 @@ impl Directory {
     pub async fn open(
         config: Config,
         identity: &Node,
-        mut others: Vec<Serve>,
+        mut services: Services,
         waits_for_disk: bool,
     ) -> Result<Self, OpenError> {
         let node = identity.id;
@@ -186,17 +185,20 @@ impl Directory {
         let is_store_new = !path.read_dir().is_ok_and(|mut files| files.next().is_some());
         let may_found = is_store_new && config.found(node).is_some();
         let health = health::Health::new(config.found(node).is_some());
-        others.push(health::clones::witness());
+        health::clones::serve_as_witness(&mut services);
         let (fabric, shards) = (config.fabric, config.shards);
 
         let thread = Thread::spawn().map_err(OpenError::Thread)?;
         thread.runtime().spawn(node_part::watchdog::watch_runtime("fabric"));
-        let (revocations, serve) = revocation::Revocations::open(&data);
-        others.push(serve);
-        let link = Link::open(node, None, others)?;
+        let revocations = revocation::Revocations::open(&data);
+        let link = {
+            let _on = thread.enter();
+            revocations.serve(&mut services);
+            Link::open(node, None, services)?
+        };
         let unconnected = fabric.clone().and_then(|fabric| {
             let _on = thread.enter();
-            let error = OpenError::from(link.connect(&fabric.place).err()?);
+            let error = OpenError::from(link.connect(&fabric.place, &revocations.nodes()).err()?);
             Some((fabric, error.to_string()))
         });
         let (split_names, accepts) = (shards.split_names, shards.accept);

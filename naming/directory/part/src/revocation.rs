@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use fabric_quic::Builder;
+use fabric_quic::Services;
 use naming::NodeId;
 use naming_directory::catalog::records::REVOCATION_PREFIX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::{Directory, Record, Serve, records};
+use crate::{Directory, Record, records};
 
 /// The folder with the unfinished revocations, in the data folder.
 pub const PENDING_FOLDER: &str = "revoking";
@@ -69,15 +69,21 @@ pub(crate) struct Revocations {
 }
 
 impl Revocations {
-    /// Reads the revocations in the folder `data`. Also returns the function that prepares the endpoint.
-    pub(crate) fn open(data: &Path) -> (Self, Serve) {
+    /// Reads the revocations in the folder `data`.
+    pub(crate) fn open(data: &Path) -> Self {
         // `Records` reports a mirror that cannot be read.
-        let (in_force, current) = watch::channel(revoked(&records::read_mirror(data).unwrap_or_default()));
-        let serve = move |builder: &mut Builder| {
-            builder.revoke(&current.borrow());
-            tokio::spawn(peers::serve(builder.calls(&peers::REVOKED), current.clone()));
-        };
-        (Self { in_force, pending: pending::Pending::open(data) }, Box::new(serve))
+        let in_force = watch::Sender::new(revoked(&records::read_mirror(data).unwrap_or_default()));
+        Self { in_force, pending: pending::Pending::open(data) }
+    }
+
+    /// Returns the nodes that the endpoint must refuse.
+    pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
+        self.in_force.borrow().clone()
+    }
+
+    /// Tells peers which nodes are revoked when they ask. Must be called on a tokio runtime.
+    pub(crate) fn serve(&self, services: &mut Services) {
+        tokio::spawn(peers::serve(services.calls(&peers::REVOKED), self.in_force.subscribe()));
     }
 }
 

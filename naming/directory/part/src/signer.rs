@@ -46,7 +46,7 @@ fn renew_if_due(directory: &Directory, last: Option<Renewal>) -> Option<Renewal>
         return last;
     }
     let _on = directory.thread.enter();
-    if let Err(error) = directory.link.connect(&place) {
+    if let Err(error) = directory.link.connect(&place, &directory.revocations.nodes()) {
         directory.signer_fault.send_replace(Some(format!("this node cannot renew its certificate: {error}")));
         return None;
     }

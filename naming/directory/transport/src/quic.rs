@@ -1,6 +1,6 @@
 //! A transport over QUIC. Messages from a node to itself skip the network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::stream::MAX_CHUNK_BYTES;
 use crate::{Broken, Channel, Opening, Receive, Transport};
 use fabric_quic::{
     BindError, BookFull, Builder, Config, Endpoint, Files, Identity, IdentityError, IncomingStream, Messages,
-    Streams,
+    Services, Streams,
 };
 use naming::{HostPort, NodeId};
 use naming_directory::Bytes;
@@ -45,13 +45,11 @@ pub enum LinkError {
     Full(#[from] BookFull),
 }
 
-/// Declares the channels that another part of the node serves on the same endpoint. Called for each attempt to listen.
-pub type Serve = Box<dyn Fn(&mut Builder) + Send + Sync>;
-
 /// The connection of a node to all other nodes.
 pub struct Link {
     carrier: Arc<Carrier>,
-    others: Vec<Serve>,
+    /// The channels of the directory and of the other parts. Each attempt to listen gets a clone.
+    services: Services,
 }
 
 struct Carrier {
@@ -65,29 +63,30 @@ type Here = Arc<OnceLock<Weak<dyn Receive>>>;
 
 impl Link {
     /// Opens the link of a node and listens as `place` says. Without a `place` the node can only send
-    /// messages to itself. `others` serve channels of their own, from the time when the link listens. Must be called on a
+    /// messages to itself. `services` has the channels of the node's other parts. Must be called on a
     /// tokio runtime.
     ///
     /// # Errors
     /// If the certificate is not usable, or the address is taken.
-    pub fn open(node: NodeId, place: Option<&Place>, others: Vec<Serve>) -> Result<Self, LinkError> {
+    pub fn open(node: NodeId, place: Option<&Place>, mut services: Services) -> Result<Self, LinkError> {
         let carrier = Arc::new(Carrier { node, endpoint: OnceLock::new(), here: Here::default() });
-        let link = Self { carrier, others };
-        place.map_or(Ok(()), |place| link.connect(place))?;
+        declare_channels(&mut services, &carrier.here);
+        let link = Self { carrier, services };
+        place.map_or(Ok(()), |place| link.connect(place, &BTreeSet::new()))?;
         Ok(link)
     }
 
-    /// Starts to listen if the link does not yet. Otherwise loads the certificate files again. Must be called
-    /// on a tokio runtime.
+    /// Starts to listen if the link does not yet, and refuses the `revoked` nodes from the first packet on. Otherwise loads the
+    /// certificate files again. Must be called on a tokio runtime.
     ///
     /// # Errors
     /// If the certificate is not usable, or the address is taken. Then nothing has changed.
-    pub fn connect(&self, place: &Place) -> Result<(), LinkError> {
+    pub fn connect(&self, place: &Place, revoked: &BTreeSet<NodeId>) -> Result<(), LinkError> {
         let identity = identity(self.carrier.node, place)?;
         if let Some(endpoint) = self.endpoint() {
             return Ok(endpoint.reload(identity)?);
         }
-        _ = self.carrier.endpoint.set(bind(identity, place, &self.carrier.here, &self.others)?);
+        _ = self.carrier.endpoint.set(bind(identity, place, self.services.clone(), revoked)?);
         Ok(())
     }
 
@@ -117,17 +116,17 @@ fn identity(node: NodeId, place: &Place) -> Result<Identity, LinkError> {
     Ok(identity)
 }
 
-fn bind(identity: Identity, place: &Place, here: &Here, others: &[Serve]) -> Result<Endpoint, LinkError> {
-    let mut builder = Builder::new(identity, Config::default());
+/// Adds the directory's own channels, which deliver to the node's receiver.
+fn declare_channels(services: &mut Services, here: &Here) {
     for channel in Channel::ALL {
         let here = Arc::clone(here);
-        builder.messages_to(messages(channel), move |message| {
+        services.messages_to(messages(channel), move |message| {
             if let Some(receiver) = here.get().and_then(Weak::upgrade) {
                 receiver.receive(message.from, channel, message.bytes);
             }
         });
     }
-    let mut snapshots = builder.streams(&SNAPSHOT);
+    let mut snapshots = services.streams(&SNAPSHOT);
     let here = Arc::clone(here);
     tokio::spawn(async move {
         while let Some(IncomingStream { from, opening, sender, receiver }) = snapshots.recv().await {
@@ -136,7 +135,16 @@ fn bind(identity: Identity, place: &Place, here: &Here, others: &[Serve]) -> Res
             }
         }
     });
-    others.iter().for_each(|serve| serve(&mut builder));
+}
+
+fn bind(
+    identity: Identity,
+    place: &Place,
+    services: Services,
+    revoked: &BTreeSet<NodeId>,
+) -> Result<Endpoint, LinkError> {
+    let mut builder = Builder::new(identity, Config::default(), services);
+    builder.revoke(revoked);
     let endpoint = builder.bind(place.listen)?;
     for (peer, address) in &place.peers {
         endpoint.set_addresses(*peer, address.socket_address().as_slice())?;

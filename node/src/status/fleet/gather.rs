@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use fabric_quic::{Builder, Calls, IncomingCall};
+use fabric_quic::{Calls, IncomingCall};
 use futures_util::{StreamExt as _, stream};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
-use naming_directory_part::kind::{declare, watch_directory};
+use naming_directory_part::kind::{services, watch_directory};
 use naming_directory_part::registry::{self, Registered};
 use node_part::kind::Wiring;
 use node_part::report::{self, Report};
@@ -37,9 +37,6 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const TTL_PER_NODE: Duration = Duration::from_millis(5);
 const MIN_TTL: Duration = Duration::from_secs(1);
 
-/// The calls of other nodes. There is one receiver for each attempt to open the endpoint.
-pub(crate) struct Incoming(mpsc::UnboundedReceiver<mpsc::Receiver<IncomingCall>>);
-
 /// Gathers the view of the fleet for the admin server.
 pub(crate) struct Gatherer {
     node: NodeId,
@@ -50,12 +47,9 @@ pub(crate) struct Gatherer {
 }
 
 impl Gatherer {
-    /// Declares the channel. Must be called before the directory opens.
-    pub(crate) fn prepare(wiring: &mut Wiring) -> (Arc<Self>, Incoming) {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        // Sending fails if the node stops.
-        let serve = move |builder: &mut Builder| _ = sender.send(builder.calls(&REPORTS));
-        let incoming = declare(wiring, (Incoming(receiver), Box::new(serve)));
+    /// Declares the channel, and also returns its calls for [`serve`]. Must be called before the directory opens.
+    pub(crate) fn prepare(wiring: &mut Wiring) -> (Arc<Self>, mpsc::Receiver<IncomingCall>) {
+        let incoming = services(wiring).calls(&REPORTS);
         let (node, rack) = (wiring.node.id, wiring.node.rack.clone());
         (Arc::new(Self { node, rack, directory: watch_directory(wiring), last: Mutex::default() }), incoming)
     }
@@ -136,21 +130,14 @@ async fn ask(directory: &Directory, node: NodeId, deadline: Instant) -> Answer {
     }
 }
 
-impl Incoming {
-    /// Answers the calls of other nodes, one at a time.
-    pub(crate) async fn serve(mut self, reloader: Arc<Reloader>) {
-        while let Some(mut calls) = self.0.recv().await {
-            let reloader = Arc::clone(&reloader);
-            tokio::spawn(async move {
-                while let Some(call) = calls.recv().await {
-                    let mut report = reloader.registry.report();
-                    if call.request().is_empty() {
-                        report.settings.clear();
-                    }
-                    // The other node may have gone.
-                    _ = call.reply(report.encode().into());
-                }
-            });
+/// Answers the calls of other nodes, one at a time.
+pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, reloader: Arc<Reloader>) {
+    while let Some(call) = calls.recv().await {
+        let mut report = reloader.registry.report();
+        if call.request().is_empty() {
+            report.settings.clear();
         }
+        // The other node may have gone.
+        _ = call.reply(report.encode().into());
     }
 }

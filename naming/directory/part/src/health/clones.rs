@@ -12,17 +12,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_quic::{Builder, Calls, IncomingCall, MAX_PEERS};
+use fabric_quic::{Calls, IncomingCall, MAX_PEERS, Services};
 use futures_util::future::join_all;
 use naming::NodeId;
 use naming_directory_transport::wire;
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::diagnosis::{Cause, Fault};
-use crate::{Directory, Serve};
+use crate::Directory;
 
 /// A [`Process`] as JSON, answered by the address of its clone or `null`. The number is part of the protocol between nodes.
 const CLONES: Calls = Calls::new(40, "node-clones").max_bytes(1 << 10, 1 << 10).concurrent(256);
@@ -79,12 +78,9 @@ impl Witness {
     }
 }
 
-/// Makes the node a witness for others, until its endpoint closes. Must be called on a tokio runtime.
-pub(crate) fn witness() -> Serve {
-    let runtime = Handle::current();
-    Box::new(move |builder: &mut Builder| {
-        drop(runtime.spawn(Witness::default().serve(builder.calls(&CLONES))))
-    })
+/// Makes the node a witness for others. Must be called on a tokio runtime.
+pub(crate) fn serve_as_witness(services: &mut Services) {
+    tokio::spawn(Witness::default().serve(services.calls(&CLONES)));
 }
 
 /// Calls witnesses for as long as the node runs.
