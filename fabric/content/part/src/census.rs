@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_quic::{Calls, IncomingCall};
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
 use naming::{Name, NameRef, NodeId};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -19,8 +19,6 @@ use crate::wire::Server;
 
 /// A [`Query`], answered by a [`Holding`], or by a [`Server`]. The number is part of the protocol between nodes.
 pub(crate) const CENSUS: Calls = Calls::new(26, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);
-/// Nodes that are asked at a time.
-const CONCURRENCY: usize = 128;
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -64,20 +62,28 @@ pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, part: Arc<Con
 impl ContentPart {
     /// Returns the nodes that have chunks of an object.
     pub(crate) async fn census(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
-        let mut holdings = BTreeMap::new();
-        let living = self.neighbours.living(self.neighbours.others());
-        let queries: Vec<_> = living.iter().map(|peer| self.query(peer.node, object)).collect();
-        let answers: Vec<_> = stream::iter(queries).buffer_unordered(CONCURRENCY).collect().await;
-        holdings.extend(answers.into_iter().flatten());
+        let mut holdings = self.holdings_of_peers(object).await;
         holdings.insert(self.node, self.holding(object.as_name()).await);
         holdings.retain(|_, holding| holding.chunks > 0);
         holdings
     }
 
-    async fn query(&self, node: NodeId, object: &Name) -> Option<(NodeId, Holding)> {
-        let query = |_| Query { object: Bytes::copy_from_slice(object.as_bytes()), is_origin: false };
-        let answer = self.neighbours.call(node, &CENSUS, query, TIMEOUT).await.ok()?;
-        Some((node, Holding::decode(answer).ok()?))
+    /// Asks all live peers. The result lacks those that do not answer.
+    async fn holdings_of_peers(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
+        let mut holdings = BTreeMap::new();
+        let Some(directory) = self.neighbours.directory() else { return holdings };
+        let peers: Vec<NodeId> =
+            self.neighbours.living(self.neighbours.others()).iter().map(|peer| peer.node).collect();
+        let query = Query { object: Bytes::copy_from_slice(object.as_bytes()), is_origin: false };
+        let mut replies = directory.call_all(peers, CENSUS, query.encode_to_vec().into(), TIMEOUT);
+        while let Some((peer, reply)) = replies.next().await {
+            if let Ok(bytes) = reply
+                && let Ok(holding) = Holding::decode(bytes)
+            {
+                holdings.insert(peer, holding);
+            }
+        }
+        holdings
     }
 
     /// Asks the nodes that have `/files/ORIGIN` for its settings, the near ones first.

@@ -9,6 +9,7 @@
 //! | `beginning` | with a new store: what others know of this node |
 //! | `identity` | finds the successor of a lost directory, and reports conflicts between directories |
 //! | `connection` | the way to other nodes, tried again until it opens |
+//! | `fan_out` | sends one request to many nodes |
 //! | `signer` | renews a certificate that the node signs for itself |
 //! | `addresses` | resolves the DNS names in `[fabric]` |
 //! | [`revocation`] | locks revoked nodes out |
@@ -36,6 +37,7 @@ pub mod cli;
 mod config;
 mod connection;
 mod expiry;
+mod fan_out;
 mod health;
 mod http;
 mod identity;
@@ -82,6 +84,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub use config::{Config, FABRIC_PORT, Fabric};
+pub use fan_out::NoReply;
 pub use liveness::Registration;
 pub use naming_directory::DirectoryId;
 pub use nodes::{Neighbour, Nodes};

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use fabric_quic::{Calls, IncomingCall};
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
 use naming::{NodeId, Rack};
-use naming_directory_part::Directory;
 use naming_directory_part::kind::{services, watch_directory};
 use naming_directory_part::registry::{self, Registered};
+use naming_directory_part::{Directory, NoReply};
 use node_part::kind::Wiring;
 use node_part::report::{self, Report};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -27,12 +27,8 @@ use crate::reload::Reloader;
 const REPORTS: Calls = Calls::new(30, "node-reports").max_bytes(1 << 10, report::MAX_BYTES).concurrent(64);
 /// The request for a report with settings. Release 0.3.0 sends an empty request, and would refuse so large a reply.
 const WITH_SETTINGS: &[u8] = b"settings";
-/// Nodes that are asked at a time.
-const CONCURRENCY: usize = 128;
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// No further node is asked after this time. That is enough for 1,000 silent nodes, and below the timeout of commands.
-const DEADLINE: Duration = Duration::from_secs(20);
 /// A view is reused for this time for each of its nodes, and at least for the second one.
 const TTL_PER_NODE: Duration = Duration::from_millis(5);
 const MIN_TTL: Duration = Duration::from_secs(1);
@@ -103,11 +99,16 @@ impl Gatherer {
         let Some(directory) = self.directory.borrow().clone() else { return Vec::new() };
         let mut nodes = directory.nodes().borrow().clone();
         nodes.remove(&self.node);
-        let (directory, deadline) = (&*directory, Instant::now() + DEADLINE);
-        let answers = stream::iter(nodes).map(|(node, known)| async move {
-            (node, known.rack, if known.lives { ask(directory, node, deadline).await } else { Answer::Down })
-        });
-        answers.buffer_unordered(CONCURRENCY).collect().await
+        let live: Vec<NodeId> =
+            nodes.iter().filter(|(_, known)| known.lives).map(|(node, _)| *node).collect();
+        let mut replies: BTreeMap<_, _> =
+            directory.call_all(live, REPORTS, WITH_SETTINGS.into(), TIMEOUT).collect().await;
+        let mut answers = Vec::new();
+        for (node, known) in nodes {
+            let answer = replies.remove(&node).map_or(Answer::Down, decode_answer);
+            answers.push((node, known.rack, answer));
+        }
+        answers
     }
 }
 
@@ -115,18 +116,12 @@ fn fresh(last: Option<&(Bytes, Instant)>) -> Option<Bytes> {
     last.filter(|(_, expires)| Instant::now() < *expires).map(|(json, _)| json.clone())
 }
 
-async fn ask(directory: &Directory, node: NodeId, deadline: Instant) -> Answer {
-    let Some(endpoint) = directory.endpoint() else {
-        return Answer::Silent("not asked, because this node has no working [fabric]".to_owned());
-    };
-    if Instant::now() > deadline {
-        return Answer::Silent("not asked, because too many other nodes were silent".to_owned());
-    }
-    match endpoint.call(node, &REPORTS, WITH_SETTINGS.into(), TIMEOUT).await {
+fn decode_answer(reply: Result<Bytes, NoReply>) -> Answer {
+    match reply {
         Ok(bytes) => Report::decode(&bytes)
             .map_or_else(|_| Answer::Silent("its report is malformed".to_owned()), Answer::Report),
-        Err(_) if endpoint.outdated_peers().contains(&node) => Answer::Older,
-        Err(error) => Answer::Silent(error.reason.to_string()),
+        Err(NoReply::TooOld) => Answer::Older,
+        Err(error) => Answer::Silent(error.to_string()),
     }
 }
 

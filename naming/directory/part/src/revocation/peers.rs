@@ -1,17 +1,17 @@
 //! Asks other nodes whom they lock out, and answers their calls.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use fabric_quic::{CallError, CallFailure, Calls, IncomingCall, Refusal, StreamError};
-use futures_util::{StreamExt as _, stream};
+use fabric_quic::{Calls, IncomingCall};
+use futures_util::StreamExt as _;
 use naming::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Enforcement, MAX_NODES};
-use crate::Directory;
 use crate::records::Bytes;
+use crate::{Directory, NoReply};
 
 /// An empty request, answered by the revoked ids as a JSON array of numbers. The number is part of the protocol between nodes.
 pub(super) const REVOKED: Calls = Calls::new(47, "revoked-nodes").max_bytes(1 << 10, 1 << 20).concurrent(64);
@@ -25,8 +25,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of peers that a starting node asks.
 const MAX_PEERS: usize = 16;
-/// Maximum number of calls at a time.
-const CONCURRENCY: usize = 128;
 
 enum NoList {
     OlderRelease,
@@ -44,16 +42,10 @@ pub(super) async fn serve(
     }
 }
 
-async fn list_of(directory: &Directory, peer: NodeId) -> Result<BTreeSet<NodeId>, NoList> {
-    if peer == directory.node {
-        return Ok(directory.revocations.in_force.borrow().clone());
-    }
-    let endpoint = directory.endpoint().ok_or(NoList::Silent)?;
-    let ids: Vec<u64> = match endpoint.call(peer, &REVOKED, Bytes::new(), CALL_TIMEOUT).await {
-        Ok(reply) => serde_json::from_slice(&reply).map_err(|_| NoList::Silent)?,
-        Err(CallError { reason: CallFailure::Stream(StreamError::Refused(Refusal::Channel)), .. }) => {
-            return Err(NoList::OlderRelease);
-        }
+fn decode_list(reply: Result<Bytes, NoReply>) -> Result<BTreeSet<NodeId>, NoList> {
+    let ids: Vec<u64> = match reply {
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|_| NoList::Silent)?,
+        Err(NoReply::Unsupported | NoReply::TooOld) => return Err(NoList::OlderRelease),
         Err(_) => return Err(NoList::Silent),
     };
     Ok(ids.into_iter().filter_map(NodeId::new).take(MAX_NODES).collect())
@@ -61,20 +53,29 @@ async fn list_of(directory: &Directory, peer: NodeId) -> Result<BTreeSet<NodeId>
 
 /// Asks all registered nodes whether they lock `revoked` out. A node whose lease has expired may still run, so it is asked too.
 pub(super) async fn confirm(directory: &Directory, revoked: NodeId) -> Enforcement {
-    let mut nodes: BTreeSet<NodeId> = directory.nodes.borrow().keys().copied().collect();
-    nodes.retain(|node| !directory.is_revoked(*node));
-    nodes.insert(directory.node);
+    let mut peers: Vec<NodeId> = directory.nodes.borrow().keys().copied().collect();
+    peers.retain(|peer| *peer != directory.node && !directory.is_revoked(*peer));
     let deadline = Instant::now() + PROPAGATION;
-    let answers = stream::iter(nodes).map(|node| async move {
-        loop {
-            match list_of(directory, node).await.map(|list| list.contains(&revoked)) {
-                Ok(false) if Instant::now() < deadline => sleep(PAUSE).await,
-                answer => return (node, answer),
+    let mut answers = BTreeMap::new();
+    loop {
+        let is_last_round = Instant::now() >= deadline;
+        let mut replies = directory.call_all(std::mem::take(&mut peers), REVOKED, Bytes::new(), CALL_TIMEOUT);
+        while let Some((peer, reply)) = replies.next().await {
+            let answer = decode_list(reply).map(|list| list.contains(&revoked));
+            if matches!(answer, Ok(false)) {
+                peers.push(peer);
             }
+            answers.insert(peer, answer);
         }
-    });
+        let is_enforced_here = directory.revocations.nodes().contains(&revoked);
+        answers.insert(directory.node, Ok(is_enforced_here));
+        if is_last_round || (is_enforced_here && peers.is_empty()) {
+            break;
+        }
+        sleep(PAUSE).await;
+    }
     let mut enforcement = Enforcement::default();
-    for (node, answer) in answers.buffered(CONCURRENCY).collect::<Vec<_>>().await {
+    for (node, answer) in answers {
         let group = match answer {
             Ok(true) => &mut enforcement.confirmed,
             Ok(false) => &mut enforcement.behind,
@@ -93,12 +94,11 @@ pub(super) async fn catch_up(directory: &Directory) {
     let mut is_current = directory.records().is_current();
     let mut peers: Vec<NodeId> =
         crate::peers(directory.fabric.borrow().as_ref()).into_iter().take(MAX_PEERS).collect();
+    peers.retain(|peer| *peer != directory.node);
     while !peers.is_empty() && timeout(DIRECTORY_TIMEOUT, is_current.wait_for(|is| *is)).await.is_err() {
-        let calls = stream::iter(std::mem::take(&mut peers));
-        let calls = calls.map(|peer| async move { (peer, list_of(directory, peer).await) });
-        let mut answers = calls.buffer_unordered(MAX_PEERS);
-        while let Some((peer, answer)) = answers.next().await {
-            match answer {
+        let mut replies = directory.call_all(std::mem::take(&mut peers), REVOKED, Bytes::new(), CALL_TIMEOUT);
+        while let Some((peer, reply)) = replies.next().await {
+            match decode_list(reply) {
                 _ if directory.is_revoked(peer) => {}
                 Ok(list) => directory.lock_out(&list),
                 Err(NoList::Silent) => peers.push(peer),
