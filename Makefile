@@ -106,7 +106,7 @@ test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ON
 	$(if $(SMARTSWITCH_BIN),,$(BUILD))
 	python3 -B cluster-tests/pci $(or $(SMARTSWITCH_BIN),$(FAST)) $(ONLY:%=--only %)
 
-test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
+test-releases: setup-test ## Run this code beside the last two releases, and see it refuse the one before. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	released=$$(ops/releases $(RELEASES)) && \
 	  python3 -B cluster-tests/releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released

@@ -1,6 +1,7 @@
 """Runs a new binary beside released ones. It needs root.
 
 Three nodes start with a release. One is upgraded under load, each check runs in both directions, and then the others are upgraded.
+If the release is too old to be a peer, the upgraded node must refuse the others instead.
 """
 
 import argparse
@@ -21,34 +22,35 @@ import folders
 import hdfs
 import pools
 import records
+import refusal
 import web
-from fleet import FAILURES, NEW, V0_1, V0_2, V0_3, Fleet, Member, Release
+from fleet import FAILURES, NEW, OLDEST_PEER, V0_4, Fleet, Member, Release
 from isolation import isolate
 from upgrade import upgrade_under_load
 
 Check = Callable[[Fleet, Member, Member], None]
-# Each check with the oldest release that it applies to. It gets the node that has the data, and then the node that reads them.
+# Each check gets the node that has the data, and then the node that reads them.
 CHECKS = [
-    (web.cached_bodies, V0_2),
-    (web.cached_range, V0_2),
-    (web.private_body, V0_3),
-    (web.running_download, V0_3),
-    (web.cached_image, V0_2),
-    (web.cached_index, V0_3),
-    (web.body_without_section, V0_1),
-    (web.image_without_section, V0_2),
-    (web.index_without_section, V0_2),
-    (web.upload_without_section, V0_2),
-    (folders.own_folder, V0_1),
-    (folders.cached_file, V0_1),
-    (hdfs.cached_block, V0_1),
-    (pools.placement, V0_1),
-    (pools.invalidation, V0_2),
-    (pools.shared_value, V0_3),
-    (commands.prefetch_and_where, V0_3),
-    (commands.fleet_status, V0_3),
-    (commands.forget, V0_3),
-    (directory.replication, V0_1),
+    web.cached_bodies,
+    web.cached_range,
+    web.private_body,
+    web.running_download,
+    web.cached_image,
+    web.cached_index,
+    web.body_without_section,
+    web.image_without_section,
+    web.index_without_section,
+    web.upload_without_section,
+    folders.own_folder,
+    folders.cached_file,
+    hdfs.cached_block,
+    pools.placement,
+    pools.invalidation,
+    pools.shared_value,
+    commands.prefetch_and_where,
+    commands.fleet_status,
+    commands.forget,
+    directory.replication,
 ]
 # Maximum duration of the test of one release.
 TIMEOUT_S = 1800
@@ -70,26 +72,40 @@ def run_check(check: Check, fleet: Fleet, source: Member, reader: Member) -> Non
         check(fleet, source, reader)
 
 
-def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
-    print(f"{binary} beside {release.binary}")
-    fleet = Fleet(release, folder)
+def test_refusal(fleet: Fleet, binary: Path) -> list[bool]:
+    return [
+        passes("refusal of the release", partial(refusal.old_peers_are_refused, fleet, binary)),
+        passes("upgrade of the refused nodes", partial(refusal.fault_ends_with_upgrade, fleet, binary)),
+    ]
+
+
+def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bool]:
     old, new, far = fleet.nodes
     results = [passes(f"upgrade of {new}", partial(upgrade_under_load, fleet, new, binary))]
     if new.version != NEW:
-        return False
-    for check, since in CHECKS:
+        return results
+    for check in CHECKS:
         name = f"{check.__module__}.{check.__name__}"
         if only and not any(word in name for word in only):
-            continue
-        if release.version < since:
-            print(f"skipped {name}: the release is too old")
             continue
         results.append(passes(f"{name}, old to new", partial(run_check, check, fleet, old, new)))
         results.append(passes(f"{name}, new to old", partial(run_check, check, fleet, new, old)))
     results.append(passes(f"upgrade of {far}", partial(upgrade_under_load, fleet, far, binary)))
-    results.append(passes("a released node beside records", partial(records.released_node_beside_records, fleet, old, new)))
+    if fleet.release.version < V0_4:
+        results.append(passes("a released node beside records", partial(records.released_node_beside_records, fleet, old, new)))
     results.append(passes(f"upgrade of {old}", partial(upgrade_under_load, fleet, old, binary)))
-    results.append(passes("clean stop", fleet.stop))
+    return results
+
+
+def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
+    print(f"{binary} beside {release.binary}")
+    fleet = Fleet(release, folder)
+    if release.version < OLDEST_PEER:
+        results = test_refusal(fleet, binary)
+    else:
+        results = test_rolling_upgrade(fleet, binary, only)
+    if all(node.process for node in fleet.nodes):
+        results.append(passes("clean stop", fleet.stop))
     print(f"{results.count(True)} passed, {results.count(False)} failed")
     return all(results)
 
@@ -105,7 +121,7 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("the test needs root for its namespaces and disks")
     for word in options.only:
-        if not any(word in f"{check.__module__}.{check.__name__}" for check, _ in CHECKS):
+        if not any(word in f"{check.__module__}.{check.__name__}" for check in CHECKS):
             parser.error(f"no check has `{word}` in its name")
     if options.folder:
         return int(not test(options.releases[options.index], options.binary.resolve(), options.folder, options.only))

@@ -3,7 +3,7 @@
 import json
 from random import randbytes
 
-from fleet import DEADLINE_S, LENGTH, Fleet, Member, wait
+from fleet import DEADLINE_S, LENGTH, V0_4, Fleet, Member, wait
 from server import File
 from web import assert_sent_once
 
@@ -27,8 +27,10 @@ def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
 
 
 def forget(fleet: Fleet, source: Member, reader: Member) -> None:
-    """An old node votes, so the purge must work without a record."""
+    """While a node before 0.4.0 votes, the purge must work without a record."""
     purge(fleet, reader, f"plain/purged-{source.number}")
+    if fleet.release.version >= V0_4:
+        return
     assert all(node.metric("directory_version{") == 1 for node in fleet.nodes), "the directory has a format that the release cannot read"
 
 

@@ -16,7 +16,11 @@ from origins import HOST, MIB
 from server import URL, Server
 
 Version = tuple[int, ...]
-V0_1, V0_2, V0_3, NEW = (0, 1, 0), (0, 2, 0), (0, 3, 0), (999,)
+V0_2 = (0, 2, 0)
+V0_4 = (0, 4, 0)
+NEW = (999,)
+# The new binary refuses the releases before this one.
+OLDEST_PEER = (0, 3, 0)
 DEADLINE_S = 60
 # The length of a file of several chunks, the last of them short.
 LENGTH = 3 * MIB + 17
@@ -77,6 +81,13 @@ class Member(Node):
                 if kind != "plain":
                     sections.append(f'kind = "{kind}"')
         self.file.write_text("\n".join(sections) + "\n")
+
+    def start_upgraded(self, binary: Path) -> None:
+        """Starts the stopped node with the new binary."""
+        self.version = NEW
+        self.binary = binary
+        self.configure()
+        self.start()
 
     def query(self, *words: object) -> Any:
         return json.loads(self.command(*words, "--json"))
@@ -139,7 +150,7 @@ class Fleet:
     def without_fallbacks(self) -> Iterator[None]:
         """Fails if an upgraded node refuses a channel, or if QUIC replaces TCP. Clients would notice neither."""
         counters = [(node, "fabric_refused_channel_total") for node in self.nodes if node.version == NEW]
-        counters += [(node, "fabric_bulk_over_quic_total") for node in self.nodes if self.release.version >= V0_3]
+        counters += [(node, "fabric_bulk_over_quic_total") for node in self.nodes]
         before = [node.metric(name) for node, name in counters]
         yield
         for (node, name), count in zip(counters, before, strict=True):
@@ -154,9 +165,7 @@ class Fleet:
 @contextmanager
 def chunks_from(source: Member, reader: Member) -> Iterator[None]:
     """Fails unless `source` sends the chunks of a file of LENGTH bytes, and `reader` accepts them."""
-    # Releases before 0.3.0 find only the first chunk at a newer node.
-    least = LENGTH if reader.version >= V0_3 else MIB
     sent, received = source.metric("content_sent_bytes_total"), reader.bytes_from_peers()
     yield
     sent, received = source.metric("content_sent_bytes_total") - sent, reader.bytes_from_peers() - received
-    assert min(sent, received) >= least, f"of {least} bytes, {source} sent {sent:.0f}, and {reader} got {received:.0f} from peers"
+    assert min(sent, received) >= LENGTH, f"of {LENGTH} bytes, {source} sent {sent:.0f}, and {reader} got {received:.0f} from peers"

@@ -3,7 +3,7 @@
 from random import randbytes
 
 from commands import purge
-from fleet import LENGTH, V0_2, V0_3, Fleet, Member, wait
+from fleet import LENGTH, Fleet, Member, wait
 from server import File
 from web import assert_sent_once
 
@@ -35,14 +35,12 @@ def share(fleet: Fleet, old: Member, new: Member, label: str) -> None:
         (source.files / name).write_bytes(file.body)
         wait(f"the folder of {source}", lambda: reader.status_of(f"/folder-{source.number}/") == 200)
         reader.expect(f"/folder-{source.number}/{name}", file.body)
-        if old.version >= V0_2:
-            fleet.server.files[f"/plain/{name}"] = file
-            source.expect(f"/plain/{name}", file.body)
-            wait(f"{source} to publish {name}", lambda: new.lists(source, name, "32=record"))
-            reader.expect(f"/plain/{name}", file.body)
-            assert_sent_once({name: file}, source)
-        if old.version >= V0_3:
-            purge(fleet, source, f"plain/purged-{name}")
+        fleet.server.files[f"/plain/{name}"] = file
+        source.expect(f"/plain/{name}", file.body)
+        wait(f"{source} to publish {name}", lambda: new.lists(source, name, "32=record"))
+        reader.expect(f"/plain/{name}", file.body)
+        assert_sent_once({name: file}, source)
+        purge(fleet, source, f"plain/purged-{name}")
 
     check(old, new)
     check(new, old)

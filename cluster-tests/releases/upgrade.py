@@ -7,7 +7,7 @@ from pathlib import Path
 from random import randbytes
 
 from clients import Client, FolderFiles, Key, Keys, LargeFiles, SmallFiles, WebFiles
-from fleet import FAILURES, NEW, V0_2, Fleet, Member, wait
+from fleet import FAILURES, V0_4, Fleet, Member, wait
 from report import Report
 from server import File
 from web import assert_sent_once
@@ -59,8 +59,9 @@ def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None
     node.expect(f"/plain/{name}", file.body)
     # Node 2 always has a replica of the directory.
     wait(f"{node} to publish {name}", lambda: fleet.nodes[1].lists(node, name, "seg=0"))
-    refusal = subprocess.run(node.command_line("upgrade", binary=binary), capture_output=True, check=False)
-    assert refusal.returncode == NEEDS_RESTART, f"the playbook would not fall back to a restart: {refusal}"
+    if node.version < V0_4:
+        refusal = subprocess.run(node.command_line("upgrade", binary=binary), capture_output=True, check=False)
+        assert refusal.returncode == NEEDS_RESTART, f"the playbook would not fall back to a restart: {refusal}"
     # Only node 3 has the folder.
     drained = [load for load in loads if load.client.node is node or (node.number == 3 and isinstance(load.client, FolderFiles))]
     with ExitStack() as stack:
@@ -70,9 +71,7 @@ def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None
         try:
             wait_progress([load for load in loads if load not in drained])
         finally:
-            node.version, node.binary = NEW, binary
-            node.configure()
-            node.start()
+            node.start_upgraded(binary)
             fleet.wait_ready()
         for load in drained:
             load.wait_served()
@@ -84,12 +83,9 @@ def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None
 
 def clients(fleet: Fleet, key_prefix: str) -> list[Client]:
     arguments = [(node, fleet.origins, Report(fleet.folder / "events")) for node in fleet.nodes]
-    found = [kind(*each) for each in arguments for kind in (LargeFiles, SmallFiles, FolderFiles)]
-    # Release 0.1.0 neither revalidates each request, nor invalidates the hot keys of other nodes.
-    if fleet.release.version >= V0_2:
-        keys = [Key(f"{key_prefix}-{node.number}") for node in fleet.nodes]
-        found += [WebFiles(*each) for each in arguments] + [Keys(*each, keys) for each in arguments]
-    return found
+    found = [kind(*each) for each in arguments for kind in (LargeFiles, SmallFiles, FolderFiles, WebFiles)]
+    keys = [Key(f"{key_prefix}-{node.number}") for node in fleet.nodes]
+    return found + [Keys(*each, keys) for each in arguments]
 
 
 def upgrade_under_load(fleet: Fleet, node: Member, binary: Path) -> None:
