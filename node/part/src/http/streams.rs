@@ -117,6 +117,8 @@ impl Streams {
         let streams = (limits.connections_per_client / 4).clamp(1, MAX_STREAMS) as u32;
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.max_concurrent_streams(streams)
+            // A client may cancel all of its streams before hyper has accepted any.
+            .max_pending_accept_reset_streams(MAX_STREAMS)
             .max_send_buf_size(BUFFER_BYTES)
             .max_header_list_size(BUFFER_BYTES as u32);
         http.initial_stream_window_size(WINDOW).initial_connection_window_size(streams * WINDOW);

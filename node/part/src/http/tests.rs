@@ -18,6 +18,8 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const HOUR: Duration = Duration::from_secs(3600);
 const LIMITS: Limits = Limits { connections: 3, connections_per_client: 2, headers: HOUR, stall: HOUR };
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: test\r\n\r\n";
+/// The preface of HTTP/2, and empty settings.
+const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 struct Running {
     server: Arc<Server>,
@@ -198,7 +200,7 @@ async fn a_client_that_opens_no_window_is_cut() {
 async fn draining_waits_for_an_open_stream_but_not_for_a_silent_client() {
     let running = start(LIMITS);
     let mut silent = running.connect("127.0.0.2").await;
-    silent.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    silent.write_all(HTTP2_START).await.unwrap();
     silent.read_u8().await.unwrap();
     let drain = async {
         running.asked.notified().await;
@@ -208,4 +210,27 @@ async fn draining_waits_for_an_open_stream_but_not_for_a_silent_client() {
     };
     assert_eq!(tokio::join!(get_over_http2(&running, "/slow"), drain).0.status(), 200);
     timeout(DEADLINE, running.serving).await.unwrap().unwrap();
+}
+
+/// Returns a `GET` as a frame of HTTP/2.
+fn headers_frame(stream_id: u8, path: &str) -> Vec<u8> {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nUpgrade: h2c\r\nHTTP2-Settings: \r\n\r\n");
+    let (_, mut frame) = upgrade_frame(request.as_bytes()).unwrap();
+    frame[8] = stream_id;
+    frame
+}
+
+#[tokio::test]
+async fn a_burst_of_cancelled_streams_does_not_end_the_connection() {
+    let running = start(Limits { connections: 800, connections_per_client: 400, ..LIMITS });
+    let mut frames = HTTP2_START.to_vec();
+    for stream_id in (1..100).step_by(2) {
+        let cancel_frame: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, stream_id, 0, 0, 0, 8];
+        frames.extend(headers_frame(stream_id, "/"));
+        frames.extend(cancel_frame);
+    }
+    frames.extend(headers_frame(101, "/slow"));
+    let mut client = running.connect("127.0.0.1").await;
+    client.write_all(&frames).await.unwrap();
+    timeout(DEADLINE, running.asked.notified()).await.unwrap();
 }
