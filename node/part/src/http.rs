@@ -5,27 +5,25 @@
 mod streams;
 mod unsent;
 mod upgrade;
+mod version_1;
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use futures_util::TryFutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::{GracefulConnection, GracefulShutdown};
+use hyper::service::Service;
+use hyper_util::rt::TokioTimer;
+use hyper_util::server::graceful::GracefulShutdown;
 use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use streams::Streams;
@@ -70,7 +68,7 @@ pub struct Limits {
     pub connections_per_client: usize,
     /// How long a connection may take for the headers of its next request. An idle connection is closed after it, too.
     pub headers: Duration,
-    /// How long a client may take nothing of a reply, or be unreachable, in whole seconds.
+    /// How long a client may take nothing of a reply, or be unreachable, in whole seconds. It also limits the lingering close.
     pub stall: Duration,
 }
 
@@ -160,23 +158,14 @@ impl Server {
                 if let Some(start) = http2_start {
                     return Ok(Box::pin(streams.serve(start, stream, service, draining)).await?);
                 }
-                let (remaining, has_request) = (Remaining::default(), Arc::new(Notify::new()));
-                let (shared, requests) = (remaining.clone(), Arc::clone(&has_request));
-                let closing =
-                    after_draining(&mut draining, || timeout(FIRST_REQUEST, has_request.notified()));
-                let service = service_fn(move |request| {
-                    requests.notify_one();
-                    let remaining = shared.clone();
-                    service.call(request).inspect_ok(move |response| remaining.begin(response))
-                });
                 match stream {
                     Stream::Plain(tcp) => {
-                        let io = Limited::new(plain(tcp), Io::borrow, remaining);
-                        serve_until(closing, http.serve_connection(TokioIo::new(io), service)).await?
+                        let io = Limited::new(plain(tcp), Io::borrow, Remaining::default());
+                        version_1::serve(http, io, service, streams.limits, draining).await?
                     }
                     Stream::Tls(tls) => {
-                        let io = Limited::new(tls, |tls| tls.get_ref().0, remaining);
-                        serve_until(closing, http.serve_connection(TokioIo::new(io), service)).await?
+                        let io = Limited::new(tls, |tls| tls.get_ref().0, Remaining::default());
+                        version_1::serve(http, io, service, streams.limits, draining).await?
                     }
                 }
                 Ok::<_, BoxError>(())
@@ -209,20 +198,6 @@ impl Server {
 async fn after_draining<F: Future>(draining: &mut Draining, then: impl FnOnce() -> F) {
     _ = draining.wait_for(|draining| *draining).await;
     then().await;
-}
-
-/// Serves a connection of HTTP/1. After `closing`, it only finishes the request that is under way.
-async fn serve_until<C: GracefulConnection>(
-    closing: impl Future<Output = ()>,
-    connection: C,
-) -> Result<(), C::Error> {
-    let mut connection = pin!(connection);
-    tokio::select! {
-        biased;
-        ended = &mut connection => return ended,
-        () = closing => connection.as_mut().graceful_shutdown(),
-    }
-    connection.await
 }
 
 /// Settles TLS and the version of HTTP. For HTTP/2, also returns the bytes that precede the rest of the stream.

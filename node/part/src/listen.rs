@@ -1,9 +1,10 @@
 //! Listeners over TCP and Unix sockets: opens them, and accepts connections also while the system has no room for more. Also says which
-//! process has a port.
+//! process has a port, and closes connections without losing their last bytes.
 
 mod address;
 mod backlog;
 pub mod handover;
+mod linger;
 mod ports;
 mod unix;
 
@@ -20,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 pub use address::{Address, AddressError, unix_path};
 pub use backlog::{Accepted, Backlog, InUse};
+pub use linger::Linger;
 pub(crate) use ports::wildcard_owner;
 pub use ports::{has_unacknowledged, is_own_address, is_own_port, local_user};
 pub use unix::{SocketFile, connect as connect_unix};

@@ -26,6 +26,7 @@ use tokio_util::either::Either;
 use super::{BUFFER_BYTES, Limits};
 use crate::Draining;
 use crate::limits::Admission;
+use crate::listen::Linger;
 use crate::tls::Stream;
 
 /// Maximum number of streams of a connection. Clients assume so many until they have the server's settings.
@@ -35,6 +36,9 @@ const WINDOW: u32 = 128 << 10;
 
 /// How long a connection stays after `GOAWAY`, once its streams are done. An idle client may never answer that frame.
 const FAREWELL: Duration = Duration::from_secs(1);
+/// How long a client must be silent before its socket is closed. It sends `WINDOW_UPDATE` while it empties its receive buffer, and may
+/// fail its streams if that write fails.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
 /// Tells whether a connection is in use. The kernel cannot see a client that reads its socket, but opens no window for a stream.
 #[derive(Default)]
@@ -87,11 +91,30 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// Serves until the client leaves, is idle or stalls, or until the server has drained. The bytes `start` precede those of `stream`.
+    /// Serves a connection, and closes it. The bytes `start` precede those of `stream`.
     pub(super) async fn serve<S>(
         self,
         start: Vec<u8>,
-        stream: Stream,
+        mut stream: Stream,
+        service: S,
+        draining: Draining,
+    ) -> hyper::Result<()>
+    where
+        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+    {
+        let timeout = self.limits.stall;
+        let result = self.serve_streams(start, &mut stream, service, draining).await;
+        let quiet_period = if result.is_ok() { QUIET_PERIOD } else { Duration::ZERO };
+        let linger = Linger { timeout, quiet_period };
+        linger.close(stream.tcp()).await;
+        result
+    }
+
+    /// Serves until the client leaves, is idle or stalls, or until the server has drained.
+    async fn serve_streams<S>(
+        self,
+        start: Vec<u8>,
+        stream: &mut Stream,
         service: S,
         mut draining: Draining,
     ) -> hyper::Result<()>

@@ -1,10 +1,12 @@
+mod closing;
+
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::routing::get;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -20,20 +22,28 @@ const LIMITS: Limits = Limits { connections: 3, connections_per_client: 2, heade
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: test\r\n\r\n";
 /// The preface of HTTP/2, and empty settings.
 const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The length of `/large`. It fits into the server's send buffer, and into the first window of HTTP/2.
+const LARGE_BYTES: usize = 48_000;
 
 struct Running {
     server: Arc<Server>,
     address: SocketAddr,
     drain: watch::Sender<bool>,
     serving: JoinHandle<()>,
-    /// Told when `/slow` is asked.
+    /// Told when `/slow` or `/large` is requested.
     asked: Arc<Notify>,
-    /// Lets `/slow` answer.
+    /// Lets `/slow` answer, and `/cut` fail.
     go_on: Arc<Notify>,
 }
 
 fn start(limits: Limits) -> Running {
+    start_with(limits, None)
+}
+
+fn start_with(limits: Limits, tls: Option<Arc<Acceptor>>) -> Running {
     let listener = listen::open("127.0.0.1:0".parse().unwrap()).unwrap();
+    // Accepted sockets inherit the size.
+    socket2::SockRef::from(&listener).set_send_buffer_size(4 * LARGE_BYTES).unwrap();
     let address = listener.local_addr().unwrap();
     let server = Server::new("test", vec!["127.0.0.0/30".parse().unwrap()], limits);
     let (asked, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
@@ -48,9 +58,28 @@ fn start(limits: Limits) -> Running {
     let endless = || async {
         Body::from_stream(stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[b'x'; 4096]))))
     };
+    let large = {
+        let asked = Arc::clone(&asked);
+        || async move {
+            asked.notify_one();
+            vec![b'x'; LARGE_BYTES]
+        }
+    };
+    let cut = {
+        let go_on = Arc::clone(&go_on);
+        || async move {
+            let failure = stream::once(async move {
+                go_on.notified().await;
+                Err::<Bytes, _>(io::Error::other("the origin is gone"))
+            });
+            Body::from_stream(stream::iter([Ok(Bytes::from_static(b"start"))]).chain(failure))
+        }
+    };
     let router = Router::new()
         .route("/", get(|| async { "ok" }))
         .route("/slow", get(slow))
+        .route("/large", get(large))
+        .route("/cut", get(cut))
         .route("/endless", get(endless));
     let (drain, draining) = watch::channel(false);
     let serving = {
@@ -59,7 +88,7 @@ fn start(limits: Limits) -> Running {
             server
                 .serve_over(
                     listener,
-                    || None,
+                    move || tls.clone(),
                     |tcp| tcp,
                     Versions::All,
                     |_| TowerToHyperService::new(router),

@@ -47,6 +47,14 @@ impl<Io> Limited<Io> {
     pub(super) fn new(io: Io, tcp: fn(&Io) -> &TcpStream, remaining: Remaining) -> Self {
         Self { io, tcp, remaining, limit: 0 }
     }
+
+    pub(super) fn tcp(&self) -> &TcpStream {
+        (self.tcp)(&self.io)
+    }
+
+    pub(super) fn remaining(&self) -> Remaining {
+        self.remaining.clone()
+    }
 }
 
 impl<Io: AsyncWrite + Unpin> AsyncWrite for Limited<Io> {
@@ -67,7 +75,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for Limited<Io> {
         };
         if std::mem::replace(&mut self.limit, limit) != limit {
             // A system that refuses the option only buffers more.
-            _ = SockRef::from((self.tcp)(&self.io)).set_tcp_notsent_lowat(limit);
+            _ = SockRef::from(self.tcp()).set_tcp_notsent_lowat(limit);
         }
         let written = ready!(Pin::new(&mut self.io).poll_write_vectored(context, slices))?;
         if let Some(remaining) = self.remaining.lock().as_mut() {
