@@ -2,6 +2,7 @@
 //!
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
+mod blocked;
 mod streams;
 mod unsent;
 mod upgrade;

@@ -23,6 +23,7 @@ use tokio::io::{AsyncReadExt as _, join, split};
 use tokio::time::sleep;
 use tokio_util::either::Either;
 
+use super::blocked::WatchedWriter;
 use super::{BUFFER_BYTES, Limits};
 use crate::Draining;
 use crate::limits::Admission;
@@ -48,6 +49,8 @@ struct Activity {
     has_progressed: AtomicBool,
     /// Each open stream has a clone.
     streams: Arc<()>,
+    /// Whether output waits for the socket. The last frames of a stream may do so after the stream has ended.
+    is_blocked: AtomicBool,
 }
 
 /// A stream that waits for the service, until it is dropped.
@@ -67,11 +70,20 @@ impl Activity {
         }
     }
 
-    /// Waits until no stream is open, after those that were under way have had the time to arrive.
-    async fn without_streams(&self) {
-        sleep(FAREWELL).await;
-        while Arc::strong_count(&self.streams) > 1 {
+    fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.streams) > 1 || self.is_blocked.load(Relaxed)
+    }
+
+    /// Waits until two checks in a row find no open stream and no blocked output. Requests that were under way arrive meanwhile.
+    async fn finished(&self) {
+        let mut was_busy = true;
+        loop {
             sleep(FAREWELL).await;
+            let is_busy = self.is_busy();
+            if !was_busy && !is_busy {
+                return;
+            }
+            was_busy = is_busy;
         }
     }
 }
@@ -149,6 +161,7 @@ impl Streams {
             Stream::Plain(tcp) => Either::Left(tcp),
             Stream::Tls(tls) => Either::Right(tls),
         });
+        let writer = WatchedWriter { writer, is_blocked: &activity.is_blocked };
         let io = join(Cursor::new(start).chain(reader), writer);
         let mut connection = pin!(http.serve_connection(TokioIo::new(io), service));
         let mut idle = pin!(activity.idle(limits.stall));
@@ -159,10 +172,11 @@ impl Streams {
         };
         connection.as_mut().graceful_shutdown();
         let farewell = async {
-            if !is_idle {
-                select(idle, pin!(activity.without_streams())).await;
+            if is_idle {
+                sleep(FAREWELL).await;
+            } else {
+                select(idle, pin!(activity.finished())).await;
             }
-            sleep(FAREWELL).await;
         };
         tokio::select! {
             result = connection => result,
@@ -217,4 +231,25 @@ fn as_version_2(
         )))
     });
     Response::from_parts(head, Body::from_stream(pieces))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex};
+
+    use super::{Activity, WatchedWriter};
+
+    #[tokio::test]
+    async fn a_connection_without_streams_is_busy_until_its_output_is_flushed() {
+        let activity = Activity::default();
+        let (mut client, server) = duplex(1);
+        let mut writer = WatchedWriter { writer: BufWriter::new(server), is_blocked: &activity.is_blocked };
+        writer.write_all(b"ab").await.unwrap();
+        assert!(writer.flush().now_or_never().is_none());
+        assert!(activity.is_busy());
+        client.read_u8().await.unwrap();
+        writer.flush().await.unwrap();
+        assert!(!activity.is_busy());
+    }
 }
