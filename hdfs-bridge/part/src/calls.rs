@@ -17,7 +17,8 @@ use hdfs_bridge::locations::{Bridge, Outcome, Served, without_bridge};
 use hdfs_bridge::message::Malformed;
 use hdfs_bridge::placement::{self, Placement};
 use hdfs_bridge::rpc::{self, Call, Method};
-use node_part::Draining;
+use node_part::listen::Linger;
+use node_part::{Draining, GRACE};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Interest, copy_bidirectional,
 };
@@ -39,9 +40,9 @@ const MAX_REPLY: usize = 32 << 20;
 const MAX_REQUEST: usize = 64 << 10;
 /// Calls of a connection whose replies are read. Clients have a few at a time.
 const MAX_CALLS: usize = 1024;
-/// How long a client may go on sending after its connection has ended. Later bytes reset the connection, and a client that then sends
-/// once more fails over without reading why the connection ended.
-const LINGER: Duration = Duration::from_millis(250);
+/// The lingering close of a draining node. Bytes that arrive after it reset the connection, and a client that then sends once more
+/// fails over without reading why the connection ended.
+const LINGER: Linger = Linger { timeout: GRACE, quiet_period: Duration::from_millis(250) };
 
 /// The address to which a client has connected.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -109,10 +110,11 @@ pub(crate) async fn proxy(
         ended = connection.requests(&mut from_client, to_server, &draining) => return ended,
         ended = connection.replies(BufReader::new(from_server), &mut to_client, draining.clone()) => ended?,
     }
-    if *draining.borrow() && connection.is_plain.load(Ordering::Relaxed) {
-        to_client.write_all(&rpc::reconnect()).await?;
-        to_client.shutdown().await?;
-        _ = timeout(LINGER, tokio::io::copy(&mut from_client, &mut tokio::io::sink())).await;
+    if *draining.borrow() {
+        if connection.is_plain.load(Ordering::Relaxed) {
+            to_client.write_all(&rpc::reconnect()).await?;
+        }
+        LINGER.close(to_client.as_ref()).await;
     }
     Ok(())
 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use node_part::listen::{self, ListenError};
+use node_part::listen::{self, Linger, ListenError};
 use node_part::tls::Stream;
-use node_part::{BoxError, Draining};
+use node_part::{BoxError, Draining, GRACE};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -65,7 +66,7 @@ impl KafkaPart {
             let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
             let (part, draining) = (Arc::clone(&self), draining.clone());
             connections.spawn(async move {
-                if let Err(error) = part.serve_client(tcp, broker, draining).await {
+                if let Err(error) = part.serve_and_close(tcp, broker, draining).await {
                     tracing::debug!(%client, %error, "a Kafka connection ends");
                 }
                 drop(place);
@@ -73,6 +74,23 @@ impl KafkaPart {
         }
         drop(listener);
         while connections.join_next().await.is_some() {}
+    }
+
+    /// Serves a client. A draining node leaves requests unread, so only a lingering close delivers its last replies.
+    async fn serve_and_close(
+        &self,
+        tcp: TcpStream,
+        broker: Option<i32>,
+        draining: Draining,
+    ) -> Result<(), BoxError> {
+        // The relay consumes the stream. A second descriptor keeps the socket open.
+        let socket = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
+        let result = self.serve_client(tcp, broker, draining.clone()).await;
+        if *draining.borrow() {
+            let tcp = TcpStream::from_std(socket)?;
+            Linger::until_acknowledged(GRACE).close(&tcp).await;
+        }
+        result
     }
 
     async fn serve_client(
