@@ -31,6 +31,8 @@ pub(crate) struct Experience {
 struct Peer {
     failures: u32,
     backoff_until: Option<Instant>,
+    /// The time at which the last answered ping was sent.
+    pong: Option<Instant>,
     /// The run of the peer that was found to answer no claims.
     no_arbiter_in: Option<u64>,
     /// Smoothed bytes per second, and the time of the last sample.
@@ -57,6 +59,15 @@ impl Experience {
         if let Some(peer) = self.peers.get_mut(&node) {
             (peer.failures, peer.backoff_until) = (0, None);
         }
+    }
+
+    /// Notes that a peer has answered a ping that was `sent` then.
+    pub(crate) fn note_pong(&mut self, sent: Instant, node: NodeId) {
+        self.peers.entry(node).or_default().pong = Some(sent);
+    }
+
+    pub(crate) fn has_pong_since(&self, node: NodeId, since: Instant) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.pong > Some(since))
     }
 
     /// Notes that an answer took so much longer than a round trip.

@@ -58,8 +58,6 @@ struct Lane {
     position: u64,
     /// Requests that wait for bytes.
     waiters: u32,
-    /// When bytes last arrived, or the wait for them began.
-    progress_at: Instant,
     /// The size of the last piece of data from the present source. `None` until it has sent any.
     piece: Option<u64>,
     sample: Sample,
@@ -101,7 +99,7 @@ impl Lane {
         let mut measured = None;
         if self.source.map(Source::node) != source.map(Source::node) {
             measured = self.end_sample(now);
-            (self.progress_at, self.piece) = (now, None);
+            self.piece = None;
         }
         self.source = source;
         measured
@@ -119,7 +117,6 @@ impl Follower {
             source: None,
             position,
             waiters: 0,
-            progress_at: now,
             piece: None,
             sample: Sample::new(now),
             throughput: 0,
@@ -151,9 +148,6 @@ impl Follower {
     pub(crate) fn set_waiting(&mut self, now: Instant, stripe: Stripe, is_waiting: bool) {
         let lane = &mut self.lanes[stripe.index()];
         lane.count_wait(now);
-        if lane.waiters == 0 {
-            lane.progress_at = now;
-        }
         lane.waiters = if is_waiting { lane.waiters + 1 } else { lane.waiters.saturating_sub(1) };
         self.used_at = now;
     }
@@ -169,7 +163,7 @@ impl Follower {
         self.start = self.start.min(position);
         let lane = &mut self.lanes[Stripe::at(position).index()];
         lane.count_wait(now);
-        (lane.position, lane.progress_at) = (lane.position.max(position.saturating_add(len)), now);
+        lane.position = lane.position.max(position.saturating_add(len));
         lane.sample.bytes += len;
         if lane.piece.replace(len).is_none() {
             self.measured.extend(lane.end_sample(now));
@@ -193,23 +187,6 @@ impl Follower {
 
     pub(crate) fn is_done(&self, now: Instant) -> bool {
         self.is_idle() && (self.is_at_end || now >= self.used_at + LINGER)
-    }
-
-    /// Returns the peers from which requests have got nothing since `time`.
-    pub(crate) fn stalled_since(&self, time: Instant) -> Vec<NodeId> {
-        let peers = self.lanes.iter().filter(|lane| lane.waiters > 0).filter_map(|lane| lane.source?.node());
-        let has_sent = |peer: &NodeId| {
-            self.lanes
-                .iter()
-                .any(|lane| lane.source.and_then(Source::node) == Some(*peer) && lane.progress_at > time)
-        };
-        let mut stalled: Vec<NodeId> = peers.filter(|peer| !has_sent(peer)).collect();
-        stalled.dedup();
-        stalled
-    }
-
-    pub(crate) fn has_progress_since(&self, time: Instant) -> bool {
-        self.lanes.iter().any(|lane| lane.progress_at > time)
     }
 
     /// Whether the read is at the origin because holders lacked some bytes. They may have others.
@@ -330,7 +307,6 @@ mod tests {
             [11, 18].map(|after| ceiling(&mut follower, after)),
             [Some(CHUNK_LEN), Some(CHUNK_LEN / 8)]
         );
-        assert_eq!(follower.stalled_since(now + 11 * SECOND), [NodeId::FIRST]);
     }
 
     #[test]

@@ -13,7 +13,8 @@
 //! | [`content`], `counters` | [`Content`]: the state that all reads share |
 //! | [`read`] | the engine that reads byte ranges for HTTP origins, folders and HDFS |
 //! | [`extents`], [`tracked`] | the cached ranges of an object, and the use of such a list |
-//! | [`route`] | [`Route`]: the sources of one object at this node |
+//! | [`sources`] | chooses the source of each request, pings it, retries and fails over |
+//! | [`route`] | [`Route`]: this node's place in the tree of one object |
 //! | `follower`, `experience` | the progress of one read, and the failures and throughput of peers |
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
 //! | [`claim`], [`span`] | the messages between a reader and an arbiter |
@@ -41,6 +42,7 @@ pub mod pool;
 pub mod publish;
 pub mod read;
 pub mod route;
+pub mod sources;
 pub mod span;
 mod stripe;
 pub mod topology;

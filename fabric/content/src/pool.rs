@@ -9,24 +9,17 @@ pub mod offer;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 
 use fabric_chunk::placement::{SEGMENT_CHUNKS, SegmentKey};
 use naming::{Name, NodeId};
-use tokio::time::{Instant, sleep};
 
 use crate::chunk::CHUNK_LEN;
 use crate::lock;
-use crate::route::{Routes, STALL};
+use crate::route::Routes;
 use crate::span::{MIN_SPAN, Query};
 
 /// The bytes of an object that have one owner. It is part of the protocol between nodes.
 pub const SEGMENT_LEN: u64 = SEGMENT_CHUNKS * CHUNK_LEN;
-/// Pings that a source may miss in a row. Leaving an owner costs the origin its segments.
-const MAX_MISSED_PINGS: u32 = 2;
-/// Maximum wait for one chunk from a parent. After an owner has failed, the parent may be waiting for this node.
-const PARENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The nodes of a pool, each with its capacity in bytes.
 pub type Members = Arc<[(NodeId, u64)]>;
@@ -34,6 +27,7 @@ pub type Members = Arc<[(NodeId, u64)]>;
 pub type Pools = HashMap<Name, Members>;
 
 /// The owners of one object's segments, for one read.
+#[derive(Clone)]
 pub struct Placement {
     routes: Arc<Routes>,
     key: Name,
@@ -41,16 +35,7 @@ pub struct Placement {
     /// The byte whose owner has the whole read.
     anchor: Option<u64>,
     /// Whether the read asks only owners, and no parents.
-    is_direct: AtomicBool,
-}
-
-/// A node to ask for a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hop {
-    /// The owner, or a parent: a node that is reading the same range from it.
-    pub node: NodeId,
-    /// The owner. The request names it, so that nodes with different lists of members do not pass it around.
-    pub owner: NodeId,
+    is_direct: bool,
 }
 
 impl Routes {
@@ -67,7 +52,7 @@ impl Routes {
             key: key.clone(),
             members,
             anchor: None,
-            is_direct: false.into(),
+            is_direct: false,
         })
     }
 
@@ -78,7 +63,7 @@ impl Routes {
             key: key.clone(),
             members: [(owner, 1)].into(),
             anchor: None,
-            is_direct: true.into(),
+            is_direct: true,
         }
     }
 }
@@ -120,36 +105,18 @@ impl Placement {
         self.members.iter().map(|(node, _)| *node).filter(|node| *node != self.routes.fabric.this)
     }
 
-    /// Returns the node to ask for a range, after the nodes in `asked` were of no use. `None` stands for the origin.
-    pub async fn next_hop(&self, range: &Range<u64>, asked: &[NodeId]) -> Option<Hop> {
-        let owner = self.owner(range.start).filter(|owner| !asked.contains(owner))?;
+    /// Asks the owner of a range for a parent: a node that is reading the same range from it.
+    pub(crate) async fn parent(&self, owner: NodeId, range: &Range<u64>) -> Option<NodeId> {
         let range = range.start..range.end.min(self.segment_end(range.start));
-        let mut parent = None;
-        if asked.is_empty() && !self.is_direct.load(Relaxed) && range.end - range.start >= MIN_SPAN {
-            let query = Query { names: vec![self.key.clone()], range, is_new_read: true, is_pooled: true };
-            parent = self.routes.send_query(owner, &query).await.and_then(|location| location.node());
+        if self.is_direct || range.end - range.start < MIN_SPAN {
+            return None;
         }
-        Some(Hop {
-            node: parent.filter(|parent| !self.routes.backed_off().contains(parent)).unwrap_or(owner),
-            owner,
-        })
+        let query = Query { names: vec![self.key.clone()], range, is_new_read: true, is_pooled: true };
+        let location = self.routes.send_query(owner, &query).await?;
+        location.node().filter(|parent| !self.routes.backed_off().contains(parent))
     }
 
-    /// Notes that a node does not answer. The next members in the hash order own its segments for a while.
-    pub fn note_silent(&self, node: NodeId) {
-        self.routes.note_silent(node);
-    }
-
-    /// Waits until the wait for the byte at `position` from `node` should be given up.
-    pub async fn stall_of(&self, node: NodeId, position: u64) {
-        let (began, mut missed) = (Instant::now(), 0);
-        while missed < MAX_MISSED_PINGS {
-            sleep(STALL).await;
-            if began.elapsed() >= PARENT_TIMEOUT && self.owner(position) != Some(node) {
-                return self.is_direct.store(true, Relaxed);
-            }
-            missed = if self.routes.misses_ping(node).await { missed + 1 } else { 0 };
-        }
-        self.note_silent(node);
+    pub(crate) fn routes(&self) -> &Routes {
+        &self.routes
     }
 }

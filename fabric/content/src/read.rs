@@ -3,17 +3,16 @@
 //! A front end authorizes its client, fixes the version, and passes the result as [`Resolved`]. It gets a [`Reader`]:
 //!
 //! ```text
-//!  Reader ──► store ──► gap: a transfer opens a Run at the source that the route names
+//!  Reader ──► store ──► gap: a transfer opens a Run at one of its Sources
 //!     ▲                           │
 //!     └─── Download, with its Plan ◄── segments
 //! ```
 //!
 //! | module | contents |
 //! |---|---|
-//! | `routed` | the upstream of folders and HDFS blocks, and the reads of their peers |
-//! | `pooled` | their upstream if the zone pools its disks |
+//! | `named` | the upstream of folders and HDFS blocks, and the reads of their peers |
 //! | `reader` | returns the segments of one range |
-//! | `transfer` | fills a range from runs, and follows the route |
+//! | `transfer` | fills a range from runs |
 //! | `download` | the readers and transfers of one object wait here for each other |
 //! | `plan` | decides without I/O who waits for whom, how far a transfer reads ahead, and which bytes stay in memory |
 //! | `objects`, `loads` | sparse objects in the store, and reads from its disk |
@@ -23,12 +22,11 @@
 
 mod download;
 mod loads;
+mod named;
 mod objects;
 mod pipeline;
 mod plan;
-mod pooled;
 mod reader;
-mod routed;
 mod run;
 mod segment;
 mod transfer;
@@ -40,19 +38,18 @@ use std::time::Duration;
 
 use fabric_chunk::Keep;
 use futures_util::future::BoxFuture;
-use naming::NodeId;
 
 use crate::chunk::CHUNK_LEN;
 use crate::parallel::ConnectionLimit;
-use crate::pool::Placement;
-use crate::{Content, FetchedFrom, Object, OriginError, Route, Stripe};
+use crate::sources::{Attempt, AttemptError, Need, RetryPolicy, Sources};
+use crate::{Content, FetchedFrom, Object, OriginError, Stripe};
 use download::Download;
 pub use download::Downloads;
 pub use objects::{EXTENT_BYTES, Objects};
 pub use pipeline::pipeline;
 pub use plan::{Intent, SEEK_BYTES, TRANSFER_BYTES};
 pub use reader::Reader;
-pub use run::{Body, ByteStream, Frame, Frames, Routed, Run, RunError};
+pub use run::{Body, ByteStream, Frame, Frames, Run, RunError};
 pub use segment::Segment;
 
 /// The smallest page of a [`Framing`].
@@ -93,27 +90,18 @@ pub struct Framing {
 
 /// Opens runs with the credentials of one client.
 pub trait Upstream: Send + Sync {
-    /// Opens a run at the source that the route names. The download has begun at `first_peer`, which may still have an outdated version.
+    /// Returns the sources of the read. `position` is a missing byte, so a hit never asks for them.
+    fn sources(&self, position: u64) -> &Sources;
+    /// Requests a range from the source of one attempt.
     fn open(
         &self,
         range: Range<u64>,
-        stripe: Option<Stripe>,
-        first_peer: Option<NodeId>,
-    ) -> BoxFuture<'_, Result<Run, ReadError>>;
-    /// Returns the route, once a run has needed one.
-    fn route(&self) -> Option<&Route>;
-    /// Returns the owners of the segments, if the origin is pooled. There is no route then.
-    fn placement(&self) -> Option<&Placement>;
+        attempt: Attempt,
+    ) -> BoxFuture<'_, Result<Run, AttemptError<ReadError>>>;
     /// Returns the byte at which a run from `position` on ends at the latest, because the next one has another owner.
-    fn segment_end(&self, position: u64) -> u64 {
-        self.placement().map_or(u64::MAX, |placement| placement.segment_end(position))
-    }
-    /// Returns where the bytes from a source are kept.
-    fn keep(&self, from: FetchedFrom) -> Keep {
-        if self.placement().is_some() && from != FetchedFrom::Origin { Keep::Borrowed } else { Keep::Disk }
-    }
-    /// Notes that a peer's run has ended early, at `position`.
-    fn note_broken(&self, _node: NodeId, _position: u64) {}
+    fn segment_end(&self, position: u64) -> u64;
+    /// Returns the bytes that this node writes to its disk.
+    fn retention(&self) -> Retention;
     /// Whether a transfer goes on to its end after its readers have left.
     fn outlives_readers(&self) -> bool {
         false
@@ -122,6 +110,17 @@ pub trait Upstream: Send + Sync {
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
         None
     }
+}
+
+/// The fetched bytes that a node writes to its disk. It only [borrows](Keep::Borrowed) the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// All of them.
+    All,
+    /// Those from the origin, because the zone pools its disks.
+    Owned,
+    /// None, because the zone pools its disks, and the origin is nearer than the owners.
+    Nothing,
 }
 
 /// Opens the parts of a download that is split over several connections.
@@ -202,23 +201,24 @@ impl Read {
 
     /// Returns where new bytes from a source are kept.
     fn keep_from(&self, from: FetchedFrom) -> Keep {
-        match (self.keep(), &self.resolved.upstream) {
-            (Keep::Disk, Some(upstream)) => upstream.keep(from),
+        match (self.keep(), self.retention()) {
+            (Keep::Disk, Retention::Owned) if from != FetchedFrom::Origin => Keep::Borrowed,
+            (Keep::Disk, Retention::Nothing) => Keep::Borrowed,
             (keep, _) => keep,
         }
     }
 
-    fn placement(&self) -> Option<&Placement> {
-        self.resolved.upstream.as_ref()?.placement()
+    fn retention(&self) -> Retention {
+        self.upstream().map_or(Retention::All, Upstream::retention)
+    }
+
+    fn upstream(&self) -> Result<&dyn Upstream, ReadError> {
+        self.resolved.upstream.as_deref().ok_or(ReadError::NotCached)
     }
 
     /// Returns the start of a range that one source can send.
     fn first_segment(&self, Range { start, end }: Range<u64>) -> Range<u64> {
         start..self.resolved.upstream.as_ref().map_or(end, |upstream| end.min(upstream.segment_end(start)))
-    }
-
-    fn route(&self) -> Option<&Route> {
-        self.resolved.upstream.as_ref()?.route()
     }
 
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
@@ -232,9 +232,21 @@ impl Read {
             ..range.end.div_ceil(page).saturating_mul(page).min(self.object().length)
     }
 
-    async fn open(&self, range: Range<u64>, stripe: Option<Stripe>) -> Result<Run, ReadError> {
-        let upstream = self.resolved.upstream.as_ref().ok_or(ReadError::NotCached)?;
-        upstream.open(range, stripe, self.download.first_peer.get().copied()).await
+    /// Opens a run at the best source. Transient errors are retried for `timeout`.
+    async fn open(
+        &self,
+        range: Range<u64>,
+        stripe: Option<Stripe>,
+        timeout: Duration,
+    ) -> Result<Run, ReadError> {
+        let upstream = self.upstream()?;
+        let need = match stripe {
+            Some(stripe) => Need::Stripe(range.clone(), stripe),
+            None => Need::Range(range.clone()),
+        };
+        let policy = RetryPolicy { timeout, last_resort: self.download.first_peer.get().copied() };
+        let send = |attempt| upstream.open(range.clone(), attempt);
+        Box::pin(upstream.sources(range.start).open(need, policy, send)).await
     }
 
     /// Returns the first byte of `range` that is not cached, or its end.

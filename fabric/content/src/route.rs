@@ -1,7 +1,6 @@
-//! The one way in which a node finds its sources for an object, whatever protocol then carries the bytes.
+//! This node's place in the distribution tree of an object, whatever protocol carries the bytes.
 //!
-//! All readers of an object at a node share one [`Route`]. While they wait for bytes, its task sends claims to the object's arbiter, and
-//! pings a source that has stalled. So a slow peer stays until the arbiter knows a better one, and a dead peer is left within a second.
+//! All readers of an object at a node share one [`Route`]. While they wait for bytes, its task sends claims to the object's arbiter.
 
 mod handover;
 mod spans;
@@ -11,16 +10,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use naming::{Digest, Name, NameRef, NodeId};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::arbiter::{Arbiter, arbiter_of};
 use crate::claim::{Claim, Demand, MAX_LISTED, Progress, Source, Sources};
 use crate::experience::Experience;
 use crate::follower::{Fault, Follower};
-use crate::outside::{Fabric, Origin, PeerError, Peers};
+use crate::outside::{Fabric, Origin, PeerError};
 use crate::pool::Pools;
 use crate::pool::crowds::Crowds;
 use crate::tree::PERIOD;
@@ -29,8 +27,6 @@ use crate::{Stripe, lock};
 
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// How long a source may send nothing before it is pinged.
-pub(crate) const STALL: Duration = Duration::from_millis(200);
 /// The timeouts for a ping and for a claim, in addition to [`ROUND_TRIPS`] with the longest recent delay.
 const PING_TIMEOUT: Duration = Duration::from_millis(600);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,8 +85,8 @@ pub struct ActiveRoute {
 }
 
 /// A request that waits for bytes, until it is dropped.
-pub struct Waiting<'a> {
-    route: &'a Route,
+pub(crate) struct Waiting<'a> {
+    route: Route,
     stripes: &'a [Stripe],
 }
 
@@ -166,7 +162,7 @@ impl Routes {
     }
 
     /// Notes that a peer did not answer. Other reads avoid it for a while.
-    pub fn note_silent(&self, node: NodeId) {
+    pub(crate) fn note_silent(&self, node: NodeId) {
         self.silent_peers.fetch_add(1, Ordering::Relaxed);
         lock(&self.experience).failed(Instant::now(), node);
     }
@@ -188,13 +184,18 @@ impl Routes {
         lock(&self.experience).delayed(Instant::now(), delay);
     }
 
-    pub(crate) async fn misses_ping(&self, node: NodeId) -> bool {
+    /// Pings a peer, unless it has answered the ping of another read `since` then.
+    pub(crate) async fn answers_ping(&self, node: NodeId, since: Instant) -> bool {
+        if lock(&self.experience).has_pong_since(node, since) {
+            return true;
+        }
         let began = Instant::now();
         let is_answered = self.fabric.peers.ping(node, self.timeout(node, PING_TIMEOUT)).await;
         if is_answered {
             self.note_answer(node, began);
+            lock(&self.experience).note_pong(began, node);
         }
-        !is_answered
+        is_answered
     }
 
     /// Sends a claim to the object's arbiter, which is remembered in `arbiter`. `None` if the arbiter of a running read is silent once.
@@ -252,7 +253,7 @@ impl Routes {
 
 impl Route {
     /// Returns the route for one version of a URL. If there is none yet, creates one that begins at the byte offset `position`.
-    pub fn for_version(&self, version: Digest, position: u64) -> &Self {
+    pub(crate) fn for_version(&self, version: Digest, position: u64) -> &Self {
         let version = u64::from_le_bytes(version.as_bytes().first_chunk().copied().unwrap_or_default());
         let mut route = self;
         while *route.0.version.get_or_init(|| version) != version {
@@ -269,7 +270,7 @@ impl Route {
     }
 
     /// Returns the route for a reader that knows no version yet.
-    pub fn newest(&self) -> &Self {
+    pub(crate) fn newest(&self) -> &Self {
         self.versions().last().unwrap_or(self)
     }
 
@@ -278,7 +279,7 @@ impl Route {
     }
 
     /// Lets a route that has sent no claim yet go on with the sender of an open response. `None` stands for the origin.
-    pub fn begin_at(&self, node: Option<NodeId>) {
+    pub(crate) fn begin_at(&self, node: Option<NodeId>) {
         self.0.update(|follower, now| {
             if follower.needs_source() && !self.0.has_task.load(Ordering::Relaxed) {
                 follower.assign(now, [node.map_or(Source::Origin, Source::Parent); 2]);
@@ -287,15 +288,15 @@ impl Route {
     }
 
     /// Notes that a request waits for bytes of these stripes. Only that time counts when the source's speed is judged.
-    pub fn waiting<'a>(&'a self, stripes: &'a [Stripe]) -> Waiting<'a> {
+    pub(crate) fn waiting<'a>(&self, stripes: &'a [Stripe]) -> Waiting<'a> {
         let had_task = self.0.update(|follower, now| {
             stripes.iter().for_each(|stripe| follower.set_waiting(now, *stripe, true));
             self.0.has_task.swap(true, Ordering::Relaxed)
         });
         if !had_task {
-            tokio::spawn(Arc::clone(&self.0).run());
+            tokio::spawn(Arc::clone(&self.0).send_claims());
         }
-        Waiting { route: self, stripes }
+        Waiting { route: self.clone(), stripes }
     }
 
     /// Returns the source of a stripe, as soon as the arbiter has named one.
@@ -309,12 +310,12 @@ impl Route {
     }
 
     /// Whether `node` is the source of one of these stripes. `None` stands for the origin.
-    pub fn uses(&self, node: Option<NodeId>, stripes: &[Stripe]) -> bool {
+    pub(crate) fn uses(&self, node: Option<NodeId>, stripes: &[Stripe]) -> bool {
         uses(&self.0.follower(), node, stripes)
     }
 
     /// Whether the two stripes come from different peers.
-    pub fn is_split(&self) -> bool {
+    pub(crate) fn is_split(&self) -> bool {
         let follower = self.0.follower();
         matches!(Stripe::BOTH.map(|stripe| follower.source(stripe)?.node()), [Some(even), Some(odd)] if even != odd)
     }
@@ -326,12 +327,12 @@ impl Route {
     }
 
     /// Returns the node through which this one reaches the origin.
-    pub fn origin_node(&self) -> Option<NodeId> {
+    pub(crate) fn origin_node(&self) -> Option<NodeId> {
         self.0.demand.origin_node
     }
 
     /// Waits until a request to `node` should be given up: at once if the node has failed, and a little after a move away from it.
-    pub async fn abandoned(&self, node: Option<NodeId>, stripes: &[Stripe]) {
+    pub(crate) async fn abandoned(&self, node: Option<NodeId>, stripes: &[Stripe]) {
         loop {
             self.until(|follower| (!uses(follower, node, stripes)).then_some(())).await;
             _ = timeout(GRACE, self.until(|follower| node.filter(|node| follower.has_failed(*node)))).await;
@@ -342,17 +343,19 @@ impl Route {
     }
 
     /// Notes that `len` bytes of one chunk have arrived, from `position` on. The object has `length` bytes.
-    pub fn received(&self, position: u64, len: usize, length: u64) {
+    pub(crate) fn received(&self, position: u64, len: usize, length: u64) {
         self.0.update(|follower, now| follower.received(now, position, len as u64, length));
     }
 
     /// Stops reading from a peer. The arbiter names another source.
-    pub fn report(&self, node: NodeId, fault: Fault) {
-        self.0.report(node, fault);
+    pub(crate) fn report(&self, node: NodeId, fault: Fault) {
+        self.0.update(|follower, now| follower.report(now, node, fault));
+        self.0.changed.notify_waiters();
+        self.0.needs_claim.notify_one();
     }
 
-    pub(crate) fn peers(&self) -> Arc<dyn Peers> {
-        Arc::clone(&self.0.routes.fabric.peers)
+    pub(crate) fn routes(&self) -> &Routes {
+        &self.0.routes
     }
 
     pub(crate) fn origin(&self) -> Option<Arc<dyn Origin>> {
@@ -412,22 +415,8 @@ impl Shared {
         change(&mut self.follower(), Instant::now())
     }
 
-    fn report(&self, node: NodeId, fault: Fault) {
-        self.update(|follower, now| follower.report(now, node, fault));
-        self.changed.notify_waiters();
-        self.needs_claim.notify_one();
-    }
-
-    async fn run(self: Arc<Self>) {
-        tokio::select! {
-            biased;
-            () = self.send_claims() => {}
-            () = self.ping_stalled_sources() => {}
-        }
-    }
-
     /// Sends claims until the read is done.
-    async fn send_claims(&self) {
+    async fn send_claims(self: Arc<Self>) {
         let (mut arbiter, mut pause) = (None, FIRST_PAUSE);
         loop {
             let claim = self.claim();
@@ -472,22 +461,6 @@ impl Shared {
         claim.slow = experience.slow(now);
         claim.version = self.version.get().copied();
         claim
-    }
-
-    async fn ping_stalled_sources(&self) {
-        let routes = &self.routes;
-        loop {
-            let began = Instant::now();
-            sleep(STALL).await;
-            let stalled = self.follower().stalled_since(began);
-            let ping = async |node| {
-                if routes.misses_ping(node).await && self.follower().stalled_since(began).contains(&node) {
-                    routes.note_silent(node);
-                    self.report(node, Fault::Failed);
-                }
-            };
-            join_all(stalled.into_iter().map(ping)).await;
-        }
     }
 }
 

@@ -15,9 +15,9 @@
 //! | `public` | asks a registry whether an image is public |
 //! | `earlier` | objects that version 0.1.0 has stored |
 //! | `index` | caches a body without a strong validator |
-//! | `reader`, `source`, `spans`, `digest` | the front end of the read engine: makes bodies, opens runs, locates large ranges, and checks SHA-256 |
+//! | `reader`, `source`, `digest` | the front end of the read engine: makes bodies, opens runs, and checks SHA-256 |
 //! | `cache` | the state that all requests share |
-//! | `upstream` | sends a request to the peer that its route or its placement names, or to the origin |
+//! | `upstream` | sends a request to one of its sources |
 //! | `tunnel`, `pipe` | requests and responses between nodes, over TCP or QUIC |
 //! | `request`, `sites` | a client's request, and the origin that it is for |
 //! | `exchange`, `redirect` | a request to the origin: redirects, digests and links |
@@ -28,7 +28,7 @@
 //! | `feed` | reads a body into chunks |
 //! | `client`, `connector`, `dial`, `trust` | connections to origins, also through a proxy, and their certificates |
 //! | `spelling` | the case of header names |
-//! | `response`, `error` | builds responses, and names failures |
+//! | `fetched`, `response`, `error` | responses with their senders, builders of responses, and failures |
 
 mod admit;
 mod adopt;
@@ -43,6 +43,7 @@ mod earlier;
 mod error;
 mod exchange;
 mod feed;
+mod fetched;
 mod gate;
 mod get;
 mod grants;
@@ -64,7 +65,6 @@ pub(crate) mod response;
 mod serve;
 pub(crate) mod sites;
 mod source;
-mod spans;
 mod spelling;
 pub(crate) mod trust;
 pub(crate) mod tunnel;
@@ -83,6 +83,7 @@ use fabric_store::Store;
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Reason, cookies, decision, seek};
+use futures_util::FutureExt as _;
 use node_budget::limit;
 use node_part::http::OnDemand;
 
@@ -93,9 +94,11 @@ use crate::purge_barrier::PurgeBarrier;
 use crate::tables::Fill;
 use cache::Cache;
 pub(crate) use commands::CachedEntry;
+use fetched::PeerResponse;
 pub(crate) use records::RECORD_BYTES;
 pub(crate) use request::Request;
 use request::Role;
+use serve::Served;
 use sites::Sites;
 pub(crate) use spelling::Spelling;
 
@@ -171,8 +174,13 @@ impl Web {
         self.cache.upstream.placement(request)
     }
 
+    /// Answers the request of a client.
+    pub(crate) fn answer(&self, request: Request, body: Body) -> impl Future<Output = Response> {
+        self.answer_with_facts(request, body).map(|answer| answer.response)
+    }
+
     /// Answers a request of a client or of another node, and reports its [`Outcome`].
-    pub(crate) async fn answer(&self, mut request: Request, body: Body) -> Response {
+    async fn answer_with_facts(&self, mut request: Request, body: Body) -> PeerResponse {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
@@ -182,7 +190,7 @@ impl Web {
         let request = Arc::new(request);
         if request.role == Role::Relay {
             let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;
-            return relayed.map_or_else(|error| error.into_response(), |(response, _)| response);
+            return relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response).into();
         }
         let bypass =
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
@@ -195,8 +203,8 @@ impl Web {
                 None => (get::answer(&self.cache, &request).await, None),
             },
         };
-        let (outcome, mut response) =
-            answered.unwrap_or_else(|error| (Outcome::Bypass(error.reason()), error.into_response()));
+        let Served { outcome, mut response, facts } = answered
+            .unwrap_or_else(|error| Served::new(Outcome::Bypass(error.reason()), error.into_response()));
         get::point_at_blob(&request, &mut response);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
@@ -215,6 +223,6 @@ impl Web {
             spelling::restore(&mut response).await;
             request.site.state.metrics.count_request(outcome, request.began.elapsed());
         }
-        response
+        PeerResponse { response, facts }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_chunk::Keep;
@@ -17,7 +18,8 @@ use super::{FRAME_TIMEOUT, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, Segm
 use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
 use crate::extents::chunk_around;
-use crate::{Content, FetchedFrom, Object, Stripe, lock};
+use crate::sources::RETRY_TIMEOUT;
+use crate::{Content, Fault, FetchedFrom, Object, Stripe, lock};
 
 /// Transfers that a reader begins for one byte before it gives up.
 const ATTEMPTS: usize = 3;
@@ -218,19 +220,25 @@ impl Reader {
             }
             // The transfer of a short gap may have ended while this reader waited for the lock.
             false if *attempts == 1 && read.cached_until(rest.start..rest.start + 1).await > rest.start => {}
-            false => self.request_bytes(&read, rest).await?,
+            // Readers of the same gap retry one after the other, so the time in the queue counts.
+            false => self.request_bytes(&read, rest, RETRY_TIMEOUT.saturating_sub(began.elapsed())).await?,
         }
         Ok(())
     }
 
     /// Begins a transfer for the first gap. Without memory for one, requests all the `rest` for this reader alone.
-    async fn request_bytes(&mut self, read: &Arc<Read>, rest: Range<u64>) -> Result<(), ReadError> {
+    async fn request_bytes(
+        &mut self,
+        read: &Arc<Read>,
+        rest: Range<u64>,
+        timeout: Duration,
+    ) -> Result<(), ReadError> {
         read.ensure_digest().await?;
         let (stripe, bytes) = (read.resolved.stripe, TRANSFER_BYTES.min(rest.end - rest.start));
         match read.content.budget().try_reserve(bytes, Priority::Transfer) {
             Some(memory) => {
                 let gap = read.gap(rest.clone()).await;
-                let run = read.open(gap.clone(), stripe).await?;
+                let run = read.open(gap.clone(), stripe, timeout).await?;
                 self.gaps = (run.can_seek && stripe.is_none()).then(|| Gaps::after(gap.end));
                 // Otherwise each later gap would cost all the bytes before it again.
                 transfer::follow(read, if run.can_seek { gap } else { rest }, run, memory);
@@ -238,7 +246,7 @@ impl Reader {
             }
             // The peer gets its stripe elsewhere.
             None if stripe.is_some() => return Err(ReadError::NotCached),
-            None => self.relayed = Some(Box::new(read.open(rest, None).await?)),
+            None => self.relayed = Some(Box::new(read.open(rest, None, timeout).await?)),
         }
         Ok(())
     }
@@ -311,8 +319,17 @@ impl Reader {
 /// Reads the next piece of a run that is not cached. `None` if it breaks off.
 async fn relay(content: &Content, run: &mut Run) -> Option<Segment> {
     let (start, mut piece) = (run.rest.start, vec![0; PIECE_BYTES]);
+    let attempt = run.attempt.clone();
     while run.rest.start == start {
-        let len = timeout(STALL, run.read(&mut piece)).await.ok()??;
+        let read = tokio::select! {
+            biased;
+            read = timeout(STALL, run.read(&mut piece)) => read,
+            _ = attempt.lost(&[]) => return None,
+        };
+        let Ok(Some(len)) = read else {
+            attempt.report(Fault::BrokeOff);
+            return None;
+        };
         content.counts().streamed(run.from, len);
     }
     // A copy, because the client's connection may hold many short pieces.

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use naming::{Digest, NodeId};
+use naming::Digest;
 
+use crate::sources::Attempt;
 use crate::{Fault, FetchedFrom, OriginError, Stripe};
 
 /// An open request for a range.
@@ -22,13 +23,9 @@ pub struct Run {
     pub skip: u64,
     /// Whether a further run can begin at any page.
     pub can_seek: bool,
-    /// Present if the route has named the sender. The transfer then follows the route's moves.
-    pub routed: Option<Routed>,
+    /// The attempt that has opened the run.
+    pub attempt: Attempt,
 }
-
-/// The peer that a route has named. `None` stands for the origin.
-#[derive(Clone, Copy)]
-pub struct Routed(pub Option<NodeId>);
 
 /// The body of a [`Run`].
 pub enum Body {
@@ -78,7 +75,7 @@ pub struct Frame {
 pub enum RunError {
     /// Another run may bring the rest.
     Broken(Fault),
-    /// The origin has had the last word.
+    /// The origin's error is final.
     Origin(OriginError),
 }
 
@@ -94,14 +91,6 @@ impl Run {
         let between = self.rest.start..position.max(self.rest.start);
         self.rest.start = between.end;
         self.skip += self.stripe.map_or(between.end - between.start, |stripe| stripe.len_of(between));
-    }
-
-    /// Returns the node that sends the bytes. It may be the one whose folder is the origin.
-    pub(super) fn peer(&self) -> Option<NodeId> {
-        match self.from {
-            FetchedFrom::Node(node) => Some(node),
-            _ => self.routed?.0,
-        }
     }
 
     /// Skips the next plain bytes, or reads them into `buffer`. Returns their number, or `None` if the body breaks off. Cancel safe.

@@ -1,11 +1,12 @@
 //! Fills a range of an object from runs of the origin or of peers, while its readers read.
 //!
-//! A transfer follows its [route](Route): it continues at another peer after a move, and becomes two transfers if the stripes of the
-//! object come from different peers. `bytes` and `frames` receive one segment. `ahead` adds transfers over further connections.
+//! A transfer follows its distribution tree: it continues at another peer after a move, and becomes two transfers if the stripes of the
+//! object come from different peers. `receive` gets one segment, as `bytes` or as `frames`. `ahead` adds transfers over further connections.
 
 mod ahead;
 mod bytes;
 mod frames;
+mod receive;
 
 use std::future::pending;
 use std::ops::Range;
@@ -21,26 +22,20 @@ use tokio::time::Instant;
 use self::bytes::Partial;
 use super::download::Progress;
 use super::plan::{Memory, Pace};
-use super::{Body, Read, ReadError, Routed, Run, RunError, Segment};
+use super::{Body, Read, ReadError, Retention, Run, Segment};
 use crate::chunk::{self, CHUNK_LEN};
-use crate::claim::Source;
 use crate::extents::chunk_around;
 use crate::parallel::Meter;
 use crate::route::Waiting;
-use crate::{Fault, FetchedFrom, OriginError, Route, Stripe, lock};
+use crate::sources::RETRY_TIMEOUT;
+use crate::{FetchedFrom, OriginError, Stripe, lock};
 use ahead::Ahead;
 pub(super) use ahead::Gaps;
 
-/// Runs of plain bytes that may break off in a row without a new byte.
-const MAX_BROKEN_RUNS: usize = 3;
-/// Maximum number of failed attempts to fetch one frame. A route falls back to the origin before this limit.
-const MAX_SOURCES: usize = 16;
 /// Close a run if its remainder is cached and at least this long.
 const MIN_CACHED_REST: u64 = 64 << 10;
 /// End a transfer at cached bytes of at least this length, if a further run can skip them.
 const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
-/// The shortest rest of a range for which a transfer splits into stripes.
-const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
 /// Receives the error of a failed transfer. The error is sent before the waiting readers are woken.
 pub(super) type Failure = oneshot::Receiver<ReadError>;
@@ -151,18 +146,25 @@ impl Transfer {
         stripes.iter().map(transfer).collect()
     }
 
-    /// Returns the route, unless the transfer is ahead. The arbiter takes its progress for that of the readers.
-    fn route(&self) -> Option<&Route> {
-        self.read.route().filter(|_| self.ahead.is_none())
+    /// Whether the tree hears of this transfer. The arbiter would take the progress of one that is ahead for that of the readers.
+    fn is_in_tree(&self) -> bool {
+        self.ahead.is_none()
     }
 
-    /// Tells the route that the transfer waits for its source.
-    fn waiting(&self) -> Option<Waiting<'_>> {
-        Some(self.route()?.waiting(if self.stripe.is_some() {
-            self.stripe.as_slice()
-        } else {
-            &Stripe::BOTH
-        }))
+    /// Tells the tree that the transfer waits for its source.
+    fn waiting(&self, run: &Run) -> Option<Waiting<'_>> {
+        if !self.is_in_tree() {
+            return None;
+        }
+        run.attempt.waiting(if self.stripe.is_some() { self.stripe.as_slice() } else { &Stripe::BOTH })
+    }
+
+    /// Notes that `len` bytes of one chunk have arrived, from `position` on.
+    fn note_received(&self, run: &Run, position: u64, len: usize) {
+        run.attempt.note_alive();
+        if self.is_in_tree() {
+            run.attempt.note_progress(position, len, self.read.object().length);
+        }
     }
 
     /// Returns the first byte that this transfer fetches from `position` on.
@@ -189,7 +191,7 @@ impl Transfer {
         let mut run = match first {
             Some(run) => run,
             None if self.range.is_empty() => return Ok(()),
-            None => self.request(position).await?,
+            None => self.request(position, RETRY_TIMEOUT).await?,
         };
         loop {
             run.seek(position);
@@ -244,31 +246,6 @@ impl Transfer {
         }
     }
 
-    /// Opens a run for the bytes from `position` on.
-    async fn request(&self, position: u64) -> Result<Run, Stop> {
-        if let Some((route, stripe)) = self.route().zip(self.stripe)
-            && route.source(stripe).await == Source::Origin
-        {
-            return Err(Stop::Regroup(&[None]));
-        }
-        let mut range = position..self.range.end;
-        if self.read.is_framed() && self.stripe.is_none() {
-            range = self.read.gap(range).await;
-        }
-        let run = self.read.open(self.read.align(range), self.stripe).await?;
-        if self.stripe.is_some() && run.peer().is_none() {
-            return Err(Stop::Regroup(&[None]));
-        }
-        Ok(run)
-    }
-
-    /// Closes a run, and requests the bytes that it has not brought.
-    async fn replace(&self, run: &mut Run) -> Result<(), Stop> {
-        run.body = Body::Closed;
-        *run = self.request(run.rest.start).await?;
-        Ok(())
-    }
-
     /// Waits until a reader needs the next bytes that are not cached, and returns their position. `None`: the transfer is to end.
     ///
     /// Cached bytes on the way are read from the run only then. So a reader that leaves inside them has cost nothing.
@@ -315,7 +292,7 @@ impl Transfer {
     ) -> Result<(Segment, Memory), ReadError> {
         let (objects, object) = (self.read.content.objects(), self.read.object());
         let keep = self.read.keep_from(from);
-        if keep == Keep::Disk && self.read.placement().is_some() {
+        if keep == Keep::Disk && self.read.retention() == Retention::Owned {
             // A disk that is behind drops chunks, and this is the only copy in the zone.
             self.read.content.store().caught_up().await;
         }
@@ -347,90 +324,5 @@ impl Transfer {
             self.store(start, Received::Bytes(buffer), from).await?;
         }
         Ok(())
-    }
-
-    /// Receives the segment at the start of `range`. If the run breaks off or the route moves, requests the rest.
-    async fn receive(
-        &self,
-        run: &mut Run,
-        range: &Range<u64>,
-        partial: &mut Option<Partial>,
-    ) -> Result<Received, Stop> {
-        if self.read.is_framed() && (run.skip > 0 || run.rest.is_empty()) {
-            self.replace(run).await?;
-        }
-        let stripe = [Stripe::at(range.start)];
-        let (mut failures, mut is_first) = (0, true);
-        loop {
-            let before = run.rest.start;
-            // A request that cannot be narrowed stays with its peer, as long as that is the source of any stripe.
-            let stripes: &[Stripe] =
-                if run.can_seek || self.stripe.is_some() { &stripe } else { &Stripe::BOTH };
-            // Without ranges, a peer would have to send all earlier bytes too.
-            let may_move = |Routed(node): &Routed| node.is_some() || run.can_seek;
-            let peer = self.route().zip(run.routed.filter(may_move).map(|Routed(node)| node));
-            if let Some((route, node)) = peer.filter(|_| std::mem::take(&mut is_first)) {
-                if self.stripe.is_none()
-                    && run.can_seek
-                    && route.is_split()
-                    && self.range.end - range.start > MIN_STRIPED
-                {
-                    return Err(Stop::Regroup(&[Some(Stripe::Even), Some(Stripe::Odd)]));
-                }
-                if range.start > self.range.start && !route.uses(node, stripes) {
-                    self.replace(run).await?;
-                    continue;
-                }
-            }
-            let unrouted = self.read.route().zip(run.peer().filter(|_| run.routed.is_none()));
-            let pooled = self.read.placement().zip(run.peer());
-            let moved = async {
-                match (peer, unrouted, pooled) {
-                    (Some((route, node)), ..) => route.abandoned(node, stripes).await,
-                    (_, Some((route, node)), _) => route.silence_of(node).await,
-                    (.., Some((placement, node))) => placement.stall_of(node, range.start).await,
-                    _ => pending().await,
-                }
-            };
-            let taken = tokio::select! {
-                biased;
-                taken = self.take(run, range, partial) => Some(taken),
-                () = moved => None,
-            };
-            match taken {
-                Some(Ok(received)) => return Ok(received),
-                Some(Err(RunError::Origin(error))) => return Err(Stop::Failed(error.into())),
-                Some(Err(RunError::Broken(fault))) => {
-                    failures = if run.rest.start > before { 1 } else { failures + 1 };
-                    if failures > if self.read.is_framed() { MAX_SOURCES } else { MAX_BROKEN_RUNS } {
-                        return Err(ReadError::Broken.into());
-                    }
-                    if let Some((route, node)) =
-                        self.read.route().zip(run.peer()).filter(|_| unrouted.is_none())
-                    {
-                        route.report(node, fault);
-                    }
-                    if let Some((upstream, node)) = self.read.resolved.upstream.as_ref().zip(run.peer()) {
-                        upstream.note_broken(node, run.rest.start);
-                    }
-                }
-                None => {}
-            }
-            self.replace(run).await?;
-        }
-    }
-
-    async fn take(
-        &self,
-        run: &mut Run,
-        range: &Range<u64>,
-        partial: &mut Option<Partial>,
-    ) -> Result<Received, RunError> {
-        if self.read.is_framed() {
-            return self.take_frame(run, range).await.map(Received::Frame);
-        }
-        let is_complete = self.copy(run, range, partial.get_or_insert_with(|| Partial::new(range))).await;
-        let complete = partial.take_if(|_| is_complete).ok_or(RunError::Broken(Fault::BrokeOff))?;
-        Ok(Received::Bytes(complete.buffer))
     }
 }

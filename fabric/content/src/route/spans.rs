@@ -1,11 +1,11 @@
-//! Asks the arbiter for the sources of a [span](crate::span), and watches a peer that the route has not named.
+//! Asks the arbiter for the sources of a [span](crate::span).
 
 use std::ops::Range;
 
 use naming::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{CLAIM_TIMEOUT, Route, Routes, STALL};
+use super::{CLAIM_TIMEOUT, Route, Routes};
 use crate::claim::Source;
 use crate::lock;
 use crate::span::{Location, MIN_SPAN, Query};
@@ -36,7 +36,7 @@ impl Routes {
 
 impl Route {
     /// Returns the sources of a range. `is_new_read` is that of the [`Query`].
-    pub async fn locate(&self, range: Range<u64>, is_new_read: bool) -> Location {
+    pub(crate) async fn locate(&self, range: Range<u64>, is_new_read: bool) -> Location {
         let is_short = range.end.saturating_sub(range.start) < MIN_SPAN;
         if is_short && !self.0.follower().has_passed_holders() || self.origin_node().is_some() {
             return Location::default();
@@ -64,18 +64,5 @@ impl Route {
                 .origin_rack
                 .as_ref()
                 .is_none_or(|origin| closeness(&own, origin) <= closeness(&own, &other))
-    }
-
-    /// Waits until no bytes arrive, and a peer does not answer a ping.
-    pub async fn silence_of(&self, node: NodeId) {
-        let routes = &self.0.routes;
-        loop {
-            let began = Instant::now();
-            let is_stalled = || !self.0.follower().has_progress_since(began);
-            sleep(STALL).await;
-            if is_stalled() && routes.misses_ping(node).await && is_stalled() {
-                return routes.note_silent(node);
-            }
-        }
     }
 }

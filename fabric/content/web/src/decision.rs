@@ -26,8 +26,7 @@ use http::{Method, StatusCode};
 use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::range::{self, Wanted};
-use crate::sharing::{self, Audience};
-use crate::{Freshness, Reason, Record, Request, hub, immutable, name, record, seek, vendor};
+use crate::{Freshness, Reason, Record, Request, hub, immutable, name, seek, vendor};
 pub use evidence::{is_public, is_refusal, revokes};
 
 /// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
@@ -450,15 +449,6 @@ fn index(request: &Request, status: StatusCode, response: &HeaderMap) -> Result<
     }
     let encoding = response.get(header::CONTENT_ENCODING).cloned();
     Record::new(request, Body { validator: Validator::Weak, length: 0, encoding }, status, &response)
-}
-
-/// Whether a response from the cache of a node with records of format 0 may reach this client.
-pub fn trusts_format_0(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
-    Part::of(status, response).is_ok_and(|part| {
-        let audience = sharing::audience(request, &part.body.validator, response);
-        audience.is_ok_and(|audience| audience == Audience::Everyone || request.is_anonymous())
-            && !record::may_have_frames(&part.body, response)
-    })
 }
 
 impl Selection {

@@ -21,7 +21,6 @@ use crate::fields::{self, accepts, bare_tag, only, words};
 use crate::links::Base;
 use crate::sharing::{self, Audience};
 use crate::{Freshness, Reason, Request, Sha256, vendor};
-pub(crate) use stored::may_have_frames;
 pub use stored::{DecodeError, FORMAT};
 
 /// Headers that belong to one response or one client.

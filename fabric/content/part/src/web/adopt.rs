@@ -5,17 +5,16 @@
 use std::sync::Arc;
 
 use axum::http::HeaderValue;
-use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_content::read::TRANSFER_BYTES;
 use fabric_web::decision::{self, Coverage};
 use fabric_web::outcome::CACHE_STATUS;
-use fabric_web::{Freshness, Outcome, Part, Reason, Record, fields};
+use fabric_web::{Outcome, Part, Reason, Record, fields};
 
+use super::fetched::{Fetched, PeerFacts};
 use super::reader::Reader;
 use super::request::ByName;
-use super::serve::{Allowed, Found, Get};
-use super::tunnel::Named;
+use super::serve::{Allowed, Found, Get, Served};
 
 /// A peer's body that is arriving, and is withheld from the client.
 pub(super) struct Withheld {
@@ -35,19 +34,13 @@ impl Get<'_> {
             && !cache.records.was_written(&request.http.key)
     }
 
-    /// Caches the record of a [`Named`] response, and begins to receive its body. Returns `None` if this node cannot use them.
-    pub(super) async fn adopt(
-        self,
-        response: Response,
-        from: FetchedFrom,
-        asked: ByName,
-    ) -> Option<(Found, Withheld)> {
+    /// Caches the record of a response that comes by name, and begins to receive its body. Returns `None` if this node cannot use them.
+    pub(super) async fn adopt(self, fetched: Fetched, asked: ByName) -> Option<(Found, Withheld)> {
         let Self { cache, request, .. } = self;
         let (http, known) = (&request.http, cache.records.lookup(&request.http).await);
-        let Named(sent) = response.extensions().get()?;
-        let mut record = Record::clone(sent).adopted_by(http)?;
-        record.freshness =
-            response.extensions().get::<Freshness>().map(|left| left.received(request.arrival()));
+        let Fetched { ref response, ref facts, from, .. } = fetched;
+        let mut record = Record::clone(facts.record.as_ref()?).adopted_by(http)?;
+        record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
         // A peer may continue the download of a former version. Only its grant then has the record.
         let is_current = known.is_none() || asked == ByName::Any || asked != request.by_name;
         let record = match known {
@@ -64,7 +57,7 @@ impl Get<'_> {
         }
         let memory = cache.reserve(TRANSFER_BYTES.min(part.range.end - part.range.start))?;
         let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
-        let reader = Reader::follow(cache, request, &selection, (response, from), memory);
+        let reader = Reader::follow(cache, request, &selection, fetched, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         if is_current {
             cache.records.insert_in(Some(request.keep(&record, from)), http, &record, request.began).await;
@@ -75,9 +68,9 @@ impl Get<'_> {
     }
 
     /// Gives the client a withheld body.
-    pub(super) fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> (Outcome, Response) {
+    pub(super) fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> Served {
         let Withheld { reader, from, cache_status } = withheld;
-        let Allowed { selection, mut headers, outcome, extensions } = allowed;
+        let Allowed { selection, mut headers, outcome, facts } = allowed;
         // A further node would take the peer's `hit` for a response that the origin has not confirmed.
         if !self.request.is_from_peer || outcome != Outcome::Revalidated {
             for member in cache_status {
@@ -85,9 +78,9 @@ impl Get<'_> {
             }
         }
         let outcome = if matches!(outcome, Outcome::Stale(_)) { outcome } else { Outcome::Miss(miss) };
-        let (outcome, mut response) =
+        let mut served =
             self.respond(&selection, selection.status(), headers, (from, reader.body(None)), outcome);
-        response.extensions_mut().extend(extensions);
-        (outcome, response)
+        served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
+        served
     }
 }

@@ -5,27 +5,25 @@ use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::http::{Method, header};
-use axum::response::Response;
-use fabric_content::FetchedFrom;
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
 use fabric_web::{Access, Outcome, Part, Reason, Record};
 
 use super::cache::{Cache, LOOKAHEAD};
 use super::error::UpstreamError;
+use super::fetched::Fetched;
 use super::public;
 use super::request::{ByName, Request};
 use super::response::discard;
 use super::serve::{Allowed, Found, Get};
-use super::tunnel::Named;
 
 /// The result for a request that has a record.
 pub(super) enum Authorization {
     /// The request gets the cached body.
     Allowed(Allowed),
     /// The request gets this response of the origin, which is a miss for this reason.
-    Forward(Response, Reason),
+    Forward(Fetched, Reason),
     /// The origin is unavailable, and the cache may not stand in.
-    Unavailable(Result<Response, UpstreamError>, Reason),
+    Unavailable(Result<Fetched, UpstreamError>, Reason),
     /// The wanted bytes are not cached.
     Missing,
     /// The origin has another body for this client. It is described if the response has told it.
@@ -92,7 +90,7 @@ impl Get<'_> {
             Plan::Miss => return Authorization::Missing,
             _ if self.serves_by_name(found).await => {
                 let mut allowed = self.allow_alone(found, Outcome::Hit);
-                allowed.extensions.insert(Named(Arc::clone(record)));
+                allowed.facts.record = Some(Arc::clone(record));
                 return Authorization::Allowed(allowed);
             }
             Plan::Hit if self.needs_no_origin(&cached.selection).await => {
@@ -109,28 +107,29 @@ impl Get<'_> {
             Box::pin(revalidation).await
         };
         let (reason, failure) = match result {
-            Ok((Verdict::Confirmed { headers, renews }, response)) => {
-                return Authorization::Allowed(self.allow_confirmed(found, headers, renews, response).await);
+            Ok((Verdict::Confirmed { headers, renews }, fetched)) => {
+                return Authorization::Allowed(self.allow_confirmed(found, headers, renews, fetched).await);
             }
-            Ok((Verdict::Forward, response)) => {
+            Ok((Verdict::Forward, fetched)) => {
+                let response = &fetched.response;
                 let miss = match record {
                     _ if record.has_body_of(response.status(), response.headers()) => Reason::NotCached,
                     _ if record.has_validator() => Reason::Changed,
                     _ => Reason::NoValidator,
                 };
-                return Authorization::Forward(response, miss);
+                return Authorization::Forward(fetched, miss);
             }
-            Ok((Verdict::Refetch | Verdict::Retry(_), response)) => {
+            Ok((Verdict::Refetch | Verdict::Retry(_), Fetched { response, .. })) => {
                 let status = response.status();
                 let new =
                     Part::of(status, &discard(response).await).ok().filter(|new| new.body != record.body);
                 return Authorization::Outdated(new.map(|new| new.body));
             }
-            Ok((Verdict::Unavailable, mut response)) => {
+            Ok((Verdict::Unavailable, mut fetched)) => {
                 if probe == Probe::Head {
-                    response.headers_mut().remove(header::CONTENT_LENGTH);
+                    fetched.response.headers_mut().remove(header::CONTENT_LENGTH);
                 }
-                (Reason::OriginError, Ok(response))
+                (Reason::OriginError, Ok(fetched))
             }
             Err(error) => (error.reason(), Err(error)),
         };
@@ -175,7 +174,7 @@ async fn revalidate(
     request: Arc<Request>,
     cached: Cached,
     mut probe: Probe,
-) -> Result<(Verdict, Response), UpstreamError> {
+) -> Result<(Verdict, Fetched), UpstreamError> {
     let record = &cached.selection.record;
     loop {
         let (method, headers) = probe.request(&request.http, record);
@@ -186,8 +185,9 @@ async fn revalidate(
                 probe = next;
             }
             verdict => {
-                observe(&cache, &request, record, &verdict, &response, FetchedFrom::Origin).await;
-                return Ok((verdict, response));
+                let fetched = Fetched::from_origin(response);
+                observe(&cache, &request, record, &verdict, &fetched).await;
+                return Ok((verdict, fetched));
             }
         }
     }
@@ -199,16 +199,16 @@ pub(super) fn observe<'a>(
     request: &'a Arc<Request>,
     record: &'a Record,
     verdict: &Verdict,
-    response: &Response,
-    from: FetchedFrom,
+    fetched: &Fetched,
 ) -> impl Future<Output = ()> + use<'a> {
-    let (http, status, headers) = (&request.http, response.status(), response.headers());
+    let http = &request.http;
+    let status = fetched.response.status();
+    let headers = fetched.response.headers();
     if decision::revokes(record, verdict, status, headers) {
         request.site.permits.revoke(http, request.client, record);
     }
-    let access = decision::is_public(http, record, verdict, status, headers).map(|is_public| {
-        if is_public { request.public_access(record, response, from) } else { Access::Private }
-    });
+    let access = decision::is_public(http, record, verdict, status, headers)
+        .map(|is_public| if is_public { request.public_access(record, fetched) } else { Access::Private });
     // The future cannot borrow the response, whose body is not `Sync`.
     async move {
         let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use fabric_content::{FetchedFrom, Object};
+use fabric_content::Object;
 use fabric_web::decision::{self, MAX_UNSHARED_BYTES, Plan, Verdict};
 use fabric_web::{Outcome, Reason, fields, registry};
 
@@ -15,16 +15,16 @@ use super::authorize::{Authorization, observe};
 use super::cache::Cache;
 use super::earlier;
 use super::error::UpstreamError;
+use super::fetched::Fetched;
 use super::gate::{self, Gate, Turn};
 use super::request::{ByName, Request, Role};
 use super::response::{holding, respond};
-use super::serve::{Answer, Found, Get, not_cached};
-use super::tunnel::{FetchAlone, Named};
+use super::serve::{Answer, Found, Get, Served, not_cached};
 
 /// Maximum number of times that a miss waits for another reader or takes a body by name. Either may bring an outdated version.
 const MAX_SHARED_ATTEMPTS: usize = 2;
 
-type Fetched = Result<(Response, FetchedFrom), UpstreamError>;
+type FetchResult = Result<Fetched, UpstreamError>;
 /// The answer, or the next attempt to get one.
 type Step = ControlFlow<Answer, Miss>;
 
@@ -116,7 +116,6 @@ impl Get<'_> {
         match self.authorize(found).await {
             Authorization::Allowed(allowed) => Break(self.serve_allowed(found, allowed).await),
             Authorization::Unavailable(failure, reason) if self.request.site.server.is_some() => {
-                let failure = failure.map(|response| (response, FetchedFrom::Origin));
                 Break(Box::pin(self.handle_response(failure, reason)).await)
             }
             other => Box::pin(self.handle_unconfirmed(found, other)).await,
@@ -138,9 +137,7 @@ impl Get<'_> {
     async fn handle_unconfirmed(self, found: &Found, authorization: Authorization) -> Step {
         let outdated = Some(found.cached.selection.record.object.clone());
         match authorization {
-            Authorization::Forward(response, miss) => {
-                Break(self.admit(response, FetchedFrom::Origin, miss).await)
-            }
+            Authorization::Forward(fetched, miss) => Break(self.admit(fetched, miss).await),
             Authorization::Outdated(Some(new)) => Continue(Miss {
                 outdated,
                 by_name: ByName::Version(new.version()),
@@ -192,12 +189,12 @@ impl Get<'_> {
         let mut by_name = if self.takes_by_name() { miss.by_name } else { ByName::Never };
         let fetched = loop {
             match self.fetch(by_name).await {
-                Ok((response, _)) if response.extensions().get::<FetchAlone>().is_some() => {
+                Ok(fetched) if fetched.facts.fetch_alone => {
                     drop(gate.inspect(Gate::release_waiters));
                     return Break(Box::pin(self.fetch_alone(miss.reason())).await);
                 }
-                Ok((response, from)) if response.extensions().get::<Named>().is_some() => {
-                    if let Some((found, withheld)) = self.adopt(response, from, by_name).await {
+                Ok(fetched) if fetched.facts.record.is_some() => {
+                    if let Some((found, withheld)) = self.adopt(fetched, by_name).await {
                         drop(gate);
                         return Box::pin(self.handle_withheld(&found, withheld, miss.reason())).await;
                     }
@@ -206,46 +203,47 @@ impl Get<'_> {
                 fetched => break fetched,
             }
         };
-        if let (Some(gate), Ok((response, _))) = (&gate, &fetched)
+        if let (Some(gate), Ok(Fetched { response, .. })) = (&gate, &fetched)
             && decision::releases_waiters(&self.request.http, response.status(), response.headers())
         {
             gate.release_waiters();
         }
-        Break(self.handle_fetched(fetched, miss.reason()).await.map(|(outcome, response)| {
+        Break(self.handle_fetched(fetched, miss.reason()).await.map(|mut served| {
             // An index gets its record only at its end, so the other readers wait for its body.
-            let is_index = matches!(outcome, Outcome::Miss(_))
-                && !response.headers().contains_key(header::CONTENT_LENGTH);
-            match gate.filter(|_| is_index) {
-                Some(gate) => (outcome, response.map(|body| holding(body, gate))),
-                None => (outcome, response),
+            let is_index = matches!(served.outcome, Outcome::Miss(_))
+                && !served.response.headers().contains_key(header::CONTENT_LENGTH);
+            if is_index && let Some(gate) = gate {
+                served.response = served.response.map(|body| holding(body, gate));
             }
+            served
         }))
     }
 
     /// Goes straight to the origin, or tells the asking peer to do so.
     async fn fetch_alone(self, miss: Reason) -> Answer {
         if self.request.can_fetch_alone {
-            let mut response = StatusCode::NO_CONTENT.into_response();
-            response.extensions_mut().insert(FetchAlone);
-            return Ok((Outcome::Bypass(Reason::Status), response));
+            let mut served =
+                Served::new(Outcome::Bypass(Reason::Status), StatusCode::NO_CONTENT.into_response());
+            served.facts.fetch_alone = true;
+            return Ok(served);
         }
         let fetched = self.cache.upstream.relay(self.request, Body::empty()).await;
         self.handle_fetched(fetched, miss).await
     }
 
     /// Notes what a new response tells about the cached one, and answers with it.
-    async fn handle_fetched(self, mut fetched: Fetched, miss: Reason) -> Answer {
+    async fn handle_fetched(self, mut fetched: FetchResult, miss: Reason) -> Answer {
         let Self { cache, request, .. } = self;
-        if let Ok((response, from)) = &mut fetched
+        if let Ok(fetched) = &mut fetched
             && let Some(record) = cache.records.lookup(&request.http).await
         {
-            observe(cache, request, &record, &Verdict::Forward, response, *from).await;
+            observe(cache, request, &record, &Verdict::Forward, fetched).await;
         }
         self.handle_response(fetched, miss).await
     }
 
     /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer for a `HEAD`.
-    async fn fetch(self, by_name: ByName) -> Fetched {
+    async fn fetch(self, by_name: ByName) -> FetchResult {
         let is_login = self.login_during_outage().is_some();
         let Self { cache, request, .. } = self;
         let fetch = || {
@@ -261,7 +259,7 @@ impl Get<'_> {
         }
         let fetched = request.site.state.health.guard(fetch()).await;
         if is_login
-            || fetched.as_ref().is_ok_and(|(response, _)| !decision::is_unavailable(response.status()))
+            || fetched.as_ref().is_ok_and(|fetched| !decision::is_unavailable(fetched.response.status()))
         {
             return fetched;
         }
@@ -273,18 +271,17 @@ impl Get<'_> {
     }
 
     /// Answers with the result of the client's own request. During an outage, the node stands in for the login of a registry.
-    async fn handle_response(self, fetched: Fetched, miss: Reason) -> Answer {
+    async fn handle_response(self, fetched: FetchResult, miss: Reason) -> Answer {
         let outage = match &fetched {
-            Ok((response, _)) => decision::is_unavailable(response.status()).then_some(Reason::OriginError),
+            Ok(fetched) => decision::is_unavailable(fetched.response.status()).then_some(Reason::OriginError),
             Err(error) => Some(error.reason()),
         };
         if let Some((reason, response)) =
             outage.and_then(|reason| Some((reason, self.login_during_outage()?)))
         {
-            return Ok((Outcome::Stale(reason), response));
+            return Ok(Served::new(Outcome::Stale(reason), response));
         }
-        let (response, from) = fetched?;
-        self.admit(response, from, miss).await
+        self.admit(fetched?, miss).await
     }
 
     fn login_during_outage(self) -> Option<Response> {

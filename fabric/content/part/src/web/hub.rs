@@ -22,21 +22,21 @@ use super::gate::CLIENT_TIMEOUT;
 use super::get;
 use super::public::{RECHECK, has_expired};
 use super::request::{Request, Role};
-use super::serve::Answer;
+use super::serve::{Answer, Served};
 
 /// Maximum length of the description of a revision that is read for its commit. It lists all files.
 const MAX_REVISION_BYTES: u64 = 16 << 20;
 
 /// Answers a `GET` or `HEAD` for a hub.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>, resource: Resource<'_>) -> Answer {
-    let (outcome, response) = match substitute(cache, request, resource).await {
+    let served = match substitute(cache, request, resource).await {
         Some(substitute) => answer_or_substitute(cache, request, &Arc::new(substitute)).await?,
         None => get::answer(cache, request).await?,
     };
     if !request.http.is_anonymous()
-        && !matches!(outcome, Outcome::Hit | Outcome::Stale(_))
+        && !matches!(served.outcome, Outcome::Hit | Outcome::Stale(_))
         && let Some(check) =
-            public_check(cache, request, resource, response.status(), response.headers()).await
+            public_check(cache, request, resource, served.response.status(), served.response.headers()).await
     {
         let checking = tokio::spawn(timeout(STALL, run_check(Arc::clone(cache), Arc::new(check))));
         // A model is ready for an outage when its prefetch ends. Other clients do not wait for that.
@@ -44,7 +44,7 @@ pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>, resource:
             _ = checking.await;
         }
     }
-    Ok((outcome, response))
+    Ok(served)
 }
 
 async fn answer_or_substitute(
@@ -55,8 +55,8 @@ async fn answer_or_substitute(
     let answer =
         request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request))).await;
     let reason = match &answer {
-        Ok((Outcome::Bypass(Reason::OriginError), _)) => Reason::OriginError,
-        Ok((_, response)) => {
+        Ok(Served { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
+        Ok(Served { response, .. }) => {
             // The repository may have become private or gated, and this URL has no record that could note it.
             if request.http.is_anonymous()
                 && is_denied(response.status())
@@ -77,14 +77,14 @@ async fn answer_or_substitute(
 
 /// Answers a request. If a peer wants only a cached response and there is none, a `HEAD` shows whether the origin is unavailable.
 async fn answer_with_origin(cache: Arc<Cache>, request: Arc<Request>) -> Answer {
-    let (mut outcome, response) = get::answer(&cache, &request).await?;
-    if outcome == Outcome::Bypass(Reason::NotCached) {
+    let mut served = get::answer(&cache, &request).await?;
+    if served.outcome == Outcome::Bypass(Reason::NotCached) {
         let head = cache.upstream.send(&request, Method::HEAD, request.http.headers.clone(), Body::empty());
         if is_unavailable(head.await?.status()) {
-            outcome = Outcome::Bypass(Reason::OriginError);
+            served.outcome = Outcome::Bypass(Reason::OriginError);
         }
     }
-    Ok((outcome, response))
+    Ok(served)
 }
 
 /// Returns the request whose public record can answer in an outage, if `request` has none itself.
@@ -179,7 +179,7 @@ async fn run_check(cache: Arc<Cache>, check: Arc<Request>) -> Option<()> {
         .enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
         .await
         .first()?;
-    let (_, response) = get::answer(&cache, &check).await.ok()?;
+    let Served { response, .. } = get::answer(&cache, &check).await.ok()?;
     // Anonymous clients share their rate limit with these checks.
     if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
         check.site.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());

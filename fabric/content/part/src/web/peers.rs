@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use bytes::Bytes;
-use fabric_content::Stripe;
 use fabric_quic::{ChunkSender, IncomingStream};
 use fabric_web::{Sha256, fields};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -20,11 +19,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Web;
 use super::client::before_reading;
+use super::fetched::PeerResponse;
 use super::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::request::{ByName, Request, Role};
 use super::sites::Target;
 use super::spelling::Spelling;
-use super::tunnel::{HasRules, RequestHeader, ResponseHeader};
+use super::tunnel::{RequestHeader, ResponseHeader};
 use crate::trace;
 
 /// Answers the requests of other nodes.
@@ -43,8 +43,7 @@ async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Resu
         return Box::pin(serve_over_tcp(stream.sender, web, header)).await;
     }
     let upload = header.has_body.then(|| fields::decode(header.fields.clone())).flatten();
-    let _memory =
-        pipe::reserve(&uploads, upload.as_ref().map_or(0, pipe::memory_for), pipe::UPLOAD_TIMEOUT).await?;
+    let _memory = pipe::reserve(&uploads, upload.as_ref().map_or(0, pipe::memory_for)).await?;
     let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
     let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
     let body =
@@ -74,25 +73,29 @@ async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeade
     send_over_tcp(sender, chunks(web, response).boxed()).await
 }
 
-async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> Response {
+async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
     // With status 502 the asking node would serve what it has cached of the former origin.
     let unknown = || {
         (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
             .into_response()
+            .into()
     };
     answer(&web, header, body).await.unwrap_or_else(unknown)
 }
 
 /// Returns the header of a response, and then its body.
-fn chunks(web: Arc<Web>, response: Response) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+fn chunks(
+    web: Arc<Web>,
+    PeerResponse { response, facts }: PeerResponse,
+) -> impl Stream<Item = Result<Bytes, axum::Error>> {
     let (head, body) = response.into_parts();
     let body = web.peer_limiter.limit(body);
     let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
-    stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, &head.extensions))]).chain(body)
+    stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, &facts))]).chain(body)
 }
 
 /// Answers the request of another node. `None` if it is not for an origin that this node knows, or if this node has missed a purge.
-async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response> {
+async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResponse> {
     let mut role = Role::try_from(header.role).ok()?;
     if role != Role::Relay && !web.purges.admits_peer(header.last_purge).await {
         if role != Role::Client {
@@ -109,13 +112,14 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
+    let stripe = header.wanted_stripe();
     let target = Target { site, front: header.front, path: header.path, query: header.query };
     let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
     let mut request =
         Request::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
     (request.role, request.is_from_peer, request.is_own) = (role, true, false);
     request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
-    request.stripe = header.stripe.and_then(|index| Stripe::BOTH.get(index as usize).copied());
+    request.stripe = stripe;
     request.by_name = match header.by_name.as_deref() {
         None => ByName::Never,
         Some([]) => ByName::Any,
@@ -126,12 +130,10 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<Response
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
     let has_rules = request.site.server.is_some();
-    let mut response = web.answer(request, body).with_context(context).await;
-    if has_rules {
-        response.extensions_mut().insert(HasRules);
-    }
+    let mut answer = web.answer_with_facts(request, body).with_context(context).await;
+    answer.facts.has_rules = has_rules;
     if header.spelling.is_none() {
-        response.headers_mut().remove(fields::SPELLING);
+        answer.response.headers_mut().remove(fields::SPELLING);
     }
-    Some(response)
+    Some(answer)
 }

@@ -28,9 +28,7 @@ const PIPE_BYTES: u64 = (Window::WIDE.bytes + STEP) as u64;
 /// Pipes in each direction while the budget is used up.
 pub(super) const LANE_SLOTS: usize = 4;
 /// How long an upload waits for the memory of its pipe. Most clients give up after a minute.
-pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(50);
-/// The same for a download from a peer of an earlier release, which has no narrow window.
-pub(super) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(50);
 const CREDIT: &[u8] = b"c";
 const END: &[u8] = b"e";
 
@@ -148,9 +146,9 @@ pub(super) fn memory_for(headers: &HeaderMap) -> u64 {
     if length > PIECE_BYTES as u64 { length.min(PIPE_BYTES) } else { 0 }
 }
 
-/// Waits for the memory of a pipe.
-pub(super) async fn reserve(lane: &Lane, bytes: u64, within: Duration) -> Result<Permit, UpstreamError> {
-    timeout(within, lane.acquire(bytes)).await.or(Err(UpstreamError::NoMemory))
+/// Waits for the memory of an upload's pipe.
+pub(super) async fn reserve(lane: &Lane, bytes: u64) -> Result<Permit, UpstreamError> {
+    timeout(UPLOAD_TIMEOUT, lane.acquire(bytes)).await.or(Err(UpstreamError::NoMemory))
 }
 
 /// Sends a body over TCP, where the kernel does the flow control. Ends early if the peer leaves.

@@ -4,16 +4,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
-use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::read::{self, Intent, ReadError, Resolved};
 use fabric_content::{FetchedFrom, Object};
+use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
 use futures_util::{StreamExt as _, stream};
 use node_budget::Reservation;
 
 use super::cache::Cache;
 use super::digest::BodyVerifier;
+use super::fetched::Fetched;
 use super::request::{Request, Role};
 use super::source::Source;
 
@@ -35,7 +36,7 @@ impl Reader {
             request: Arc::clone(request),
             selection: selection.clone(),
             is_authorized: AtomicBool::new(false),
-            route: OnceLock::new(),
+            sources: OnceLock::new(),
         });
         let resolved = Resolved {
             object: selection.record.object.clone(),
@@ -72,7 +73,9 @@ impl Reader {
         if let Some(bytes) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
             return Ok((FetchedFrom::Memory, request.deliver(FetchedFrom::Memory, bytes).into()));
         }
-        let mut reader = Self::new(cache, request, selection, verified.clone(), request.role != Role::Holder);
+        // The gaps of a body without a strong validator cannot be filled.
+        let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
+        let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
         let (from, first) = Box::pin(reader.engine.next()).await?;
         Ok((from, reader.body(Some(request.deliver(from, first)))))
     }
@@ -82,12 +85,12 @@ impl Reader {
         cache: &Arc<Cache>,
         request: &Arc<Request>,
         selection: &Selection,
-        (response, from): (Response, FetchedFrom),
+        fetched: Fetched,
         memory: Reservation,
     ) -> Self {
         cache.grants.insert(&request.http, &selection.record);
         let reader = Self::new(cache, request, selection, None, true);
-        reader.engine.follow(reader.source.run(response, from, selection.range.clone()), memory);
+        reader.engine.follow(reader.source.run(fetched, selection.range.clone()), memory);
         reader
     }
 

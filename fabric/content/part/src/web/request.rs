@@ -1,7 +1,7 @@
 //! A client's request for an HTTP origin.
 
 use std::net::IpAddr;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 
@@ -12,20 +12,20 @@ use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::pool::{Placement, SEGMENT_LEN};
-use fabric_content::{FetchedFrom, Route, Stripe};
+use fabric_content::sources::{Attempt, Requester, Sources};
+use fabric_content::{FetchedFrom, Stripe};
 use fabric_store::Keep;
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
-use fabric_web::{Access, Freshness, Record, cookies, fields, hub, name, outcome};
-use headers::HeaderMapExt as _;
+use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, outcome, range};
 use http_body_util::BodyExt as _;
 use naming::{Digest, Name, NodeId};
 use node_part::http::Peer;
 
 use super::exchange::Sender;
+use super::fetched::Fetched;
 use super::response::respond;
 use super::sites::{Site, Target};
-use super::spans::Spans;
 use super::spelling::Spelling;
 use crate::reply::{SOURCES, frame};
 
@@ -88,8 +88,7 @@ pub(crate) struct Request {
     /// The nodes that have passed the request on.
     pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
-    pub(super) route: OnceLock<Route>,
-    pub(super) spans: Spans,
+    pub(super) sources: OnceLock<Sources>,
     /// The owner that a peer has named. The response then ends with its first segment.
     pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
@@ -135,8 +134,7 @@ impl Request {
             by_name: ByName::Never,
             can_fetch_alone: false,
             hops: Vec::new(),
-            route: OnceLock::new(),
-            spans: Spans::default(),
+            sources: OnceLock::new(),
             owner: None,
             placement: None,
         })
@@ -155,8 +153,7 @@ impl Request {
             by_name: ByName::Never,
             can_fetch_alone: false,
             hops: self.hops.clone(),
-            route: OnceLock::new(),
-            spans: Spans::default(),
+            sources: OnceLock::new(),
             owner: None,
             placement: None,
             ..*self
@@ -192,37 +189,52 @@ impl Request {
     }
 
     /// Returns the access that a response with a public body gives its record.
-    pub(super) fn public_access(&self, record: &Record, response: &Response, from: FetchedFrom) -> Access {
+    pub(super) fn public_access(&self, record: &Record, fetched: &Fetched) -> Access {
+        let Fetched { response, from, facts, .. } = fetched;
         Access::Public(match from {
             // A lifetime must not begin anew at each node.
             FetchedFrom::Node(_) if outcome::is_unconfirmed(response.headers()) => {
-                response.extensions().get::<Freshness>().map(|left| left.received(self.arrival()))
+                facts.freshness.map(|left| left.received(self.arrival()))
             }
             _ => Freshness::of(&self.http, record, response.headers(), self.arrival()),
         })
     }
 
     /// Gives the record of a response its lifetime, if this request is anonymous.
-    pub(super) fn with_lifetime(
-        &self,
-        record: Arc<Record>,
-        response: &Response,
-        from: FetchedFrom,
-    ) -> Arc<Record> {
+    pub(super) fn with_lifetime(&self, record: Arc<Record>, fetched: &Fetched) -> Arc<Record> {
         if !self.http.is_anonymous() {
             return record;
         }
-        let access = self.public_access(&record, response, from);
+        let access = self.public_access(&record, fetched);
         record.with_access(access)
     }
 
     /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.
     pub(super) fn first_byte(&self) -> u64 {
-        let range = self.http.headers.typed_get::<headers::Range>();
-        match range.and_then(|range| range.satisfiable_ranges(u64::MAX).next()) {
-            Some((Bound::Included(first), _)) => first,
-            _ => 0,
+        range::requested(&self.http.headers).map_or(0, |range| range.start)
+    }
+
+    /// Returns the facts that restrict the sources of this request.
+    pub(super) fn requester(&self) -> Requester {
+        let is_fixed = self.http.fixes_range();
+        let range = range::requested(&self.http.headers);
+        Requester {
+            hops: self.hops.clone(),
+            uses_spans: !is_fixed || range.is_some(),
+            first_byte: (!self.is_from_peer).then(|| self.first_byte()),
+            fixed_range: is_fixed.then(|| range.unwrap_or(0..u64::MAX)),
         }
+    }
+
+    /// Whether a peer's body lacks some of the bytes that its headers describe. It is then of use only to the read engine.
+    pub(super) fn is_incomplete(&self, fetched: &Fetched) -> bool {
+        if let Some(placement) = &self.placement
+            && fetched.attempt.as_ref().and_then(Attempt::owner).is_some()
+            && let Ok(part) = Part::of(fetched.response.status(), fetched.response.headers())
+        {
+            return part.range.end > placement.segment_end(part.range.start);
+        }
+        fetched.facts.stripe.is_some()
     }
 
     /// Returns the end of the pooled segment around `position`. A body is not split if the origin has ignored the request's `Range`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::read::ReadError;
 use fabric_content::{FetchedFrom, Object};
@@ -13,15 +13,28 @@ use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 
 use super::cache::Cache;
 use super::error::UpstreamError;
+use super::fetched::{Fetched, PeerFacts};
 use super::permits::Stamp;
 use super::public;
 use super::reader::Reader;
 use super::request::{Request, Role};
 use super::response::{discard, respond};
-use super::tunnel::is_incomplete;
 use crate::reply::from_copy;
 
-pub(super) type Answer = Result<(Outcome, Response), UpstreamError>;
+pub(super) type Answer = Result<Served, UpstreamError>;
+
+/// The response to a request, and how it came about.
+pub(super) struct Served {
+    pub(super) outcome: Outcome,
+    pub(super) response: Response,
+    pub(super) facts: PeerFacts,
+}
+
+impl Served {
+    pub(super) fn new(outcome: Outcome, response: Response) -> Self {
+        Self { outcome, response, facts: PeerFacts::default() }
+    }
+}
 
 /// The result of a lookup.
 pub(super) struct Found {
@@ -37,8 +50,7 @@ pub(super) struct Allowed {
     pub(super) selection: Selection,
     pub(super) headers: HeaderMap,
     pub(super) outcome: Outcome,
-    /// The facts that a peer gets beside the headers.
-    pub(super) extensions: Extensions,
+    pub(super) facts: PeerFacts,
 }
 
 /// One request on its way through the cache.
@@ -50,17 +62,18 @@ pub(super) struct Get<'a> {
 }
 
 impl Get<'_> {
-    /// Notes and returns the permission for a record that the origin has just confirmed with `response`.
+    /// Notes and returns the permission for a record that the origin has just confirmed.
     pub(super) async fn allow_confirmed(
         self,
         found: &Found,
         mut headers: HeaderMap,
         renews: bool,
-        response: Response,
+        fetched: Fetched,
     ) -> Allowed {
         let Self { cache, request, .. } = self;
-        let (mut selection, status) = (found.cached.selection.clone(), response.status());
-        let fresh = response.headers();
+        let mut selection = found.cached.selection.clone();
+        let status = fetched.response.status();
+        let fresh = fetched.response.headers();
         if (renews || found.is_borrowed)
             && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, fresh)
         {
@@ -69,17 +82,17 @@ impl Get<'_> {
             if record.object != object {
                 Arc::make_mut(&mut record).object = object;
             }
-            let record = request.with_lifetime(record, &response, FetchedFrom::Origin);
+            let record = request.with_lifetime(record, &fetched);
             cache.records.insert(&request.http, &record, request.began).await;
             selection.record = record;
             headers = selection.headers(fresh);
         }
-        let fresh = discard(response).await;
+        let fresh = discard(fetched.response).await;
         self.confirm(&selection.record, FetchedFrom::Origin).await;
         self.remember(&selection, &found.verified, &fresh);
         let outcome =
             if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
-        Allowed { selection, headers, outcome, extensions: Extensions::new() }
+        Allowed { selection, headers, outcome, facts: PeerFacts::default() }
     }
 
     /// Notes the origin's permission for later requests and for an outage.
@@ -112,33 +125,31 @@ impl Get<'_> {
     /// Returns the permission for a record without a response of the origin.
     pub(super) fn allow_alone(self, found: &Found, outcome: Outcome) -> Allowed {
         let Cached { selection, confirmed, freshness, .. } = &found.cached;
-        let (mut headers, mut extensions) = (selection.headers(&HeaderMap::new()), Extensions::new());
+        let mut headers = selection.headers(&HeaderMap::new());
         headers.extend(
             freshness.map(Freshness::age).or(*confirmed).map(|age| (header::AGE, age.as_secs().into())),
         );
-        if let Some(freshness) = freshness.filter(|_| self.request.is_from_peer) {
-            extensions.insert(freshness);
-        }
-        Allowed { selection: selection.clone(), headers, outcome, extensions }
+        let facts = PeerFacts { freshness: *freshness, ..PeerFacts::default() };
+        Allowed { selection: selection.clone(), headers, outcome, facts }
     }
 
     /// Serves an allowed response from the cache. If the origin has not seen the client's conditions, the cache applies them.
     pub(super) async fn serve_allowed(self, found: &Found, allowed: Allowed) -> Answer {
-        let Allowed { selection, headers, outcome, extensions } = allowed;
+        let Allowed { selection, headers, outcome, facts } = allowed;
         let Self { cache, request, .. } = self;
         if matches!(outcome, Outcome::Hit | Outcome::Stale(_))
             && selection.record.is_known_to(&request.http.headers)
         {
             let mut headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
             request.http.rules.drop_fields(&mut headers);
-            return Ok((outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
+            return Ok(Served::new(outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
-        let (served, mut response) = self.serve(&selection, &found.verified, headers, outcome).await?;
-        if request.is_from_peer && request.http.method == Method::GET && served == outcome {
+        let mut served = self.serve(&selection, &found.verified, headers, outcome).await?;
+        if request.is_from_peer && request.http.method == Method::GET && served.outcome == outcome {
             cache.grants.insert(&request.http, &selection.record);
-            response.extensions_mut().extend(extensions);
+            served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
         }
-        Ok((served, response))
+        Ok(served)
     }
 
     /// Serves cached bytes. If they cannot be read, the client gets the origin's response.
@@ -153,7 +164,7 @@ impl Get<'_> {
         // The record may be older than a rule of `drop_headers`.
         request.http.rules.drop_fields(&mut headers);
         if selection.range.is_empty() {
-            return Ok((outcome, request.respond(selection.status(), headers, Body::empty())));
+            return Ok(Served::new(outcome, request.respond(selection.status(), headers, Body::empty())));
         }
         if request.is_from_peer && selection.record.body.validator == Validator::Weak {
             // With a length, the peer might take an index for an object whose ranges can be fetched.
@@ -164,7 +175,7 @@ impl Get<'_> {
                 Ok(self.respond(selection, selection.status(), headers, (from, body), outcome))
             }
             Err(_) if request.role == Role::Holder => Ok(not_cached()),
-            Err(error @ ReadError::WrongDigest) => Ok((
+            Err(error @ ReadError::WrongDigest) => Ok(Served::new(
                 Outcome::Bypass(Reason::Inconsistent),
                 (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
             )),
@@ -183,21 +194,19 @@ impl Get<'_> {
         headers: HeaderMap,
         (from, body): (FetchedFrom, Body),
         outcome: Outcome,
-    ) -> (Outcome, Response) {
-        let mut response = from_copy(self.request.respond(status, headers, body), from);
-        if let Some(stripe) = self.request.stripe_of(selection) {
-            response.extensions_mut().insert(stripe);
-        }
-        (outcome, response)
+    ) -> Served {
+        let response = from_copy(self.request.respond(status, headers, body), from);
+        let facts = PeerFacts { stripe: self.request.stripe_of(selection), ..PeerFacts::default() };
+        Served { outcome, response, facts }
     }
 
     /// Passes a response on without caching it. One stripe or segment is no body for a client, so the request is then relayed anew.
-    pub(super) async fn pass(self, response: Response, from: FetchedFrom, reason: Reason) -> Answer {
-        if is_incomplete(&response) {
-            drop(response);
+    pub(super) async fn pass(self, fetched: Fetched, reason: Reason) -> Answer {
+        if self.request.is_incomplete(&fetched) {
+            drop(fetched);
             return Box::pin(bypass(self.cache, self.request, reason, Body::empty())).await;
         }
-        Ok((Outcome::Bypass(reason), self.request.pass(response, from)))
+        Ok(Served::new(Outcome::Bypass(reason), self.request.pass(fetched.response, fetched.from)))
     }
 }
 
@@ -207,11 +216,11 @@ pub(super) async fn bypass(cache: &Cache, request: &Arc<Request>, reason: Reason
         // Loading the records removes a decrypted object that an earlier release has cached.
         _ = cache.records.all(request.former_key.as_ref().unwrap_or(&request.http.key)).await;
     }
-    let (response, from) = cache.upstream.relay(request, body).await?;
-    Ok((Outcome::Bypass(reason), request.pass(response, from)))
+    let Fetched { response, from, .. } = cache.upstream.relay(request, body).await?;
+    Ok(Served::new(Outcome::Bypass(reason), request.pass(response, from)))
 }
 
 /// Tells a peer to ask elsewhere, with the status that `only-if-cached` has for it (RFC 9111, section 5.2.1.7).
-pub(super) fn not_cached() -> (Outcome, Response) {
-    (Outcome::Bypass(Reason::NotCached), StatusCode::GATEWAY_TIMEOUT.into_response())
+pub(super) fn not_cached() -> Served {
+    Served::new(Outcome::Bypass(Reason::NotCached), StatusCode::GATEWAY_TIMEOUT.into_response())
 }

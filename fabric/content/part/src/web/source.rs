@@ -1,6 +1,5 @@
 //! Opens runs for the read engine, with the client's own request.
 
-use std::mem::take;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,31 +7,20 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
-use axum::response::Response;
 use fabric_content::parallel::ConnectionLimit;
-use fabric_content::pool::Placement;
-use fabric_content::read::{self, PartError, Parts, ReadError, Routed, Run, Upstream};
-use fabric_content::{Fault, FetchedFrom, OriginError, Route, Stripe};
-use fabric_web::body::Validator;
+use fabric_content::read::{self, PartError, Parts, ReadError, Retention, Run, Upstream};
+use fabric_content::sources::{Attempt, AttemptError, Remedy, Sources};
+use fabric_content::{Fault, OriginError};
 use fabric_web::decision::Selection;
 use fabric_web::{Part, fields};
 use futures_util::future::BoxFuture;
 use headers::HeaderMapExt as _;
-use naming::NodeId;
-use tokio::time::sleep;
 
 use super::cache::Cache;
 use super::feed::Feed;
+use super::fetched::Fetched;
 use super::request::{ByName, Request, Role};
 use super::tunnel::Tunneled;
-use super::upstream::Wanted;
-
-/// Maximum number of retries of a request.
-const ATTEMPTS: usize = 3;
-/// The longest `Retry-After` that a transfer waits for, in seconds. Readers would not wait longer.
-const MAX_RETRY_S: u64 = 30;
-/// The first pause after a 429 or a 503 without `Retry-After`. It doubles.
-const BACKOFF: Duration = Duration::from_millis(500);
 
 /// The bytes that a client reads, with the request by which the missing ones are fetched.
 pub(super) struct Source {
@@ -41,37 +29,27 @@ pub(super) struct Source {
     pub(super) selection: Selection,
     /// Whether the client may get the bytes. Until then they may be outdated, and are not worth fetching without a reader.
     pub(super) is_authorized: AtomicBool,
-    /// The route of this version, once the request has one for its URL.
-    pub(super) route: OnceLock<Route>,
+    /// The sources of this version, once a miss has needed them.
+    pub(super) sources: OnceLock<Sources>,
 }
 
 impl Upstream for Source {
+    fn sources(&self, _: u64) -> &Sources {
+        let Selection { record, range, .. } = &self.selection;
+        let of_url = self.cache.upstream.sources(&self.request);
+        self.sources.get_or_init(|| of_url.of_version(Some(record.body.version()), range.start))
+    }
+
     fn open(
         &self,
         range: Range<u64>,
-        stripe: Option<Stripe>,
-        first_peer: Option<NodeId>,
-    ) -> BoxFuture<'_, Result<Run, ReadError>> {
-        Box::pin(async move {
-            if self.selection.record.body.validator == Validator::Weak {
-                return Err(ReadError::NotCached);
-            }
-            let error = match self.request_routed(&range, stripe).await {
-                Ok(run) => return Ok(run),
-                Err(error) => error,
-            };
-            self.cache.records.expire(&self.request.http.key, &self.selection.record).await;
-            Box::pin(self.request_first_peer(first_peer, &range, stripe)).await.ok_or(error.into())
-        })
+        attempt: Attempt,
+    ) -> BoxFuture<'_, Result<Run, AttemptError<ReadError>>> {
+        Box::pin(self.request_range(range, attempt))
     }
 
-    fn route(&self) -> Option<&Route> {
-        let (route, Selection { record, range, .. }) = (self.request.route.get()?, &self.selection);
-        Some(self.route.get_or_init(|| route.for_version(record.body.version(), range.start).clone()))
-    }
-
-    fn placement(&self) -> Option<&Placement> {
-        self.request.placement.as_ref()
+    fn retention(&self) -> Retention {
+        if self.request.placement.is_some() { Retention::Owned } else { Retention::All }
     }
 
     fn segment_end(&self, position: u64) -> u64 {
@@ -111,30 +89,67 @@ impl Parts for Source {
             if matches!(response.status().as_u16(), 429 | 503) {
                 return Err(PartError::Throttled);
             }
-            self.accept(response, FetchedFrom::Origin, range.start)
-                .filter(|run| run.skip == 0)
-                .ok_or(PartError::Refused)
+            let fetched = Fetched::from_origin(response);
+            let sent = self.bytes_in(&fetched).filter(|sent| sent.start == range.start);
+            Ok(self.run(fetched, sent.ok_or(PartError::Refused)?))
         })
     }
 }
 
 impl Source {
-    async fn request_first_peer(
+    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
+    async fn request_range(
         &self,
-        node: Option<NodeId>,
-        range: &Range<u64>,
-        stripe: Option<Stripe>,
-    ) -> Option<Run> {
-        let node =
-            node.filter(|node| !self.request.hops.contains(node) && self.request.placement.is_none())?;
-        let headers = self.headers(range, !self.request.http.fixes_range());
-        let response = self
-            .cache
-            .upstream
-            .ask_peer(node, Tunneled { stripe, ..self.tunneled(&headers, Role::Parent) })
-            .await
-            .ok()?;
-        self.accept(response, FetchedFrom::Node(node), range.start)
+        range: Range<u64>,
+        attempt: Attempt,
+    ) -> Result<Run, AttemptError<ReadError>> {
+        let http = &self.request.http;
+        // A parent may still wait for its own response. Only an equal request waits with it.
+        let is_whole_stripe = fields::range(&http.headers).is_none()
+            && attempt.stripe.is_some_and(|stripe| range == (stripe.next(0)..self.selection.range.end));
+        let mut narrows = !http.fixes_range() && !is_whole_stripe;
+        let mut fetched = self.send(&self.headers(&range, narrows), &attempt).await?;
+        if narrows && matches!(fetched.response.status().as_u16(), 400 | 403 | 416 | 501) {
+            // An owner would send only the first segment of the client's own range.
+            if attempt.owner().is_some() {
+                return Err(refusal(fetched.response.status(), Remedy::FailOver(Fault::Lacking)));
+            }
+            narrows = false;
+            fetched = self.send(&http.headers, &attempt).await?;
+        }
+        let status = fetched.response.status();
+        let Some(sent) = self.bytes_in(&fetched).filter(|sent| sent.contains(&range.start)) else {
+            return Err(self.reject(fetched, &attempt).await);
+        };
+        let mut run = self.run(fetched, sent);
+        run.seek(range.start);
+        run.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
+        Ok(run)
+    }
+
+    /// Sends a request for more bytes of this version. A peer needs no new permission for them.
+    async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
+        let by_name = ByName::Version(self.selection.record.body.version());
+        let tunneled = Tunneled { headers, by_name, ..Tunneled::unchanged(&self.request, Role::Client) };
+        let sent = self.cache.upstream.send_attempt(tunneled, attempt.clone()).await;
+        sent.map_err(|AttemptError { error, remedy }| AttemptError {
+            error: OriginError::Unavailable(error.to_string()).into(),
+            remedy,
+        })
+    }
+
+    /// Returns the failure for a response that lacks the requested bytes.
+    async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
+        let (head, _) = fetched.response.into_parts();
+        if matches!(head.status.as_u16(), 429 | 503) {
+            return refusal(head.status, Remedy::Retry(retry_after(&head.headers)));
+        }
+        // A peer may have another version than the origin.
+        if head.status.is_success() && attempt.peer.is_some() {
+            return refusal(head.status, Remedy::FailOver(Fault::Lacking));
+        }
+        self.cache.records.expire(&self.request.http.key, &self.selection.record).await;
+        refusal(head.status, Remedy::GiveUp)
     }
 
     /// Returns the client's headers, with `range` in place of its own if the request `narrows`.
@@ -146,87 +161,41 @@ impl Source {
         headers
     }
 
-    /// Returns a request for more bytes of this version. They need no new permission.
-    fn tunneled<'a>(&'a self, headers: &'a HeaderMap, role: Role) -> Tunneled<'a> {
-        let by_name = ByName::Version(self.selection.record.body.version());
-        Tunneled { headers, by_name, ..Tunneled::unchanged(&self.request, role) }
-    }
-
-    /// Takes the body of a response from the byte `start` on, if it has that byte of this version.
-    fn accept(&self, response: Response, from: FetchedFrom, start: u64) -> Option<Run> {
-        let part = Part::of(response.status(), response.headers()).ok()?;
-        if part.body != self.selection.record.body || !part.range.contains(&start) {
-            return None;
-        }
-        let mut run = self.run(response, from, part.range);
-        run.seek(start);
-        Some(run)
-    }
-
-    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
-    async fn request_routed(&self, range: &Range<u64>, stripe: Option<Stripe>) -> Result<Run, OriginError> {
-        let request = &*self.request;
-        let wanted = stripe.map_or(Wanted::All(Stripe::at(range.start)), Wanted::Only);
-        // A parent may still wait for its own response. Only an equal request waits with it.
-        let is_whole_stripe = stripe
-            .is_some_and(|stripe| *range == (stripe.next(0)..self.selection.record.object.length))
-            && fields::range(&request.http.headers).is_none();
-        let (mut narrows, mut may_pause, mut status) =
-            (!request.http.fixes_range() && !is_whole_stripe, true, StatusCode::OK);
-        for attempt in 0..=ATTEMPTS {
-            let headers = self.headers(range, narrows);
-            // An owner would send only the first segment of the client's own range.
-            let role =
-                if narrows || self.segment_end(range.start) == u64::MAX { Role::Client } else { Role::Relay };
-            let sent = self.cache.upstream.send_routed(self.tunneled(&headers, role), wanted).await;
-            let (response, from) = sent.map_err(|error| OriginError::Unavailable(error.to_string()))?;
-            status = response.status();
-            let pause = response
-                .headers()
-                .get(header::RETRY_AFTER)
-                .and_then(|pause| pause.to_str().ok()?.parse().ok());
-            if let Some(mut run) = self.accept(response, from, range.start) {
-                run.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
-                return Ok(run);
-            }
-            match (status.as_u16(), pause) {
-                (429 | 503, Some(pause @ ..=MAX_RETRY_S)) if take(&mut may_pause) => {
-                    sleep(Duration::from_secs(pause)).await
-                }
-                // The node's own further connections may be the cause.
-                (429 | 503, None) if attempt < ATTEMPTS => sleep(BACKOFF * (1 << attempt)).await,
-                (400 | 403 | 416 | 501, _) if take(&mut narrows) => {}
-                // A peer may have another version than the origin.
-                (200..300, _) => {
-                    let FetchedFrom::Node(node) = from else { break };
-                    self.route().inspect(|route| route.report(node, Fault::Lacking));
-                }
-                _ => break,
-            }
-        }
-        Err(OriginError::Unavailable(format!(
-            "the origin does not send the rest of this version: it answers {status}"
-        )))
+    /// Returns the bytes of this version that a response has.
+    fn bytes_in(&self, fetched: &Fetched) -> Option<Range<u64>> {
+        let part = Part::of(fetched.response.status(), fetched.response.headers()).ok()?;
+        (part.body == self.selection.record.body).then_some(part.range)
     }
 
     /// Takes the body of a response with the bytes `rest`.
-    pub(super) fn run(&self, response: Response, from: FetchedFrom, rest: Range<u64>) -> Run {
+    pub(super) fn run(&self, fetched: Fetched, rest: Range<u64>) -> Run {
+        let Fetched { response, from, facts, attempt } = fetched;
         let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
-        let can_seek = has_ranges && !self.request.http.fixes_range();
-        let (stripe, routed) = (response.extensions().get().copied(), response.extensions().get().copied());
-        // The request may have followed the route of another version.
-        if let Some((route, Routed(node))) = self.route().zip(routed) {
-            route.begin_at(node);
+        let mut attempt = attempt.unwrap_or_default();
+        // The request may have followed the tree of another version.
+        if self.request.sources.get().is_some() {
+            attempt.continue_in(self.sources(rest.start));
         }
         Run {
             body: read::Body::Bytes(Box::new(Feed::of(response))),
             from,
-            stripe,
+            stripe: facts.stripe,
             rest,
             skip: 0,
-            can_seek,
-            routed,
+            can_seek: has_ranges && !self.request.http.fixes_range(),
+            attempt,
         }
     }
+}
+
+fn refusal(status: StatusCode, remedy: Remedy) -> AttemptError<ReadError> {
+    let text = format!("the origin does not send the rest of this version: it answers {status}");
+    AttemptError { error: OriginError::Unavailable(text).into(), remedy }
+}
+
+/// Returns the pause that a response asks for. A date and 0 count as none, which leads to the usual backoff.
+fn retry_after(response: &HeaderMap) -> Option<Duration> {
+    let seconds = response.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    (seconds > 0).then(|| Duration::from_secs(seconds))
 }

@@ -8,8 +8,7 @@
 use std::sync::Arc;
 
 use axum::body::{Body, HttpBody as _};
-use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
-use axum::response::Response;
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use bytes::Bytes;
 use fabric_content::Stripe;
 use fabric_quic::{Streams, TcpReply};
@@ -25,6 +24,7 @@ use prost::Message;
 use super::client::after_continue;
 use super::error::UpstreamError;
 use super::feed;
+use super::fetched::{PeerFacts, PeerResponse};
 use super::pipe::{self, Pipe, Side, Window};
 use super::request::{ByName, Request, Role};
 use super::response::{counted, respond};
@@ -74,7 +74,7 @@ pub(super) struct RequestHeader {
     /// The nodes that have passed the request on, without its last sender.
     #[prost(uint64, repeated, tag = "16")]
     pub(super) hops: Vec<u64>,
-    /// Whether the pipe has the narrow [`Window`]. Only for a peer that has said that it [can](ResponseHeader::can_narrow).
+    /// Whether the pipe has the narrow [`Window`].
     #[prost(bool, tag = "17")]
     pub(super) is_narrow: bool,
     // Version 0.3.0 has used tag 18.
@@ -94,6 +94,7 @@ pub(super) struct RequestHeader {
     pub(super) last_purge: u64,
 }
 
+/// The header of a response. [`PeerFacts`] describes the fields.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ResponseHeader {
     #[prost(uint32, tag = "1")]
@@ -106,7 +107,7 @@ pub(super) struct ResponseHeader {
     /// Whether the body has only the wanted stripe of the bytes that the headers describe.
     #[prost(bool, tag = "4")]
     is_striped: bool,
-    /// Whether the sender knows [`RequestHeader::is_narrow`].
+    /// Always `true`. Versions 0.3.0 and 0.4.0 use [`RequestHeader::is_narrow`] only if it is.
     #[prost(bool, tag = "5")]
     can_narrow: bool,
     /// The lifetime that is left, if the response comes from the sender's cache.
@@ -115,79 +116,52 @@ pub(super) struct ResponseHeader {
     /// The record of a body that comes by name.
     #[prost(bytes = "vec", optional, tag = "7")]
     record: Option<Vec<u8>>,
-    /// Whether the response only says [`FetchAlone`].
     #[prost(bool, tag = "8")]
     fetch_alone: bool,
-    /// Whether the sender [has the origin's rules](HasRules).
     #[prost(bool, tag = "9")]
     has_rules: bool,
 }
 
-/// Marks a response from a node that has the origin, and rewrites the same pages as this one.
-#[derive(Clone, Copy)]
-pub(super) struct HasRules;
-
-/// Marks a response whose body comes by name, and has the peer's record. Nobody has checked that the client may read it.
-#[derive(Clone)]
-pub(super) struct Named(pub(super) Arc<Record>);
-
-/// Marks a response that only tells a peer to go to the origin itself.
-#[derive(Clone, Copy)]
-pub(super) struct FetchAlone;
-
-/// Marks a response whose body may end with its first segment.
-#[derive(Clone, Copy)]
-pub(super) struct FirstSegment;
-
-/// Whether a peer's body lacks some of the bytes that its headers describe. It is then of use only to the read engine.
-pub(super) fn is_incomplete(response: &Response) -> bool {
-    response.extensions().get::<Stripe>().is_some() || response.extensions().get::<FirstSegment>().is_some()
+impl RequestHeader {
+    pub(super) fn wanted_stripe(&self) -> Option<Stripe> {
+        Stripe::BOTH.get(self.stripe? as usize).copied()
+    }
 }
 
-/// Marks a response from a peer that has no narrow [`Window`].
-#[derive(Clone, Copy)]
-struct WideOnly;
-
 impl ResponseHeader {
-    pub(super) fn encoded(status: StatusCode, headers: &HeaderMap, extensions: &Extensions) -> Bytes {
-        Self {
+    pub(super) fn encoded(status: StatusCode, headers: &HeaderMap, facts: &PeerFacts) -> Bytes {
+        let header = Self {
             status: status.as_u16().into(),
             fields: fields::encode(headers),
             format: FORMAT,
-            is_striped: extensions.get::<Stripe>().is_some(),
-            freshness: extensions.get().copied(),
+            is_striped: facts.stripe.is_some(),
+            freshness: facts.freshness,
             can_narrow: true,
-            has_rules: extensions.get::<HasRules>().is_some(),
-            record: extensions.get().map(|Named(record)| record.encode()),
-            fetch_alone: extensions.get::<FetchAlone>().is_some(),
-        }
-        .encode_to_vec()
-        .into()
+            has_rules: facts.has_rules,
+            record: facts.record.as_ref().map(|record| record.encode()),
+            fetch_alone: facts.fetch_alone,
+        };
+        header.encode_to_vec().into()
     }
 
-    /// Returns a response without a body, and the format of the peer's records. `stripe` is the one that was requested.
-    fn into_response(self, stripe: Option<Stripe>) -> Result<(Response, u32), BoxError> {
+    /// Returns the response to `request`, without a body.
+    fn into_response(self, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
+        if self.format == 0 {
+            return Err("it runs a version before 0.3.0, which may serve one user's body to another".into());
+        }
+        if self.record.is_some() && request.by_name.is_none() {
+            return Err("it sent a body by name, although it was to revalidate".into());
+        }
         let headers = fields::decode(self.fields).ok_or("its response has a damaged header")?;
-        let mut response = respond(StatusCode::from_u16(self.status.try_into()?)?, headers, Body::empty());
-        if let Some(stripe) = stripe.filter(|_| self.is_striped) {
-            response.extensions_mut().insert(stripe);
-        }
-        if let Some(freshness) = self.freshness {
-            response.extensions_mut().insert(freshness);
-        }
-        if let Some(record) = self.record {
-            response.extensions_mut().insert(Named(Arc::new(Record::decode(&record)?)));
-        }
-        if self.fetch_alone {
-            response.extensions_mut().insert(FetchAlone);
-        }
-        if self.has_rules {
-            response.extensions_mut().insert(HasRules);
-        }
-        if !self.can_narrow {
-            response.extensions_mut().insert(WideOnly);
-        }
-        Ok((response, self.format))
+        let status = StatusCode::from_u16(self.status.try_into()?)?;
+        let facts = PeerFacts {
+            stripe: if self.is_striped { request.wanted_stripe() } else { None },
+            freshness: self.freshness,
+            record: self.record.as_deref().map(Record::decode).transpose()?.map(Arc::new),
+            fetch_alone: self.fetch_alone,
+            has_rules: self.has_rules,
+        };
+        Ok(PeerResponse { response: respond(status, headers, Body::empty()), facts })
     }
 }
 
@@ -203,7 +177,7 @@ pub(super) struct Tunneled<'a> {
     /// The only stripe that is wanted.
     pub(super) stripe: Option<Stripe>,
     pub(super) by_name: ByName,
-    /// Whether the caller handles [`FetchAlone`].
+    /// Whether the caller handles [`PeerFacts::fetch_alone`].
     pub(super) can_fetch_alone: bool,
     /// The owner of the first byte, if the origin is pooled.
     pub(super) owner: Option<NodeId>,
@@ -226,14 +200,14 @@ impl<'a> Tunneled<'a> {
         }
     }
 
-    /// Sends the request. Returns the response before its body has come, and the format of the peer's records.
+    /// Sends the request. Returns the response before its body has come.
     pub(super) async fn send(
         &self,
         neighbours: &Neighbours,
         pipes: &Lane,
         node: NodeId,
         body: Body,
-    ) -> Result<(Response, u32), UpstreamError> {
+    ) -> Result<PeerResponse, UpstreamError> {
         let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner } =
             *self;
         let context = trace::question(node);
@@ -267,41 +241,36 @@ impl<'a> Tunneled<'a> {
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
         let failed = |error| UpstreamError::Peer { node, error };
-        let exchange =
-            |header, body| exchange_over_quic(neighbours, node, header, body, stripe).map_err(failed);
-        let hold = |(response, format): (Response, u32), memory| {
-            (response.map(|body| counted(body, memory)), format)
+        let exchange = |header, body| exchange_over_quic(neighbours, node, header, body).map_err(failed);
+        let hold = |answer: PeerResponse, memory| PeerResponse {
+            response: answer.response.map(|body| counted(body, memory)),
+            facts: answer.facts,
         };
         if !method.is_safe() || header.has_body {
             let bytes = if header.has_body { pipe::memory_for(headers) } else { 0 };
-            let memory = pipe::reserve(pipes, bytes, pipe::UPLOAD_TIMEOUT).await?;
+            let memory = pipe::reserve(pipes, bytes).await?;
             return Ok(hold(exchange(header, body).await?, memory));
         }
         if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await.map_err(failed)? {
-            return receive(reply, stripe).await.map_err(failed);
+            return receive(reply, &header).await.map_err(failed);
         }
         // Most responses are short, so they are not held up by a reservation for the longest.
         let exchanged = exchange(header.clone(), body).await?;
-        let has_body = method != Method::HEAD && exchanged.0.status() != StatusCode::NOT_MODIFIED;
-        let bytes = if has_body { pipe::memory_for(exchanged.0.headers()) } else { 0 };
+        let has_body = method != Method::HEAD && exchanged.response.status() != StatusCode::NOT_MODIFIED;
+        let bytes = if has_body { pipe::memory_for(exchanged.response.headers()) } else { 0 };
         if let Some(memory) = pipes.try_acquire(bytes) {
             return Ok(hold(exchanged, memory));
         }
-        let can_narrow = exchanged.0.extensions().get::<WideOnly>().is_none();
         drop(exchanged);
-        if can_narrow {
-            return exchange(RequestHeader { is_narrow: true, ..header }, Body::empty()).await;
-        }
-        let memory = pipe::reserve(pipes, bytes, pipe::DOWNLOAD_TIMEOUT).await?;
-        Ok(hold(exchange(header, Body::empty()).await?, memory))
+        exchange(RequestHeader { is_narrow: true, ..header }, Body::empty()).await
     }
 }
 
-async fn receive(mut reply: TcpReply, stripe: Option<Stripe>) -> Result<(Response, u32), BoxError> {
+async fn receive(mut reply: TcpReply, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
     let header = reply.next(|len| vec![0; len]).await?.ok_or("it sent no response")?;
-    let (mut response, format) = ResponseHeader::decode(Bytes::from(header))?.into_response(stripe)?;
-    feed::attach(&mut response, reply);
-    Ok((response, format))
+    let mut answer = ResponseHeader::decode(Bytes::from(header))?.into_response(request)?;
+    feed::attach(&mut answer.response, reply);
+    Ok(answer)
 }
 
 async fn exchange_over_quic(
@@ -309,18 +278,18 @@ async fn exchange_over_quic(
     node: NodeId,
     header: RequestHeader,
     body: Body,
-    stripe: Option<Stripe>,
-) -> Result<(Response, u32), BoxError> {
+) -> Result<PeerResponse, BoxError> {
     let (sender, receiver) = neighbours.open(node, &WEB, &header).await?;
     let (pipe, incoming) = Pipe::new(sender, receiver);
     let (body, go_on) = after_continue(body, header.expects_continue);
     tokio::spawn(pipe.run(body.into_data_stream(), Side::Asks, Window::new(header.is_narrow)));
     let mut incoming = incoming.into_data_stream();
     loop {
-        let header = ResponseHeader::decode(incoming.try_next().await?.ok_or("it sent no response")?)?;
-        let (response, format) = header.into_response(stripe)?;
-        if response.status() != StatusCode::CONTINUE {
-            return Ok((response.map(|_| Body::from_stream(incoming)), format));
+        let head = ResponseHeader::decode(incoming.try_next().await?.ok_or("it sent no response")?)?;
+        let mut answer = head.into_response(&header)?;
+        if answer.response.status() != StatusCode::CONTINUE {
+            *answer.response.body_mut() = Body::from_stream(incoming);
+            return Ok(answer);
         }
         go_on.notify_one();
     }

@@ -16,6 +16,7 @@ use crate::chunk::CHUNK_LEN;
 use crate::parallel::{Finding, Slot};
 use crate::read::plan::MAX_AHEAD;
 use crate::read::{Intent, PartError, Read, Run, TRANSFER_BYTES};
+use crate::sources::RETRY_TIMEOUT;
 
 /// Maximum distance of a gap from the reader for which it is requested.
 const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
@@ -154,7 +155,7 @@ fn request_gap(read: &Arc<Read>, gap: Range<u64>) -> Option<()> {
     let (memory, read) = (reserve(read, &gap)?, Arc::clone(read));
     let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
     tokio::spawn(async move {
-        if let Ok(run) = read.open(gap.clone(), None).await
+        if let Ok(run) = read.open(gap.clone(), None, RETRY_TIMEOUT).await
             && run.can_seek
         {
             // Without a disk behind it, a long gap would be evicted before its reader arrives.

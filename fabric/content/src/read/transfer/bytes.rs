@@ -50,7 +50,7 @@ impl Transfer {
         let may_seek = resolved.intent == Intent::Seek
             && self.ahead.is_none()
             && range.start - resolved.range.start < SEEK_BYTES;
-        let mut demand = self.waiting();
+        let mut demand = self.waiting(run);
         while run.rest.start < range.end {
             let news = run.rest.start - *shown;
             if !may_seek || news < SEEK_PIECE {
@@ -72,7 +72,7 @@ impl Transfer {
                 while !self.progress.reader_reaches(run.rest.start - ahead).await {
                     self.progress.reader_arrives().await;
                 }
-                demand = self.waiting();
+                demand = self.waiting(run);
             }
         }
         true
@@ -87,7 +87,7 @@ impl Transfer {
         } else {
             self.read.content.counts().streamed(run.from, len);
         }
-        self.route().inspect(|route| route.received(position, len, self.read.object().length));
+        self.note_received(run, position, len);
         Some(())
     }
 }

@@ -24,15 +24,13 @@ impl Transfer {
         range: &Range<u64>,
     ) -> Result<(Segment, Permit), RunError> {
         let (content, object) = (&self.read.content, self.read.object());
-        let _waiting = self.waiting();
+        let _waiting = self.waiting(run);
         let (frame, permit) = self.next_frame(run, range).await?;
         let len = frame.bytes.len();
         let segment = self.checked(frame, run.from, range.start).map_err(RunError::Broken)?;
         run.rest.start = segment.range().end;
         content.counts().framed(object, &segment, len);
-        if let Some(route) = self.route() {
-            route.received(segment.start, segment.data.len(), object.length);
-        }
+        self.note_received(run, segment.start, segment.data.len());
         Ok((segment, permit))
     }
 
@@ -41,7 +39,7 @@ impl Transfer {
         if ahead >= REACH {
             self.progress.run_ahead();
         }
-        let peer = run.peer();
+        let peer = run.attempt.node();
         let Body::Frames(frames) = &mut run.body else { return Err(RunError::Broken(Fault::BrokeOff)) };
         let too_late = |_| if is_peer { RunError::Broken(Fault::Late) } else { late().into() };
         let judge = |error| self.judge(peer, error);

@@ -294,23 +294,3 @@ fn a_refusal_closes_a_public_body_but_a_demand_for_a_token_does_not() {
         assert_eq!(found, *expected, "{kind} {client:?} {code} {response:?}");
     }
 }
-
-#[test]
-fn a_node_with_the_old_rules_is_trusted_only_where_they_were_safe() {
-    let cases: &[(Fields, Fields, bool)] = &[
-        (&[], &[], true),
-        (&[ALICE], &[PUBLIC], true),
-        (&[], &[("x-ms-blob-type", "BlockBlob")], false),
-        (&[ALICE], &[], false),
-        (&[], &[("cache-control", "private")], false),
-        (&[], &[("x-amz-transfer-encoding", "append-md5")], false),
-    ];
-    for (client, more, expected) in cases {
-        let response = headers(&[&[LENGTH, TAG], *more].concat());
-        assert_eq!(
-            trusts_format_0(&request("", "/a", client), StatusCode::OK, &response),
-            *expected,
-            "{client:?} {more:?}"
-        );
-    }
-}

@@ -137,7 +137,7 @@ fn index(status: u32, headers: &HeaderMap) -> Option<(StatusCode, Body)> {
 }
 
 /// Whether an object of format 0 may have frames of Azure's structured bodies. They filled ranges without changing the record.
-pub(crate) fn may_have_frames(body: &Body, headers: &HeaderMap) -> bool {
+fn may_have_frames(body: &Body, headers: &HeaderMap) -> bool {
     body.digest().is_none() && crate::vendor::is_azure(headers)
 }
 

@@ -1,0 +1,208 @@
+//! The one way to reach a peer or the origin, for HTTP, folders and HDFS.
+//!
+//! [`Sources::open`] chooses a source, watches it, and fails over. A front end only sends the request of one [`Attempt`].
+//!
+//! | module | contents |
+//! |---|---|
+//! | `search` | the order in which the sources of a range are tried |
+//! | `attempt` | one request to one source: pings it, follows the tree's moves, and reports faults |
+//! | `retries` | the limit of attempts, and the backoff between them |
+
+mod attempt;
+mod retries;
+mod search;
+
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use naming::{Digest, NodeId};
+use tokio::time::Instant;
+
+use crate::claim::Source;
+use crate::pool::Placement;
+use crate::route::Routes;
+use crate::{Fault, Route, Stripe, lock};
+pub(crate) use attempt::Loss;
+pub use attempt::{Attempt, PeerRole};
+pub(crate) use retries::{RETRY_TIMEOUT, Retries};
+use search::Search;
+
+/// The sources of one read. The default is the origin alone. Clones share what the read has learned about its peers.
+#[derive(Clone, Default)]
+pub struct Sources {
+    layout: Layout,
+    requester: Arc<Requester>,
+    history: Arc<Mutex<History>>,
+}
+
+#[derive(Clone, Default)]
+enum Layout {
+    #[default]
+    Origin,
+    /// The object's distribution tree, and the fetchers of its [spans](crate::span).
+    Tree(Route),
+    /// The owners of pooled disks.
+    Owners(Placement),
+}
+
+/// The facts about a read that restrict its sources.
+#[derive(Clone, Default)]
+pub struct Requester {
+    /// The nodes that have passed the request on. They wait for its response, and must not be asked.
+    pub hops: Vec<NodeId>,
+    /// Whether large ranges are looked up as [spans](crate::span).
+    pub uses_spans: bool,
+    /// The byte at which the read begins, unless it is made for a peer.
+    pub first_byte: Option<u64>,
+    /// The range that each request names whatever bytes are missing, because the client has signed it.
+    pub fixed_range: Option<Range<u64>>,
+}
+
+/// The experience of one read with its peers. A route keeps that of its tree for all reads.
+#[derive(Default)]
+struct History {
+    /// Whether this node fetches a span for the read. Its parent in the tree may be waiting for those bytes.
+    is_span_fetcher: bool,
+    /// Whether a parent in a pool has timed out. The read then asks only owners.
+    avoids_parents: bool,
+    /// The last peers outside the tree that have failed, each with the start of the range that it was asked for.
+    failures: VecDeque<(NodeId, u64)>,
+    /// The time at which each peer last sent bytes.
+    heard: HashMap<NodeId, Instant>,
+}
+
+/// The bytes that a request needs.
+#[derive(Clone, Debug)]
+pub enum Need {
+    /// A whole object of unknown length. If the stripes come from different peers, the request is for the even one.
+    Whole,
+    /// All bytes of a range.
+    Range(Range<u64>),
+    /// One stripe of a range. The origin sends both.
+    Stripe(Range<u64>, Stripe),
+}
+
+/// The measures against a failing origin. By default its first response or error is final, as it is with direct access.
+#[derive(Clone, Copy, Default)]
+pub struct RetryPolicy {
+    /// The time for which transient errors are retried.
+    pub timeout: Duration,
+    /// A peer to ask after all else has failed. It may still have a version that the origin no longer serves.
+    pub last_resort: Option<NodeId>,
+}
+
+/// The failure of an [`Attempt`].
+pub struct AttemptError<E> {
+    /// The error that the caller gets if no further attempt follows.
+    pub error: E,
+    /// The step that may help.
+    pub remedy: Remedy,
+}
+
+/// The step after a failed [`Attempt`].
+#[derive(Clone, Copy, Debug)]
+pub enum Remedy {
+    /// Ask another source, because the peer has this fault.
+    FailOver(Fault),
+    /// Try again after this pause. `None` stands for exponential backoff.
+    Retry(Option<Duration>),
+    /// The origin's response is final.
+    GiveUp,
+}
+
+impl Sources {
+    /// Returns the sources of a read that follows a distribution tree.
+    pub fn tree(route: Route, requester: Requester) -> Self {
+        Self { layout: Layout::Tree(route), requester: Arc::new(requester), history: Arc::default() }
+    }
+
+    /// Returns the sources of a read from pooled disks.
+    pub fn owners(placement: Placement, requester: Requester) -> Self {
+        Self { layout: Layout::Owners(placement), requester: Arc::new(requester), history: Arc::default() }
+    }
+
+    /// Returns the sources of one version of a URL. `None` stands for the newest version that this node is reading.
+    pub fn of_version(&self, version: Option<Digest>, position: u64) -> Self {
+        let route = match (self.route(), version) {
+            (Some(route), Some(version)) => route.for_version(version, position),
+            (Some(route), None) => route.newest(),
+            (None, _) => return self.clone(),
+        };
+        Self { layout: Layout::Tree(route.clone()), ..self.clone() }
+    }
+
+    /// Whether the read follows a distribution tree.
+    pub fn is_tree(&self) -> bool {
+        self.route().is_some()
+    }
+
+    /// Calls `send` for one source after the other, until one of them has the bytes.
+    ///
+    /// # Errors
+    /// Returns the last error if it is final, or if the limit of retries is reached.
+    pub async fn open<T, E, F>(
+        &self,
+        need: Need,
+        policy: RetryPolicy,
+        send: impl Fn(Attempt) -> F,
+    ) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, AttemptError<E>>>,
+    {
+        let search = Search::begin(self, need).await;
+        let mut retries = Retries::new(policy.timeout);
+        let error = loop {
+            let attempt = search.next().await;
+            let failure = match attempt.watch(search.stripe(), send(attempt.clone())).await {
+                Some(Ok(opened)) => return Ok(opened),
+                Some(Err(failure)) => failure,
+                None => continue,
+            };
+            match failure.remedy {
+                Remedy::FailOver(fault) => attempt.report_unanswered(fault),
+                // The peers may have failed only because the origin did.
+                Remedy::Retry(_) => search.forget_failures(),
+                Remedy::GiveUp => {}
+            }
+            if !retries.wait(failure.remedy).await {
+                break failure.error;
+            }
+        };
+        if let Some(attempt) = policy.last_resort.and_then(|node| search.last_resort(node))
+            && let Some(Ok(opened)) = attempt.watch(search.stripe(), send(attempt.clone())).await
+        {
+            return Ok(opened);
+        }
+        Err(error)
+    }
+
+    /// Whether the next request for a stripe would go to the origin.
+    pub(crate) async fn leads_to_origin(&self, stripe: Stripe) -> bool {
+        match &self.layout {
+            Layout::Origin => true,
+            Layout::Tree(route) => route.source(stripe).await == Source::Origin,
+            Layout::Owners(_) => false,
+        }
+    }
+
+    fn route(&self) -> Option<&Route> {
+        match &self.layout {
+            Layout::Tree(route) => Some(route),
+            Layout::Origin | Layout::Owners(_) => None,
+        }
+    }
+
+    fn routes(&self) -> Option<&Routes> {
+        match &self.layout {
+            Layout::Origin => None,
+            Layout::Tree(route) => Some(route.routes()),
+            Layout::Owners(placement) => Some(placement.routes()),
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.history)
+    }
+}

@@ -1,0 +1,149 @@
+//! The order in which the sources of one range are tried. The origin is always last.
+
+use std::ops::Range;
+
+use naming::NodeId;
+
+use super::{Attempt, Layout, Need, PeerRole, Sources};
+use crate::claim::Source;
+use crate::pool::Placement;
+use crate::span::{Location, Order};
+use crate::{Route, Stripe};
+
+/// Maximum number of nodes of a pool that a request passes or tries before it goes to the origin.
+const MAX_POOL_HOPS: usize = 4;
+
+pub(super) struct Search<'a> {
+    sources: &'a Sources,
+    need: Need,
+    /// The range that the request names.
+    range: Range<u64>,
+    /// The sources of that range as a span.
+    location: Location,
+}
+
+impl<'a> Search<'a> {
+    pub(super) async fn begin(sources: &'a Sources, need: Need) -> Self {
+        let requester = &sources.requester;
+        let range = match (&requester.fixed_range, &need) {
+            (Some(range), _) | (None, Need::Range(range) | Need::Stripe(range, _)) => range.clone(),
+            (None, Need::Whole) => 0..u64::MAX,
+        };
+        let mut location = Location::default();
+        if let Some(route) = sources.route()
+            && requester.uses_spans
+            && matches!(need, Need::Range(_))
+        {
+            let is_new_read = requester.first_byte == Some(range.start);
+            location = route.locate(range.clone(), is_new_read).await;
+            let mut history = sources.history();
+            history.is_span_fetcher |= location.order == Order::NoTree;
+            if history.is_span_fetcher {
+                location.order = Order::NoTree;
+            }
+        }
+        Self { sources, need, range, location }
+    }
+
+    /// Returns the stripe whose source in the tree gets the request.
+    pub(super) fn stripe(&self) -> Stripe {
+        match &self.need {
+            Need::Whole => Stripe::Even,
+            Need::Range(range) => Stripe::at(range.start),
+            Need::Stripe(_, stripe) => *stripe,
+        }
+    }
+
+    /// Returns the best source that has not failed.
+    pub(super) async fn next(&self) -> Attempt {
+        let peer = match &self.sources.layout {
+            Layout::Origin => None,
+            Layout::Owners(placement) => self.pool_member(placement).await,
+            Layout::Tree(route) => match (self.location.order, self.span_peer()) {
+                (Order::NoTree, span_peer) | (Order::PeerFirst, span_peer @ Some(_)) => span_peer,
+                (_, span_peer) => self.tree_peer(route).await.or(span_peer),
+            },
+        };
+        peer.unwrap_or_else(|| self.origin())
+    }
+
+    /// Returns an attempt at a peer that the tree no longer names.
+    pub(super) fn last_resort(&self, node: NodeId) -> Option<Attempt> {
+        if !self.sources.is_tree() || self.sources.requester.hops.contains(&node) {
+            return None;
+        }
+        let mut attempt = self.attempt(Some((node, PeerRole::Parent)));
+        if let Need::Stripe(_, stripe) = self.need {
+            attempt.stripe = Some(stripe);
+        }
+        Some(attempt)
+    }
+
+    /// Gives the peers outside the tree another chance for this range.
+    pub(super) fn forget_failures(&self) {
+        self.sources.history().failures.retain(|(_, start)| *start != self.range.start);
+    }
+
+    async fn tree_peer(&self, route: &Route) -> Option<Attempt> {
+        let source = route.source(self.stripe()).await;
+        let node = source.node()?;
+        if self.sources.requester.hops.contains(&node) {
+            return None;
+        }
+        let role = if route.origin_node() == Some(node) { PeerRole::Gateway } else { role_of(source) };
+        let stripe = match self.need {
+            Need::Stripe(_, stripe) => Some(stripe),
+            Need::Whole if route.is_split() => Some(Stripe::Even),
+            Need::Whole | Need::Range(_) => None,
+        };
+        Some(Attempt { stripe, follows_tree: true, ..self.attempt(Some((node, role))) })
+    }
+
+    fn span_peer(&self) -> Option<Attempt> {
+        let source = self.location.peer?;
+        let node = source.node().filter(|node| !self.excluded().contains(node))?;
+        Some(self.attempt(Some((node, role_of(source)))))
+    }
+
+    async fn pool_member(&self, placement: &Placement) -> Option<Attempt> {
+        let excluded = self.excluded();
+        let owner = placement.owner(self.range.start)?;
+        if excluded.contains(&owner) || excluded.len() >= MAX_POOL_HOPS {
+            return None;
+        }
+        let mut node = owner;
+        if excluded.is_empty() && !self.sources.history().avoids_parents {
+            node = placement.parent(owner, &self.range).await.unwrap_or(owner);
+        }
+        Some(self.attempt(Some((node, PeerRole::Pooled { owner }))))
+    }
+
+    fn origin(&self) -> Attempt {
+        let is_root = self.sources.route().is_some_and(|route| route.uses(None, &Stripe::BOTH));
+        Attempt { follows_tree: is_root && self.location.order != Order::NoTree, ..self.attempt(None) }
+    }
+
+    /// Returns the nodes that wait for this request, and those outside the tree that have failed for its range.
+    fn excluded(&self) -> Vec<NodeId> {
+        let history = self.sources.history();
+        let failed = history.failures.iter().filter(|(_, start)| *start == self.range.start);
+        failed.map(|(node, _)| node).chain(&self.sources.requester.hops).copied().collect()
+    }
+
+    fn attempt(&self, peer: Option<(NodeId, PeerRole)>) -> Attempt {
+        Attempt {
+            peer,
+            stripe: None,
+            sources: self.sources.clone(),
+            start: self.range.start,
+            follows_tree: false,
+        }
+    }
+}
+
+fn role_of(source: Source) -> PeerRole {
+    match source {
+        Source::Holder(_) => PeerRole::Holder,
+        Source::Parent(_) | Source::Origin => PeerRole::Parent,
+    }
+}
