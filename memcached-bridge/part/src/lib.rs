@@ -46,6 +46,7 @@ use naming::Name;
 use naming_directory_part::Directory;
 use node_part::config::Document;
 use node_part::kind::Wiring;
+use node_part::listen::Linger;
 use node_part::metrics::Metrics;
 use node_part::report::{Report, Setting};
 use node_part::status::Status;
@@ -63,6 +64,10 @@ use neighbours::Neighbours;
 use path::PathPools;
 use proxy::{Proxies, Shared, Spans};
 use status::PoolStatus;
+
+/// The lingering close of a draining node, whose clients may still pipeline requests. It is short, because new clients wait for it
+/// during an upgrade.
+const DRAIN_LINGER: Linger = Linger::until_acknowledged(Duration::from_secs(1));
 
 /// memcached in a node: pools of servers, and the embedded server.
 pub struct Memcached {

@@ -201,8 +201,14 @@ impl Connection {
     }
 
     async fn run(mut self, draining: watch::Receiver<bool>) {
-        if self.answer_requests(draining).await.is_ok() {
-            self.stream.close().await;
+        if self.answer_requests(draining.clone()).await.is_err() {
+            return;
+        }
+        // The kernel path must not answer on a connection that is closing.
+        drop(self.shortcut);
+        self.stream.close().await;
+        if *draining.borrow() {
+            crate::DRAIN_LINGER.close(self.stream.tcp()).await;
         }
     }
 

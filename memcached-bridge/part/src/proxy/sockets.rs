@@ -157,12 +157,9 @@ impl Socket {
         sent.inspect(|len| self.count_sent(*len)).unwrap_or(0)
     }
 
-    /// The stream, if its end takes more than closing the socket.
-    pub(super) fn into_farewell(self) -> Option<Stream> {
-        match self.stream {
-            Stream::Plain(_) => None,
-            tls @ Stream::Tls(_) => Some(tls),
-        }
+    /// Returns the stream, and takes the connection off the kernel path.
+    pub(super) fn into_stream(self) -> Stream {
+        self.stream
     }
 }
 

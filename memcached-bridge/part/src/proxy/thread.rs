@@ -476,13 +476,20 @@ impl Shell {
     }
 
     fn close(self: &Rc<Self>, mut connection: Connection) {
-        let Some(stream) = connection.socket.take().and_then(Socket::into_farewell) else {
+        let Some(mut stream) = connection.socket.take().map(Socket::into_stream) else {
             return self.ended.notify_one();
         };
+        if matches!(stream, Stream::Plain(_)) && !self.is_draining() {
+            return self.ended.notify_one();
+        }
         let (shell, seat) = (Rc::clone(self), connection.seat.take());
         self.closing.update(|closing| closing + 1);
         spawn_local(async move {
             stream.close().await;
+            if shell.is_draining() {
+                crate::DRAIN_LINGER.close(stream.tcp()).await;
+            }
+            drop(stream);
             drop(seat);
             shell.closing.update(|closing| closing - 1);
             shell.ended.notify_one();

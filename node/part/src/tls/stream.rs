@@ -98,10 +98,10 @@ impl Stream {
         }
     }
 
-    /// Ends the connection: a TLS peer is told that nothing was cut off, a plain one sees it from the end itself.
-    pub async fn close(self) {
-        if let Stream::Tls(mut tls) = self {
-            let shutdown = poll_fn(|context| Pin::new(&mut tls).poll_shutdown(context));
+    /// Tells a TLS peer that nothing was cut off. A plain connection ends when it is dropped.
+    pub async fn close(&mut self) {
+        if let Stream::Tls(tls) = self {
+            let shutdown = poll_fn(|context| Pin::new(&mut *tls).poll_shutdown(context));
             _ = tokio::time::timeout(CLOSE, shutdown).await;
         }
     }
