@@ -97,6 +97,8 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
 	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
 	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
+	@ops/step 'Test the oracle of the differential test' python3 -B cluster-tests/differential/test_oracle.py
+	@ops/step 'Run a short differential test' python3 -B cluster-tests/differential $(FAST) --requests 2000
 	@ops/step "Check the chart's configurations" python3 -B cluster-tests/chart $(FAST)
 	@ops/step 'Run the package on PCI NICs' python3 -B cluster-tests/pci $(FAST)
 	@ops/step 'Run the eBPF programs on Linux 6.1' ops/linux-6.1
@@ -118,9 +120,10 @@ test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its imag
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(FAST)) $(CACHE)/image/{test,base}.tar
 	PATH="$(CACHE)/kube/bin:$$PATH" python3 -B cluster-tests/kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
 
-soak: $(if $(SMARTSWITCH_BIN),,setup-test) ## Three nodes under load and faults for MINUTES=30. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
+soak: $(if $(SMARTSWITCH_BIN),,setup-test) setup-soak ## Nodes under load and faults for MINUTES=30, then a differential test of REQUESTS=50000. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B cluster-tests/soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
+	python3 -B cluster-tests/differential --requests $(or $(REQUESTS),50000) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
 check: setup-check ## Format, the linters of all languages, the Helm chart, licenses and bans.
 	@ops/step 'Check the format' cargo fmt --check

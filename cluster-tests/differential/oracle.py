@@ -1,0 +1,138 @@
+"""Judges a download. The rule is that a download that would finish directly finishes through a node, with the same bytes.
+
+A wrong response is always a failure. A cut, an error status or a long wait is a failure unless `Excuse` lists its cause.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from clock import Period
+from download import Download, Ending
+from files import Access
+from history import REQUEST_ID, Exchange, History
+from settings import MAX_AGE_S, REMEMBER_S, Fault
+from tokens import LEEWAY_S, parse_token
+
+# Maximum wait for progress. It leaves a node the time to replace two stalled connections in a row.
+MAX_WAIT_S = 20
+# `Date` and `Age` have whole seconds, so a lifetime may end this much later.
+ROUNDING_S = 1
+
+
+class Problem(StrEnum):
+    WRONG_HEAD = "wrong status or headers"
+    WRONG_BYTES = "wrong bytes"
+    WRONG_LENGTH = "short body that looks complete"
+    OLD_VERSION = "old version"
+    EXPIRED_TOKEN = "expired token accepted"
+    CUT = "cut"
+    ERROR = "error status"
+    LONG_WAIT = "long wait"
+
+
+class Excuse(StrEnum):
+    CHANGED = "the file changed"
+    NODE_DIED = "the client's node died"
+    NODE_FROZEN = "the client's node was frozen"
+    SAME_AS_DIRECT = "the origin spoiled the client's first request"
+    NO_TOKEN_TO_RESUME = "a fault forced a new request, and the token had expired by then"
+
+
+@dataclass(frozen=True)
+class Finding:
+    problem: Problem
+    excuse: Excuse | None = None
+
+
+def judge(download: Download, history: History) -> list[Finding]:
+    if problem := find_wrong_response(download):
+        return [Finding(problem)]
+    problems = []
+    if download.ending == Ending.CUT:
+        problems.append(Problem.CUT)
+    elif has_error_status(download):
+        problems.append(Problem.ERROR)
+    if download.longest_wait_s > MAX_WAIT_S:
+        problems.append(Problem.LONG_WAIT)
+    return [Finding(problem, find_excuse(problem, download, history)) for problem in problems]
+
+
+def has_error_status(download: Download) -> bool:
+    """Returns whether the status is one that only a fault explains."""
+    if download.status is None or download.expected:
+        return False
+    return download.status in (401, 429) or download.status >= 500
+
+
+def find_wrong_response(download: Download) -> Problem | None:
+    if download.status is None or has_error_status(download):
+        return None
+    if download.expected is None:
+        return Problem.WRONG_HEAD
+    if download.wrong_piece:
+        return Problem.WRONG_BYTES
+    if download.ending == Ending.COMPLETE and download.received_bytes < len(download.expected.span):
+        return Problem.WRONG_LENGTH
+
+    is_public = download.request.file.access == Access.PUBLIC
+    if is_public and "stale-if-error" in download.headers.get("cache-status", ""):
+        return None
+    fresh = freshness_period(download)
+    if not any(version.period.overlaps(fresh) for version in download.versions):
+        return Problem.OLD_VERSION
+    if not is_public and download.status < 400 and parse_token(download.request.headers).expires + LEEWAY_S < fresh.start:
+        return Problem.EXPIRED_TOKEN
+    return None
+
+
+def freshness_period(download: Download) -> Period:
+    """Returns the period in which the origin must have confirmed the response."""
+    file = download.request.file
+    if not file.origin.has_lifetimes or file.uncacheable:
+        return download.period
+    if file.access == Access.PUBLIC and file.cache_control:
+        return download.period.extended_back(max(MAX_AGE_S, REMEMBER_S) + ROUNDING_S)
+    return download.period.extended_back(REMEMBER_S + ROUNDING_S)
+
+
+def find_excuse(problem: Problem, download: Download, history: History) -> Excuse | None:
+    file = download.request.file
+    events = history.node_events_in(download.period)
+    own_node_faults = [event.fault for event in events if event.node == download.node]
+    if Fault.KILL in own_node_faults:
+        return Excuse.NODE_DIED
+    if Fault.FREEZE in own_node_faults and problem == Problem.LONG_WAIT:
+        return Excuse.NODE_FROZEN
+
+    own_faults = [exchange.fault for exchange in own_exchanges(download, history)]
+    if own_faults and own_faults[0]:
+        return Excuse.SAME_AS_DIRECT
+
+    # A change excuses no error status, because the node could still have served the new version.
+    if problem != Problem.ERROR and file.has_changed_in(download.period):
+        return Excuse.CHANGED
+    # An earlier change counts only if the node with the old version may have gone. Otherwise a hit must have all its bytes.
+    has_lost_node = any(event.fault != Fault.UPGRADE for event in events)
+    if problem == Problem.CUT and has_lost_node and file.has_changed_in(freshness_period(download)):
+        return Excuse.CHANGED
+
+    # No cache that shares transfers can finish here: it needs a new request, and has no valid credentials for one.
+    is_broken = has_lost_node or bool(origin_faults(download, history) - {Fault.EXPIRE})
+    if is_broken and Fault.EXPIRE in own_faults:
+        return Excuse.NO_TOKEN_TO_RESUME
+    return None
+
+
+def own_exchanges(download: Download, history: History) -> list[Exchange]:
+    """Returns the requests that nodes have sent to the origin for this download."""
+    request = download.request
+    return [
+        exchange
+        for exchange in history.exchanges_in(request.file, download.period)
+        if exchange.headers.get(REQUEST_ID) == request.headers[REQUEST_ID] and exchange.period.start >= download.period.start
+    ]
+
+
+def origin_faults(download: Download, history: History) -> set[Fault]:
+    """Returns the faults of all the origin's responses for the file during this download."""
+    return {exchange.fault for exchange in history.exchanges_in(download.request.file, download.period) if exchange.fault}

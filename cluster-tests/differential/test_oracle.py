@@ -1,0 +1,143 @@
+"""Shows that the oracle fails bad downloads, and excuses only what it should. It needs neither root nor a node."""
+
+import sys
+import unittest
+from pathlib import Path
+from unittest.mock import patch
+
+# The bytes of the files are those of the soak.
+sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
+
+from clock import Period, now
+from direct import direct_response
+from download import Download, Ending, Protocol, Request
+from files import Access, File, Uncacheable, Validator, Version
+from history import REQUEST_ID, Exchange, History, NodeEvent
+from oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge
+from origins import content
+from settings import Fault, Origin
+from tokens import Token
+
+LENGTH = 1000
+OWN_NODE = 1
+PEER = 2
+WITH_LIFETIMES = Origin("test", 0, has_lifetimes=True)
+
+
+class Oracle(unittest.TestCase):
+    def setUp(self) -> None:
+        self.file = File(Origin("test", 0), 0, [Version(0, LENGTH, Period(0))])
+        self.history = History()
+
+    def request(self, **headers: str) -> None:
+        self.download = Download(Request(self.file, {REQUEST_ID: "own", **headers}), OWN_NODE, Protocol.HTTP1)
+
+    def respond(self, **headers: str) -> bytes:
+        """Delivers the head of the first version for a request with `headers`, and returns the body."""
+        response = direct_response(self.file, self.file.versions[0], 0, headers)
+        self.download.receive_head(response.status, response.headers)
+        return bytes(content(response.body_name, response.span.start, response.span.stop))
+
+    def complete(self, body: bytes) -> list[Finding]:
+        self.download.receive_body(body)
+        self.download.finish(Ending.COMPLETE)
+        return judge(self.download, self.history)
+
+    def excuse_for_cut(self) -> Excuse | None:
+        self.download.finish(Ending.CUT)
+        (finding,) = judge(self.download, self.history)
+        self.assertEqual(finding.problem, Problem.CUT)
+        return finding.excuse
+
+    def add_exchange(self, request_id: str, fault: Fault | None) -> None:
+        self.history.exchanges[self.file.path].append(Exchange("node", "GET", {REQUEST_ID: request_id}, fault=fault))
+
+    def test_the_direct_response_passes(self) -> None:
+        self.request(range="bytes=-10")
+        self.assertEqual(self.complete(self.respond(range="bytes=990-999")), [])
+
+    def test_a_flipped_bit_fails_even_if_the_node_died(self) -> None:
+        self.request()
+        self.history.node_events.append(NodeEvent(OWN_NODE, Fault.KILL))
+        body = bytearray(self.respond())
+        body[-1] ^= 1
+        self.assertEqual(self.complete(bytes(body)), [Finding(Problem.WRONG_BYTES)])
+
+    def test_another_range_fails(self) -> None:
+        self.request(range="bytes=0-9")
+        self.assertEqual(self.complete(self.respond(range="bytes=1-10")), [Finding(Problem.WRONG_HEAD)])
+
+    def test_another_users_body_with_the_same_etag_fails(self) -> None:
+        self.file.access = Access.PER_USER
+        self.file.validator = Validator.NGINX
+        self.request(authorization=Token("bob").header())
+        self.assertEqual(self.complete(self.respond(authorization=Token("alice").header())), [Finding(Problem.WRONG_BYTES)])
+
+    def test_a_private_body_needs_a_valid_token(self) -> None:
+        self.file.access = Access.ALICE
+        for token, problem in [(Token("bob"), Problem.WRONG_HEAD), (Token("alice", expires=now() - 10), Problem.EXPIRED_TOKEN)]:
+            self.request(authorization=token.header())
+            self.assertEqual(self.complete(self.respond(authorization=Token("alice").header())), [Finding(problem)])
+
+    def test_a_short_chunked_body_fails(self) -> None:
+        self.file.uncacheable = Uncacheable.CHUNKED
+        self.request()
+        self.assertEqual(self.complete(self.respond()[:-1]), [Finding(Problem.WRONG_LENGTH)])
+
+    def test_an_old_version_needs_a_lifetime(self) -> None:
+        self.file.change(LENGTH)
+        self.request()
+        self.assertEqual(self.complete(self.respond()), [Finding(Problem.OLD_VERSION)])
+        self.file.origin = WITH_LIFETIMES
+        self.assertEqual(judge(self.download, self.history), [])
+
+    def test_an_error_of_the_node_fails(self) -> None:
+        self.request()
+        self.download.receive_head(502, {})
+        self.assertEqual(self.complete(b""), [Finding(Problem.ERROR)])
+
+    def test_a_trickle_is_a_long_wait(self) -> None:
+        self.request()
+        body = self.respond()
+        with patch("download.now", return_value=now()) as clock:
+            for offset in range(MAX_WAIT_S + 1):
+                clock.return_value += 1
+                self.download.receive_body(body[offset : offset + 1])
+            self.assertEqual(self.complete(body[MAX_WAIT_S + 1 :]), [Finding(Problem.LONG_WAIT)])
+
+    def test_only_the_death_of_the_own_node_excuses_a_cut(self) -> None:
+        self.request()
+        self.history.node_events += [NodeEvent(PEER, Fault.KILL), NodeEvent(OWN_NODE, Fault.UPGRADE), NodeEvent(OWN_NODE, Fault.FREEZE)]
+        self.assertIsNone(self.excuse_for_cut())
+        self.history.node_events.append(NodeEvent(OWN_NODE, Fault.KILL))
+        self.assertEqual(self.excuse_for_cut(), Excuse.NODE_DIED)
+
+    def test_only_a_fault_of_the_own_first_request_excuses_a_cut(self) -> None:
+        self.request()
+        self.add_exchange("other", Fault.RESET)
+        self.add_exchange("own", None)
+        self.add_exchange("own", Fault.RESET)
+        self.assertIsNone(self.excuse_for_cut())
+        self.request()
+        self.add_exchange("own", Fault.RESET)
+        self.assertEqual(self.excuse_for_cut(), Excuse.SAME_AS_DIRECT)
+
+    def test_a_change_before_the_request_excuses_no_cut(self) -> None:
+        self.file.origin = WITH_LIFETIMES
+        self.file.change(LENGTH)
+        self.request()
+        self.assertIsNone(self.excuse_for_cut())
+        self.file.change(LENGTH)
+        self.assertEqual(self.excuse_for_cut(), Excuse.CHANGED)
+
+    def test_an_expired_token_excuses_a_cut_only_with_a_second_fault(self) -> None:
+        self.request()
+        self.add_exchange("own", None)
+        self.add_exchange("own", Fault.EXPIRE)
+        self.assertIsNone(self.excuse_for_cut())
+        self.add_exchange("other", Fault.RESET)
+        self.assertEqual(self.excuse_for_cut(), Excuse.NO_TOKEN_TO_RESUME)
+
+
+if __name__ == "__main__":
+    unittest.main()
